@@ -247,25 +247,25 @@ mod tests {
         for (case, entry, response, expected) in [
             ("good", reference(&good, 9), Ok(good.clone()), None),
             (
-                "nothing",
+                "fetch fails",
                 reference(&good, 9),
                 Err("the hub is away".to_owned()),
                 Some("cannot be fetched: the hub is away"),
             ),
             (
-                "another",
+                "wrong digest",
                 reference(&good, 9),
                 Ok(other.clone()),
                 Some(", got sha256:"),
             ),
             (
-                "another object",
+                "wrong object",
                 reference(&other, 9),
                 Ok(other.clone()),
                 Some("it is ConfigMap b"),
             ),
             (
-                "no object",
+                "invalid JSON",
                 reference(b"x", 1),
                 Ok(b"x".to_vec()),
                 Some("it is not valid JSON"),
@@ -285,7 +285,7 @@ mod tests {
                     assert_eq!(
                         contents.object(&key, entry).await,
                         Ok(config_map("a")),
-                        "it is kept"
+                        "the second read is cached"
                     );
                 }
                 Some(substring) => {

@@ -120,9 +120,9 @@ impl Snapshot {
             let chart = charts.get(&ObjectKey::new(&*feed.namespace, &*feed.name))?;
             Some(release::for_chart(&feed.name, chart))
         };
-        let mut names = placement::KeyInterner::default();
+        let mut interner = placement::KeyInterner::default();
         let info = |object: &Value| {
-            let parsed = Subscription::from_value_interned(object, &mut names).ok();
+            let parsed = Subscription::from_value_interned(object, &mut interner).ok();
             let bound = api::apps::bound_namespaces(object).map(str::to_owned);
             SubscriptionInfo {
                 uid: meta::uid(object).to_owned(),

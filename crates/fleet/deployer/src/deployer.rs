@@ -169,7 +169,7 @@ impl Deployer {
         let (old, new) = (change.old.as_deref(), change.new.as_deref());
         let is_helm = apps::is_helm(change.object());
         if old.is_some() && is_helm || old.map(plan::recorded) != new.map(plan::recorded) {
-            self.wake_waiting(&change.key);
+            self.requeue_waiting(&change.key);
         }
         if plan::needs_reconcile(old, new) {
             self.queue.add(change.key.clone());

@@ -171,7 +171,7 @@ fn is_secret(object: &Value) -> bool {
     object["kind"] == "Secret" && object["apiVersion"] == "v1"
 }
 
-/// Whether an earlier agent left a Secret's values in its last applied configuration.
+/// Whether an older agent left a Secret's values in its last applied configuration.
 pub(crate) fn exposes_values(live: &Value) -> bool {
     is_secret(live) && redacted(&last_applied(live)).is_some()
 }
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_exported_from_a_member_is_the_same_template() {
+    fn an_exported_object_normalizes_to_its_template() {
         let first = desired(config_map(json!({"name": "c"})));
         assert_eq!(desired(first.configuration(None)), first);
     }
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn no_annotation_of_a_secret_holds_a_value_and_a_patch_still_removes_keys() {
+    fn redacts_secret_annotations_and_still_removes_keys() {
         use crate::step::{client_side_patch, is_edited};
         let first = secret(json!({"a": "hunter2", "b": "swordfish"}));
         let live = first.configuration(None);
@@ -315,8 +315,8 @@ mod tests {
         for field in ["data", "stringData"] {
             let mut live = desired.configuration(None);
             assert_eq!(step(&live), Step::InSync);
-            let earlier = json!({"apiVersion": "v1", "kind": "Secret", field: {"a": "aHVudGVyMg=="}});
-            meta::set_annotation(&mut live, annotations::LAST_APPLIED, &earlier.to_string());
+            let legacy = json!({"apiVersion": "v1", "kind": "Secret", field: {"a": "aHVudGVyMg=="}});
+            meta::set_annotation(&mut live, annotations::LAST_APPLIED, &legacy.to_string());
             assert_eq!(step(&live), Step::Write);
             assert_eq!(step(&desired.configuration(Some(&live))), Step::InSync);
         }

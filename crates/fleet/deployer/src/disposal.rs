@@ -20,7 +20,7 @@ pub(crate) enum Origin {
     Created,
     /// It existed before it was first applied.
     Adopted,
-    /// A namespace or claim that was applied by an agent that did not record its origin.
+    /// A namespace or PersistentVolumeClaim that was applied by an agent that did not record its origin.
     Unknown,
     /// A namespace that holds an object that was kept.
     Pinned,
@@ -97,7 +97,7 @@ impl fmt::Display for KeepReason {
 pub struct Needs {
     /// The objects that Descriptions list, each with one such Description.
     pub(crate) desired: Vec<(ObjectId, ObjectKey)>,
-    /// The releases that HelmReleases manage, with their Descriptions.
+    /// The Helm releases that HelmReleases manage, with their Descriptions.
     pub(crate) claimed: Vec<(ObjectId, ObjectKey)>,
     /// The objects that Subscriptions need, rendered or not, each with one such Subscription.
     pub(crate) demanded: Vec<(ObjectId, String)>,
@@ -114,7 +114,7 @@ pub struct Needs {
 }
 
 impl Needs {
-    /// Returns empty needs that forbid every deletion.
+    /// Returns a value that forbids every deletion.
     pub fn keeping(reason: KeepReason) -> Self {
         Self {
             keep: Some(reason),
@@ -162,8 +162,8 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
         (id.is("", "Namespace") && other.key.namespace == id.key.name)
             || defined_kind(live).is_some_and(|(group, kind)| other.is(group, kind))
     };
-    let mut staying = needs.desired.iter().map(|it| &it.0).chain(&needs.present);
-    if demanded_by.is_none() && staying.any(contains) {
+    let mut retained = needs.desired.iter().map(|it| &it.0).chain(&needs.present);
+    if demanded_by.is_none() && retained.any(contains) {
         return Disposal::Defer;
     }
     if let Some((_, subscription)) = demanded_by.or_else(|| needs.demanded.iter().find(|it| contains(&it.0)))
@@ -206,7 +206,8 @@ pub(crate) fn defined_kind(live: &Value) -> Option<(&str, &str)> {
     defined.filter(|_| meta::api_version(live).starts_with("apiextensions.k8s.io/"))
 }
 
-/// Whether a kept object needs its namespace kept, too. Kubernetes puts two objects into every new namespace.
+/// Whether keeping an object also keeps its namespace. The default ServiceAccount and the root CA ConfigMap do not,
+/// because Kubernetes creates them in every namespace.
 pub(crate) fn pins_namespace(id: &ObjectId, reason: &KeepReason) -> bool {
     let is_automatic = (id.is("", "ServiceAccount") && id.key.name == "default")
         || (id.is("", "ConfigMap") && id.key.name == "kube-root-ca.crt");
@@ -268,7 +269,7 @@ mod tests {
     fn only_what_we_created_is_deleted() {
         let origin =
             |origin: &str| json!({annotations::OWNED_BY_DESCRIPTION: "a.b", annotations::ORIGIN: origin});
-        let earlier = json!({annotations::OWNED_BY_DESCRIPTION: "a.b"});
+        let legacy = json!({annotations::OWNED_BY_DESCRIPTION: "a.b"});
         let mut keep = origin("created");
         keep[annotations::KEEP] = json!("true");
         let mut policy = origin("created");
@@ -285,9 +286,9 @@ mod tests {
             ),
             ("Secret", json!({}), Some(KeepReason::Adopted)),
             ("Secret", keep, Some(KeepReason::Annotated)),
-            ("Secret", earlier.clone(), None),
-            ("Namespace", earlier.clone(), Some(KeepReason::UnknownOrigin)),
-            ("PersistentVolumeClaim", earlier, Some(KeepReason::UnknownOrigin)),
+            ("Secret", legacy.clone(), None),
+            ("Namespace", legacy.clone(), Some(KeepReason::UnknownOrigin)),
+            ("PersistentVolumeClaim", legacy, Some(KeepReason::UnknownOrigin)),
             ("Namespace", origin("pinned"), Some(KeepReason::Pinned)),
         ] {
             let found = decide(&object(kind, annotations.clone()), &Needs::default());
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_names_the_finalizer() {
+    fn a_pending_deletion_lists_its_finalizers() {
         let mut namespace = object("Namespace", json!({}));
         namespace["spec"] = json!({"finalizers": ["kubernetes"]});
         namespace["status"] = json!({"conditions": [

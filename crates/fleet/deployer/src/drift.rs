@@ -22,7 +22,7 @@ const IMMEDIATE_REPAIRS: u32 = 3;
 /// The delay before the next repair. It doubles each time.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_BACKOFF: Duration = Duration::from_mins(5);
-/// A repair that lasts this long ends the conflict and resets the backoff.
+/// If a repair is not reverted for this long, the conflict ends and the backoff is reset.
 const CONFLICT_RESET: Duration = Duration::from_mins(2);
 /// The delay before resending fields that the member dropped. Its schema may include them by then.
 const DROPPED_RETRY: Duration = Duration::from_mins(1);
@@ -71,14 +71,14 @@ pub(crate) fn hash_of(value: &Value) -> u64 {
 /// Returns the template's fields whose live values differ, with those values. Ignored fields and fields that others
 /// added do not count.
 pub(crate) fn differences<'a>(desired: &Desired, live: &'a Value) -> Vec<(String, Option<&'a Value>)> {
-    let carried = fields::ignored(&desired.object).next().map(|_| {
+    let merged = fields::ignored(&desired.object).next().map(|_| {
         let mut object = desired.object.clone();
         fields::carry_over(&mut object, live);
         object
     });
     let mut found = Vec::new();
     compare(
-        carried.as_ref().unwrap_or(&desired.object),
+        merged.as_ref().unwrap_or(&desired.object),
         Some(live),
         &mut String::new(),
         &mut found,
@@ -109,7 +109,7 @@ fn compare<'a>(
         }
         (Value::Array(list), Some(Value::Array(other))) if list.len() == other.len() => {
             for (index, (value, other)) in list.iter().zip(other).enumerate() {
-                write!(path, "[{index}]").expect("a string takes every write");
+                write!(path, "[{index}]").expect("writing to a String cannot fail");
                 compare(value, Some(other), path, found);
                 path.truncate(length);
             }
@@ -127,18 +127,18 @@ pub(crate) fn describe_conflict(desired: &Desired, before: Option<&Value>, after
     if meta::resource_version(before) == meta::resource_version(after) {
         return None;
     }
-    if let Some((manager, paths)) = fields::taken_from_others(before, after) {
+    if let Some((manager, paths)) = fields::overwritten_fields(before, after) {
         return Some(format!(
             "field manager {manager:?} keeps changing {}",
             format_paths(paths)
         ));
     }
-    // Nobody owns a field that was removed.
+    // A removed field has no manager, so compare the values instead.
     let remaining = differences(desired, after);
-    let undone = differences(desired, before)
+    let reverted = differences(desired, before)
         .into_iter()
         .filter(|it| !remaining.contains(it));
-    let paths = format_paths(undone.map(|(path, _)| path).collect());
+    let paths = format_paths(reverted.map(|(path, _)| path).collect());
     Some(match fields::last_other_manager(before) {
         Some(manager) => {
             format!("another writer (last seen: field manager {manager:?}) keeps removing {paths}")
@@ -219,9 +219,9 @@ impl Record {
 
     /// Returns whether the object is unchanged since the last write and no dropped fields are due to be resent.
     pub(crate) fn is_in_sync(&self, desired: &Desired, view: &Value, now: Timestamp) -> bool {
-        let retries = self.dropped_field_warnings().next().is_some()
+        let is_retry_due = self.dropped_field_warnings().next().is_some()
             && now >= saturating_add(self.written, DROPPED_RETRY);
-        !retries && self.fingerprint == fingerprint(desired, view)
+        !is_retry_due && self.fingerprint == fingerprint(desired, view)
     }
 
     /// Returns the warnings about fields that the member dropped.
@@ -252,7 +252,7 @@ impl Record {
         (now < due).then_some(due)
     }
 
-    /// Describes the conflict, from the first delayed repair until a repair lasts.
+    /// Describes the conflict, from the first delayed repair until a repair is no longer reverted.
     fn conflict_summary(&self, now: Timestamp) -> Option<&str> {
         let conflict = self.active_conflict(now)?;
         (conflict.due.is_some() || conflict.repairs > IMMEDIATE_REPAIRS).then_some(&conflict.summary)
@@ -332,19 +332,19 @@ mod tests {
 
     #[test]
     fn another_writer_of_the_last_applied_configuration_causes_no_drift() {
-        let owning = |keys: Value| {
+        let with_owned = |keys: Value| {
             let mut live = live();
             live["metadata"]["managedFields"][0]["fieldsV1"]["f:metadata"] = json!({"f:annotations": keys});
             view(live)
         };
         let all = json!({"f:a": {}, format!("f:{}", annotations::LAST_APPLIED): {}});
-        let record = Record::new(&desired(), &owning(all), Vec::new(), at(0));
-        assert!(record.is_in_sync(&desired(), &owning(json!({"f:a": {}})), at(1)));
-        assert!(!record.is_in_sync(&desired(), &owning(json!({})), at(1)));
+        let record = Record::new(&desired(), &with_owned(all), Vec::new(), at(0));
+        assert!(record.is_in_sync(&desired(), &with_owned(json!({"f:a": {}})), at(1)));
+        assert!(!record.is_in_sync(&desired(), &with_owned(json!({})), at(1)));
     }
 
     #[test]
-    fn repairs_back_off_and_reset_once_one_lasts() {
+    fn repair_backoff_grows_and_resets() {
         let written = |now| Record::new(&desired(), &live(), Vec::new(), now);
         let (mut record, mut now) = (written(at(0)), at(0));
         let mut delays = Vec::new();

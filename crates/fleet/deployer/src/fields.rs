@@ -128,7 +128,7 @@ pub(crate) fn last_other_manager(live: &Value) -> Option<&str> {
 }
 
 /// Returns the first other manager that lost fields to a write, and those fields.
-pub(crate) fn taken_from_others<'a>(before: &'a Value, after: &Value) -> Option<(&'a str, Vec<String>)> {
+pub(crate) fn overwritten_fields<'a>(before: &'a Value, after: &Value) -> Option<(&'a str, Vec<String>)> {
     entries(before).filter(|entry| !is_ours(entry)).find_map(|entry| {
         let same = entries(after).filter(|other| other["manager"] == entry["manager"]);
         let lost = same.fold(field_set(entry), |lost, other| lost.difference(&field_set(other)));
@@ -143,7 +143,7 @@ pub(crate) fn taken_from_others<'a>(before: &'a Value, after: &Value) -> Option<
 /// Returns the `managedFields` to set before a configuration is applied, or `None` if they need no change. Server-side
 /// apply removes only what our entry owns, so that entry takes over the fields written client-side and the defaults
 /// that the configuration makes stale.
-pub(crate) fn take_over(configuration: &Value, live: &Value) -> Option<Value> {
+pub(crate) fn migrate_managed_fields(configuration: &Value, live: &Value) -> Option<Value> {
     let stale = entries(live).fold(
         stale_defaults(configuration, live, &desired::last_applied(live)),
         |stale, entry| stale.difference(&field_set(entry)),
@@ -165,8 +165,7 @@ pub(crate) fn take_over(configuration: &Value, live: &Value) -> Option<Value> {
     Some(json!(all))
 }
 
-/// Whether applying a configuration may depend on an object's `managedFields` or its last applied configuration, judged
-/// without either.
+/// Whether applying a configuration may need the `managedFields` or last applied configuration that `view` lacks.
 pub(crate) fn needs_history(configuration: &Value, view: &Value) -> bool {
     IMMUTABLE_DEFAULTS
         .iter()
@@ -200,9 +199,9 @@ fn set(object: &mut Value, parents: &[&str], field: &str, value: Value) {
     }
 }
 
-/// Defaults that the API server derived from fields that a configuration changes. It does not derive them again while
-/// they are there: `rollingUpdate` makes `type: Recreate` invalid, and `serviceAccount` brings a removed
-/// `serviceAccountName` back.
+/// Returns the defaulted fields that a configuration makes stale. The API server does not default them again while they
+/// are set: `rollingUpdate` makes `type: Recreate` invalid, and `serviceAccount` restores a removed
+/// `serviceAccountName`.
 fn stale_defaults(desired: &Value, live: &Value, applied: &Value) -> FieldSet {
     let id = ObjectId::from_object(desired);
     let pod = match (id.kind.group.as_str(), id.kind.kind.as_str()) {
@@ -307,7 +306,7 @@ mod tests {
             renamed,
         ];
         let mut live = json!({"metadata": {"managedFields": others.iter().chain(&ours).collect::<Vec<_>>()}});
-        let all = take_over(&json!({}), &live).unwrap();
+        let all = migrate_managed_fields(&json!({}), &live).unwrap();
         assert_eq!(all.as_array().unwrap()[..2], others);
         assert!(is_our_apply(&all[2]) && all[3].is_null());
         assert_eq!(
@@ -315,7 +314,7 @@ mod tests {
             json!({"f:a": {}, "f:b": {}, "f:c": {}})
         );
         live["metadata"]["managedFields"] = all;
-        assert_eq!(take_over(&json!({}), &live), None);
+        assert_eq!(migrate_managed_fields(&json!({}), &live), None);
     }
 
     #[test]

@@ -18,9 +18,9 @@ pub(crate) fn runs_once(id: &ObjectId) -> bool {
 
 /// Whether the status of such an object is final. A failed Pod's is not: it may have been evicted.
 pub(crate) fn is_final(status: &Value) -> bool {
-    let has_ended =
+    let is_terminal =
         |it: &Value| (it["type"] == "Complete" || it["type"] == "Failed") && it["status"] == "True";
-    status["phase"] == "Succeeded" || items(&status["conditions"]).any(has_ended)
+    status["phase"] == "Succeeded" || items(&status["conditions"]).any(is_terminal)
 }
 
 /// Returns the `observedStatus` of a live object, which is empty for kinds without a status.
@@ -68,8 +68,8 @@ pub(crate) fn cleaned_up(desired: &Desired, history: &History<'_>) -> Option<Val
         return Some(status.clone());
     }
     let was_interrupted = watched.is_some() && history.gapless;
-    let expires = desired.object["spec"]["ttlSecondsAfterFinished"].is_number();
-    (expires && !was_interrupted).then(|| json!({APPLIED_HASH: desired.hash}))
+    let has_ttl = desired.object["spec"]["ttlSecondsAfterFinished"].is_number();
+    (has_ttl && !was_interrupted).then(|| json!({APPLIED_HASH: desired.hash}))
 }
 
 #[cfg(test)]
@@ -97,12 +97,12 @@ mod tests {
             let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "j"},
                 "spec": {"ttlSecondsAfterFinished": ttl.then_some(0)}});
             let desired = Desired::new(job, &ObjectKey::new("edge", "app"));
-            let ended = |hash: &str, how: &str| json!({APPLIED_HASH: hash, "conditions": [{"type": how, "status": "True"}]});
+            let terminal = |hash: &str, kind: &str| json!({APPLIED_HASH: hash, "conditions": [{"type": kind, "status": "True"}]});
             let status = |state| match state {
                 'r' => Some(json!({APPLIED_HASH: desired.hash, "active": 1})),
-                'c' => Some(ended(&desired.hash, "Complete")),
-                'f' => Some(ended(&desired.hash, "Failed")),
-                'o' => Some(ended("other", "Complete")),
+                'c' => Some(terminal(&desired.hash, "Complete")),
+                'f' => Some(terminal(&desired.hash, "Failed")),
+                'o' => Some(terminal("other", "Complete")),
                 _ => None,
             };
             let states = (status(reported), status(watched));

@@ -31,7 +31,7 @@ pub fn fuzz_description(bytes: &[u8]) {
             Timestamp::UNIX_EPOCH,
         );
         let configuration = desired.configuration(Some(&live));
-        fields::take_over(&configuration, &live);
+        fields::migrate_managed_fields(&configuration, &live);
         step::client_side_patch(&configuration, &live);
         assert_eq!(
             drift::differences(desired, &desired.object),

@@ -64,10 +64,10 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
         let key = ObjectKey::new(meta::namespace(it), name);
         let claimed = Target::claimed_by(it).map(|it| release::id(&it));
         let desired = Target::from_release(it).ok().filter(|_| !meta::is_deleting(it));
-        // The sweep for orphans leaves a claimed release to its HelmRelease.
-        let held = claimed.clone().filter(|_| state.remover.is_none());
-        let held = desired.map(|it| release::id(&it)).into_iter().chain(held);
-        needs.claimed.extend(held.map(|id| (id, key.clone())));
+        // Orphan removal skips a release that a HelmRelease still claims.
+        let managed = claimed.clone().filter(|_| state.remover.is_none());
+        let managed = desired.map(|it| release::id(&it)).into_iter().chain(managed);
+        needs.claimed.extend(managed.map(|id| (id, key.clone())));
         applied.extend(claimed.map(|id| (key, id)));
     }
     for (key, ids) in state.orphans {
@@ -80,22 +80,22 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
         if key == *state.owner && !release::is_release(&id) || state.ids.contains(&id) {
             continue;
         }
-        let staying = needs
+        let retained = needs
             .desired
             .iter()
             .map(|it| &it.0)
             .chain(needs.demanded.iter().map(|it| &it.0));
-        if is_sibling(&key) && !staying.into_iter().any(|it| it.is_same_object(&id)) {
+        if is_sibling(&key) && !retained.into_iter().any(|it| it.is_same_object(&id)) {
             needs.removing.push(id);
         } else {
             needs.present.push(id);
         }
     }
-    let own = state
+    let owner = state
         .descriptions
         .iter()
         .find(|it| meta::name(it) == state.owner.name);
-    for feed in own.map(|it| distribution::kept::listed(it)).unwrap_or_default() {
+    for feed in owner.map(|it| distribution::kept::listed(it)).unwrap_or_default() {
         let matches_feed = |id: &&ObjectId| {
             if feed.is_chart() {
                 id.key.name == feed.name
@@ -124,12 +124,12 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
     let base = entry.base.as_ref().filter(|it| !it.terminating);
     if let Some(base) = base.filter(|it| it.name == owner_base) {
         // A division, a Rollout or an override that renames an object makes a Description differ from the feeds.
-        let is_deliberate = match description {
+        let is_intended = match description {
             Some(it) if !meta::is_deleting(it) => entry.selective || base.version.is_some() || has_overrides,
             Some(it) => meta::annotation(it, VERSION) != base.version.as_deref(),
             None => base.version.is_some(),
         };
-        if is_deliberate {
+        if is_intended {
             return;
         }
     }
@@ -145,15 +145,15 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
         Placement::Possible => &mut needs.undecided,
     };
     list.extend(objects.iter().map(|id| (id.clone(), name.clone())));
-    // The names that its overrides give to its objects are known only once it is rendered.
+    // Overrides may rename its objects, so their names are only known once it is rendered.
     let belongs_to_base = |it: &Arc<Value>| base_name(meta::name(it)) == base.map(|it| it.name.as_str());
     if has_overrides && !(base.is_some() && state.descriptions.iter().any(belongs_to_base)) {
-        let similar = |id: &&ObjectId| objects.iter().any(|it| it.is(&id.kind.group, &id.kind.kind));
+        let is_same_kind = |id: &&ObjectId| objects.iter().any(|it| it.is(&id.kind.group, &id.kind.kind));
         needs.undecided.extend(
             state
                 .ids
                 .iter()
-                .filter(similar)
+                .filter(is_same_kind)
                 .map(|id| (id.clone(), name.clone())),
         );
     }

@@ -7,21 +7,21 @@ use crate::plan::ObjectId;
 pub(crate) enum Stage {
     Namespaces,
     Crds,
-    /// What workloads refer to: accounts, roles, configuration, claims, Services, classes, quotas.
+    /// Objects that workloads refer to, such as ServiceAccounts, Roles, ConfigMaps, PVCs, Services and quotas.
     Dependencies,
-    /// After their roles, which the API server checks for escalation.
+    /// Role bindings. They follow their roles, which the API server checks for privilege escalation.
     Bindings,
     Workloads,
-    /// They are served by workloads, and block requests when those are gone.
+    /// Admission webhooks and `APIService`s. Workloads serve them, and they block requests when those are gone.
     Extensions,
-    /// Helm releases. Their hooks may need all of the above, and they may bring operators.
+    /// Helm releases. Their hooks may need all of the above, and they may install operators.
     Releases,
-    /// Their webhooks and finalizers need the operators.
-    Operands,
+    /// Custom resources and Ingresses, whose webhooks and finalizers need their operators.
+    CustomResources,
 }
 
 impl Stage {
-    /// First to last.
+    /// All stages in apply order.
     pub(crate) const ALL: [Self; 8] = [
         Self::Namespaces,
         Self::Crds,
@@ -30,7 +30,7 @@ impl Stage {
         Self::Workloads,
         Self::Extensions,
         Self::Releases,
-        Self::Operands,
+        Self::CustomResources,
     ];
 
     pub(crate) fn for_object(id: &ObjectId) -> Self {
@@ -40,10 +40,10 @@ impl Stage {
             ("rbac.authorization.k8s.io", "RoleBinding" | "ClusterRoleBinding") => Self::Bindings,
             ("apps" | "batch" | "autoscaling", _) | ("", "Pod" | "ReplicationController") => Self::Workloads,
             ("admissionregistration.k8s.io" | "apiregistration.k8s.io", _) => Self::Extensions,
-            ("networking.k8s.io", "Ingress") => Self::Operands,
+            ("networking.k8s.io", "Ingress") => Self::CustomResources,
             _ if crate::release::is_release(id) => Self::Releases,
             _ if id.is_built_in() => Self::Dependencies,
-            _ => Self::Operands,
+            _ => Self::CustomResources,
         }
     }
 }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operator_outlives_its_objects_and_its_permissions_outlive_it() {
+    fn deletes_in_reverse_dependency_order() {
         let deletion = [
             ("gateway.networking.k8s.io/v1", "Gateway"),
             ("helm.sh/v1", "Release"),

@@ -198,16 +198,16 @@ fn join_messages(problems: &[impl ToString]) -> String {
 /// Tombolo's additional fields drops them, so they alone do not cause a write.
 pub fn status_patch(description: &Value, status: Value) -> Option<Value> {
     let old = &description["status"];
-    let knows_conditions = old.get("conditions").is_some();
-    let known = if knows_conditions {
+    let has_conditions = old.get("conditions").is_some();
+    let storable = if has_conditions {
         status.clone()
     } else {
         without_generations(status.clone())
     };
     let differs = ["phase", "reason", "manifestStatuses"]
         .into_iter()
-        .any(|field| empty_as_null(&old[field]) != empty_as_null(&known[field]));
-    let conditions_differ = knows_conditions
+        .any(|field| empty_as_null(&old[field]) != empty_as_null(&storable[field]));
+    let conditions_differ = has_conditions
         && ["conditions", "observedGeneration"]
             .into_iter()
             .any(|field| old[field] != status[field]);

@@ -93,7 +93,7 @@ pub fn entries(description: &Value) -> (Vec<DesiredEntry>, Vec<Problem>) {
     let mut problems = Vec::new();
     for (index, raw) in entry::raw(description).iter().enumerate() {
         match Entry::read(raw) {
-            Err(why) => problems.push(Problem::Undecodable { index, cause: why }),
+            Err(cause) => problems.push(Problem::Undecodable { index, cause }),
             Ok(entry) => {
                 let id = ObjectId::from_feed(&entry.feed());
                 all.retain(|other| !other.id.is_same_object(&id));
@@ -158,7 +158,7 @@ pub fn leftovers(
     all
 }
 
-/// Returns the reason to keep objects that only the member knows of, if any. Either a ManagedCluster in the namespace
+/// Returns the reason to keep objects that the hub has no record of, if any. Either a ManagedCluster in the namespace
 /// has the hold annotation, or there is none and the hub may not know the member yet.
 pub fn hold_reason(clusters: &[Value]) -> Option<&str> {
     if clusters.is_empty() {

@@ -21,7 +21,7 @@ use crate::plan::{self, ObjectId};
 use crate::{desired, release};
 
 /// The number of objects removed concurrently.
-const PARALLEL: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// The result of one attempt to remove an object.
 #[derive(Debug, Clone, PartialEq)]
@@ -69,7 +69,7 @@ pub struct Removal<'a> {
     pub(crate) ids: &'a [ObjectId],
     /// The Description that must own the objects, or `None` for any Description.
     pub(crate) owner: Option<&'a ObjectKey>,
-    /// The needs according to the caches. They suffice to keep an object, but never to delete one.
+    /// What the caches show to be needed. That suffices to keep an object, but never to delete one.
     pub(crate) needs: &'a Needs,
     pub(crate) confirmed: Confirmed<'a>,
     /// Returns whether an object was ever observed in the member. If not, being forbidden to read it does not block the
@@ -129,7 +129,7 @@ impl Removal<'_> {
                     let removing: Vec<_> = ids.map(|id| self.remove(id, discovery)).collect();
                     results.extend(
                         futures::stream::iter(removing)
-                            .buffered(PARALLEL)
+                            .buffered(CONCURRENCY)
                             .collect::<Vec<_>>()
                             .await,
                     );
@@ -326,8 +326,7 @@ fn served<'a>(discovery: &'a Discovery, kind: &Gvk) -> Option<&'a ApiResource> {
 
 /// Requests the deletion of an object, with its UID as a precondition. Does not wait for it to finish.
 pub(crate) async fn delete(member: &Client, resource: &ApiResource, live: &Value) -> Result<(), Error> {
-    // A workload that must not run twice has to exist until its last pod is gone. Only then may another cluster get
-    // it.
+    // A stateful workload must exist until its last pod is gone, because another cluster gets it once it is deleted.
     let propagation = if stateful::is_stateful_object(live) {
         Propagation::Foreground
     } else {

@@ -12,7 +12,7 @@ use crate::drift::{self, Record};
 use crate::{fields, finished, plan};
 
 /// Kinds that hold no state of their own, so that an edit of an immutable field can replace them.
-const REPLACEABLE: [&str; 11] = [
+const RECREATABLE_KINDS: [&str; 11] = [
     "ClusterRoleBinding",
     "ConfigMap",
     "CSIDriver",
@@ -88,12 +88,12 @@ pub(crate) fn is_edited(desired: &Desired, live: &Value) -> bool {
 
 /// Returns whether an object may be deleted and recreated after the member rejected its update.
 pub(crate) fn is_replaceable(desired: &Desired, rejection: &ApiError) -> bool {
-    // The share of a divided Job changes with the fleet, which is no reason to run it again.
-    let is_share = |cause: &machinery::Cause| cause.field == "spec.completions";
-    let is_redivided = !rejection.causes.is_empty() && rejection.causes.iter().all(is_share);
-    let by_kind = desired.id.is_built_in() && REPLACEABLE.contains(&desired.id.kind.kind.as_str());
+    // A divided Job's `completions` change with the fleet, which is no reason to run it again.
+    let is_completions = |cause: &machinery::Cause| cause.field == "spec.completions";
+    let only_completions = !rejection.causes.is_empty() && rejection.causes.iter().all(is_completions);
+    let by_kind = desired.id.is_built_in() && RECREATABLE_KINDS.contains(&desired.id.kind.kind.as_str());
     desired.has_annotation(annotations::RECREATE, "true")
-        || (by_kind && !is_redivided && !desired.has_annotation(annotations::RECREATE, "false"))
+        || (by_kind && !only_completions && !desired.has_annotation(annotations::RECREATE, "false"))
 }
 
 /// Returns whether server-side apply rejected an object that `kubectl apply` accepts: one with an unknown field or a
@@ -111,8 +111,8 @@ pub(crate) fn is_plain_edit(desired: &Desired, view: &Value) -> bool {
         && !fields::needs_history(&desired.object, view)
 }
 
-/// Whether an edit has to be patched in client-side first. Server-side apply does not remove a field that another manager
-/// owns too, and whoever installed an adopted object owns all that the template repeats.
+/// Whether an edit needs a client-side patch first. Server-side apply does not remove a field that has another manager,
+/// and the original manager of an adopted object co-owns every field that the template also sets.
 pub(crate) fn has_shared_fields(desired: &Desired, live: &Value) -> bool {
     let applied = meta::annotation(live, annotations::APPLIED_HASH);
     Origin::from_object(live) == Origin::Adopted && applied.is_some_and(|hash| hash != desired.hash)
@@ -122,7 +122,7 @@ pub(crate) fn has_shared_fields(desired: &Desired, live: &Value) -> bool {
 pub(crate) fn client_side_patch(configuration: &Value, live: &Value) -> (Patch, Value) {
     let original = desired::last_applied(live);
     let strategic = builtin::schema(&meta::gvk(configuration))
-        .filter(|_| !repeats_a_key(configuration) && !repeats_a_key(&original))
+        .filter(|_| !has_duplicate_key(configuration) && !has_duplicate_key(&original))
         .and_then(|schema| patch::strategic_diff(&original, configuration, live, schema).ok());
     let (kind, mut body) = match strategic {
         Some(body) => (Patch::Strategic, body),
@@ -136,18 +136,18 @@ pub(crate) fn client_side_patch(configuration: &Value, live: &Value) -> (Patch, 
 }
 
 /// Whether a list has two items that a strategic merge patch could not tell apart.
-fn repeats_a_key(value: &Value) -> bool {
+fn has_duplicate_key(value: &Value) -> bool {
     let Some(list) = value.as_array() else {
         return value
             .as_object()
-            .is_some_and(|map| map.values().any(repeats_a_key));
+            .is_some_and(|map| map.values().any(has_duplicate_key));
     };
     let key = |item: &Value| {
         let mut keys = ["mountPath", "containerPort", "port", "name"].into_iter();
         keys.find_map(|key| item.get(key).map(Value::to_string))
     };
     let mut seen = std::collections::BTreeSet::new();
-    list.iter().filter_map(key).any(|key| !seen.insert(key)) || list.iter().any(repeats_a_key)
+    list.iter().filter_map(key).any(|key| !seen.insert(key)) || list.iter().any(has_duplicate_key)
 }
 
 #[cfg(test)]
@@ -175,18 +175,18 @@ mod tests {
     }
 
     #[test]
-    fn steps_of_one_object() {
+    fn chooses_the_step_for_a_live_object() {
         let desired = widget(&json!({"a": 1}), "app");
         let applied = |spec: Value, owner| widget(&spec, owner).configuration(None);
-        let good = applied(json!({"a": 1}), "app");
+        let in_sync = applied(json!({"a": 1}), "app");
         let changed = |pointer: &str, field: &str, value: Value| {
-            let mut live = good.clone();
+            let mut live = in_sync.clone();
             live.pointer_mut(pointer).unwrap()[field] = value;
             live
         };
         let other = ObjectKey::new("edge", "other");
         for (live, others_exist, expected) in [
-            (good.clone(), true, Step::InSync),
+            (in_sync.clone(), true, Step::InSync),
             (changed("/spec", "a", json!(2)), true, Step::Write),
             (applied(json!({"a": 1, "removed": 1}), "app"), true, Step::Write),
             (changed("/metadata", "annotations", json!({})), true, Step::Write),
@@ -221,7 +221,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_client_side_patch_leaves_nothing_to_do(before in object(), spec in object(), others in object()) {
+        fn a_client_side_patch_converges(before in object(), spec in object(), others in object()) {
             let mut live = widget(&before, "app").configuration(None);
             live["spec"] = others;
             let desired = widget(&spec, "app");
@@ -232,7 +232,7 @@ mod tests {
         }
 
         #[test]
-        fn additions_are_no_drift(spec in object(), added in object()) {
+        fn added_fields_are_not_drift(spec in object(), added in object()) {
             let desired = widget(&spec, "app");
             let mut live = desired.configuration(None);
             live["more"] = added.clone();

@@ -92,7 +92,7 @@ impl Watches {
         let statuses = Arc::new(Statuses::default());
         let recorded = Arc::clone(&statuses);
         // Subscribers may skip states, but this callback sees each one.
-        let read = move |view: Value| {
+        let transform = move |view: Value| {
             let id = ObjectId::from_object(&view);
             if finished::runs_once(&id) && plan::owner(&view).is_some() {
                 let status = finished::observed_status(&view);
@@ -100,7 +100,7 @@ impl Watches {
             }
             view
         };
-        let cache = Cache::start_with_transform(self.member.clone(), resource, options, read);
+        let cache = Cache::start_with_transform(self.member.clone(), resource, options, transform);
         let mut changes = cache.subscribe();
         let queue = self.queue.clone();
         let stop = CancellationToken::new();

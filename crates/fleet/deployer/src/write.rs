@@ -130,11 +130,12 @@ impl<'a> Writer<'a> {
     async fn server_side(&self, mut configuration: Value, live: Option<&Value>) -> Result<Value, Error> {
         if let Some(live) = live {
             let mut version = meta::resource_version(live).to_owned();
-            if let Some(managed) = fields::take_over(&configuration, live) {
+            if let Some(managed) = fields::migrate_managed_fields(&configuration, live) {
                 let body = json!({"metadata": {"resourceVersion": version, "managedFields": managed}});
                 meta::resource_version(&self.patch(Patch::Merge, &body).await?).clone_into(&mut version);
             }
-            // The configuration holds values that were read from this very state, such as the object's origin.
+            // Add preconditions, because the configuration has values from this version of the object, such as its
+            // origin.
             meta::set_text(&mut configuration, "uid", meta::uid(live));
             meta::set_text(&mut configuration, "resourceVersion", &version);
         }
@@ -153,7 +154,7 @@ impl<'a> Writer<'a> {
             return Err(rejected());
         }
         if !step::is_edited(desired, live) {
-            // An earlier agent applied this template with state that is now omitted and cannot be removed.
+            // An older agent applied this template with immutable server-side fields that are now omitted.
             let mut markers = json!({});
             desired.mark(&mut markers, Some(live));
             return self.patch(Patch::Merge, &markers).await.map_err(|_| rejected());

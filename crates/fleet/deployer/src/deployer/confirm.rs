@@ -1,4 +1,4 @@
-//! Runs a [`Removal`] that is confirmed against the hub's current state.
+//! Runs a [`Removal`], and checks the hub's current state before it deletes anything.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,7 +158,7 @@ impl Deployer {
     }
 
     /// Requeues the removals that may have waited for a Description's objects or releases.
-    pub(super) fn wake_waiting(&self, changed: &ObjectKey) {
+    pub(super) fn requeue_waiting(&self, changed: &ObjectKey) {
         let base = base_name(&changed.name);
         let siblings = base.into_iter().flat_map(description_names);
         let siblings = siblings.map(|name| ObjectKey::new(&*changed.namespace, name));

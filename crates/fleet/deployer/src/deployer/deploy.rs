@@ -20,7 +20,7 @@ use crate::plan::{self, DesiredEntry, ObjectId};
 use crate::{fields, finished};
 
 /// The number of a Description's objects that are applied concurrently.
-const PARALLEL: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// The results of one pass over the desired objects.
 #[derive(Default)]
@@ -206,10 +206,13 @@ impl Deployer {
                 };
                 applying.push(self.apply_one(desired, resource, description, previous.remove(id), yielding));
             }
-            let results: Vec<_> = futures::stream::iter(applying).buffered(PARALLEL).collect().await;
+            let results: Vec<_> = futures::stream::iter(applying)
+                .buffered(CONCURRENCY)
+                .collect()
+                .await;
             for (Desired { id, .. }, result) in results {
                 // A namespace that has another owner, or that another writer keeps changing, still exists.
-                let is_usable = |it: &Problem| {
+                let is_benign = |it: &Problem| {
                     matches!(
                         it,
                         Problem::OwnedByAnother { .. }
@@ -217,7 +220,7 @@ impl Deployer {
                             | Problem::FieldsDropped { .. }
                     )
                 };
-                if stage == Stage::Namespaces && !result.problem.as_ref().is_none_or(is_usable) {
+                if stage == Stage::Namespaces && !result.problem.as_ref().is_none_or(is_benign) {
                     failed_namespaces.insert(&id.key.name);
                 }
                 if let Some(delay) = result

@@ -64,7 +64,7 @@ impl Deployer {
         }));
         let manifests = json!(outcome::manifest_statuses(&observed, description));
         if description["status"]["manifestStatuses"] == manifests {
-            self.remember_reported(key, description);
+            self.record_reported(key, description);
         } else {
             self.patch_status(key, &json!({"status": {"manifestStatuses": manifests}}))
                 .await?;

@@ -88,7 +88,7 @@ impl Orphans {
         }
     }
 
-    /// Records that a Description's objects `ids` are all dealt with, so that its deletion adds no orphans.
+    /// Records that a Description's objects `ids` are removed or released, so that its deletion adds no orphans.
     pub(super) fn release(&self, key: &ObjectKey, description: &Value, ids: &[ObjectId]) {
         self.forget(key, ids);
         self.lock().released.insert(meta::uid(description).to_owned());
@@ -276,7 +276,7 @@ impl Deployer {
         Ok(RemovalCandidates { ids, held })
     }
 
-    /// Returns whether objects that only the member knows of must be kept, and reports them if so. The hub is queried
+    /// Returns whether objects that the hub has no record of must be kept, and reports them if so. The hub is queried
     /// after the Description was read, so that both responses come from the same hub.
     async fn hold(&self, key: &ObjectKey, ids: &[ObjectId]) -> Result<bool, kubeio::Error> {
         let namespace = self.config.namespace.as_str();
@@ -310,7 +310,7 @@ impl Deployer {
         self.orphans.forget(key, ids);
         self.applier.watches.set(key, &BTreeMap::new());
         if !ids.is_empty() {
-            self.wake_waiting(key);
+            self.requeue_waiting(key);
         }
         Outcome::Done
     }
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn remembers_what_descriptions_leave_behind() {
+    fn records_the_orphans_of_deleted_descriptions() {
         let key = ObjectKey::new("ns", "app");
         let (one, two, helm) = (
             description("1", "Generic"),
@@ -355,12 +355,12 @@ mod tests {
             description("1", "Helm"),
         );
         for (case, old, new, released, expected) in [
-            ("comes", None, Some(&one), false, 0),
-            ("changes", Some(&one), Some(&one), false, 0),
-            ("goes", Some(&one), None, false, 1),
-            ("is replaced", Some(&one), Some(&two), false, 1),
-            ("goes when nothing is left", Some(&one), None, true, 0),
-            ("has no charts", Some(&helm), None, false, 0),
+            ("created", None, Some(&one), false, 0),
+            ("updated", Some(&one), Some(&one), false, 0),
+            ("deleted", Some(&one), None, false, 1),
+            ("replaced", Some(&one), Some(&two), false, 1),
+            ("deleted after cleanup", Some(&one), None, true, 0),
+            ("Helm without charts", Some(&helm), None, false, 0),
         ] {
             let orphans = Orphans::default();
             if released {
@@ -377,7 +377,7 @@ mod tests {
             let seen = orphans.get(&key);
             orphans.hold(&key, found.as_slice());
             orphans.forget(&key, &seen);
-            assert_eq!(orphans.get(&key), found.as_slice(), "what was found meanwhile");
+            assert_eq!(orphans.get(&key), found.as_slice(), "newer orphans remain");
             orphans.forget(&key, found.as_slice());
             assert!(orphans.lock().objects.is_empty());
         }

@@ -43,14 +43,14 @@ impl Deployer {
         match outcome::status_patch(&current, status) {
             Some(patch) => self.patch_status(key, &patch).await,
             None => {
-                self.remember_reported(key, &current);
+                self.record_reported(key, &current);
                 Ok(())
             }
         }
     }
 
     /// Remembers the `manifestStatuses` of a Description or status patch as this deployer's view of the member.
-    pub(super) fn remember_reported(&self, key: &ObjectKey, description: &Value) {
+    pub(super) fn record_reported(&self, key: &ObjectKey, description: &Value) {
         let hash = hash_of(&description["status"]["manifestStatuses"]);
         let mut reported = self.reported.locked();
         if reported.get(key).is_none_or(|it| it.hash != hash) {
@@ -72,7 +72,7 @@ impl Deployer {
 
     pub(super) async fn patch_status(&self, key: &ObjectKey, patch: &Value) -> Result<(), kubeio::Error> {
         // Remember it first, because the watch event may arrive before the response.
-        self.remember_reported(key, patch);
+        self.record_reported(key, patch);
         let response = self
             .config
             .hub

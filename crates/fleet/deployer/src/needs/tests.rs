@@ -19,21 +19,21 @@ fn created(kind: &str, namespace: &str, name: &str) -> Value {
         "metadata": {"namespace": namespace, "name": name, "annotations": {ORIGIN: "created"}}})
 }
 
-fn claim() -> Value {
+fn pvc() -> Value {
     created("PersistentVolumeClaim", "shop", "data")
 }
 
-fn with(mut object: Value, changes: &Value) -> Value {
+fn merged(mut object: Value, changes: &Value) -> Value {
     merge_patch(&mut object, changes);
     object
 }
 
-/// Returns a Subscription that feeds the claim to clusters labelled `env=ENV`.
+/// Returns a Subscription that delivers the PVC to clusters labelled `env=ENV`.
 fn subscription(name: &str, env: &str, changes: &Value) -> Value {
     let subscription = json!({"metadata": {"namespace": "default", "name": name, "uid": name}, "spec": {
         "subscribers": [{"clusterAffinity": {"matchLabels": {"env": env}}}],
-        "feeds": [ObjectId::from_object(&claim()).to_json()]}});
-    with(subscription, changes)
+        "feeds": [ObjectId::from_object(&pvc()).to_json()]}});
+    merged(subscription, changes)
 }
 
 fn deleting() -> Value {
@@ -55,8 +55,8 @@ impl Hub {
         Self {
             cluster: json!({"metadata": {"namespace": "ns", "name": "c", "labels": {"env": "b"}}}),
             subscriptions: subscriptions.to_vec(),
-            base: with(base, &deleting()),
-            descriptions: vec![with(
+            base: merged(base, &deleting()),
+            descriptions: vec![merged(
                 json!({"metadata": {"namespace": "ns", "name": OWNER}}),
                 &deleting(),
             )],
@@ -105,7 +105,7 @@ fn keeps_objects_that_a_subscription_still_needs() {
     let bound = json!({"status": {"bindingClusters": ["ns/c"]}});
     let dividing =
         json!({"spec": {"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Static"}}});
-    let divided = with(
+    let divided = merged(
         dividing.clone(),
         &json!({"status": {"specHash": 1, "bindingClusters": []}}),
     );
@@ -122,7 +122,7 @@ fn keeps_objects_that_a_subscription_still_needs() {
         ("b", "b", &dividing, "", "hold"),
         ("b", "b", &divided, "", "wait"),
         ("b", "b", &divided, TAINT_UNSCHEDULABLE, "hold"),
-        // The member was relabelled and labelled back.
+        // The member's label was changed and then restored.
         ("a", "b", &none, "", "hold"),
         // Its replicas have failed over.
         ("a", "b", &divided, TAINT_UNSCHEDULABLE, "delete"),
@@ -131,7 +131,7 @@ fn keeps_objects_that_a_subscription_still_needs() {
         if !taint.is_empty() {
             hub.cluster["spec"] = json!({"taints": [{"key": taint, "effect": "NoSchedule"}]});
         }
-        for live in [claim(), created("Namespace", "", "shop")] {
+        for live in [pvc(), created("Namespace", "", "shop")] {
             assert_eq!(
                 hub.decide(&live),
                 expected,
@@ -139,7 +139,7 @@ fn keeps_objects_that_a_subscription_still_needs() {
             );
         }
         merge_patch(&mut hub.cluster, &deleting());
-        assert_eq!(hub.decide(&claim()), "delete");
+        assert_eq!(hub.decide(&pvc()), "delete");
     }
 }
 
@@ -147,7 +147,7 @@ fn keeps_objects_that_a_subscription_still_needs() {
 fn deletes_a_feed_that_a_description_drops_on_purpose() {
     let version = |name: &str| json!({"metadata": {"annotations": {VERSION: name}}});
     let live = json!({"metadata": {"deletionTimestamp": null}});
-    let overridden = with(
+    let overridden = merged(
         live.clone(),
         &json!({"metadata": {"annotations": {OVERRIDES: "rename"}}}),
     );
@@ -165,30 +165,30 @@ fn deletes_a_feed_that_a_description_drops_on_purpose() {
         ("renamed by an override", json!({}), overridden, "delete"),
     ] {
         let mut hub = Hub::new(&[subscription("a", "b", &json!({}))]);
-        hub.base = with(with(hub.base, &live), &base);
+        hub.base = merged(merged(hub.base, &live), &base);
         merge_patch(&mut hub.descriptions[0], &description);
-        assert_eq!(hub.decide(&claim()), expected, "{case}");
+        assert_eq!(hub.decide(&pvc()), expected, "{case}");
     }
 }
 
 #[test]
 fn keep_on_a_subscription_or_cluster_releases_everything() {
     let keep = json!({"metadata": {"annotations": {KEEP: "true"}}});
-    let hub = Hub::new(&[subscription("a", "b", &with(keep.clone(), &deleting()))]);
-    assert_eq!(hub.decide(&claim()), "release");
+    let hub = Hub::new(&[subscription("a", "b", &merged(keep.clone(), &deleting()))]);
+    assert_eq!(hub.decide(&pvc()), "release");
     let mut hub = Hub::new(&[subscription("b", "other", &keep)]);
-    assert_eq!(hub.decide(&claim()), "delete");
+    assert_eq!(hub.decide(&pvc()), "delete");
     merge_patch(&mut hub.cluster, &keep);
-    assert_eq!(hub.decide(&claim()), "release");
+    assert_eq!(hub.decide(&pvc()), "release");
 }
 
 #[test]
-fn keep_counts_before_it_has_reached_the_member() {
+fn keep_applies_before_it_reaches_the_member() {
     let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "name": "db"});
     let mut hub = Hub::new(&[]);
-    let listed = json!([ObjectId::from_object(&claim()).to_json(), chart]).to_string();
+    let listed = json!([ObjectId::from_object(&pvc()).to_json(), chart]).to_string();
     meta::set_annotation(&mut hub.descriptions[0], distribution::kept::ANNOTATION, &listed);
-    assert_eq!([hub.decide(&claim()), hub.decide(&release())], ["release"; 2]);
+    assert_eq!([hub.decide(&pvc()), hub.decide(&release())], ["release"; 2]);
     assert_eq!(hub.decide(&created("Secret", "shop", "data")), "delete");
 }
 
@@ -213,8 +213,8 @@ fn a_release_is_held_and_handed_over_like_an_object() {
 }
 
 #[test]
-fn custom_objects_go_before_releases_and_releases_before_the_rest() {
-    let vault = with(
+fn deletes_custom_resources_then_releases_then_the_rest() {
+    let vault = merged(
         created("Vault", "default", "v"),
         &json!({"apiVersion": "example.com/v1"}),
     );
@@ -226,9 +226,9 @@ fn custom_objects_go_before_releases_and_releases_before_the_rest() {
             {"apiVersion": "v1", "kind": "Description", "name": "a-xxxxx-helm", "uid": "u", "controller": true}]},
         "spec": {"releaseName": "db", "targetNamespace": "shop"}, "status": {"namespace": "shop"}}));
     assert_eq!(hub.decide(&vault), "delete");
-    assert_eq!(hub.decide(&claim()), "wait");
+    assert_eq!(hub.decide(&pvc()), "wait");
     assert_eq!(hub.decide(&created("Namespace", "", "shop")), "wait");
-    assert_eq!(hub.decide_for("b-xxxxx-generic", &claim()), "delete");
+    assert_eq!(hub.decide_for("b-xxxxx-generic", &pvc()), "delete");
     assert_eq!(
         hub.decide_for("b-xxxxx-generic", &created("Namespace", "", "shop")),
         "defer"

@@ -42,14 +42,14 @@ fn reports_undecodable_entries_by_index() {
 }
 
 #[test]
-fn the_later_of_two_entries_counts() {
+fn the_last_duplicate_entry_wins() {
     let (objects, _) = entries(&description(&[deployment(1), deployment(5)]));
     assert_eq!(objects.len(), 1);
     assert_eq!(objects[0].entry, Entry::Object(deployment(5)));
 }
 
 #[test]
-fn leftovers_are_found_by_record_and_by_mark_and_kept_apart_by_kind() {
+fn finds_leftovers_in_the_status_and_among_owned_objects() {
     let feed = |api: &str, kind: &str, name: &str| json!({"apiVersion": api, "kind": kind, "namespace": "shop", "name": name});
     let mut description = description(&[deployment(1)]);
     description["status"]["manifestStatuses"] = json!([
@@ -62,12 +62,12 @@ fn leftovers_are_found_by_record_and_by_mark_and_kept_apart_by_kind() {
         kind: Gvk::new("v1", "ConfigMap"),
         key: ObjectKey::new("shop", "c"),
     }];
-    let left: Vec<String> = leftovers(&description, owned, &desired)
+    let actual: Vec<String> = leftovers(&description, owned, &desired)
         .iter()
         .map(ToString::to_string)
         .collect();
     assert_eq!(
-        left,
+        actual,
         ["StatefulSet shop/web", "Service shop/old", "ConfigMap shop/c"]
     );
 }

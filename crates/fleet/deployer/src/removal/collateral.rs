@@ -12,11 +12,11 @@ use crate::disposal::{self, Disposal, KeepReason, Needs};
 use crate::plan::ObjectId;
 use crate::{release, scan};
 
-/// How far a chain of owners is followed.
+/// The maximum number of owner references to follow.
 const OWNER_DEPTH: usize = 8;
 
 impl Removal<'_> {
-    /// Returns the reason to keep a namespace or CRD for the sake of objects that would be deleted with it.
+    /// Returns the reason to keep a namespace or CRD, if deleting it would cascade to objects that must stay.
     pub(super) async fn collateral(
         &self,
         live: &Value,
@@ -24,15 +24,15 @@ impl Removal<'_> {
         discovery: &Discovery,
     ) -> Result<Option<KeepReason>, Error> {
         if ObjectId::from_object(live).is("", "Namespace") {
-            self.annotated_in(meta::name(live), discovery).await
+            self.find_kept_object(meta::name(live), discovery).await
         } else {
-            self.foreign_instance(live, needs, discovery).await
+            self.find_live_instance(live, needs, discovery).await
         }
     }
 
     /// Finds an object with a keep annotation in a namespace, whoever created it, among the kinds that the deployer may
     /// list.
-    async fn annotated_in(
+    async fn find_kept_object(
         &self,
         namespace: &str,
         discovery: &Discovery,
@@ -80,12 +80,12 @@ impl Removal<'_> {
         let live = self.get_owned(&kubernetes::NAMESPACES, &id.key).await?;
         Ok(
             live.is_some_and(|live| disposal::decide(&live, needs) == Disposal::Delete)
-                && self.annotated_in(namespace, discovery).await?.is_none(),
+                && self.find_kept_object(namespace, discovery).await?.is_none(),
         )
     }
 
     /// Returns the reason to keep a CRD, if deleting it would delete an object that is not being deleted anyway.
-    async fn foreign_instance(
+    async fn find_live_instance(
         &self,
         live: &Value,
         needs: &Needs,
