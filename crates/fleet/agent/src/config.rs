@@ -145,16 +145,16 @@ impl Gates {
     /// # Errors
     /// For the first invalid pair.
     pub fn parse(text: &str) -> Result<Self, GateError> {
-        let own = [
+        let known = [
             "AppPusher",
             "MultiClusterService",
             "Predictor",
             "Recovery",
             "SocketConnection",
         ];
-        let set = gates::parse(text, &own)?;
+        let overrides = gates::parse(text, &known)?;
         let default = Self::default();
-        let gate = |name, default| set.get(name).copied().unwrap_or(default);
+        let gate = |name, default| overrides.get(name).copied().unwrap_or(default);
         Ok(Self {
             socket_connection: gate("SocketConnection", default.socket_connection),
             app_pusher: gate("AppPusher", default.app_pusher),
@@ -461,8 +461,8 @@ mod tests {
     }
 
     #[test]
-    fn gates_are_read_by_their_clusternet_names() {
-        let on = |text: &str| -> String {
+    fn parses_clusternets_gate_names() {
+        let enabled = |text: &str| -> String {
             let gates = Gates::parse(text).map_err(|error| error.to_string());
             gates.map_or_else(
                 |error| error,
@@ -475,7 +475,7 @@ mod tests {
                         (gates.multi_cluster_service, "M"),
                     ]
                     .into_iter()
-                    .filter_map(|(on, letter)| on.then_some(letter))
+                    .filter_map(|(enabled, letter)| enabled.then_some(letter))
                     .collect()
                 },
             )
@@ -499,7 +499,7 @@ mod tests {
                 "--feature-gates: unknown feature gate \"Push\"; this role has AppPusher, MultiClusterService, Predictor, Recovery, SocketConnection",
             ),
         ] {
-            assert_eq!(on(text), expected, "{text:?}");
+            assert_eq!(enabled(text), expected, "{text:?}");
         }
     }
 

@@ -39,7 +39,7 @@ struct Token {
     ca: Vec<u8>,
     account_uid: String,
     /// The period in which the token needs no renewal, or `None` if it lasts as long as its Secret. It has a start
-    /// because the token is not valid yet if the clock is set back to before it was issued.
+    /// because the clock can be set back to before the token was issued.
     fresh: Option<Range<Timestamp>>,
 }
 
@@ -235,7 +235,7 @@ fn published_secret(config: &Config, cluster_id: &str, namespace: &str, token: &
     })
 }
 
-/// Returns the updated Secret, or `None` if it is up to date, frozen or being deleted.
+/// Returns the updated Secret, or `None` if it is up to date, terminating or has opted out of auto-update.
 fn update(current: &Value, desired: Value) -> Option<Value> {
     let frozen = meta::annotation(current, annotations::AUTO_UPDATE) != Some("true");
     if frozen || meta::is_deleting(current) || current["data"] == desired["data"] {

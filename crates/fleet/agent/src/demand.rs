@@ -23,7 +23,7 @@ impl Source for HubDemand {
                 Ok(response) => serde_json::from_value(response)
                     .map(Some)
                     .map_err(|error| error.to_string()),
-                // The controllers of Clusternet and of earlier releases do not grant it, and their hubs do not serve it.
+                // Clusternet's hub and older releases neither serve this subresource nor grant access to it.
                 Err(error) if error.is_forbidden() || error.is_not_found() => Ok(None),
                 Err(error) => match payloads::features(&self.client).await {
                     Some(features) if !features.contains(&proxies::DEMAND_FEATURE) => Ok(None),

@@ -14,8 +14,8 @@ use crate::hub::{Credential, HubConnector};
 use crate::registration::Membership;
 
 /// The tolerance for token lifetimes, which API servers round.
-const SLACK: SignedDuration = SignedDuration::from_mins(1);
-/// The shortest capped token that can be renewed in time. kube-apiserver allows no lower cap.
+const TOLERANCE: SignedDuration = SignedDuration::from_mins(1);
+/// The shortest lifetime that is accepted from a hub that caps tokens. kube-apiserver allows no lower cap.
 const MIN_CAPPED_LIFETIME: Duration = Duration::from_hours(1);
 /// The delay before retrying to report the expiry.
 const RETRY: Duration = Duration::from_mins(1);
@@ -34,7 +34,7 @@ impl Claims {
     /// Returns `None` unless the token is a ServiceAccount token.
     pub(crate) fn parse(token: &str) -> Option<Self> {
         let payload = token.split('.').nth(1)?;
-        let mut standard: String = payload
+        let mut base64: String = payload
             .chars()
             .map(|c| match c {
                 '-' => '+',
@@ -42,10 +42,10 @@ impl Claims {
                 other => other,
             })
             .collect();
-        while !standard.len().is_multiple_of(4) {
-            standard.push('=');
+        while !base64.len().is_multiple_of(4) {
+            base64.push('=');
         }
-        let claims: Value = serde_json::from_slice(&secret::decode(&json!(standard))?).ok()?;
+        let claims: Value = serde_json::from_slice(&secret::decode(&json!(base64))?).ok()?;
         let (namespace, account) = claims["sub"]
             .as_str()?
             .strip_prefix("system:serviceaccount:")?
@@ -66,7 +66,7 @@ impl Claims {
         };
         let duration = expires_at.duration_since(self.issued_at);
         let desired = SignedDuration::try_from(lifetime).unwrap_or(SignedDuration::MAX);
-        let limit = desired.checked_add(SLACK).unwrap_or(desired);
+        let limit = desired.checked_add(TOLERANCE).unwrap_or(desired);
         duration > limit || now.duration_since(self.issued_at) >= duration / 2
     }
 
@@ -74,7 +74,7 @@ impl Claims {
     fn lasts(&self, lifetime: Duration) -> bool {
         let desired = SignedDuration::try_from(lifetime).unwrap_or(SignedDuration::MAX);
         self.expires_at
-            .is_some_and(|expires_at| expires_at.duration_since(self.issued_at) >= desired - SLACK)
+            .is_some_and(|expires_at| expires_at.duration_since(self.issued_at) >= desired - TOLERANCE)
     }
 }
 
@@ -144,14 +144,14 @@ pub(crate) async fn with_rotated_ca(
     current: &Membership,
     request: &Value,
 ) -> Result<Option<Membership>, kubeio::Error> {
-    let offered = secret::decode(&request["status"]["caCertificate"]).filter(|pem| !pem.is_empty());
-    if offered.is_none() || offered == current.credential.ca {
+    let published = secret::decode(&request["status"]["caCertificate"]).filter(|pem| !pem.is_empty());
+    if published.is_none() || published == current.credential.ca {
         return Ok(None);
     }
     let membership = Membership {
         credential: Credential {
             token: current.credential.token.clone(),
-            ca: offered,
+            ca: published,
         },
         ..current.clone()
     };
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_renewed_at_half_of_its_life() {
+    fn renews_a_token_at_half_its_lifetime() {
         let at = |second| Timestamp::from_second(second).unwrap();
         for (issued_at, expires_at, lifetime, now, expected) in [
             (0, None, 3_600, 0, true),

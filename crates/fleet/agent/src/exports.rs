@@ -62,9 +62,9 @@ impl Exports {
         }
     }
 
-    /// Serves exports, or withdraws them if `service` is off. Returns when `stop` is cancelled.
-    pub(crate) async fn run(self, service: FeatureGate, stop: &CancellationToken) {
-        match service {
+    /// Serves exports, or withdraws them if `gate` is off. Returns when `stop` is cancelled.
+    pub(crate) async fn run(self, gate: FeatureGate, stop: &CancellationToken) {
+        match gate {
             FeatureGate::On => self.serve(stop).await,
             FeatureGate::Off => self.withdraw().await,
         }
@@ -81,11 +81,11 @@ impl Exports {
             return;
         }
         let copies = CacheOptions {
-            project: trimmed,
+            project: strip_managed,
             ..CacheOptions::namespace(&self.namespace)
         };
         let informers = Informers {
-            exports: self.watch(&mcs::SERVICE_EXPORTS, trimmed),
+            exports: self.watch(&mcs::SERVICE_EXPORTS, strip_managed),
             copies: Cache::start(self.hub.clone(), kubernetes::ENDPOINT_SLICES, copies),
             member: Mutex::new(None),
         };
@@ -130,15 +130,15 @@ impl Exports {
     /// Starts the member's watches if an export exists, and stops them otherwise.
     fn update_watches(&self, informers: &Informers, events: &mut BoxStream<'static, Change>) {
         let mut member = informers.member.locked();
-        let any = !informers.exports.list().is_empty();
-        if any && member.is_none() {
+        let has_exports = !informers.exports.list().is_empty();
+        if has_exports && member.is_none() {
             let sources = MemberCaches {
                 services: self.watch(&kubernetes::SERVICES, service_view),
                 slices: self.watch(&kubernetes::ENDPOINT_SLICES, slice_view),
             };
             *events = stream::select(changes(&sources.services), changes(&sources.slices)).boxed();
             *member = Some(sources);
-        } else if !any {
+        } else if !has_exports {
             *member = None;
             *events = stream::pending().boxed();
         }
@@ -255,7 +255,7 @@ impl Exports {
                         Ok(()) | Err(_) => {}
                     }
                 }
-                Action::Apply { .. } => unreachable!("the plans of exports create and patch"),
+                Action::Apply { .. } => unreachable!("export plans contain no Apply"),
                 // Exports report through their conditions.
                 Action::Event { .. } => {}
             }
@@ -281,10 +281,10 @@ impl Exports {
             .filter(|it| meta::label(it, labels::CREATED_BY) == Some(labels::CREATED_BY_AGENT))
             .filter_map(|it| ServiceId::from_labels(it))
             .collect();
-        let served = exports
+        let with_finalizer = exports
             .iter()
             .filter(|it| meta::has_finalizer(it, finalizers::APP));
-        ids.extend(served.map(|it| ServiceId::new(meta::namespace(it), meta::name(it))));
+        ids.extend(with_finalizer.map(|it| ServiceId::new(meta::namespace(it), meta::name(it))));
         let mut done = true;
         for id in &ids {
             let plan = export::plan(&View {
@@ -368,8 +368,7 @@ fn slice_view(mut slice: Value) -> Value {
     })
 }
 
-/// Drops `managedFields`.
-fn trimmed(mut object: Value) -> Value {
+fn strip_managed(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("managedFields");
     object
 }

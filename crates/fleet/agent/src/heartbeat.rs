@@ -282,7 +282,7 @@ impl Heartbeat {
                          up`"
                     );
                 }),
-                done => done?,
+                result => result?,
             }
         }
         Ok(())

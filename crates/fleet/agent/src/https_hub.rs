@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_returned_ca_is_added_to_what_was_trusted_before() {
+    fn adds_the_returned_ca_to_the_trusted_ones() {
         for (configured, returned, expected) in [
             (None, None, Trust::System),
             (None, Some(""), Trust::System),

@@ -15,19 +15,19 @@ pub fn clone_remedy(config: &Config) -> String {
     )
 }
 
-/// The cluster's id: the UID of the agent's Lease, unless the Lease names an older one.
+/// Returns the cluster ID: the UID of the agent's Lease, unless an annotation on the Lease holds a legacy ID.
 pub fn cluster_id(lease: &Value) -> &str {
     meta::annotation(lease, annotations::LEGACY_CLUSTER_ID)
         .filter(|id| !id.is_empty())
         .unwrap_or_else(|| meta::uid(lease))
 }
 
-/// The cluster's name: the one given, else that of an earlier request, else the prefix and five random characters.
-pub fn cluster_name(given: Option<&str>, earlier_request: Option<&Value>, prefix: &str, env: &Env) -> String {
-    let earlier = earlier_request
-        .and_then(|request| meta::label(request, labels::CLUSTER_NAME))
+/// Returns the configured cluster name, else that of an existing request, else the prefix and five random characters.
+pub fn cluster_name(configured: Option<&str>, request: Option<&Value>, prefix: &str, env: &Env) -> String {
+    let previous = request
+        .and_then(|it| meta::label(it, labels::CLUSTER_NAME))
         .filter(|name| !name.is_empty());
-    match given.or(earlier) {
+    match configured.or(previous) {
         Some(name) => name.to_owned(),
         None => format!("{prefix}-{}", env.suffix(api::names::SUFFIX_LENGTH)),
     }
@@ -39,7 +39,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_lease_is_the_identity() {
+    fn the_id_comes_from_the_lease() {
         let mut lease = json!({"metadata": {"uid": "u-1"}});
         assert_eq!(cluster_id(&lease), "u-1");
         lease["metadata"]["annotations"] = json!({"legacy-cluster-id": "old"});

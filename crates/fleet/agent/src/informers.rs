@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 pub(crate) struct Informers {
     member: Client,
     /// Whether the predictor needs pod requests. Otherwise pods are only counted.
-    predicts: bool,
+    has_predictor: bool,
     nodes: OnceLock<Cache>,
     pods: OnceLock<Cache>,
 }
 
 impl Informers {
-    pub(crate) fn new(member: Client, predicts: bool) -> Self {
+    pub(crate) fn new(member: Client, has_predictor: bool) -> Self {
         Self {
             member,
-            predicts,
+            has_predictor,
             nodes: OnceLock::new(),
             pods: OnceLock::new(),
         }
@@ -32,7 +32,7 @@ impl Informers {
     }
 
     pub(crate) fn pods(&self) -> &Cache {
-        let project: fn(Value) -> Value = if self.predicts {
+        let project: fn(Value) -> Value = if self.has_predictor {
             |pod| capacity::pod_view(&pod)
         } else {
             phase_view
@@ -80,7 +80,7 @@ mod tests {
     use crate::report;
 
     #[test]
-    fn a_node_keeps_what_the_report_and_the_predictor_read() {
+    fn the_node_projection_keeps_the_fields_that_are_read() {
         let node = |ready: &str, heartbeat: &str| {
             json!({
                 "metadata": {"name": "n", "labels": {"node.clusternet.io/zone": "z"}, "annotations": {"a": "b"}},

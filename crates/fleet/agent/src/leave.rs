@@ -214,8 +214,8 @@ async fn clean_up_hub(hub: &Client, cluster_id: &str, options: &LeaveOptions, re
     }
 }
 
-/// Keeps the hub and a running agent from deleting what the member is to keep. An agent that does not know the annotation
-/// loses its RBAC permissions on the hub instead, without which it starts no uninstall.
+/// Keeps the hub and a running agent from deleting the member's objects. For agents that ignore the `keep` annotation,
+/// it also revokes the RBAC permissions on the hub that an uninstall needs.
 async fn prevent_deletion(
     hub: &Client,
     cluster_id: &str,
@@ -237,7 +237,7 @@ async fn prevent_deletion(
             .await?;
     }
     let request = names::for_cluster(cluster_id);
-    // The request first, or the controllers would restore the binding.
+    // Delete the request first, or the controllers would restore the RoleBinding.
     for (resource, namespace, name) in [
         (&clusters::REGISTRATION_REQUESTS, None, request.as_str()),
         (
@@ -262,11 +262,11 @@ async fn remove_finalizer(hub: &Client, resource: &ApiResource, object: &Value) 
     if !meta::has_finalizer(object, finalizers::APP) {
         return Ok(());
     }
-    let rest: Vec<&str> = meta::finalizers(object)
+    let remaining: Vec<&str> = meta::finalizers(object)
         .filter(|finalizer| *finalizer != finalizers::APP)
         .collect();
     let namespace = Some(meta::namespace(object));
-    let patch = json!({"metadata": {"finalizers": rest}});
+    let patch = json!({"metadata": {"finalizers": remaining}});
     hub.patch(
         resource,
         namespace,

@@ -83,7 +83,7 @@ impl Metrics {
     /// Renders the metrics in the Prometheus text format, to be joined with those of other components.
     pub fn render(&self) -> String {
         let mut text = self.deployer.render();
-        encode_registry(&mut text, &self.registry).expect("a string takes every write");
+        encode_registry(&mut text, &self.registry).expect("writing to a String cannot fail");
         text
     }
 

@@ -65,7 +65,7 @@ impl Source for HubPayloads {
 pub(crate) async fn features(client: &Client) -> Option<Vec<&'static str>> {
     match client.get_path(&api_root()).await {
         Ok(resources) => Some(served(&resources)),
-        // No hub server serves this API group.
+        // The hub does not serve this API group.
         Err(error) if error.is_not_found() => Some(Vec::new()),
         Err(_) => None,
     }

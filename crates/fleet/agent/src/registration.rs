@@ -101,13 +101,13 @@ pub fn decision(request: &Value) -> Decision {
 
 /// The name under which a request was approved, if the agent is configured with another one.
 pub fn approved_under_other_name<'a>(config: &Config, request: &'a Value) -> Option<&'a str> {
-    let (given, approved) = (
+    let (configured, approved) = (
         config.cluster_name.as_deref()?,
         request["spec"]["clusterName"].as_str()?,
     );
-    // The label keeps the name that was asked for when somebody renames a pending request.
-    let is_own = given == approved || meta::label(request, labels::CLUSTER_NAME) == Some(given);
-    (request["status"]["result"] == "Approved" && !is_own).then_some(approved)
+    // The label keeps the requested name when an operator renames a pending request.
+    let is_same = configured == approved || meta::label(request, labels::CLUSTER_NAME) == Some(configured);
+    (request["status"]["result"] == "Approved" && !is_same).then_some(approved)
 }
 
 /// Builds the Secret that stores a membership in the member.
@@ -200,7 +200,7 @@ mod tests {
     fn approval_requires_a_credential() {
         assert_eq!(decision(&json!({})), Decision::Pending);
         let Decision::Approved(membership) = decision(&approved()) else {
-            panic!("approved")
+            panic!("expected Approved")
         };
         assert_eq!(membership.credential.token, "t");
         let mut withdrawn = approved();
@@ -226,16 +226,16 @@ mod tests {
     #[test]
     fn loads_a_membership_only_for_the_same_hub_and_cluster() {
         let Decision::Approved(membership) = decision(&approved()) else {
-            panic!("approved")
+            panic!("expected Approved")
         };
         let secret = credential_secret(&config(), "id-1", "edge-7", &membership);
         let mut expected = membership.clone();
         expected.cluster.clear();
         assert_eq!(load(&config(), "id-1", &secret), Some(expected));
         assert_eq!(load(&config(), "id-2", &secret), None);
-        let mut elsewhere = config();
-        elsewhere.hub_url = "https://other".to_owned();
-        assert_eq!(load(&elsewhere, "id-1", &secret), None);
+        let mut other_hub = config();
+        other_hub.hub_url = "https://other".to_owned();
+        assert_eq!(load(&other_hub, "id-1", &secret), None);
         let mut empty = secret;
         empty["data"]["token"] = json!("");
         assert_eq!(load(&config(), "id-1", &empty), None);

@@ -56,13 +56,13 @@ async fn check(
     if Claims::parse(&current.credential.token).is_some_and(|claims| claims.expires_at.is_some()) {
         return exchange::with_rotated_ca(connector, current, &request).await;
     }
-    let Decision::Approved(offered) = registration::decision(&request) else {
+    let Decision::Approved(published) = registration::decision(&request) else {
         return Ok(None);
     };
-    if offered.credential == current.credential {
+    if published.credential == current.credential {
         return Ok(None);
     }
-    // Verify the offered credential first. It may be the older one if the stored credential was replaced by hand.
-    let client = connector.connect(&offered.credential)?;
-    client.get(requests, None, &name).await.map(|_| Some(offered))
+    // Verify the published credential first. It may be the older one if the stored credential was replaced by hand.
+    let client = connector.connect(&published.credential)?;
+    client.get(requests, None, &name).await.map(|_| Some(published))
 }

@@ -27,7 +27,7 @@ const INITIAL_POLLS: [Duration; 4] = [
     Duration::from_secs(1),
 ];
 const POLL_PERIOD: Duration = names::RETRY_PERIOD;
-/// The reason for holding the objects that the hub does not know after a new registration.
+/// The reason for holding orphans after a cluster registers again.
 const WAS_MEMBER: &str = "the cluster was a member before, and registered again";
 
 /// The agent's access to its member cluster.
@@ -317,13 +317,13 @@ impl Agent {
             .map_err(Error::context("connect to the hub"))?
             .with_user_agent(names::AGENT);
         let requests = &clusters::REGISTRATION_REQUESTS;
-        let earlier = match client.get_opt(requests, None, request).await {
+        let existing = match client.get_opt(requests, None, request).await {
             Err(error) if error.is_unauthorized() => return Err(Error::TokenRejected(error)),
             // A token issued for one cluster may not read its request before that is decided.
             Err(error) if error.is_forbidden() => None,
             other => other.map_err(Error::context("read the registration request"))?,
         };
-        Ok((client, earlier))
+        Ok((client, existing))
     }
 
     /// Requests registration and waits for approval.
@@ -336,19 +336,19 @@ impl Agent {
             .as_ref()
             .and_then(|secret| registration::load(config, cluster_id, secret))
             .and_then(|membership| membership.credential.ca);
-        let (client, earlier) = match self.connect_bootstrap(stored_ca.clone(), &name).await {
-            // The hub may have been replaced, and only the operator's configuration has its CA.
+        let (client, existing) = match self.connect_bootstrap(stored_ca.clone(), &name).await {
+            // The hub may have been replaced, so retry with the configured CA only.
             Err(_) if stored_ca.is_some() => self.connect_bootstrap(None, &name).await?,
             result => result?,
         };
         let cluster_name = identity::cluster_name(
             config.cluster_name.as_deref(),
-            earlier.as_ref(),
+            existing.as_ref(),
             &config.cluster_name_prefix,
             &self.env,
         );
         let mut existed = false;
-        let mut request = match earlier {
+        let mut request = match existing {
             Some(request) => request,
             None => {
                 let mut request = registration::request(config, cluster_id, &cluster_name);
@@ -373,7 +373,7 @@ impl Agent {
                 Decision::Approved(membership) => {
                     let name = match membership.cluster.as_str() {
                         "" => &cluster_name,
-                        granted => granted,
+                        approved => approved,
                     };
                     self.store(cluster_id, name, &membership).await?;
                     tracing::info!(

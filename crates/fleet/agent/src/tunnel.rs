@@ -61,7 +61,7 @@ impl Targets {
                 .get_opt(&resource, Some("default"), "kubernetes")
                 .await
             {
-                Ok(found) if found.iter().flat_map(addresses).any(|own| own == address) => return true,
+                Ok(found) if found.iter().flat_map(addresses).any(|it| it == address) => return true,
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(error = %chain(&error), "the child does not say where its API server is");
@@ -195,7 +195,7 @@ mod tests {
         let mut config = Config::new("https://parent:6443", "abcdef.0123456789abcdef", "host_1");
         config.member_url = "https://api.edge.example:6443".to_owned();
         config.gates.predictor = false;
-        let reaches = async |config: &Config, address: &str| {
+        let allows = async |config: &Config, address: &str| {
             let targets = Targets::new(config, plane.client.clone(), Arc::new(RecordingDialer));
             match targets.dial("tcp", address).await {
                 Err(DialerError::Protocol { .. }) => true,
@@ -217,12 +217,12 @@ mod tests {
             ("*", "169.254.169.254:80", true),
         ] {
             config.tunnel_targets = targets.split_terminator(',').map(str::to_owned).collect();
-            assert_eq!(reaches(&config, address).await, expected, "{targets:?} {address}");
+            assert_eq!(allows(&config, address).await, expected, "{targets:?} {address}");
         }
     }
 
     #[test]
-    fn addresses_have_brackets_where_they_have_colons() {
+    fn brackets_ipv6_addresses() {
         let slice =
             json!({"endpoints": [{"addresses": ["fd00::1"]}], "ports": [{"port": 6443}, {"port": null}]});
         assert_eq!(addresses(&slice), ["[fd00::1]:6443"]);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_one_slash_between_the_parts() {
+    fn the_url_ignores_trailing_slashes() {
         let expected = "https://p:6443/x/apis/proxies.clusternet.io/v1alpha1/sockets/id-1";
         for hub_url in ["https://p:6443/x", "https://p:6443/x/", "https://p:6443/x//"] {
             assert_eq!(super::url(hub_url, "id-1"), expected);

@@ -33,7 +33,7 @@ pub(super) async fn prepare(
     {
         report.record("the Helm releases".to_owned(), Err(error));
     }
-    let ours = ListOptions::labels(format!(
+    let selector = ListOptions::labels(format!(
         "{},{}={}",
         markers::selector(),
         api::annotations::ORIGIN,
@@ -41,7 +41,7 @@ pub(super) async fn prepare(
     ));
     if options.remove_objects
         && member
-            .list_all(&SECRETS, None, &ours)
+            .list_all(&SECRETS, None, &selector)
             .await
             .is_ok_and(|it| !it.items.is_empty())
         && let Err(error) = options.helm.check().await
@@ -53,7 +53,8 @@ pub(super) async fn prepare(
     report.remaining.is_empty()
 }
 
-/// Marks the release of each HelmRelease. Earlier agents did not, and a stopped one has not seen the latest edits.
+/// Sets the ownership markers on the release of each HelmRelease. Older agents set none, and a stopped agent has not
+/// seen the latest edits.
 async fn mark_releases(member: &Client, hub: &Client, cluster_id: &str) -> Result<(), kubeio::Error> {
     let selector = ListOptions::labels(format!("{}={cluster_id}", labels::CLUSTER_ID));
     for namespace in hub.list_all(&NAMESPACES, None, &selector).await?.items {
@@ -129,7 +130,7 @@ pub(super) async fn dispose(member: &Client, options: &LeaveOptions, report: &mu
             };
             deadline = Instant::now() + REMOVAL_TIMEOUT;
         }
-        let gives_up = Instant::now() >= deadline
+        let is_last_pass = Instant::now() >= deadline
             || results
                 .iter()
                 .any(|(_, result)| matches!(result, RemovalResult::Failed(_)));
@@ -142,10 +143,10 @@ pub(super) async fn dispose(member: &Client, options: &LeaveOptions, report: &mu
                 RemovalResult::Released(KeepReason::Inherited(_)) => report.kept.push(id.to_string()),
                 RemovalResult::Released(reason) => report.kept.push(format!("{id}: {reason}")),
                 RemovalResult::Failed(problem) => report.remaining.push(problem.to_string()),
-                RemovalResult::Pending(live) if gives_up => report
+                RemovalResult::Pending(live) if is_last_pass => report
                     .remaining
                     .push(Problem::deletion_pending(&live).to_string()),
-                RemovalResult::Queued | RemovalResult::Waiting(_) if gives_up => {
+                RemovalResult::Queued | RemovalResult::Waiting(_) if is_last_pass => {
                     report
                         .remaining
                         .push(format!("{id}: other objects must be deleted first"));

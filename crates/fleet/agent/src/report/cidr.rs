@@ -100,7 +100,7 @@ mod tests {
             assert_eq!(
                 find(both).cluster.as_deref(),
                 Some("2.0.0.0/8"),
-                "the manager knows best"
+                "kube-controller-manager takes precedence"
             );
         }
     }

@@ -27,14 +27,14 @@ pub fn promote(nodes: &[Arc<Value>], prefixes: &[String], threshold: f64) -> BTr
             *counts.entry(key).or_default().entry(value).or_default() += 1;
         }
     }
-    let all = f64::from(u32::try_from(workers.len()).unwrap_or(u32::MAX));
+    let total = f64::from(u32::try_from(workers.len()).unwrap_or(u32::MAX));
     let mut promoted = BTreeMap::new();
     for (key, values) in counts {
         let best = values
             .into_iter()
             .reduce(|best, next| if next.1 > best.1 { next } else { best });
         if let Some((value, count)) = best
-            && f64::from(count) / all >= threshold
+            && f64::from(count) / total >= threshold
         {
             promoted.insert(key.to_owned(), value.to_owned());
         }
@@ -63,7 +63,7 @@ pub fn changes(cluster: &Value, promoted: &BTreeMap<String, String>, prefixes: &
 mod tests {
     use super::*;
 
-    fn check(row: &str, nodes: &[&str], prefixes: &[&str], threshold: f64, expected: &str) {
+    fn check(case: &str, nodes: &[&str], prefixes: &[&str], threshold: f64, expected: &str) {
         let nodes: Vec<Arc<Value>> = nodes
             .iter()
             .map(|labels| {
@@ -80,7 +80,7 @@ mod tests {
             .into_iter()
             .map(|(key, value)| format!("{key}={value}"))
             .collect();
-        assert_eq!(found.join(" "), expected, "{row}");
+        assert_eq!(found.join(" "), expected, "{case}");
     }
 
     #[test]

@@ -88,11 +88,11 @@ pub fn status(config: &Config, snapshot: &Snapshot<'_>) -> Value {
         "predictorDirectAccess": config.predictor.direct_access && config.built_in_predictor().is_none(),
         "conditions": conditions::merge(old_conditions, ready::ready(*health, *now)),
     });
-    for (field, found, given) in [
+    for (field, found, configured) in [
         ("clusterCIDR", &cidrs.cluster, &config.cluster_cidr),
         ("serviceCIDR", &cidrs.service, &config.service_cidr),
     ] {
-        if let Some(cidr) = found.as_ref().or(given.as_ref()) {
+        if let Some(cidr) = found.as_ref().or(configured.as_ref()) {
             status[field] = json!(cidr);
         }
     }
@@ -196,7 +196,7 @@ mod tests {
         }
         // The status fits the typed API.
         let typed: api::clusters::ManagedClusterStatus =
-            serde_json::from_value(status).expect("fits the type");
+            serde_json::from_value(status).expect("a valid ManagedClusterStatus");
         assert_eq!(typed.capacity["cpu"].0, "2");
     }
 }

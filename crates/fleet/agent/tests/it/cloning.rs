@@ -1,4 +1,4 @@
-//! A second cluster that has the id of a registered one.
+//! Tests a cloned cluster, which has the ID of a registered one.
 
 use std::fmt::Debug;
 
@@ -45,7 +45,7 @@ enum Case {
     OtherName,
     /// It asks for the same name while the first one reports.
     InUse,
-    /// Its token was made for another name, and reads no request.
+    /// Its token was issued for another name, and may not read the request.
     OwnToken,
     /// It asks for another name, and has a copy of the first one's credential.
     CopiedCredential,

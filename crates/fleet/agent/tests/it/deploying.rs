@@ -31,7 +31,7 @@ fn crd() -> Value {
 async fn applies_objects_in_dependency_order() {
     let (fixture, agent) = Fixture::joined().await;
     let widget = json!({"apiVersion": "x.io/v1", "kind": "Widget", "metadata": {"name": "w", "namespace": "shop"}, "spec": {"a": 1}});
-    // The worst order: each needs a later one.
+    // Each object depends on a later one.
     fixture
         .set_description(
             "app.v1-generic",
@@ -156,7 +156,7 @@ async fn an_object_moves_from_client_side_to_server_side_apply() {
         object
     };
     let maps = &kubernetes::CONFIG_MAPS;
-    let arrives = |object: Value| {
+    let deliver = |object: Value| {
         let (fixture, expected) = (&fixture, object["data"]["key"].clone());
         async move {
             fixture.set_description("app", &[namespace("shop"), object]).await;
@@ -167,13 +167,13 @@ async fn an_object_moves_from_client_side_to_server_side_apply() {
         }
     };
     // Fields first applied client-side are still owned after the move.
-    arrives(map(false, json!({"key": "1", "first": "x"}))).await;
+    deliver(map(false, json!({"key": "1", "first": "x"}))).await;
     let others = json!({"data": {"others": "x"}});
     fixture
         .patch(&fixture.member, maps, Some("shop"), "c", &others)
         .await;
-    arrives(map(true, json!({"key": "2", "second": "x"}))).await;
-    arrives(map(true, json!({"key": "3"}))).await;
+    deliver(map(true, json!({"key": "2", "second": "x"}))).await;
+    deliver(map(true, json!({"key": "3"}))).await;
     let data = json!({"key": "3", "others": "x"});
     let object = fixture
         .wait(&fixture.member, maps, Some("shop"), "c", |it| it["data"] == data)
@@ -316,8 +316,8 @@ async fn reports_a_missing_permission_and_recovers() {
 #[tokio::test(start_paused = true)]
 async fn a_forbidden_object_that_was_never_applied_blocks_nothing() {
     let (fixture, agent) = Fixture::joined().await;
-    let everything = ["GET", "POST", "PATCH", "DELETE"];
-    let forbid = everything.map(|verb| format!("{verb} /apis/apps/v1/namespaces/shop/deployments"));
+    let verbs = ["GET", "POST", "PATCH", "DELETE"];
+    let forbid = verbs.map(|verb| format!("{verb} /apis/apps/v1/namespaces/shop/deployments"));
     fixture.forbidden.lock().unwrap().extend(forbid);
     let objects = [namespace("shop"), config_map("c", "1"), deployment(1)];
     for name in ["dropped", "deleted"] {
@@ -357,8 +357,8 @@ async fn an_applied_object_that_is_now_forbidden_blocks_deletion() {
         .await;
     fixture.await_phase("app", "Success").await;
     agent.stop().await;
-    let everything = ["GET", "POST", "PATCH", "DELETE"];
-    let forbid = everything.map(|verb| format!("{verb} /api/v1/namespaces/shop/configmaps"));
+    let verbs = ["GET", "POST", "PATCH", "DELETE"];
+    let forbid = verbs.map(|verb| format!("{verb} /api/v1/namespaces/shop/configmaps"));
     fixture.forbidden.lock().unwrap().extend(forbid);
     // The new agent never sees the object itself, and reconciles once before the deletion.
     let agent = fixture.agent();
@@ -408,7 +408,7 @@ async fn the_agent_follows_the_sync_mode_of_its_cluster() {
         .await;
     tokio::time::sleep(std::time::Duration::from_secs(30)).await;
     let map = fixture.member.get(maps, Some("shop"), "c").await.unwrap();
-    assert_eq!(map["data"]["key"], "1", "the parent deploys now");
+    assert_eq!(map["data"]["key"], "1", "the agent does not apply in Push mode");
     fixture
         .patch(&fixture.hub, managed, Some(NAMESPACE), "edge-7", &mode("Pull"))
         .await;
@@ -483,7 +483,7 @@ async fn shares_identical_objects_until_the_last_description_is_deleted() {
         .await;
     let second = fixture.await_phase("second", "Success").await;
     let seen = &second["status"]["manifestStatuses"][0]["observedStatus"];
-    assert_eq!(seen["phase"], "Active", "what is shared is reported");
+    assert_eq!(seen["phase"], "Active", "a shared object has a status");
     let owner = |object: &Value| object["metadata"]["annotations"][annotations::OWNED_BY_DESCRIPTION].clone();
     let shop = fixture.member.get(namespaces, None, "shop").await.unwrap();
     assert_eq!(owner(&shop), format!("{NAMESPACE}.first"));
@@ -535,7 +535,7 @@ async fn shares_identical_objects_until_the_last_description_is_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_helm_a_chart_says_how_to_get_it_and_can_be_deleted() {
+async fn without_helm_a_chart_reports_the_missing_binary_and_can_be_deleted() {
     let (fixture, agent) = Fixture::joined().await;
     let releases = &apps::HELM_RELEASES;
     let spec = json!({"repo": "https://charts.example.com", "chart": "sql", "targetNamespace": "foo"});
@@ -564,12 +564,9 @@ async fn without_helm_a_chart_says_how_to_get_it_and_can_be_deleted() {
         .create(releases, Some(NAMESPACE), &release)
         .await
         .unwrap();
-    let described = fixture.await_phase("app-helm", "Failure").await;
-    assert_eq!(
-        described["status"]["conditions"][0]["reason"],
-        "ChartsNotExecuted"
-    );
-    let message = described["status"]["reason"].as_str().unwrap();
+    let failed = fixture.await_phase("app-helm", "Failure").await;
+    assert_eq!(failed["status"]["conditions"][0]["reason"], "ChartsNotExecuted");
+    let message = failed["status"]["reason"].as_str().unwrap();
     assert!(
         message.starts_with("HelmChart foo/sql: ") && message.contains("--helm-binary"),
         "{message}"
@@ -616,8 +613,8 @@ async fn rapid_edits_leave_nothing_behind() {
     fixture
         .wait(&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app", |it| {
             let status = &it["status"];
-            let on_record = status["manifestStatuses"].as_array().map_or(0, Vec::len);
-            status["phase"] == "Success" && status["observedGeneration"] == generation && on_record == 2
+            let recorded = status["manifestStatuses"].as_array().map_or(0, Vec::len);
+            status["phase"] == "Success" && status["observedGeneration"] == generation && recorded == 2
         })
         .await;
     let maps = fixture
@@ -677,7 +674,7 @@ async fn fetches_referenced_objects_from_the_hub() {
         .await;
     assert!(
         description["status"]["manifestStatuses"][1]["observedStatus"].is_object(),
-        "it is still there"
+        "the object still exists"
     );
     let applied = fixture.member.get(maps, Some("shop"), "c").await.unwrap();
     assert_eq!(applied["data"]["key"], "1");

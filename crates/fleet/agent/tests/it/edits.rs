@@ -1,12 +1,12 @@
-//! After any sequence of edits a member has what it would have if the last version had been created directly, also
-//! if the first version was installed by another tool.
+//! Tests that any sequence of edits gives the same objects as creating the last version directly, even if another tool
+//! installed the first version.
 
 use clock::SplitMix;
 use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::harness::{Fixture, namespace};
-use crate::member::{object, queues, with};
+use crate::member::{object, queue_crd, with};
 
 const SEEDS: u64 = 8;
 const EDITS: usize = 5;
@@ -15,12 +15,12 @@ struct Generator(SplitMix);
 
 impl Generator {
     /// One of the items of a JSON list; `null` leaves a field out.
-    fn one(&mut self, choices: Value) -> Value {
+    fn pick(&mut self, choices: Value) -> Value {
         choices[self.0.below(choices.as_array().unwrap().len())].clone()
     }
 
-    /// Some of them, in any order; `null` if none.
-    fn some(&mut self, choices: Value) -> Value {
+    /// A random subset of a JSON list in random order, or `null` if it is empty.
+    fn subset(&mut self, choices: Value) -> Value {
         let mut chosen: Vec<Value> = Vec::new();
         for choice in choices.as_array().unwrap() {
             if self.0.coin() {
@@ -30,31 +30,31 @@ impl Generator {
         Some(chosen).filter(|it| !it.is_empty()).into()
     }
 
-    fn texts(&mut self) -> Value {
-        json!({"a": self.one(json!([null, "1", "2"])), "b.x.io": self.one(json!([null, "", "3"]))})
+    fn string_map(&mut self) -> Value {
+        json!({"a": self.pick(json!([null, "1", "2"])), "b.x.io": self.pick(json!([null, "", "3"]))})
     }
 
     fn pod(&mut self, restart: &str) -> Value {
         let container = |it: &mut Self, name: &str| {
             without_nulls(json!({
                 "name": name,
-                "image": it.one(json!(["web:1", "web:2", "web", "host:5000/web:latest"])),
-                "args": it.some(json!(["-a", "-b"])),
-                "env": it.some(json!([{"name": "A", "value": "1"}, {"name": "B", "value": ""}, {"name": "A", "value": "2"},
+                "image": it.pick(json!(["web:1", "web:2", "web", "host:5000/web:latest"])),
+                "args": it.subset(json!(["-a", "-b"])),
+                "env": it.subset(json!([{"name": "A", "value": "1"}, {"name": "B", "value": ""}, {"name": "A", "value": "2"},
                     {"name": "C", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}])),
-                "ports": it.some(json!([{"containerPort": 53}, {"containerPort": 53, "protocol": "UDP"}, {"containerPort": 80}])),
-                "resources": it.one(json!([null, {"limits": {"cpu": 0.5}}, {"requests": {"memory": "1024Mi"}}])),
-                "livenessProbe": it.one(json!([null, {"httpGet": {"port": 80}}, {"exec": {"command": ["true"]}}])),
+                "ports": it.subset(json!([{"containerPort": 53}, {"containerPort": 53, "protocol": "UDP"}, {"containerPort": 80}])),
+                "resources": it.pick(json!([null, {"limits": {"cpu": 0.5}}, {"requests": {"memory": "1024Mi"}}])),
+                "livenessProbe": it.pick(json!([null, {"httpGet": {"port": 80}}, {"exec": {"command": ["true"]}}])),
             }))
         };
         let mut containers = vec![container(self, "main")];
         containers.extend(self.0.coin().then(|| container(self, "side")));
-        json!({"metadata": {"labels": {"app": "web"}, "annotations": self.texts()}, "spec": {
+        json!({"metadata": {"labels": {"app": "web"}, "annotations": self.string_map()}, "spec": {
             "restartPolicy": restart,
             "containers": containers,
-            "serviceAccountName": self.one(json!([null, "a", "b"])),
-            "nodeSelector": self.one(json!([null, {"disk": "ssd"}, {"zone": "a"}])),
-            "volumes": self.one(json!([null, [{"name": "v", "emptyDir": {}}], [{"name": "v", "configMap": {"name": "c"}}]])),
+            "serviceAccountName": self.pick(json!([null, "a", "b"])),
+            "nodeSelector": self.pick(json!([null, {"disk": "ssd"}, {"zone": "a"}])),
+            "volumes": self.pick(json!([null, [{"name": "v", "emptyDir": {}}], [{"name": "v", "configMap": {"name": "c"}}]])),
         }})
     }
 
@@ -66,30 +66,30 @@ impl Generator {
                 "apps/v1",
                 "Deployment",
                 json!({"selector": selector, "template": self.pod("Always"),
-                "replicas": self.one(json!([null, 0, 3])), "strategy": self.one(json!([null, {"type": "Recreate"}, rolling]))}),
+                "replicas": self.pick(json!([null, 0, 3])), "strategy": self.pick(json!([null, {"type": "Recreate"}, rolling]))}),
             ),
             (
                 "apps/v1",
                 "StatefulSet",
                 json!({"selector": selector, "template": self.pod("Always"),
-                "updateStrategy": self.one(json!([null, {"type": "OnDelete"}, {"rollingUpdate": {"partition": 1}}]))}),
+                "updateStrategy": self.pick(json!([null, {"type": "OnDelete"}, {"rollingUpdate": {"partition": 1}}]))}),
             ),
             (
                 "apps/v1",
                 "DaemonSet",
                 json!({"selector": selector, "template": self.pod("Always"),
-                "updateStrategy": self.one(json!([null, {"type": "OnDelete"}, rolling]))}),
+                "updateStrategy": self.pick(json!([null, {"type": "OnDelete"}, rolling]))}),
             ),
             (
                 "batch/v1",
                 "Job",
-                json!({"template": self.pod("Never"), "backoffLimit": self.one(json!([null, 1]))}),
+                json!({"template": self.pod("Never"), "backoffLimit": self.pick(json!([null, 1]))}),
             ),
             (
                 "batch/v1",
                 "CronJob",
-                json!({"schedule": self.one(json!(["@daily", "@hourly"])),
-                "suspend": self.one(json!([null, true])), "jobTemplate": {"spec": {"template": self.pod("Never")}}}),
+                json!({"schedule": self.pick(json!(["@daily", "@hourly"])),
+                "suspend": self.pick(json!([null, true])), "jobTemplate": {"spec": {"template": self.pod("Never")}}}),
             ),
         ];
         specs
@@ -99,54 +99,54 @@ impl Generator {
 
     fn others(&mut self) -> Vec<Value> {
         let rbac = "rbac.authorization.k8s.io";
-        let mut ports = vec![json!({"name": "web", "port": self.one(json!([80, 8080]))})];
-        let dns = self.some(json!([{"name": "udp", "port": 53, "protocol": "UDP"}, {"name": "tcp", "port": 53, "protocol": "TCP"}]));
+        let mut ports = vec![json!({"name": "web", "port": self.pick(json!([80, 8080]))})];
+        let dns = self.subset(json!([{"name": "udp", "port": 53, "protocol": "UDP"}, {"name": "tcp", "port": 53, "protocol": "TCP"}]));
         ports.extend(machinery::json::items(&dns).cloned());
         let rules = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}, {"apiGroups": ["apps"], "resources": ["*"], "verbs": ["list"]}]);
         let bodies = [
             (
                 "v1",
                 "Service",
-                json!({"spec": {"ports": ports, "selector": self.texts(),
-                "type": self.one(json!([null, "NodePort", "LoadBalancer"])), "sessionAffinity": self.one(json!([null, "ClientIP"]))}}),
+                json!({"spec": {"ports": ports, "selector": self.string_map(),
+                "type": self.pick(json!([null, "NodePort", "LoadBalancer"])), "sessionAffinity": self.pick(json!([null, "ClientIP"]))}}),
             ),
             (
                 "v1",
                 "ConfigMap",
-                json!({"data": self.texts(), "immutable": self.one(json!([null, null, true]))}),
+                json!({"data": self.string_map(), "immutable": self.pick(json!([null, null, true]))}),
             ),
             (
                 "v1",
                 "Secret",
-                json!({"stringData": self.texts(), "type": self.one(json!([null, "x.io/own"]))}),
+                json!({"stringData": self.string_map(), "type": self.pick(json!([null, "x.io/own"]))}),
             ),
             (
                 "v1",
                 "ServiceAccount",
-                json!({"imagePullSecrets": self.some(json!([{"name": "a"}, {"name": "b"}]))}),
+                json!({"imagePullSecrets": self.subset(json!([{"name": "a"}, {"name": "b"}]))}),
             ),
             (
                 "rbac.authorization.k8s.io/v1",
                 "Role",
-                json!({"rules": self.some(rules)}),
+                json!({"rules": self.subset(rules)}),
             ),
             (
                 "rbac.authorization.k8s.io/v1",
                 "RoleBinding",
-                json!({"subjects": self.some(json!([{"kind": "User", "name": "a"}])),
-                "roleRef": {"apiGroup": rbac, "kind": "ClusterRole", "name": self.one(json!(["view", "edit"]))}}),
+                json!({"subjects": self.subset(json!([{"kind": "User", "name": "a"}])),
+                "roleRef": {"apiGroup": rbac, "kind": "ClusterRole", "name": self.pick(json!(["view", "edit"]))}}),
             ),
             (
                 "autoscaling/v2",
                 "HorizontalPodAutoscaler",
-                json!({"spec": {"maxReplicas": 5, "minReplicas": self.one(json!([null, 2])),
+                json!({"spec": {"maxReplicas": 5, "minReplicas": self.pick(json!([null, 2])),
                 "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
-                "behavior": self.one(json!([null, {"scaleDown": {"stabilizationWindowSeconds": 60}}]))}}),
+                "behavior": self.pick(json!([null, {"scaleDown": {"stabilizationWindowSeconds": 60}}]))}}),
             ),
             (
                 "x.io/v1",
                 "Queue",
-                json!({"spec": {"size": self.one(json!([1, 2])), "tags": self.some(json!(["a", "b"]))}}),
+                json!({"spec": {"size": self.pick(json!([1, 2])), "tags": self.subset(json!(["a", "b"]))}}),
             ),
         ];
         bodies
@@ -159,10 +159,10 @@ impl Generator {
         all.extend(self.others());
         let mut add_metadata = |object| {
             // A Job without any label would get those of its pods, but an applied object always has ours.
-            let labels = with(self.texts(), json!({"tier": "front"}));
+            let labels = with(self.string_map(), json!({"tier": "front"}));
             with(
                 object,
-                json!({"metadata": {"labels": labels, "annotations": self.texts()}}),
+                json!({"metadata": {"labels": labels, "annotations": self.string_map()}}),
             )
         };
         all.into_iter()
@@ -175,9 +175,9 @@ fn without_nulls(value: Value) -> Value {
     with(json!({}), value)
 }
 
-/// An object without our marks and without what a cluster allocates.
+/// Strips the deployer's markers and the fields that the server sets.
 fn comparable(value: &Value) -> Value {
-    let is_noise = |key: &str| {
+    let is_ignored = |key: &str| {
         [
             "status",
             "uid",
@@ -204,7 +204,7 @@ fn comparable(value: &Value) -> Value {
         Value::Object(map) => {
             let fields = map
                 .iter()
-                .filter(|(key, _)| !is_noise(key))
+                .filter(|(key, _)| !is_ignored(key))
                 .map(|(key, it)| (key.clone(), comparable(it)));
             Value::Object(fields.filter(|(_, it)| *it != json!({})).collect())
         }
@@ -214,9 +214,9 @@ fn comparable(value: &Value) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn edits_end_where_the_last_version_alone_would() {
+async fn edits_converge_to_the_last_version() {
     let (fixture, agent) = Fixture::joined().await;
-    let base = [namespace("shop"), namespace("direct"), queues(&[("v1", true)])];
+    let base = [namespace("shop"), namespace("direct"), queue_crd(&[("v1", true)])];
     fixture.deliver("base", &base).await;
     let mut differing = Vec::new();
     for seed in 0..SEEDS {
@@ -225,26 +225,26 @@ async fn edits_end_where_the_last_version_alone_would() {
             let objects = generator.application();
             let is_adopted = seed % 2 == 1;
             // An adopted object is never recreated, which these kinds need for some edits.
-            let can_stay =
+            let is_updatable =
                 |it: &Value| !["Job", "ConfigMap", "Secret", "RoleBinding"].contains(&meta::kind(it));
             for object in objects
                 .iter()
-                .filter(|it| is_adopted && edit == 0 && can_stay(it))
+                .filter(|it| is_adopted && edit == 0 && is_updatable(it))
             {
                 fixture.create_as("kubectl-client-side-apply", object).await;
             }
             fixture.deliver("app", &objects).await;
             for object in &objects {
-                let twin = with(object.clone(), json!({"metadata": {"namespace": "direct"}}));
-                let direct = comparable(&fixture.create_as("kubectl", &twin).await);
-                fixture.remove(&twin).await;
+                let copy = with(object.clone(), json!({"metadata": {"namespace": "direct"}}));
+                let direct = comparable(&fixture.create_as("kubectl", &copy).await);
+                fixture.remove(&copy).await;
                 let delivered = comparable(&fixture.live(object).await.unwrap());
                 // The installer owns the defaults of the first version, as it would after `kubectl apply`.
-                let is_installers = |path: &String| {
+                let is_inherited = |path: &String| {
                     is_adopted && (path.ends_with("/imagePullPolicy") || path.ends_with("/rollingUpdate"))
                 };
                 let paths = machinery::patch::changed_paths(&direct, &delivered, &[]);
-                for path in paths.into_iter().filter(|path| !is_installers(path)) {
+                for path in paths.into_iter().filter(|path| !is_inherited(path)) {
                     let (direct, delivered) = (direct.pointer(&path), delivered.pointer(&path));
                     differing.push(format!(
                         "seed {seed}, edit {edit}, {} {path}: {direct:?} != {delivered:?}",

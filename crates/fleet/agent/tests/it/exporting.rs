@@ -13,21 +13,21 @@ impl Fixture {
     async fn exporting() -> (Self, Agent) {
         let mut fixture = Self::start().await;
         fixture.config.gates.multi_cluster_service = true;
-        let objects = &fixture.member;
-        objects
+        let member = &fixture.member;
+        member
             .create(&kubernetes::NAMESPACES, None, &namespace("test"))
             .await
             .unwrap();
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "my-service"},
             "spec": {"selector": {"app": "x"}, "ports": [{"port": 80}]}});
-        objects
+        member
             .create(&kubernetes::SERVICES, Some("test"), &service)
             .await
             .unwrap();
         let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
             "metadata": {"name": "my-service-x7k", "labels": {"kubernetes.io/service-name": "my-service"}},
             "addressType": "IPv4", "endpoints": endpoints("10.0.0.1"), "ports": [{"port": 8080}]});
-        objects
+        member
             .create(&kubernetes::ENDPOINT_SLICES, Some("test"), &slice)
             .await
             .unwrap();
@@ -46,7 +46,7 @@ impl Fixture {
             .create(
                 &kubernetes::CUSTOM_RESOURCE_DEFINITIONS,
                 None,
-                crd.expect("it is ours"),
+                crd.expect("the CRD is bundled"),
             )
             .await
             .unwrap();
@@ -91,10 +91,10 @@ impl Fixture {
     /// Returns whether the agent has started a watch on a path in the member.
     fn is_watched(&self, path: &str) -> bool {
         let requests = self.requests.lock().unwrap();
-        let begin = format!("GET {path}?");
+        let prefix = format!("GET {path}?");
         requests
             .iter()
-            .any(|line| line.starts_with(&begin) && line.contains("watch="))
+            .any(|line| line.starts_with(&prefix) && line.contains("watch="))
     }
 }
 
@@ -208,9 +208,9 @@ async fn an_export_deleted_during_downtime_leaves_no_copy() {
         .await;
     agent.stop().await;
     let exports = &mcs::SERVICE_EXPORTS;
-    let without = json!({"metadata": {"finalizers": []}});
+    let patch = json!({"metadata": {"finalizers": []}});
     fixture
-        .patch(&fixture.member, exports, Some("test"), "my-service", &without)
+        .patch(&fixture.member, exports, Some("test"), "my-service", &patch)
         .await;
     fixture
         .delete(&fixture.member, exports, Some("test"), "my-service")
@@ -260,12 +260,12 @@ async fn disabling_the_gate_withdraws_all_exports() {
     fixture.export("my-service").await;
     fixture.await_copy("10.0.0.1").await;
     agent.stop().await;
-    let theirs = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": {"name": "theirs", "labels": {
+    let foreign = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": {"name": "theirs", "labels": {
         labels::MULTI_CLUSTER_SERVICE_NAME: "my-service", labels::MULTI_CLUSTER_SERVICE_NAMESPACE: "test"}}, "addressType": "IPv4"});
     let slices = &kubernetes::ENDPOINT_SLICES;
     fixture
         .hub
-        .create(slices, Some(NAMESPACE), &theirs)
+        .create(slices, Some(NAMESPACE), &foreign)
         .await
         .unwrap();
     fixture.config.gates.multi_cluster_service = false;
@@ -273,10 +273,10 @@ async fn disabling_the_gate_withdraws_all_exports() {
     fixture
         .await_gone(&fixture.hub, slices, Some(NAMESPACE), COPY)
         .await;
-    let free = |it: &Value| !meta::has_finalizer(it, finalizers::APP);
+    let is_released = |it: &Value| !meta::has_finalizer(it, finalizers::APP);
     let exports = &mcs::SERVICE_EXPORTS;
     fixture
-        .wait(&fixture.member, exports, Some("test"), "my-service", free)
+        .wait(&fixture.member, exports, Some("test"), "my-service", is_released)
         .await;
     fixture
         .await_condition("my-service", "Valid", "False", "NotServed")
@@ -285,7 +285,7 @@ async fn disabling_the_gate_withdraws_all_exports() {
         .hub
         .get(slices, Some(NAMESPACE), "theirs")
         .await
-        .expect("it is not ours");
+        .expect("a foreign slice is kept");
     agent.stop().await;
 }
 

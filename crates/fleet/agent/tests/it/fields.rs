@@ -8,7 +8,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::harness::{Fixture, namespace};
-use crate::member::{annotated, claim, config_map, deployment, message, object, queue, queues, with};
+use crate::member::{annotated, config_map, deployment, message, object, pvc, queue, queue_crd, with};
 
 fn webhook(bundle: Option<&str>) -> Value {
     let client = with(
@@ -62,7 +62,7 @@ async fn keeps_fields_that_the_member_fills_in() {
         .patch_as("kube-controller-manager", &role, json!({"rules": part["rules"]}))
         .await;
     inject(&fixture).await;
-    fixture.stays_quiet().await;
+    fixture.assert_no_writes().await;
     fixture.deliver("app", &edited(&objects)).await;
     let web = fixture.live(&deployment()).await.unwrap();
     assert_eq!(
@@ -86,7 +86,7 @@ async fn applies_normalized_fields_once() {
     fixture
         .deliver("app", &[namespace("shop"), with(deployment(), pod), secret])
         .await;
-    fixture.stays_quiet().await;
+    fixture.assert_no_writes().await;
     agent.stop().await;
 }
 
@@ -113,7 +113,7 @@ async fn a_conflict_backs_off_is_reported_and_ends_with_an_annotation() {
     )];
     fixture.deliver("app", &ignoring).await;
     inject(&fixture).await;
-    fixture.stays_quiet().await;
+    fixture.assert_no_writes().await;
     fixture.deliver("app", &edited(&ignoring)).await;
     assert_eq!(
         fixture.live(&placeholder).await.unwrap()["webhooks"][0]["clientConfig"]["caBundle"],
@@ -141,7 +141,7 @@ async fn a_conflict_ends_when_the_other_writer_stops() {
     let map = config_map("c", json!({"a": "ours"}));
     fixture.deliver("app", &[namespace("shop"), map.clone()]).await;
     for _ in 0..5 {
-        fixture.until(&map, |it| it["data"]["a"] == "ours").await;
+        fixture.await_live(&map, |it| it["data"]["a"] == "ours").await;
         fixture
             .patch_as("cleaner", &map, json!({"data": {"a": null, "own": "x"}}))
             .await;
@@ -158,7 +158,7 @@ async fn a_conflict_ends_when_the_other_writer_stops() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_object_deleted_right_after_its_creation_comes_back() {
+async fn recreates_an_object_deleted_right_after_creation() {
     for polls in 0..4 {
         let (fixture, agent) = Fixture::joined().await;
         fixture.deliver("base", &[namespace("shop")]).await;
@@ -169,13 +169,13 @@ async fn an_object_deleted_right_after_its_creation_comes_back() {
         fixture
             .set_description("app", std::slice::from_ref(&secret))
             .await;
-        let first = fixture.until(&secret, |_| true).await;
+        let first = fixture.await_live(&secret, |_| true).await;
         fixture.writes_during(Duration::from_millis(polls * 150)).await;
         fixture.remove(&secret).await;
         fixture.forbidden.lock().unwrap().clear();
         let start = tokio::time::Instant::now();
         fixture
-            .until(&secret, |it| meta::uid(it) != meta::uid(&first))
+            .await_live(&secret, |it| meta::uid(it) != meta::uid(&first))
             .await;
         assert!(start.elapsed() < Duration::from_secs(10), "{polls}");
         agent.stop().await;
@@ -183,9 +183,9 @@ async fn an_object_deleted_right_after_its_creation_comes_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_field_that_the_member_drops_is_reported_and_the_rest_arrives() {
+async fn reports_dropped_fields_and_applies_the_rest() {
     let (fixture, agent) = Fixture::joined().await;
-    let base = [namespace("shop"), queues(&[("v1", true)])];
+    let base = [namespace("shop"), queue_crd(&[("v1", true)])];
     for known in [deployment(), queue("q")] {
         let newer = with(known.clone(), json!({"spec": {"fromTheFuture": 1}}));
         for object in [newer.clone(), annotated(newer, "edit", "1")] {
@@ -217,10 +217,10 @@ async fn a_field_that_the_member_drops_is_reported_and_the_rest_arrives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_earlier_agents_objects_are_taken_over_in_place() {
+async fn migrates_client_side_objects_in_place() {
     let (fixture, agent) = Fixture::joined().await;
     agent.stop().await;
-    // As the released hub stored them: with defaults, and with state that is left out now.
+    // Templates as an older hub stored them, with defaults and server-side state.
     let pod = json!({"metadata": {"creationTimestamp": null, "labels": {"job-name": "j"}},
         "spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": "j:1"}]}});
     let job = object(
@@ -229,7 +229,7 @@ async fn an_earlier_agents_objects_are_taken_over_in_place() {
         "j",
         json!({"spec": {"selector": {"matchLabels": {}}, "template": pod}}),
     );
-    let bound = with(claim(), json!({"spec": {"volumeName": "pv-1"}}));
+    let bound = with(pvc(), json!({"spec": {"volumeName": "pv-1"}}));
     let bound = annotated(bound, "pv.kubernetes.io/bound-by-controller", "yes");
     let web = with(
         deployment(),
@@ -254,7 +254,7 @@ async fn an_earlier_agents_objects_are_taken_over_in_place() {
             "{new}"
         );
     }
-    fixture.stays_quiet().await;
+    fixture.assert_no_writes().await;
     fixture
         .patch_as(
             "kube-controller-manager",
@@ -267,7 +267,7 @@ async fn an_earlier_agents_objects_are_taken_over_in_place() {
     assert_eq!(
         new["spec"]["minReadySeconds"],
         Value::Null,
-        "what the earlier agent wrote can be removed"
+        "fields written client-side can be removed"
     );
     assert_eq!(new["spec"]["template"], before[1]["spec"]["template"]);
     agent.stop().await;

@@ -213,7 +213,7 @@ impl Fixture {
         config.member_url = "https://child:6443".to_owned();
         config.cluster_name = Some("edge-7".to_owned());
         Self {
-            agent_client: guarded(&member.server, &forbidden, &requests),
+            agent_client: member_client(&member.server, &forbidden, &requests),
             connector: Arc::new(Connector {
                 server: hub.server,
                 tokens: tokens.clone(),
@@ -346,9 +346,9 @@ impl Fixture {
     }
 
     /// Waits for a Description in a phase.
-    pub(crate) async fn await_phase(&self, name: &str, await_phase: &str) -> Value {
+    pub(crate) async fn await_phase(&self, name: &str, phase: &str) -> Value {
         self.wait(&self.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), name, |it| {
-            it["status"]["phase"] == await_phase
+            it["status"]["phase"] == phase
         })
         .await
     }
@@ -361,7 +361,7 @@ impl Fixture {
     }
 
     /// Waits for the Secret in which the agent keeps its credentials for the hub.
-    pub(crate) async fn await_parent_secret(&self, condition: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn await_hub_secret(&self, condition: impl Fn(&Value) -> bool) -> Value {
         let (namespace, name) = (Some("clusternet-system"), names::PARENT_CLUSTER_SECRET);
         self.wait(&self.member, &kubernetes::SECRETS, namespace, name, condition)
             .await
@@ -384,7 +384,7 @@ impl Fixture {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         panic!(
-            "{} {name} is never as expected; last seen {last:#?}",
+            "timed out waiting for {} {name}; last seen {last:#?}",
             resource.kind
         );
     }
@@ -402,7 +402,7 @@ impl Fixture {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        panic!("{} {name} is never gone", resource.kind);
+        panic!("{} {name} was not deleted", resource.kind);
     }
 
     pub(crate) async fn wait_one(
@@ -423,7 +423,7 @@ impl Fixture {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        panic!("no {} is ever as expected", resource.kind);
+        panic!("timed out waiting for a matching {}", resource.kind);
     }
 
     pub(crate) async fn delete(
@@ -446,15 +446,15 @@ impl Drop for Fixture {
     }
 }
 
-fn matches_any(forbidden: &RequestPatterns, line: &str) -> bool {
-    let forbidden = forbidden.lock().unwrap();
-    forbidden.iter().any(|pattern| match pattern.strip_suffix('$') {
+fn matches_any(patterns: &RequestPatterns, line: &str) -> bool {
+    let patterns = patterns.lock().unwrap();
+    patterns.iter().any(|pattern| match pattern.strip_suffix('$') {
         Some(exact) => line == exact,
         None => line.starts_with(pattern.as_str()),
     })
 }
 
-fn guarded(
+fn member_client(
     server: &Arc<ApiServer>,
     forbidden: &RequestPatterns,
     requests: &Arc<Mutex<Vec<String>>>,

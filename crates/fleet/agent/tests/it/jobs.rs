@@ -42,7 +42,7 @@ async fn a_job_runs_once_for_each_template() {
             fixture.await_description("app", has_succeeded).await;
             agent.stop().await;
             agent = fixture.agent();
-            fixture.stays_quiet().await;
+            fixture.assert_no_writes().await;
             assert_eq!(fixture.live(&job).await, None);
             assert!(has_succeeded(&fixture.await_phase("app", "Success").await));
         }
@@ -78,13 +78,15 @@ async fn a_job_that_is_deleted_before_it_finishes_is_created_again() {
         fixture.deliver("app", &[namespace("shop"), job.clone()]).await;
         let first = fixture.live(&job).await.unwrap();
         fixture.remove(&job).await;
-        fixture.until(&job, |it| meta::uid(it) != meta::uid(&first)).await;
+        fixture
+            .await_live(&job, |it| meta::uid(it) != meta::uid(&first))
+            .await;
         agent.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_that_expired_while_the_agent_was_away_is_not_run_again() {
+async fn a_job_that_expired_during_downtime_is_not_run_again() {
     let (fixture, agent) = Fixture::joined().await;
     let job = job("migrate:1", Some(0));
     fixture.deliver("app", &[namespace("shop"), job.clone()]).await;

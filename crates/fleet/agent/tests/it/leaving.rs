@@ -65,10 +65,10 @@ async fn kept_objects_are_unmanaged_and_can_be_adopted() {
     fixture.approve("token-2").await;
     fixture.set_description("other", &[namespace("shop")]).await;
     fixture.await_phase("other", "Success").await;
-    let taken = fixture.member.get(namespaces, None, "shop").await.unwrap();
-    assert_eq!(meta::uid(&taken), meta::uid(&before));
+    let adopted = fixture.member.get(namespaces, None, "shop").await.unwrap();
+    assert_eq!(meta::uid(&adopted), meta::uid(&before));
     assert_eq!(
-        meta::annotation(&taken, annotations::OWNED_BY_DESCRIPTION),
+        meta::annotation(&adopted, annotations::OWNED_BY_DESCRIPTION),
         Some(format!("{NAMESPACE}.other").as_str())
     );
     agent.stop().await;
@@ -83,7 +83,7 @@ async fn reports_kinds_that_cannot_be_listed() {
         ca: None,
     };
     let hub = fixture.connector.connect(&credential).unwrap();
-    let ignore = |kind: &machinery::ApiResource| {
+    let fail_list = |kind: &machinery::ApiResource| {
         let list = format!(
             "GET /apis/{}/namespaces/{NAMESPACE}/{}",
             kind.api_version(),
@@ -92,8 +92,8 @@ async fn reports_kinds_that_cannot_be_listed() {
         let mut unavailable = fixture.unavailable.lock().unwrap();
         unavailable.extend([format!("{list}?"), format!("{list}$")]);
     };
-    // Without the HelmReleases it is not known which releases are the fleet's, so nothing is begun.
-    ignore(&apps::HELM_RELEASES);
+    // The HelmReleases show which releases belong to the fleet, so nothing is removed without them.
+    fail_list(&apps::HELM_RELEASES);
     let report = leave(&fixture.member, Some(&hub), &LeaveOptions::default())
         .await
         .unwrap();
@@ -104,7 +104,7 @@ async fn reports_kinds_that_cannot_be_listed() {
     );
     fixture.unavailable.lock().unwrap().clear();
     let kinds = [clusters::MANAGED_CLUSTERS, apps::BASES, apps::DESCRIPTIONS];
-    kinds.iter().for_each(ignore);
+    kinds.iter().for_each(fail_list);
     let report = leave(&fixture.member, Some(&hub), &LeaveOptions::default())
         .await
         .unwrap();

@@ -1,6 +1,6 @@
 //! Tests an agent between two in-process API servers, on paused time. The tests play the hub's controllers.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod cloning;
 mod deploying;

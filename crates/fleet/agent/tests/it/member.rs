@@ -1,4 +1,4 @@
-//! Objects for the tests of delivery, and the other actors in a member.
+//! Test objects, and helpers that act as other writers in a member.
 
 use std::time::Duration;
 
@@ -27,13 +27,13 @@ pub(crate) fn deployment() -> Value {
     object("apps/v1", "Deployment", "web", json!({"spec": spec}))
 }
 
-pub(crate) fn claim() -> Value {
+pub(crate) fn pvc() -> Value {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     object("v1", "PersistentVolumeClaim", "data", json!({"spec": spec}))
 }
 
 /// The CRD of [`queue`]; the last version is stored.
-pub(crate) fn queues(versions: &[(&str, bool)]) -> Value {
+pub(crate) fn queue_crd(versions: &[(&str, bool)]) -> Value {
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
         "size": {"type": "integer"}, "tags": {"type": "array", "items": {"type": "string"}}}}}});
     let versions = versions.iter().enumerate().map(|(index, (name, served))| {
@@ -95,7 +95,7 @@ impl Fixture {
             .unwrap()
     }
 
-    pub(crate) async fn until(&self, object: &Value, condition: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn await_live(&self, object: &Value, condition: impl Fn(&Value) -> bool) -> Value {
         let resource = self.resource(object).await.unwrap();
         self.wait(
             &self.member,
@@ -107,7 +107,7 @@ impl Fixture {
         .await
     }
 
-    pub(crate) async fn until_gone(&self, object: &Value) {
+    pub(crate) async fn await_deleted(&self, object: &Value) {
         if let Some(resource) = self.resource(object).await {
             self.await_gone(&self.member, &resource, namespace_of(object), meta::name(object))
                 .await;
@@ -122,7 +122,7 @@ impl Fixture {
             .unwrap()
     }
 
-    /// Creates an object as the released agent and Clusternet's do, for the Description `app`.
+    /// Creates an object client-side for the Description `app`, as older agents and Clusternet's do.
     pub(crate) async fn create_client_side(&self, object: &Value) -> Value {
         let mut object = annotated(
             object.clone(),
@@ -142,7 +142,7 @@ impl Fixture {
         .await
     }
 
-    /// A merge patch, to the status subresource if it is about the status.
+    /// Sends a merge patch as `manager`, to the status subresource if it sets `status`.
     pub(crate) async fn patch_as(&self, manager: &'static str, object: &Value, patch: Value) {
         let resource = self.resource(object).await.unwrap();
         let subresource = patch.get("status").map(|_| "status");
@@ -172,7 +172,7 @@ impl Fixture {
             .await
     }
 
-    /// Describes objects and waits until that very generation is applied.
+    /// Writes a Description and waits until its new generation is applied.
     pub(crate) async fn deliver(&self, name: &str, objects: &[Value]) -> Value {
         self.set_description(name, objects).await;
         let is_applied = |it: &Value| {
@@ -193,7 +193,7 @@ impl Fixture {
             .await;
     }
 
-    /// The agent's writes to the member's applications while the paused clock advances.
+    /// Advances the paused clock and returns the agent's writes to the member, except those in its own namespace.
     pub(crate) async fn writes_during(&self, period: Duration) -> Vec<String> {
         self.requests.lock().unwrap().clear();
         tokio::time::sleep(period).await;
@@ -208,7 +208,7 @@ impl Fixture {
     }
 
     /// Checks that the agent writes nothing for longer than any of its retry periods.
-    pub(crate) async fn stays_quiet(&self) {
+    pub(crate) async fn assert_no_writes(&self) {
         assert_eq!(self.writes_during(Duration::from_secs(130)).await, [""; 0]);
     }
 }

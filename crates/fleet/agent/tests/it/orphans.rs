@@ -17,9 +17,8 @@ impl Fixture {
     async fn force_delete(&self, name: &str) {
         let (descriptions, namespace) = (&apps::DESCRIPTIONS, Some(NAMESPACE));
         self.delete(&self.hub, descriptions, namespace, name).await;
-        let without = json!({"metadata": {"finalizers": []}});
-        self.patch(&self.hub, descriptions, namespace, name, &without)
-            .await;
+        let patch = json!({"metadata": {"finalizers": []}});
+        self.patch(&self.hub, descriptions, namespace, name, &patch).await;
         self.await_gone(&self.hub, descriptions, namespace, name).await;
     }
 
@@ -46,7 +45,7 @@ impl Fixture {
     }
 }
 
-async fn has(client: &Client, name: &str) -> bool {
+async fn exists(client: &Client, name: &str) -> bool {
     let maps = &kubernetes::CONFIG_MAPS;
     client
         .get_opt(maps, Some("default"), name)
@@ -86,7 +85,7 @@ async fn removes_orphans_once_the_hub_confirms() {
     tokio::time::sleep(Duration::from_secs(90)).await;
     for (object_namespace, name) in [("shop", "c"), ("default", "forgotten")] {
         let found = fixture.member.get_opt(maps, Some(object_namespace), name).await;
-        assert!(found.unwrap().is_some(), "{name} went though nobody knows");
+        assert!(found.unwrap().is_some(), "{name} was deleted unconfirmed");
     }
     fixture.unavailable.lock().unwrap().clear();
     fixture
@@ -96,7 +95,7 @@ async fn removes_orphans_once_the_hub_confirms() {
         .await_gone(&fixture.member, maps, Some("default"), "forgotten")
         .await;
     for name in ["stays", "theirs", "plain"] {
-        assert!(has(&fixture.member, name).await, "{name}");
+        assert!(exists(&fixture.member, name).await, "{name}");
     }
     agent.stop().await;
 }
@@ -112,7 +111,7 @@ async fn retries_an_incomplete_scan() {
     fixture.forbidden.lock().unwrap().push("GET /api$".to_owned());
     let agent = fixture.agent();
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(has(&fixture.member, "forgotten").await);
+    assert!(exists(&fixture.member, "forgotten").await);
     fixture.forbidden.lock().unwrap().clear();
     fixture
         .await_gone(
@@ -139,7 +138,7 @@ async fn removes_objects_that_outlive_their_description() {
         .push("DELETE /api/v1/namespaces/default/configmaps".to_owned());
     fixture.force_delete("app").await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert!(has(&fixture.member, "c").await);
+    assert!(exists(&fixture.member, "c").await);
     fixture.forbidden.lock().unwrap().clear();
     fixture
         .await_gone(&fixture.member, &kubernetes::CONFIG_MAPS, Some("default"), "c")
@@ -173,15 +172,15 @@ async fn a_description_of_the_same_name_takes_over() {
             "dropped",
         )
         .await;
-    let still = fixture
+    let after = fixture
         .member
         .get(&kubernetes::CONFIG_MAPS, Some("default"), "kept")
         .await
         .unwrap();
     assert_eq!(
-        machinery::meta::uid(&still),
+        machinery::meta::uid(&after),
         machinery::meta::uid(&kept),
-        "it is never away"
+        "it is not recreated"
     );
     agent.stop().await;
 }
@@ -259,9 +258,9 @@ async fn holds_orphans_after_a_hub_restore_until_released() {
         before = held_events().await;
     }
     tokio::time::sleep(Duration::from_secs(300)).await;
-    assert_eq!(held_events().await, before, "each is told once");
+    assert_eq!(held_events().await, before, "each is reported once");
     for name in ["kept", "newer", "late", "forgotten"] {
-        assert!(has(&fixture.member, name).await, "{name}");
+        assert!(exists(&fixture.member, name).await, "{name}");
     }
     // Objects that the hub knows of are still pruned and applied.
     fixture
@@ -270,7 +269,7 @@ async fn holds_orphans_after_a_hub_restore_until_released() {
     fixture
         .await_gone(&fixture.member, &kubernetes::CONFIG_MAPS, Some("default"), "kept")
         .await;
-    assert!(has(&fixture.member, "next").await && has(&fixture.member, "newer").await);
+    assert!(exists(&fixture.member, "next").await && exists(&fixture.member, "newer").await);
     // Deleting a Description deletes the objects that it knows of.
     fixture
         .delete(&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app")
@@ -278,7 +277,7 @@ async fn holds_orphans_after_a_hub_restore_until_released() {
     fixture
         .await_gone(&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app")
         .await;
-    assert!(!has(&fixture.member, "next").await && has(&fixture.member, "newer").await);
+    assert!(!exists(&fixture.member, "next").await && exists(&fixture.member, "newer").await);
     fixture.set_hold(&Value::Null).await;
     for name in ["newer", "late", "forgotten"] {
         fixture
@@ -309,6 +308,6 @@ async fn without_a_managed_cluster_nothing_is_removed() {
         .await;
     let agent = fixture.agent();
     tokio::time::sleep(Duration::from_secs(90)).await;
-    assert!(has(&fixture.member, "forgotten").await);
+    assert!(exists(&fixture.member, "forgotten").await);
     agent.stop().await;
 }

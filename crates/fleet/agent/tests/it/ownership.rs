@@ -6,7 +6,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::harness::{Fixture, NAMESPACE, namespace};
-use crate::member::{annotated, claim, config_map, deployment, message, object, queue, queues, with};
+use crate::member::{annotated, config_map, deployment, message, object, pvc, queue, queue_crd, with};
 
 /// Returns an object without the metadata that every write changes.
 fn content(mut live: Value) -> Value {
@@ -38,7 +38,7 @@ async fn releases_adopted_objects_unchanged() {
         labelled(namespace("shop"), json!({"team": "a"})),
         config_map("old", json!({"a": "b"})),
         deployment(),
-        claim(),
+        pvc(),
         object("v1", "Secret", "unrelated", json!({})),
     ];
     let mut before = vec![fixture.live(&namespace("default")).await.unwrap()];
@@ -66,18 +66,18 @@ async fn releases_adopted_objects_unchanged() {
 async fn an_annotation_keeps_an_object_with_its_namespace_and_crd() {
     let (fixture, agent) = Fixture::joined().await;
     let (crd, kept) = (
-        queues(&[("v1", true)]),
+        queue_crd(&[("v1", true)]),
         annotated(queue("kept"), annotations::KEEP, "true"),
     );
     fixture.deliver("base", &[namespace("shop"), crd.clone()]).await;
     fixture
-        .deliver("app", &[kept.clone(), claim(), queue("other")])
+        .deliver("app", &[kept.clone(), pvc(), queue("other")])
         .await;
-    // The annotation counts in the member as it does in the template.
+    // The annotation also works when it is set on the live object.
     fixture
         .patch_as(
             "kubectl",
-            &claim(),
+            &pvc(),
             json!({"metadata": {"annotations": {annotations::KEEP: "true"}}}),
         )
         .await;
@@ -85,7 +85,7 @@ async fn an_annotation_keeps_an_object_with_its_namespace_and_crd() {
     fixture.withdraw("base").await;
     assert_eq!(fixture.live(&queue("other")).await, None);
     assert_kept(&fixture, &kept, annotations::KEEP).await;
-    assert_kept(&fixture, &claim(), annotations::KEEP).await;
+    assert_kept(&fixture, &pvc(), annotations::KEEP).await;
     assert_kept(&fixture, &namespace("shop"), "contains an object that was kept").await;
     assert_kept(&fixture, &crd, "would delete Queue shop/kept").await;
     agent.stop().await;
@@ -95,7 +95,7 @@ async fn an_annotation_keeps_an_object_with_its_namespace_and_crd() {
 async fn deletes_a_crd_only_if_its_objects_are_deleted_anyway() {
     for (instance_namespace, stays) in [("shop", false), ("default", true)] {
         let (fixture, agent) = Fixture::joined().await;
-        let crd = queues(&[("v1", true)]);
+        let crd = queue_crd(&[("v1", true)]);
         fixture.deliver("app", &[namespace("shop"), crd.clone()]).await;
         fixture
             .create_as(
@@ -113,7 +113,7 @@ async fn deletes_a_crd_only_if_its_objects_are_deleted_anyway() {
 async fn a_namespace_and_a_crd_wait_for_the_objects_of_every_description() {
     for restart in [false, true] {
         let (fixture, mut agent) = Fixture::joined().await;
-        let base = [namespace("shop"), queues(&[("v1", true)])];
+        let base = [namespace("shop"), queue_crd(&[("v1", true)])];
         fixture.deliver("base", &base).await;
         fixture.deliver("app", &[queue("q")]).await;
         let before = fixture.live(&queue("q")).await;
@@ -122,31 +122,31 @@ async fn a_namespace_and_a_crd_wait_for_the_objects_of_every_description() {
             agent.stop().await;
             agent = fixture.agent();
         }
-        fixture.stays_quiet().await;
+        fixture.assert_no_writes().await;
         assert_eq!(fixture.live(&queue("q")).await, before);
         fixture.withdraw("app").await;
         for object in &base {
-            fixture.until_gone(object).await;
+            fixture.await_deleted(object).await;
         }
         agent.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_namespace_that_leaves_the_feeds_stays_while_its_objects_are_fed() {
+async fn a_dropped_namespace_stays_while_it_has_desired_objects() {
     let (fixture, agent) = Fixture::joined().await;
-    fixture.deliver("app", &[namespace("shop"), claim()]).await;
-    let before = fixture.live(&claim()).await;
-    fixture.deliver("app", &[claim()]).await;
-    fixture.stays_quiet().await;
-    assert_eq!(fixture.live(&claim()).await, before);
+    fixture.deliver("app", &[namespace("shop"), pvc()]).await;
+    let before = fixture.live(&pvc()).await;
+    fixture.deliver("app", &[pvc()]).await;
+    fixture.assert_no_writes().await;
+    assert_eq!(fixture.live(&pvc()).await, before);
     fixture.withdraw("app").await;
-    fixture.until_gone(&namespace("shop")).await;
+    fixture.await_deleted(&namespace("shop")).await;
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_operator_outlives_its_objects_and_a_wait_names_the_finalizer() {
+async fn deletes_in_reverse_order_and_reports_blocking_finalizers() {
     let (fixture, agent) = Fixture::joined().await;
     let binding = object(
         "rbac.authorization.k8s.io/v1",
@@ -158,7 +158,7 @@ async fn an_operator_outlives_its_objects_and_a_wait_names_the_finalizer() {
         queue("q"),
         deployment(),
         binding,
-        queues(&[("v1", true)]),
+        queue_crd(&[("v1", true)]),
         namespace("shop"),
     ];
     fixture.deliver("app", &order).await;
@@ -173,11 +173,11 @@ async fn an_operator_outlives_its_objects_and_a_wait_names_the_finalizer() {
     }
     fixture.start_withdrawal("app").await;
     for (index, object) in order.iter().enumerate() {
-        let names_it = |it: &Value| {
+        let is_blocker = |it: &Value| {
             let text = message(it, "Applied");
             text.starts_with(meta::kind(object)) && text.contains("finalizer x.io/drain")
         };
-        fixture.await_description("app", names_it).await;
+        fixture.await_description("app", is_blocker).await;
         for later in &order[index + 1..] {
             assert!(!meta::is_deleting(&fixture.live(later).await.unwrap()), "{later}");
         }
@@ -196,12 +196,12 @@ async fn an_object_is_deleted_after_its_api_version_was_withdrawn() {
     let (fixture, agent) = Fixture::joined().await;
     fixture.create_as("kubectl", &namespace("shop")).await;
     let crd = fixture
-        .create_as("kubectl", &queues(&[("v1beta1", true), ("v1", true)]))
+        .create_as("kubectl", &queue_crd(&[("v1beta1", true), ("v1", true)]))
         .await;
     fixture
         .deliver("app", &[with(queue("q"), json!({"apiVersion": "x.io/v1beta1"}))])
         .await;
-    let spec = &queues(&[("v1beta1", false), ("v1", true)])["spec"];
+    let spec = &queue_crd(&[("v1beta1", false), ("v1", true)])["spec"];
     fixture.patch_as("kubectl", &crd, json!({"spec": spec})).await;
     assert!(fixture.live(&queue("q")).await.is_some());
     fixture.withdraw("app").await;
@@ -210,7 +210,7 @@ async fn an_object_is_deleted_after_its_api_version_was_withdrawn() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_of_an_applied_object_is_not_ours() {
+async fn ignores_a_copy_of_an_applied_object() {
     let (fixture, agent) = Fixture::joined().await;
     let original = config_map("c", json!({"a": "b"}));
     fixture
@@ -225,16 +225,16 @@ async fn a_copy_of_an_applied_object_is_not_ours() {
         .await;
     agent.stop().await;
     let agent = fixture.agent();
-    fixture.stays_quiet().await;
+    fixture.assert_no_writes().await;
     fixture.withdraw("app").await;
     assert_eq!(fixture.live(&copy).await, Some(copy));
     agent.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn keeps_namespaces_and_claims_of_an_earlier_agent() {
+async fn keeps_namespaces_and_pvcs_of_an_older_agent() {
     let (fixture, agent) = Fixture::joined().await;
-    let objects = [namespace("shop"), claim(), deployment()];
+    let objects = [namespace("shop"), pvc(), deployment()];
     agent.stop().await;
     for object in &objects {
         fixture.create_client_side(object).await;
@@ -270,11 +270,11 @@ async fn leaving_the_fleet_deletes_by_the_same_rules() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_annotated_object_of_somebody_else_keeps_our_namespace() {
-    for foreign in [claim(), queue("q")] {
+async fn a_foreign_object_annotated_keep_protects_its_namespace() {
+    for foreign in [pvc(), queue("q")] {
         let (fixture, agent) = Fixture::joined().await;
         fixture
-            .deliver("app", &[namespace("shop"), queues(&[("v1", true)])])
+            .deliver("app", &[namespace("shop"), queue_crd(&[("v1", true)])])
             .await;
         let kept = fixture
             .create_as("kubectl", &annotated(foreign, annotations::KEEP, "true"))
@@ -292,12 +292,12 @@ async fn an_annotated_object_of_somebody_else_keeps_our_namespace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leaving_with_the_objects_keeps_them_from_an_agent_that_still_runs() {
+async fn a_running_agent_does_not_delete_objects_kept_on_leaving() {
     let (fixture, agent) = Fixture::joined().await;
     let objects = [
         namespace("shop"),
         deployment(),
-        queues(&[("v1", true)]),
+        queue_crd(&[("v1", true)]),
         queue("q"),
     ];
     fixture.deliver("app", &objects).await;

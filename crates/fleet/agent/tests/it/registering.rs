@@ -53,7 +53,7 @@ async fn a_member_registers_reports_and_publishes_its_credential() {
         .get(&kubernetes::LEASES, Some("clusternet-system"), names::AGENT)
         .await
         .unwrap();
-    assert_eq!(meta::uid(&lease), id, "the Lease is the identity");
+    assert_eq!(meta::uid(&lease), id, "the ID is the Lease's UID");
     let request = fixture
         .hub
         .get(&clusters::REGISTRATION_REQUESTS, None, &names::for_cluster(&id))
@@ -118,7 +118,7 @@ async fn a_report_succeeds_when_the_hub_rejects_its_labels() {
     let next = reported(&|it| observed_time(it) != observed_time(&first)).await;
     let time = |it: &Value| observed_time(it).parse::<jiff::Timestamp>().unwrap();
     let between = time(&next).duration_since(time(&first));
-    assert!(between.as_secs() >= 55, "not before its time: {between}");
+    assert!(between.as_secs() >= 55, "reported early: {between}");
     assert_eq!(meta::label(&next, "node.clusternet.io/zone"), None);
     agent.stop().await;
 }
@@ -126,7 +126,7 @@ async fn a_report_succeeds_when_the_hub_rejects_its_labels() {
 #[tokio::test(start_paused = true)]
 async fn a_restart_reuses_the_stored_credential() {
     let (fixture, agent) = Fixture::joined().await;
-    fixture.await_parent_secret(|_| true).await;
+    fixture.await_hub_secret(|_| true).await;
     agent.stop().await;
     fixture.tokens.lock().unwrap().remove(crate::harness::BOOTSTRAP);
     // Timestamps have a resolution of one second, and the next report must differ.
@@ -151,11 +151,11 @@ async fn falls_back_to_the_bootstrap_token() {
     fixture.config.report_interval = std::time::Duration::from_secs(10);
     let agent = fixture.agent();
     fixture.approve("token-1").await;
-    fixture.await_parent_secret(|_| true).await;
+    fixture.await_hub_secret(|_| true).await;
     fixture.tokens.lock().unwrap().remove("token-1");
     fixture.approve("token-2").await;
     let secret = fixture
-        .await_parent_secret(|it| it["data"]["token"] == "dG9rZW4tMg==")
+        .await_hub_secret(|it| it["data"]["token"] == "dG9rZW4tMg==")
         .await;
     assert_eq!(meta::label(&secret, labels::CLUSTER_NAME), Some("edge-7"));
     agent.stop().await;
@@ -183,7 +183,7 @@ async fn waits_for_a_valid_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_replica_takes_over_where_the_first_left() {
+async fn a_standby_replica_takes_over() {
     let (mut fixture, first) = Fixture::joined().await;
     fixture
         .set_description("app", &[crate::harness::namespace("shop")])
@@ -230,7 +230,7 @@ async fn a_second_replica_takes_over_where_the_first_left() {
         )
         .await
         .unwrap();
-    assert_eq!(requests.items.len(), 1, "the cluster is the same");
+    assert_eq!(requests.items.len(), 1, "no second registration");
     second.stop().await;
 }
 
@@ -239,7 +239,7 @@ async fn follows_a_rotation_of_the_hubs_ca() {
     let (fixture, agent) = Fixture::joined().await;
     let await_ca = async |ca: &str| {
         let secret = fixture
-            .await_parent_secret(|it| it["data"]["ca.crt"] == api::secret::encode(ca))
+            .await_hub_secret(|it| it["data"]["ca.crt"] == api::secret::encode(ca))
             .await;
         assert_eq!(secret["data"]["token"], api::secret::encode("token-1"));
     };
@@ -331,7 +331,7 @@ async fn exchanges_a_long_lived_token_and_renews_expiring_ones() {
         .get(secrets, system, names::PARENT_CLUSTER_SECRET)
         .await
         .unwrap();
-    assert_eq!(stored_expiry(&secret), Some(first), "not before its time");
+    assert_eq!(stored_expiry(&secret), Some(first), "not renewed early");
     let mut last = first;
     for _ in 0..3 {
         tokio::time::sleep(std::time::Duration::from_mins(15)).await;
@@ -357,7 +357,7 @@ async fn exchanges_a_long_lived_token_and_renews_expiring_ones() {
 async fn a_token_whose_lifetime_the_hub_caps_is_used_and_renewed() {
     let mut fixture = Fixture::start().await;
     fixture.config.token_lifetime = Some(Duration::from_hours(720));
-    // Virtual hours cost real time with each request.
+    // Long intervals keep the test fast, because every request takes real time.
     fixture.config.collect_interval = Duration::from_hours(1);
     fixture.config.report_interval = Duration::from_hours(1);
     fixture.config.lease_duration = Duration::from_mins(30);
