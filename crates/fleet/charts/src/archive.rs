@@ -43,15 +43,15 @@ pub fn crds(archive: &[u8]) -> Result<Vec<Value>, ArchiveError> {
     Ok(found)
 }
 
-/// Returns the YAML documents of the files that `is_chosen` selects by their path within the chart.
-fn documents(archive: &[u8], is_chosen: impl Fn(&[&str]) -> bool) -> Result<Vec<Value>, ArchiveError> {
+/// Returns the YAML documents of the files that `filter` selects by their path within the chart.
+fn documents(archive: &[u8], filter: impl Fn(&[&str]) -> bool) -> Result<Vec<Value>, ArchiveError> {
     let to_error = |error: io::Error| ArchiveError(error.to_string());
     let mut archive = tar::Archive::new(GzDecoder::new(archive).take(UNPACKED_LIMIT));
     let mut found = Vec::new();
     for entry in archive.entries().map_err(to_error)? {
         let mut entry = entry.map_err(to_error)?;
         let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        if is_chosen(&path.split('/').skip(1).collect::<Vec<_>>()) {
+        if filter(&path.split('/').skip(1).collect::<Vec<_>>()) {
             let mut text = String::new();
             entry.read_to_string(&mut text).map_err(to_error)?;
             let parsed = yaml::parse_with(&text, Duplicates::LastWins, &Default::default());

@@ -90,7 +90,7 @@ pub fn pull(major: Major, source: &Source, trust: Trust<'_>) -> Vec<Vec<String>>
         pull.extend(["--".to_owned(), format!("{}/{}", source.repo, source.chart)]);
         return vec![pull];
     }
-    // `pull --repo` would take credentials as arguments only.
+    // Avoid `pull --repo`, which only accepts credentials as arguments.
     let mut update = vec!["repo".to_owned(), "update".to_owned()];
     update.extend((major == Major::Three).then(|| "--fail-on-repo-update-fail".to_owned()));
     pull.extend(["--".to_owned(), format!("{REPOSITORY}/{}", source.chart)]);
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
     use crate::fixtures::release;
 
-    fn line(major: Major, verb: Operation, changes: &Value) -> Vec<String> {
+    fn argv(major: Major, verb: Operation, changes: &Value) -> Vec<String> {
         let release = release(changes);
         operation(
             major,
@@ -250,8 +250,8 @@ mod tests {
         ] {
             for (major, flags) in [(Major::Four, four), (Major::Three, three)] {
                 for verb in [Install, Upgrade, Uninstall] {
-                    let without = line(major, verb, &json!({field: false}));
-                    let mut added = line(major, verb, &json!({field: true}));
+                    let without = argv(major, verb, &json!({field: false}));
+                    let mut added = argv(major, verb, &json!({field: true}));
                     added.retain(|it| !without.contains(it));
                     let expected = if verbs.contains(&verb) { flags } else { "" };
                     assert_eq!(added.join(" "), expected, "{field} {major:?} {verb:?}");
@@ -259,7 +259,7 @@ mod tests {
             }
         }
         assert_eq!(
-            line(Major::Four, Upgrade, &json!({"timeoutSeconds": 0})).join(" "),
+            argv(Major::Four, Upgrade, &json!({"timeoutSeconds": 0})).join(" "),
             "upgrade --namespace=shop --timeout=300s --history-max=5 --reset-values --values=- --server-side=false -- web \
              ./chart.tgz"
         );

@@ -4,7 +4,7 @@ use codec::yaml::{self, Duplicates};
 use machinery::meta;
 use serde_json::Value;
 
-/// What Helm puts between two documents.
+/// The YAML document separator that Helm writes.
 pub(crate) const SEPARATOR: &str = "\n---";
 
 /// The objects of one document, which may be a list. Those without a namespace get the release's, whatever their scope.

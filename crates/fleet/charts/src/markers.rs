@@ -28,7 +28,7 @@ pub fn origin<'a>(release: &Value, stored: &'a StoredRevision) -> &'a str {
     let created = |object: &Value| time(object["metadata"]["creationTimestamp"].as_str()?);
     let is_claimed =
         Target::claimed_by(release).is_some_and(|it| it.namespace == meta::namespace(&stored.secret));
-    // Helm's time is that of whichever machine ran it; the Secret's is the member's.
+    // `first_deployed` comes from the clock of the machine that ran Helm, and the Secret's time from the member's.
     let installed = [time(&stored.info.first_deployed), created(&stored.secret)];
     let is_older = created(release)
         .zip(installed.into_iter().flatten().min())
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_released_release_never_counts_as_created_again() {
+    fn an_unmarked_release_stays_adopted() {
         let (mut release, mut stored) = (release(&json!({})), stored(1, "deployed"));
         release["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
         release["status"] = json!({"namespace": "shop"});
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn helm_releases_that_share_a_release_agree_on_its_marks() {
+    fn a_shared_release_has_stable_markers() {
         let (first, mut second) = (release(&json!({})), release(&json!({})));
         second["metadata"] = json!({"namespace": "cluster", "name": "second", "annotations": {KEEP: "true"}});
         let all = [Arc::new(first.clone()), Arc::new(second.clone())];

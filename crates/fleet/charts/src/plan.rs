@@ -76,7 +76,7 @@ pub fn step(view: &View<'_>) -> Step {
     let inputs = desired.inputs();
     match stored.inputs() {
         Some(current) if current == inputs => Step::UpToDate,
-        // New values alone do not move a range on to a newer version.
+        // Changing only the values keeps the version that the range resolved to.
         Some(current)
             if current.split('.').next() == inputs.split('.').next() && !chart_version::is_exact(version) =>
         {
@@ -162,15 +162,15 @@ pub fn other_owner<'a>(
             meta::name(it),
         )
     })?;
-    let agrees =
-        || DesiredRelease::from_release(owner).is_ok_and(|theirs| theirs.inputs() == desired.inputs());
-    (meta::name(owner) != meta::name(release) && !agrees()).then(|| meta::name(owner))
+    let is_same =
+        || DesiredRelease::from_release(owner).is_ok_and(|other| other.inputs() == desired.inputs());
+    (meta::name(owner) != meta::name(release) && !is_same()).then(|| meta::name(owner))
 }
 
 /// Returns whether another HelmRelease targets the same release with a different chart or values.
 pub fn is_contested(all: &[Arc<Value>], desired: &DesiredRelease) -> bool {
     users(all, &desired.target)
-        .any(|it| !DesiredRelease::from_release(it).is_ok_and(|theirs| theirs.inputs() == desired.inputs()))
+        .any(|it| !DesiredRelease::from_release(it).is_ok_and(|other| other.inputs() == desired.inputs()))
 }
 
 /// Returns the release that a HelmRelease has claimed and no longer targets, because it is deleted or has moved to
@@ -224,8 +224,8 @@ mod tests {
     }
 
     #[test]
-    fn takes_a_release_over_without_an_upgrade_if_nothing_differs() {
-        let theirs = stored(4, "deployed");
+    fn adopts_a_matching_release_without_an_upgrade() {
+        let existing = stored(4, "deployed");
         for (changes, pulled, expected) in [
             (json!({}), None, Step::Adopt),
             (json!({"version": "v1.0.0"}), None, Step::Adopt),
@@ -240,23 +240,23 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                plan(&release(&changes), Some(&theirs), pulled, 0),
+                plan(&release(&changes), Some(&existing), pulled, 0),
                 expected,
                 "{changes}"
             );
         }
         let mut edited = release(&json!({"chart": "mysql"}));
         edited["status"] = json!({"version": 4});
-        assert_eq!(plan(&edited, Some(&theirs), Some("1.0.0"), 0), Step::Upgrade);
+        assert_eq!(plan(&edited, Some(&existing), Some("1.0.0"), 0), Step::Upgrade);
     }
 
     #[test]
     fn an_unchanged_release_needs_no_helm_and_a_range_stays_pinned() {
-        let mut ours = stored(1, "deployed");
+        let mut current = stored(1, "deployed");
         let inputs = DesiredRelease::from_release(&release(&json!({"version": "^1"})))
             .unwrap()
             .inputs();
-        meta::set_annotation(&mut ours.secret, api::annotations::RELEASE_INPUTS, &inputs);
+        meta::set_annotation(&mut current.secret, api::annotations::RELEASE_INPUTS, &inputs);
         for (changes, expected) in [
             (json!({"version": "^1"}), Step::UpToDate),
             (
@@ -268,7 +268,7 @@ mod tests {
             (json!({"version": "^2"}), pull("^2")),
         ] {
             assert_eq!(
-                plan(&release(&changes), Some(&ours), None, 0),
+                plan(&release(&changes), Some(&current), None, 0),
                 expected,
                 "{changes}"
             );
@@ -346,21 +346,21 @@ mod tests {
 
     #[test]
     fn abandons_only_a_claimed_release() {
-        let (same, has) = (json!({}), json!({"namespace": "shop"}));
+        let (same, claimed) = (json!({}), json!({"namespace": "shop"}));
         for (changes, status, deleting, expected) in [
-            (&same, &has, true, true),
+            (&same, &claimed, true, true),
             (&same, &json!({"version": 2}), true, true),
             (&same, &json!({"phase": "failed"}), true, false),
-            (&same, &has, false, false),
-            (&json!({"targetNamespace": "new"}), &has, false, true),
-            (&json!({"targetNamespace": "New!"}), &has, false, false),
+            (&same, &claimed, false, false),
+            (&json!({"targetNamespace": "new"}), &claimed, false, true),
+            (&json!({"targetNamespace": "New!"}), &claimed, false, false),
         ] {
-            let mut own = Value::clone(&named("a", changes, status));
+            let mut object = Value::clone(&named("a", changes, status));
             if deleting {
-                own["metadata"]["deletionTimestamp"] = json!("x");
+                object["metadata"]["deletionTimestamp"] = json!("x");
             }
-            let found = abandoned(&own).map(|it| it.to_string());
-            assert_eq!(found.as_deref(), expected.then_some("shop/web"), "{own}");
+            let found = abandoned(&object).map(|it| it.to_string());
+            assert_eq!(found.as_deref(), expected.then_some("shop/web"), "{object}");
         }
     }
 

@@ -171,10 +171,10 @@ fn repository(url: &str) -> Result<(String, Option<(String, String)>), SpecError
         || port.is_some_and(|(_, port)| port.parse::<u16>().is_err())
         || !path.chars().all(|c| c.is_ascii_graphic())
     {
-        let shown = url.rsplit('@').next().unwrap_or_default();
+        let redacted = url.rsplit('@').next().unwrap_or_default();
         return Err(invalid(
             "spec.repo",
-            shown,
+            redacted,
             "must be an http://, https:// or oci:// URL with a host",
         ));
     }
@@ -390,7 +390,7 @@ mod tests {
             for value in values {
                 let error = DesiredRelease::from_release(&release(&json!({field: value}))).err();
                 let error = error
-                    .unwrap_or_else(|| panic!("{field} {value:?} passes"))
+                    .unwrap_or_else(|| panic!("{field} {value:?} was accepted"))
                     .to_string();
                 assert!(error.starts_with(&format!("spec.{field}: {value:?} ")), "{error}");
             }

@@ -39,7 +39,7 @@ pub struct Failure {
 
 /// Phase and description of a HelmRelease while we install it.
 const INSTALLING: (&str, &str) = ("pending-install", "Installing");
-/// The same while we upgrade it.
+/// Phase and description of a HelmRelease while we upgrade it.
 const UPGRADING: (&str, &str) = ("pending-upgrade", "Upgrading");
 
 /// Returns whether a HelmRelease's status shows that one of our installs or upgrades has started and not finished.
@@ -97,8 +97,8 @@ pub fn is_current(description: &Value, index: usize, release: &Value) -> bool {
     let chart = secret::decode(&description["spec"]["chartRaw"][index]).unwrap_or_default();
     let chart: Value = serde_json::from_slice(&chart).unwrap_or_default();
     let is_same = |field: &str| {
-        let [ours, theirs] = [release, &chart].map(|it| it["spec"][field].as_str().unwrap_or_default());
-        ours == theirs
+        let [actual, expected] = [release, &chart].map(|it| it["spec"][field].as_str().unwrap_or_default());
+        actual == expected
     };
     !meta::is_deleting(release)
         && ["repo", "chart", "version", "targetNamespace"]

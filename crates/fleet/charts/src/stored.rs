@@ -136,7 +136,7 @@ impl StoredRevision {
     /// The Secret with some objects removed from its manifest, so that an uninstall leaves them alone.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// If the Secret cannot be decoded.
     pub fn without_objects(&self, is_kept: impl Fn(&Value) -> bool) -> Result<Value, DecodeError> {
         let mut record: Value = unpack(&self.secret)?;
         record["manifest"] = json!(manifest::without(
@@ -154,8 +154,8 @@ impl StoredRevision {
         self.info.status.starts_with("pending-")
     }
 
-    /// [`DesiredRelease::inputs`](crate::spec::DesiredRelease::inputs) of this revision, if it was marked. Helm copies no annotation to
-    /// a new revision, so one that somebody else made has none.
+    /// The [`inputs`](crate::spec::DesiredRelease::inputs) that this revision is annotated with. Helm copies no
+    /// annotation to a new revision, so one that another tool created has none.
     pub fn inputs(&self) -> Option<&str> {
         meta::annotation(&self.secret, annotations::RELEASE_INPUTS)
     }
