@@ -50,7 +50,7 @@ case $1 in
     printf '%s\n' "CREATE USER IF NOT EXISTS tombolo@localhost IDENTIFIED BY 'tombolo', tombolo@'%' IDENTIFIED BY 'tombolo';" \
       "GRANT ALL ON *.* TO tombolo@localhost, tombolo@'%' WITH GRANT OPTION;" >"$dir/init.sql"
     "$server" "${options[@]}" --bind-address=127.0.0.1 --port="$port" --socket="$dir/socket" --pid-file="$dir/pid" \
-      --skip-name-resolve --init-file="$dir/init.sql" </dev/null >>"$dir/log" 2>&1 &
+      --skip-name-resolve --max-connections=500 --init-file="$dir/init.sql" </dev/null >>"$dir/log" 2>&1 &
     pid=$!
     until sql "DO 1" 2>/dev/null; do
       if ! is_running $pid || [ $SECONDS -gt 120 ]; then kill -KILL $pid; tail "$dir/log" >&2; exit 1; fi

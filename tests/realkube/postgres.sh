@@ -43,7 +43,7 @@ case $1 in
       echo postgres >"$dir/password"
       [ "$(id -u)" != 0 ] || chown -R postgres "$dir"
       run "$bin/initdb" -D "$dir/data" -U postgres -A scram-sha-256 --pwfile="$dir/password" -E UTF8 --locale=C --no-sync >/dev/null
-      printf '%s\n' "listen_addresses = '127.0.0.1'" "unix_socket_directories = ''" "fsync = off" "max_connections = 200" \
+      printf '%s\n' "listen_addresses = '127.0.0.1'" "unix_socket_directories = ''" "fsync = off" "max_connections = 500" \
         >>"$dir/data/postgresql.conf"
       if [ -f "$dir/server.key" ]; then
         chmod 600 "$dir/server.key"
