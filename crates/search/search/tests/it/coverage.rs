@@ -49,6 +49,7 @@ async fn a_cluster_that_does_not_synchronize_a_kind_is_named_and_counted() {
         advice(r#"{group: "", resources: [configmaps]}"#)
     );
     host.await_warnings(ALL, &[&warning]).await;
+    host.await_warnings("resources/api/v1/namespaces", &[]).await;
     for (terms, searched) in [
         ("kind:cm", "1/2"),
         ("kind:ns", "2/2"),
