@@ -94,7 +94,7 @@ impl ControlPlane {
         })?;
         let server = start_api_server(&store, &pki, env, pods, settings).await?;
         if components == Components::Expected {
-            server.add_group(Arc::new(hub::Starting));
+            server.add_group(Arc::new(hub::StartingProxy));
         }
         let audit_guard = settings
             .audit

@@ -237,8 +237,8 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
         }
         ClientCommand::Delete(args) => delete(args, out).await?,
         ClientCommand::Scale(args) => {
-            let selection = Selection::parse(&args.targets, SelectBy::from(&args.which), "scale")?;
-            let hub = hub_in(&args.hub, &args.which.namespaces).await?;
+            let selection = Selection::parse(&args.targets, SelectBy::from(&args.selection), "scale")?;
+            let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
             commands::scale(&hub, &selection, args.replicas, args.print.output.as_ref(), out).await?;
         }
         ClientCommand::Label(args) => {
@@ -313,10 +313,10 @@ async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Fa
     let selection = if args.targets.is_empty() {
         Selection::default()
     } else {
-        Selection::parse(&args.targets, SelectBy::from(&args.which), "delete")?
+        Selection::parse(&args.targets, SelectBy::from(&args.selection), "delete")?
     };
-    let hub = hub_in(&args.hub, &args.which.namespaces).await?;
-    let hub = hub.with_selector(args.which.selector.as_deref())?;
+    let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
+    let hub = hub.with_selector(args.selection.selector.as_deref())?;
     let flags = DeleteFlags {
         names_only: args.output.is_some(),
         ignore_not_found: args.ignore_not_found,
@@ -474,7 +474,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
             .unwrap_or_else(|| SimConfig::default_faults(args.clusters)),
         clusters: args.clusters,
         duration: args
-            .lasts
+            .duration
             .map(|duration| Duration::try_from(duration).unwrap_or_default()),
         seed,
     };
@@ -483,7 +483,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     }
     let Some(time_limit) = args.fresh_seeds_for else {
         let config = config(args.seed.unwrap_or(1));
-        let outcome = if large || args.lasts.is_some() {
+        let outcome = if large || args.duration.is_some() {
             // Progress messages are best effort.
             let progress = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
             assembly::sim::run_with_progress(&config, progress)
@@ -572,10 +572,10 @@ struct MetadataEdit {
 async fn metadata_edit(args: &MetadataArgs, verb: &str) -> Result<MetadataEdit, Failure> {
     let is_change = |arg: &String| arg.contains('=') || arg.ends_with('-');
     let (pairs, names): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_change);
-    let selection = Selection::parse(&names, SelectBy::from(&args.which), verb)?;
+    let selection = Selection::parse(&names, SelectBy::from(&args.selection), verb)?;
     let changes = MetadataChanges::parse(&pairs)?;
     Ok(MetadataEdit {
-        hub: hub_in(&args.hub, &args.which.namespaces).await?,
+        hub: hub_in(&args.hub, &args.selection.namespaces).await?,
         selection,
         changes,
         existing: if args.overwrite {

@@ -187,7 +187,7 @@ pub(crate) async fn report_expiry(
             match patched {
                 Ok(cluster) => managed.put(cluster),
                 Err(error) => {
-                    tracing::debug!(error = %chain(&error), "it is not said when the credential ends");
+                    tracing::debug!(error = %chain(&error), "cannot record the credential's expiry");
                     tokio::time::sleep(RETRY).await;
                     continue;
                 }

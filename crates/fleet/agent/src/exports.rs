@@ -190,7 +190,7 @@ impl Exports {
             Err(error) => {
                 let (namespace, name) = (&id.namespace, &id.name);
                 if error.is_conflict() || error.is_already_exists() || error.is_not_found() {
-                    tracing::debug!(namespace, name, error = %chain(&error), "planned from an old state, trying again");
+                    tracing::debug!(namespace, name, error = %chain(&error), "the cache was stale, retrying");
                 } else {
                     tracing::warn!(namespace, name, error = %chain(&error), "export failed, retrying");
                 }

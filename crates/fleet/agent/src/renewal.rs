@@ -34,7 +34,7 @@ pub(crate) async fn await_renewal(
             Ok(Some(membership)) => return membership,
             Ok(None) => {}
             Err(error) => {
-                tracing::debug!(cluster = %cluster_id, error = %chain(&error), "no look for a new credential");
+                tracing::debug!(cluster = %cluster_id, error = %chain(&error), "cannot check for a new credential");
             }
         }
         let jitter = u32::try_from(env.random_u64() % 500).expect("below 500");

@@ -391,7 +391,7 @@ impl Agent {
                     "the cluster id is already used by a cluster that is reporting to the hub; if that is this \
                      cluster, it gets a new credential once it is marked not ready; waiting"
                 ),
-                Decision::Pending => tracing::debug!(cluster = %cluster_id, "registration not answered yet"),
+                Decision::Pending => tracing::debug!(cluster = %cluster_id, "registration is pending"),
             }
             let delay = polls.next().unwrap_or_else(|| self.jittered(POLL_PERIOD));
             tokio::time::sleep(delay).await;

@@ -64,7 +64,7 @@ impl Targets {
                 Ok(found) if found.iter().flat_map(addresses).any(|it| it == address) => return true,
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::debug!(error = %chain(&error), "the child does not say where its API server is");
+                    tracing::debug!(error = %chain(&error), "cannot read the API server's addresses");
                 }
             }
         }

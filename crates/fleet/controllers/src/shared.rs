@@ -122,7 +122,7 @@ impl Shared {
         if is_stale(error) {
             tracing::debug!(
                 kind = %object["kind"], namespace = %metadata["namespace"], name = %metadata["name"],
-                error = %Chain(error), "planned from an old state, trying again"
+                error = %Chain(error), "the cache was stale, retrying"
             );
         } else {
             tracing::warn!(

@@ -26,7 +26,7 @@ use rest::{Body, GroupHandler};
 use runtime::CancellationToken;
 use tunnel::Registry;
 
-pub use crate::proxy::Starting;
+pub use crate::proxy::StartingProxy;
 pub use config::{Config, ConfigError};
 pub use error::Error;
 pub use serve::{PeerConfig, ServeConfig, serve};

@@ -609,7 +609,7 @@ impl<'a> Scheduler<'a> {
                 {
                     tracing::debug!(
                         namespace = %key.namespace, name = %key.name, error = %Chain(&error),
-                        "the conditions are not written"
+                        "cannot update the conditions"
                     );
                     self.queue.retry(cycle.item.clone(), now);
                 }

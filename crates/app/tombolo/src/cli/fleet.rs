@@ -168,7 +168,7 @@ pub(crate) struct EditArgs {
     #[arg(long, value_name = "COMMAND", env = "KUBE_EDITOR", hide_env = true)]
     editor: Option<String>,
     #[arg(long, env = "EDITOR", hide = true)]
-    usual_editor: Option<String>,
+    fallback_editor: Option<String>,
     #[command(flatten)]
     pub(crate) validate: ValidateArgs,
     #[command(flatten)]
@@ -177,7 +177,7 @@ pub(crate) struct EditArgs {
 
 impl EditArgs {
     pub(crate) fn editor(&self) -> &str {
-        let editors = [&self.editor, &self.usual_editor].into_iter().flatten();
+        let editors = [&self.editor, &self.fallback_editor].into_iter().flatten();
         let mut editors = editors.filter(|editor| !editor.is_empty());
         editors.next().map_or("vi", String::as_str)
     }
@@ -235,7 +235,7 @@ pub(crate) struct ScaleArgs {
     #[command(flatten)]
     pub(crate) print: PrintArgs,
     #[command(flatten)]
-    pub(crate) which: SelectionArgs,
+    pub(crate) selection: SelectionArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
@@ -251,7 +251,7 @@ pub(crate) struct MetadataArgs {
     #[command(flatten)]
     pub(crate) print: PrintArgs,
     #[command(flatten)]
-    pub(crate) which: SelectionArgs,
+    pub(crate) selection: SelectionArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }

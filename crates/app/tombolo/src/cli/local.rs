@@ -158,7 +158,7 @@ pub(crate) struct SimArgs {
     pub(crate) clusters: usize,
     /// Keep generating changes for this much virtual time, such as `1h` [default: one short scenario].
     #[arg(long = "for", value_name = "DURATION")]
-    pub(crate) lasts: Option<SignedDuration>,
+    pub(crate) duration: Option<SignedDuration>,
     /// Print the trace: every write and fault, up to the last million.
     #[arg(long)]
     pub(crate) trace: bool,

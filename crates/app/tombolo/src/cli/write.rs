@@ -314,7 +314,7 @@ pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) tree: RecursiveArgs,
     #[command(flatten)]
-    pub(crate) which: SelectionArgs,
+    pub(crate) selection: SelectionArgs,
     /// Delete this Subscription first and wait until it is gone; undoes `apply --subscription`. Objects that were dropped
     /// from the files go too. Those that another Subscription uses are kept.
     #[arg(

@@ -101,7 +101,7 @@ impl Deployer {
                 namespace,
                 name,
                 why = reason,
-                "the Descriptions of a Subscription stay as they are"
+                "holding the Descriptions of a Subscription"
             );
             Some(outcome)
         };

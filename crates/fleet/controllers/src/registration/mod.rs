@@ -163,7 +163,7 @@ async fn report_blocked(shared: &Shared, request: &Value, message: &str) {
         )
         .await;
     if let Err(error) = written {
-        tracing::debug!(name = %meta::name(request), error = %Chain(&error), "the reason was not written");
+        tracing::debug!(name = %meta::name(request), error = %Chain(&error), "cannot update the request's status");
     }
 }
 

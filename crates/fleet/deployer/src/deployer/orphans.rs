@@ -166,7 +166,7 @@ impl Deployer {
         let found = match scan::find_applied(&self.config.member).await {
             Ok(found) => found,
             Err(error) => {
-                tracing::debug!(error = %Chain(&error), "the child was not looked through for leftovers");
+                tracing::debug!(error = %Chain(&error), "cannot scan the member for orphaned objects");
                 return false;
             }
         };

@@ -80,7 +80,7 @@ impl Proxy {
     /// Sets the replicas to try for clusters with no local tunnel. Later calls have no effect.
     pub(crate) fn set_peers(&self, peers: Peers) {
         if self.peers.set(peers).is_err() {
-            tracing::debug!("the peers are known already");
+            tracing::debug!("the peers are already set");
         }
     }
 
@@ -277,9 +277,9 @@ pub(crate) fn not_connected(id: &str) -> ApiError {
 /// A placeholder for [`Proxy`] in a server that listens before its hub runs. On a 404 an agent would assume that there
 /// is no hub to consult before it deletes objects.
 #[derive(Debug)]
-pub struct Starting;
+pub struct StartingProxy;
 
-impl GroupHandler for Starting {
+impl GroupHandler for StartingProxy {
     fn group(&self) -> &str {
         api::proxies::GROUP
     }
@@ -320,15 +320,15 @@ impl GroupHandler for Starting {
 
 impl GroupHandler for Proxy {
     fn group(&self) -> &str {
-        Starting.group()
+        StartingProxy.group()
     }
 
     fn version(&self) -> &str {
-        Starting.version()
+        StartingProxy.version()
     }
 
     fn discovery(&self) -> Value {
-        Starting.discovery()
+        StartingProxy.discovery()
     }
 
     fn handle(
