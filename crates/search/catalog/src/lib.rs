@@ -146,6 +146,11 @@ pub trait Catalog: Send + Sync + Debug {
     /// delete of nothing have no effect. A batch whose future is dropped or fails may still have been committed.
     fn write(&self, batch: Batch) -> BoxFuture<'_, Result<Written, Error>>;
 
+    /// The longest [`Record`] that a batch may hold.
+    fn max_object_bytes(&self) -> usize {
+        usize::MAX
+    }
+
     /// The streams of one cluster or of all, sorted.
     fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(Stream, Cursor)>, Error>>;
 
@@ -287,8 +292,9 @@ fn start_sequence(env: &clock::Env) -> String {
     format!("UPDATE search_state SET sequence = {first}, compacted = {first}")
 }
 
-/// The sequence number after a batch has [diverged](Error::Diverged). A database that went back in time reuses numbers
-/// that watches have seen, so the journal starts again beyond them, as that of a new database does.
+/// The sequence number after a batch has [diverged](Error::Diverged) or the writer's last commit is gone. A database that
+/// went back in time reuses numbers that watches have seen, so the journal starts again beyond them, as that of a new
+/// database does.
 fn restart_sequence(sequence: i64, now: i64) -> i64 {
     now.max(sequence + 1)
 }

@@ -38,7 +38,12 @@ impl Comparison {
             .find(|it| text.starts_with(it))?;
         Some(Self::new(operator, &text[operator.len()..]).ok_or_else(|| {
             format!("expected a number, a quantity (500m, 2Gi), a version (v1.26) or a time (2026-01-31) after {operator}")
-        }))
+        }).and_then(Self::checked))
+    }
+
+    /// Itself, if its quantity is an [`exact_bound`].
+    pub(crate) fn checked(self) -> Result<Self, String> {
+        self.quantity.map(exact_bound).transpose().map(|_| self)
     }
 
     /// `None` if the bound has none of the forms.
@@ -79,7 +84,16 @@ impl Comparison {
     }
 }
 
-fn compiled(pattern: &str) -> Regex {
+/// Refuses a bound that a float cannot tell from the next integer. Integers of any size compare exactly with the others,
+/// because rounding keeps their order.
+pub(crate) fn exact_bound(bound: f64) -> Result<f64, String> {
+    if bound.abs() < 2_f64.powi(53) {
+        return Ok(bound);
+    }
+    Err("numbers from 2^53 (9007199254740992, 8Pi) cannot be compared exactly: use a smaller bound, or match the digits as text".into())
+}
+
+pub(crate) fn compiled(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the patterns above are valid")
 }
 

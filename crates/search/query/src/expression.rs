@@ -124,7 +124,14 @@ impl Operand {
     pub(crate) fn convert(self, to: Type) -> Result<Self, String> {
         match (self.type_of(), to, self) {
             (from, to, same) if from == to => Ok(same),
-            (Type::Text, Type::Number, text) => Ok(Self::ToNumber(Box::new(text))),
+            (Type::Text, Type::Number, text) => {
+                if let Self::Text(literal) = &text {
+                    crate::number(literal)
+                        .map(crate::compare::exact_bound)
+                        .transpose()?;
+                }
+                Ok(Self::ToNumber(Box::new(text)))
+            }
             (Type::Text, Type::Time, Self::Text(text)) => time::instant(&text)
                 .map(Self::Time)
                 .map_err(|problem| format!("{text:?} is not a time: {problem}")),

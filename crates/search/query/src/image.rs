@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::path::elements;
-use crate::{Comparison, Pattern};
+use crate::{Comparison, Filter, Pattern, Position, Query, Test, compare};
 
 /// Other names of `docker.io`, and that one.
 const DOCKER_HUB: [&str; 3] = ["docker.io/", "index.docker.io/", "registry-1.docker.io/"];
@@ -28,6 +28,48 @@ pub struct ImagePattern {
     pub is_normalized: bool,
     /// What the tag must be, as a version.
     pub tag: Option<Comparison>,
+    /// An image without a version as its tag passes `tag` too.
+    pub admits_unversioned: bool,
+}
+
+impl Query {
+    /// A query for one object that this one leaves out, and might not if its images' tags were versions. `None` if there
+    /// can be none, and after the first page.
+    pub fn skipped_for_tags(&self) -> Option<Self> {
+        let mut filters = self.filters.clone();
+        admit_unversioned(&mut filters, false);
+        if filters == self.filters || self.position != Position::default() {
+            return None;
+        }
+        let strict = self
+            .filters
+            .iter()
+            .filter(|it| !filters.contains(it))
+            .cloned()
+            .collect();
+        filters.push(!Filter::all(strict));
+        Some(Self {
+            filters,
+            order: Vec::new(),
+            limit: Some(1),
+            with_remaining_count: false,
+            ..self.clone()
+        })
+    }
+}
+
+/// Lets unversioned images pass each comparison where that selects more objects.
+fn admit_unversioned(filters: &mut [Filter], is_negated: bool) {
+    for filter in filters {
+        let is_negated = is_negated != filter.negated;
+        if let Test::Any(inner) | Test::All(inner) = &mut filter.test {
+            admit_unversioned(inner, is_negated);
+        } else if let Test::Image(images) = &mut filter.test {
+            for pattern in &mut images.patterns {
+                pattern.admits_unversioned = pattern.tag.is_some() && is_negated == images.is_other;
+            }
+        }
+    }
 }
 
 impl Images {
@@ -67,6 +109,7 @@ impl ImagePattern {
             forms,
             is_normalized,
             tag,
+            admits_unversioned: false,
         }
     }
 
@@ -85,11 +128,10 @@ impl ImagePattern {
         };
         let tag = || Some(image.split('@').next()?.rsplit('/').next()?.rsplit_once(':')?.1);
         is_named
-            && self
-                .tag
-                .as_slice()
-                .iter()
-                .all(|bound| tag().is_some_and(|tag| bound.holds(tag)))
+            && self.tag.as_slice().iter().all(|bound| {
+                tag().is_some_and(|tag| bound.holds(tag))
+                    || self.admits_unversioned && tag().and_then(compare::version).is_none()
+            })
     }
 }
 

@@ -79,8 +79,8 @@ pub struct Query {
     pub order: Vec<Order>,
     /// Where the page starts.
     pub position: Position,
-    /// What the request holds that has no effect, for its answer's warnings.
-    pub ignored: Vec<String>,
+    /// What the request holds that has no effect, or maybe not the intended one.
+    pub warnings: Vec<String>,
 }
 
 /// A walk along controller owner references within one cluster.

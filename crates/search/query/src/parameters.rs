@@ -95,9 +95,15 @@ impl Query {
             order: options.order()?,
             ..Self::default()
         };
-        query.ignored = options.unknown_labels();
+        query.warnings = options.unknown_labels();
+        query
+            .warnings
+            .extend(find::lookalikes(first(parameters, "q").unwrap_or_default()));
+        query
+            .warnings
+            .extend(query.where_sql.as_ref().and_then(where_sql::rounding));
         if query.where_sql.is_none() {
-            query.ignored.extend(where_sql::gated(parameters));
+            query.warnings.extend(where_sql::gated(parameters));
         }
         query.owner = options.owner(query.confined_clusters())?;
         if let Some(token) = options.single("continue", "offset")? {

@@ -29,6 +29,7 @@ impl Requirement<'_> {
             let text = self.values.first().copied().unwrap_or_default();
             number(text)
                 .ok_or_else(|| format!("{} is compared with {text:?}, which is not a number", self.key))
+                .and_then(crate::compare::exact_bound)
         };
         Ok(match self.op {
             LabelOp::Exists | LabelOp::DoesNotExist => Condition::Exists,

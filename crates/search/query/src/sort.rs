@@ -25,7 +25,11 @@ pub fn sort_keys(name: &str, column: &[Vec<String>]) -> Vec<Option<SortKey>> {
             // The bits of floats of one sign are in the order of their magnitudes.
             let amount = quantity(text)?;
             let magnitude = amount.abs().to_bits().cast_signed();
-            Some(vec![if amount < 0.0 { -magnitude } else { magnitude }])
+            let rounded_off = text.parse::<i128>().map_or(0, |exact| exact - amount as i128);
+            Some(vec![
+                if amount < 0.0 { -magnitude } else { magnitude },
+                rounded_off.try_into().ok()?,
+            ])
         },
     ];
     if name.to_ascii_lowercase().contains("version") {
@@ -78,6 +82,10 @@ mod tests {
                 "v1.9.11 1.28.3 v1.28.10-eks-2 v1.28.10-eks-10 v1.30 v1.30.1 dev",
             ),
             ("label:app.kubernetes.io/version", "1.9 1.30 2"),
+            (
+                "id",
+                "-9007199254740993 -9007199254740992 9007199254740992 9007199254740993",
+            ),
             ("ratio", "1.30 1.9 2"),
             ("resourceVersion", "9 10 12345678901"),
             ("podIP", "10.0.0.9 10.0.0.10 10.0.1.2"),

@@ -152,17 +152,27 @@ impl DatabaseServer {
     pub async fn create(&self, database: &str) -> String {
         let create = format!("CREATE DATABASE {database}");
         match self.engine {
-            Engine::Postgres => {
-                let url = format!("postgres://postgres:postgres@127.0.0.1:{}/postgres", self.port);
-                let connected = tokio_postgres::connect(&url, tokio_postgres::NoTls).await;
-                let (client, connection) = connected.expect("PostgreSQL answers");
-                tokio::spawn(connection);
-                let created = client.batch_execute(&(create + " TEMPLATE template0")).await;
-                created.expect("the name is new");
-            }
+            Engine::Postgres => self.execute("postgres", &(create + " TEMPLATE template0")).await,
             Engine::Mysql => drop(self.sql(&create)),
         }
         self.config(database)
+    }
+
+    /// Runs SQL in one of its databases.
+    ///
+    /// # Panics
+    /// If that fails.
+    pub async fn execute(&self, database: &str, text: &str) {
+        match self.engine {
+            Engine::Postgres => {
+                let url = format!("postgres://postgres:postgres@127.0.0.1:{}/{database}", self.port);
+                let connected = tokio_postgres::connect(&url, tokio_postgres::NoTls).await;
+                let (client, connection) = connected.expect("PostgreSQL answers");
+                tokio::spawn(connection);
+                client.batch_execute(text).await.expect("the SQL is valid");
+            }
+            Engine::Mysql => drop(self.sql(&format!("USE {database}; {text}"))),
+        }
     }
 }
 

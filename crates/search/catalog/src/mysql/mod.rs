@@ -22,7 +22,7 @@ use crate::{Batch, Change, Error, SCHEMA_VERSION, Stream, signed};
 /// what exists is skipped.
 const MIGRATIONS: [&str; SCHEMA_VERSION] = ["", include_str!("schema-2.sql")];
 /// The least `max_allowed_packet` that is accepted, and MariaDB's default.
-const MAX_OBJECT_BYTES: usize = 16 << 20;
+pub(crate) const MAX_OBJECT_BYTES: usize = 16 << 20;
 /// Locks are named across databases, in at most 64 characters.
 const MIGRATION_LOCK: &str = "left(concat('tombolo.', database()), 64)";
 /// An administrator's account can write to a read-only replica, so the writers check this themselves.

@@ -56,6 +56,7 @@ pub(crate) async fn delete_stream(client: &mut Client, stream: Stream) -> Result
 pub(crate) async fn commit(
     client: &mut Client,
     batches: Vec<Batch>,
+    last_commit: u64,
     now: i64,
 ) -> Result<(Vec<Option<Written>>, u64), Error> {
     let sequence = lock(client).await?;
@@ -64,7 +65,7 @@ pub(crate) async fn commit(
     let types = write_streams(client, &batches).await?;
     let mut plan = Plan::new(sequence, stored(client, plan::keys(&batches, &types)).await?);
     let written = plan.add_all(&batches, &types, &continues);
-    if written.contains(&None) {
+    if written.contains(&None) || sequence < crate::signed(last_commit) {
         plan.sequence = crate::restart_sequence(plan.sequence, now);
         client
             .run(

@@ -49,6 +49,7 @@ pub(crate) async fn delete_stream(client: &mut Client, stream: Stream) -> Result
 pub(crate) async fn commit(
     client: &mut Client,
     batches: Vec<Batch>,
+    last_commit: u64,
     now: i64,
 ) -> Result<(Vec<Option<Written>>, u64), Error> {
     let (transaction, sequence) = lock(client).await?;
@@ -62,7 +63,7 @@ pub(crate) async fn commit(
     let types = write_streams(&transaction, &batches).await?;
     let mut plan = Plan::new(sequence, stored(&transaction, &batches, &types).await?);
     let written = plan.add_all(&batches, &types, &continues);
-    if written.contains(&None) {
+    if written.contains(&None) || sequence < crate::signed(last_commit) {
         plan.sequence = crate::restart_sequence(plan.sequence, now);
         let restart = "UPDATE search_state SET compacted = $1";
         transaction

@@ -176,6 +176,7 @@ async fn write(
     sequence: watch::Sender<u64>,
     env: clock::Env,
 ) {
+    let mut last_commit = *sequence.borrow();
     while let Some(first) = queue.recv().await {
         let mut changes = first.0.changes.len();
         let mut jobs = vec![first];
@@ -187,8 +188,9 @@ async fn write(
         }
         let (batches, replies): (Vec<_>, Vec<_>) = jobs.into_iter().unzip();
         let now = env.now().as_microsecond();
-        let result = with_client(&pool, SILENCE, on!(write::commit(batches, now))).await;
+        let result = with_client(&pool, SILENCE, on!(write::commit(batches, last_commit, now))).await;
         if let Ok((_, newest)) = result {
+            last_commit = newest;
             sequence.send_if_modified(|known| newest > *known && std::mem::replace(known, newest) != newest);
         }
         for (at, reply) in replies.into_iter().enumerate() {
@@ -256,6 +258,13 @@ impl Catalog for Remote {
                 .map_err(|_| Error::writer_stopped())?;
             answer.await.map_err(|_| Error::writer_stopped())?
         })
+    }
+
+    fn max_object_bytes(&self) -> usize {
+        match self.pool {
+            Pool::Postgres(_) => usize::MAX,
+            Pool::Mysql(_) => mysql::MAX_OBJECT_BYTES,
+        }
     }
 
     fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(Stream, Cursor)>, Error>> {

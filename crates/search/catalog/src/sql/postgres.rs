@@ -24,7 +24,13 @@ impl Builder<'_> {
                 },
                 &pattern.forms,
             )];
-            tests.extend(pattern.tag.as_ref().map(|tag| self.comparison(TAG, tag)));
+            tests.extend(pattern.tag.as_ref().map(|tag| {
+                format!(
+                    "coalesce({}, {})",
+                    self.comparison(TAG, tag),
+                    pattern.admits_unversioned
+                )
+            }));
             alternatives.push(all(&tests));
         }
         let (matches, not) = (any(&alternatives), if images.is_other { "NOT" } else { "" });

@@ -62,7 +62,8 @@ pub(super) fn run(
         if batches.is_empty() {
             continue;
         }
-        let result = commit(&mut connection, &batches, env.now().as_microsecond());
+        let last_commit = *sequence.borrow();
+        let result = commit(&mut connection, &batches, last_commit, env.now().as_microsecond());
         if let Ok((_, newest)) = result {
             sequence.send_if_modified(|known| std::mem::replace(known, newest) != newest);
         }
@@ -77,6 +78,7 @@ pub(super) fn run(
 fn commit(
     connection: &mut Connection,
     batches: &[Batch],
+    last_commit: u64,
     now: i64,
 ) -> Result<(Vec<Option<Written>>, u64), Error> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
@@ -91,7 +93,7 @@ fn commit(
     let pairs = batches.iter().zip(&written);
     let pairs = Vec::from_iter(pairs.filter_map(|(batch, written)| Some((batch, (*written)?))));
     history::finished(crate::history::record(&mut &*transaction, &pairs, before, now))?;
-    if written.contains(&None) {
+    if written.contains(&None) || before < crate::signed(last_commit) {
         sequence = crate::restart_sequence(sequence, now);
         transaction.execute("UPDATE search_state SET compacted = ?1", [sequence])?;
     }

@@ -74,8 +74,8 @@ const OBJECTS: &str = r#"
 - {kind: Pod, metadata: {name: oom}, status: {phase: Running, containerStatuses: [{name: web, state: {terminated: {reason: OOMKilled}}}]}}
 - {kind: Pod, metadata: {name: stuck}, status: {phase: Pending, conditions: [{type: PodScheduled, status: "False", reason: Unschedulable}]}}
 - {kind: Deployment, metadata: {name: up}, spec: {replicas: 2}, status: {readyReplicas: 2}}
-- {kind: Widget, metadata: {name: widget}, spec: {replicas: 1, color: red}, status: {conditions: [{type: Ready, status: "False"}]}}
-- {kind: Widget, metadata: {name: edge}, spec: {replicas: 1}}
+- {kind: Widget, metadata: {name: widget}, spec: {replicas: 1, color: red, id: 9007199254740993}, status: {conditions: [{type: Ready, status: "False"}]}}
+- {kind: Widget, metadata: {name: edge}, spec: {replicas: 1, id: 9007199254740991}}
 "#;
 
 /// `QUERY | NAMES`, or `QUERY | ! PART OF THE ERROR`.
@@ -186,6 +186,13 @@ kind:deployments spec.paused:false | ! omits it when it is false
 kind:deployments spec.replicas:1..3 | ! it is a number
 kind:pods spec.newField:1 | evicted
 kind:widgets spec.color:blue |
+kind:widgets spec.id:9007199254740993 | widget
+kind:widgets spec.id:9007199254740992 |
+kind:widgets spec.id:>9007199254740991 | widget
+kind:widgets spec.id:<=9007199254740991 | edge
+kind:widgets spec.id:>9007199254740992 | ! 2^53
+label:id<-9007199254740993 | ! 2^53
+status.capacity.memory:8Pi | ! 2^53
 kind:widgets spec.colour:red | ! did you mean spec.color?
 kind:widgets cluster:env=prod | edge
 kind:widgets cluster:env!=prod | widget

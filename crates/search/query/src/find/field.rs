@@ -82,7 +82,7 @@ impl Field {
             }
         }
         parts.extend(steps(&path[start..])?.into_iter().map(Part::Step));
-        let condition = typed(&FieldPath::checked(plain_steps(&parts))?, condition(value)?);
+        let condition = typed(&FieldPath::checked(plain_steps(&parts))?, condition(value)?)?;
         if parts.len() > 32 {
             return Err("the path has more than 32 parts".into());
         } else if start == path.len() && condition != Condition::Exists {
@@ -168,7 +168,7 @@ fn selector(text: &[Symbol]) -> Result<Clause, String> {
         }
     };
     let path = FieldPath::read(&plain(key))?;
-    let condition = typed(&path, condition(value)?);
+    let condition = typed(&path, condition(value)?)?;
     Ok(Clause {
         negated,
         path,
@@ -177,10 +177,10 @@ fn selector(text: &[Symbol]) -> Result<Clause, String> {
 }
 
 /// Equality by value instead of by text, where the path shows that a field is a quantity, a version or a time.
-fn typed(path: &FieldPath, condition: Condition) -> Condition {
+fn typed(path: &FieldPath, condition: Condition) -> Result<Condition, String> {
     let ([.., Step::Key(parent), Step::Key(key)], Condition::OneOf(patterns)) = (path.steps(), &condition)
     else {
-        return condition;
+        return Ok(condition);
     };
     let is_time = key.ends_with("Time") || key.ends_with("Timestamp");
     let is_day = |pattern: &Pattern| {
@@ -189,7 +189,9 @@ fn typed(path: &FieldPath, condition: Condition) -> Condition {
             .is_some_and(|it| it.len() == 10 && it.parse::<jiff::civil::Date>().is_ok())
     };
     if is_time && patterns.iter().all(is_day) {
-        return Condition::OneOf(patterns.iter().map(|day| day.followed_by("")).collect());
+        return Ok(Condition::OneOf(
+            patterns.iter().map(|day| day.followed_by("")).collect(),
+        ));
     }
     let equal = |pattern: &Pattern| {
         let it = Comparison::new("=", pattern.as_exact()?)?;
@@ -205,9 +207,9 @@ fn typed(path: &FieldPath, condition: Condition) -> Condition {
     };
     patterns
         .iter()
-        .map(equal)
-        .collect::<Option<_>>()
-        .map_or(condition, Condition::Compare)
+        .map(|pattern| equal(pattern).map(Comparison::checked))
+        .collect::<Option<Result<_, _>>>()
+        .map_or(Ok(condition), |all| all.map(Condition::Compare))
 }
 
 /// The clause that some clauses hold for one element of what the parts lead to.

@@ -3,6 +3,7 @@
 
 mod attribute;
 mod field;
+mod lookalike;
 mod term;
 mod words;
 
@@ -13,6 +14,7 @@ use machinery::ApiError;
 
 pub use self::attribute::{Attribute, Hop};
 use self::field::Field;
+pub(crate) use self::lookalike::lookalikes;
 pub use self::words::find_query;
 use self::words::{Token, tokens};
 use crate::parameters::{Context, first};

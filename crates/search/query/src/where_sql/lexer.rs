@@ -65,7 +65,7 @@ fn token(first: char, text: &str) -> Result<(Token, &str), String> {
             let number = crate::number(digits).ok_or_else(|| {
                 format!("{digits:?} is not a number; comments and arithmetic are not supported")
             })?;
-            Ok((Token::Number(number), rest))
+            Ok((Token::Number(crate::compare::exact_bound(number)?), rest))
         }
         'a'..='z' | 'A'..='Z' | '_' => {
             let (word, rest) = run(|c| c.is_ascii_alphanumeric() || c == '_');

@@ -8,8 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use machinery::{ApiError, Cause};
 use serde_json::Value;
 
+use crate::expression::Type;
 use crate::parameters::{Context, first};
-use crate::{Predicate, bad};
+use crate::{Operand, Predicate, bad};
 
 pub(crate) use parser::operand;
 
@@ -27,6 +28,22 @@ pub(crate) fn gated(parameters: &[(String, String)]) -> Option<String> {
     let is_given = |name| first(parameters, name).is_some_and(|value| !value.is_empty());
     let (name, gate) = gates.into_iter().find(|(name, _)| is_given(name))?;
     Some(format!("{name} is ignored: it needs the feature gate {gate}"))
+}
+
+/// The warning for a comparison of two stored numbers, whose size is not known in advance.
+pub(crate) fn rounding(predicate: &Predicate) -> Option<String> {
+    let is_stored = |it: &Operand| {
+        matches!(it, Operand::ToNumber(text) if !matches!(**text, Operand::Text(_) | Operand::Null))
+            || matches!(it, Operand::Coalesce(_)) && it.type_of() == Type::Number
+    };
+    let rounds = match predicate {
+        Predicate::And(all) | Predicate::Or(all) => return all.iter().find_map(rounding),
+        Predicate::Not(inner) => return rounding(inner),
+        Predicate::Compare(left, _, right) => is_stored(left) && is_stored(right),
+        Predicate::In(left, all) => is_stored(left) && all.iter().any(is_stored),
+        Predicate::Like(..) | Predicate::IsNull(_) => false,
+    };
+    rounds.then(|| format!("{RAW} compares two stored numbers, which is exact only below 2^53"))
 }
 
 /// The condition that the parameters hold. Those behind a closed gate are ignored, as in Clusterpedia.

@@ -82,7 +82,13 @@ impl Node {
         Ok(match value {
             Value::Null => Self::Operand(Operand::Null),
             Value::Bool(flag) => Self::Boolean(flag),
-            Value::Number(number) => Self::Operand(number.as_f64().map_or(Operand::Null, Operand::Number)),
+            Value::Number(number) => Self::Operand(
+                number
+                    .as_f64()
+                    .map(crate::compare::exact_bound)
+                    .transpose()?
+                    .map_or(Operand::Null, Operand::Number),
+            ),
             Value::String(text) if text.contains('\0') => {
                 return Err("a parameter holds a NUL character".into());
             }

@@ -112,7 +112,7 @@ fn different_spellings_give_the_same_query() {
     ] {
         let meaning = |url| {
             let mut query = parse(url).unwrap();
-            query.ignored.clear();
+            query.warnings.clear();
             query.fields.clear();
             format!("{query:?}")
         };
@@ -444,12 +444,12 @@ fn what_has_no_effect_or_looks_mistyped_is_named() {
         ("whereSQL=name = 'a'", "AllowRawSQLQuery"),
         ("whereSQLStatement=name = 'a'", "AllowParameterizedSQLQuery"),
     ] {
-        let ignored = Query::parse(&pairs(url), &closed).unwrap().ignored;
+        let ignored = Query::parse(&pairs(url), &closed).unwrap().warnings;
         assert!(ignored.concat().contains(expected), "{url}: {ignored:?}");
     }
     let known =
         "whereSQL=name = 'a'&labelSelector=@clusters=a,@with-remaining-count=true,@inject-events=1,a=b";
-    assert_eq!(parse(known).unwrap().ignored, [""; 0]);
+    assert_eq!(parse(known).unwrap().warnings, [""; 0]);
 }
 
 #[test]

@@ -1,11 +1,11 @@
-//! What a query needs from outside its text: the labels of clusters, and whether its fields exist.
+//! What a query needs from outside its text: the labels of clusters, whether its fields exist and its tags compare.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubeio::ListOptions;
 use machinery::schema::Schema;
 use machinery::{ApiError, Reason, meta};
-use query::{Clause, Filter, Query, ResourceFilter, Test};
+use query::{Clause, Filter, Period, Query, ResourceFilter, Test};
 use rest::kinds::Kind;
 use rest::resource::builtin;
 use search_api::MANAGED_CLUSTERS;
@@ -114,6 +114,27 @@ impl Call {
             }
         }
         Ok(())
+    }
+
+    /// The warning for objects that `image:NAME:<VERSION` leaves out only because their tag is no version.
+    pub(super) async fn skipped_tags(&self, history: Option<&Period>) -> Result<Option<String>, ApiError> {
+        let Some(skipped) = self.query.skipped_for_tags() else {
+            return Ok(None);
+        };
+        let mut example = String::new();
+        // The stored objects say nothing about those in history.
+        if history.is_none() {
+            let page = self.api.catalog.list(&skipped).await.map_err(storage_error)?;
+            let Some(row) = page.rows.first() else {
+                return Ok(None);
+            };
+            let key = kubeio::ObjectKey::from_object(&item::parse(&row.json)?);
+            example = format!(", as in {} {key} in {}", row.kind, row.stream.cluster);
+        }
+        Ok(Some(format!(
+            "images without a version as their tag are left out{example}; to include them, negate the opposite: \
+             image:nginx -image:nginx:>=1.26"
+        )))
     }
 
     /// The searched custom kinds as the clusters define them, which may differ. Each is read from one cluster at least.

@@ -13,6 +13,7 @@ mod forward;
 mod history;
 mod item;
 mod list;
+mod restore;
 mod review;
 mod watch;
 
@@ -52,6 +53,7 @@ const COLLECTIONS: ApiResource =
     ApiResource::cluster(GROUP, VERSION, "collectionresources", "CollectionResource");
 /// The cause is only logged: any user of search may get this.
 const STORAGE_FAILED: &str = "the search database does not answer";
+const RESTORED: &str = "the search database may have been restored or replaced, so recent changes may be missing; try again shortly";
 /// How long a request waits for the first list of PediaClusters.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -66,6 +68,7 @@ struct Server {
     host: Client,
     access: Access,
     crds: crds::Crds,
+    restores: Arc<restore::Restores>,
     env: Env,
     shutdown: CancellationToken,
 }
@@ -105,6 +108,7 @@ impl Api {
                 Cluster::of(&object)
             });
         Self(Arc::new(Server {
+            restores: restore::Restores::follow(catalog.sequence(), shutdown.clone()),
             config,
             catalog,
             clusters,
@@ -349,7 +353,7 @@ impl Server {
             self.env.clone(),
         )?;
         let presenter = presenter.with_first_column("Cluster", cluster_of);
-        let (call, coverage) = Call {
+        let (call, mut coverage) = Call {
             api: self.clone(),
             user,
             directory,
@@ -361,6 +365,7 @@ impl Server {
         }
         .authorize(sees_all)
         .await?;
+        coverage.warnings.extend(call.skipped_tags(None).await?);
         let mut response = match (info.name.as_str(), cluster) {
             ("", _) if info.verb == "watch" => watch::watch(call, presenter, parameters).await?,
             ("", _) => list::list(&call, &presenter).await?,
@@ -422,6 +427,9 @@ impl Server {
                 .warnings
                 .extend(call.directory.read_each_object_once(&mut call.query));
         }
+        coverage
+            .warnings
+            .extend(call.skipped_tags(period.as_ref()).await?);
         let mut response = if let Some(period) = period {
             history::get(&call, &period, parameters, &mut coverage).await?
         } else if !call.query.count_by.is_empty() {
@@ -500,7 +508,14 @@ impl Call {
         let mut coverage = coverage::of(&self.directory, &self.query, self.served.as_ref());
         coverage.in_scope += unknown.len();
         coverage.incomplete.extend(unknown);
-        warnings.append(&mut self.query.ignored);
+        // Synchronization compares its cursors once a period, and then reports what it lists again.
+        let period = 3 * self.api.config.health_period;
+        if self.api.restores.is_recent(&*self.api.catalog, period).await? {
+            coverage.searched = 0;
+            coverage.incomplete.append(&mut coverage.complete);
+            warnings.push(RESTORED.to_owned());
+        }
+        warnings.append(&mut self.query.warnings);
         coverage.warnings.splice(..0, warnings);
         if let Some(gvr) = &self.served {
             self.directory.read_sources(&mut self.query, gvr);

@@ -196,7 +196,7 @@ fn synced(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> Verdict {
             "False",
             "ObjectsNotStored",
             format!(
-                "nested deeper than 128 levels, or with an invalid name or UID: {}",
+                "too large, nested deeper than 128 levels, or with an invalid name or UID: {}",
                 named(&unstored)
             ),
         ),

@@ -378,6 +378,12 @@ impl Syncer {
             self.needs_discovery.store(true, Ordering::Relaxed);
         }
         let record = Record::new(&self.wanted.filter.apply(&self.stream.cluster, object)?);
+        let record = record.and_then(|record| {
+            if record.len() > self.shared.catalog.max_object_bytes() {
+                return Err(catalog::Error::Object(format!("{record:?}: it is too large")));
+            }
+            Ok(record)
+        });
         if let Err(error) = &record {
             tracing::debug!(cluster = self.stream.cluster, resource = self.stream.gvr.resource, %error, "an object is not stored");
             self.skip(key);

@@ -275,6 +275,68 @@ async fn an_object_that_cannot_be_stored_is_named_until_it_can_or_is_gone() {
 }
 
 #[tokio::test]
+async fn an_object_above_16_mib_is_stored_or_named_and_stops_no_other() {
+    let (host, a, _) = two_members().await;
+    let large = json!({"data": {"a": crate::fleet::TOO_LARGE}});
+    a.plane().patch(&CONFIG_MAPS, Some("db"), "only", &large).await;
+    a.put("web", "later", "back").await;
+    let (warnings, stored): (&[&str], _) = match host.catalog.max_object_bytes() {
+        usize::MAX => (&[], "a/db/only"),
+        _ => (&["a has configmaps that cannot be stored (1): db/only"], ""),
+    };
+    let later = format!("{ALL}?names=later");
+    host.await_names(&later, "a/web/later").await;
+    host.await_warnings(&later, warnings).await;
+    assert_eq!(
+        host.get(&format!("{ALL}?names=only&onlyMetadata=true"))
+            .await
+            .names(),
+        stored
+    );
+}
+
+#[tokio::test]
+async fn answers_warn_at_once_after_a_restore_even_if_new_writes_cover_it() {
+    for writes in [0, 3] {
+        let (mut host, ..) = two_members().await;
+        host.stop_sync().await;
+        host.config.health_period = std::time::Duration::from_mins(1);
+        host.serve(crate::fleet::Rules(Vec::new()));
+        host.await_warnings(ALL, &[]).await;
+        let (stream, _) = host.catalog.streams(None).await.unwrap().remove(0);
+        host.execute(
+            "DELETE FROM search_objects WHERE sequence = (SELECT sequence FROM search_state); \
+             UPDATE search_state SET sequence = sequence - 1",
+        )
+        .await;
+        if writes > 0 {
+            let put = |n| {
+                Change::Put(catalog::Record::new(&json!({"metadata": {"name": format!("n{n}")}})).unwrap())
+            };
+            let batch = Batch {
+                stream,
+                kind: "ConfigMap".into(),
+                changes: (0..writes).map(put).collect(),
+                cursor: None,
+                after: None,
+                history: None,
+            };
+            host.catalog.write(batch).await.unwrap();
+        }
+        for more in ["", "&countBy=cluster", "&changedSince=1h"] {
+            let answer = host
+                .get(&format!("collectionresources/any?groups=*&q=kind:cm{more}"))
+                .await;
+            let searched = meta::annotation(&answer.body, "search.tombolo.io/searched-clusters");
+            assert!(
+                searched == Some("0/2") && answer.warnings.concat().contains("restored"),
+                "{answer:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
 async fn what_the_database_has_lost_is_listed_again_even_if_the_member_is_idle() {
     let (host, ..) = two_members().await;
     let (stream, cursor) = host.catalog.streams(Some("a")).await.unwrap().remove(0);
@@ -299,6 +361,7 @@ async fn what_the_database_has_lost_is_listed_again_even_if_the_member_is_idle()
     };
     assert_eq!(host.catalog.write(restored).await.unwrap().deleted, 1);
     host.await_names(ALL, "a/db/only a/web/same b/web/same").await;
+    host.await_warnings(ALL, &[]).await;
 }
 
 #[tokio::test]

@@ -39,6 +39,8 @@ pub(crate) const API: &str = "/apis/clusterpedia.io/v1beta1";
 
 /// In a member's answers this string becomes a list that nests 200 levels deep.
 pub(crate) const TOO_DEEP: &str = "too deep";
+/// In a member's answers this string grows to 16 MiB.
+pub(crate) const TOO_LARGE: &str = "too-large";
 
 /// Polls until `ask` gives `Ok`; panics with its last error after a minute.
 pub(crate) async fn eventually<T>(mut ask: impl AsyncFnMut() -> Result<T, String>) -> T {
@@ -132,12 +134,13 @@ pub(crate) async fn empty_plane() -> TestPlane {
     plane
 }
 
-fn deepen(chunk: bytes::Bytes) -> bytes::Bytes {
+fn inflate(chunk: bytes::Bytes) -> bytes::Bytes {
     match std::str::from_utf8(&chunk) {
         Ok(text) if text.contains(TOO_DEEP) => {
             let deep = "[".repeat(200) + &"]".repeat(200);
             text.replace(&format!("{TOO_DEEP:?}"), &deep).into()
         }
+        Ok(text) if text.contains(TOO_LARGE) => text.replace(TOO_LARGE, &"x".repeat(16 << 20)).into(),
         Ok(_) | Err(_) => chunk,
     }
 }
@@ -182,7 +185,7 @@ impl rest::listen::Handle for Member {
             response.map(|body| {
                 Body::from_stream(
                     body.into_data_stream()
-                        .map(|chunk| chunk.map(deepen))
+                        .map(|chunk| chunk.map(inflate))
                         .take_until(cut.cancelled_owned())
                         .chain(broken),
                 )
@@ -236,18 +239,23 @@ impl AccessReviewer for Rules {
 /// Names the database server that a run of these tests uses instead of SQLite.
 const DATABASE: &str = "TOMBOLO_TEST_DATABASE";
 
-/// A new database.
-async fn storage(folder: &Path) -> StorageConfig {
-    static CREATED: AtomicUsize = AtomicUsize::new(0);
-    let Ok(name) = std::env::var(DATABASE) else {
-        return StorageConfig::sqlite(folder.join("db"));
-    };
+fn server() -> Option<Arc<DatabaseServer>> {
+    let name = std::env::var(DATABASE).ok()?;
     let engine = [Engine::Postgres, Engine::Mysql]
         .into_iter()
         .find(|it| it.name() == name);
+    Some(DatabaseServer::shared(engine.unwrap()).unwrap())
+}
+
+/// A new database, and its name.
+async fn storage(folder: &Path) -> (StorageConfig, String) {
+    static CREATED: AtomicUsize = AtomicUsize::new(0);
     let database = format!("test_{}", CREATED.fetch_add(1, Ordering::Relaxed));
-    let server = DatabaseServer::shared(engine.unwrap()).unwrap();
-    StorageConfig::parse(&server.create(&database).await, &|_| None).unwrap()
+    let config = match server() {
+        Some(server) => StorageConfig::parse(&server.create(&database).await, &|_| None).unwrap(),
+        None => StorageConfig::sqlite(folder.join(&database)),
+    };
+    (config, database)
 }
 
 /// Runs every other test again, in a process of its own.
@@ -279,7 +287,8 @@ pub(crate) struct Host {
     pub(crate) config: Config,
     pub(crate) catalog: Arc<dyn Catalog>,
     running: Option<(CancellationToken, JoinHandle<()>)>,
-    _folder: tempfile::TempDir,
+    database: String,
+    folder: tempfile::TempDir,
 }
 
 impl Host {
@@ -291,9 +300,8 @@ impl Host {
         for crd in search_api::crds() {
             plane.create(&CRDS, None, &crd).await;
         }
-        let catalog = catalog::open(&storage(folder.path()).await, Env::system())
-            .await
-            .unwrap();
+        let (storage, database) = storage(folder.path()).await;
+        let catalog = catalog::open(&storage, Env::system()).await.unwrap();
         let config = Config {
             health_period: Duration::from_millis(50),
             page_size: 3,
@@ -304,11 +312,21 @@ impl Host {
             config,
             catalog,
             running: None,
-            _folder: folder,
+            database,
+            folder,
         };
         host.serve(Rules(Vec::new()));
         host.start_sync();
         host
+    }
+
+    /// Changes the database behind the catalog's back.
+    pub(crate) async fn execute(&self, sql: &str) {
+        if let Some(server) = server() {
+            return server.execute(&self.database, sql).await;
+        }
+        let connection = rusqlite::Connection::open(self.folder.path().join(&self.database));
+        connection.unwrap().execute_batch(sql).unwrap();
     }
 
     /// Replaces the API by a new one with the present configuration.

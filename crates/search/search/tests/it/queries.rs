@@ -3,7 +3,7 @@
 use search_api::PEDIA_CLUSTERS;
 use serde_json::json;
 
-use crate::fleet::{CRDS, eventually, two_members};
+use crate::fleet::{CRDS, Rules, eventually, two_members};
 
 #[tokio::test]
 async fn fields_are_checked_and_clusters_are_selected_by_label() {
@@ -108,6 +108,57 @@ async fn a_custom_field_is_known_from_the_crd_of_any_cluster() {
         assert!(
             answer.code == code && message.contains(text),
             "{term}: {answer:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn what_may_be_misread_is_refused_or_gets_a_warning() {
+    const PODS: &str = "resources/clusters/a/api/v1/pods";
+    let (mut host, a, _) = two_members().await;
+    host.config.gates = search::Gates::parse("AllowRawSQLQuery=true").unwrap();
+    host.serve(Rules(Vec::new()));
+    let pods = machinery::ApiResource::namespaced("", "v1", "pods", "Pod");
+    for (name, image) in [
+        ("bare", "db"),
+        ("new", "web:2.0"),
+        ("old", "web:1.0"),
+        ("word", "web:stable"),
+    ] {
+        let pod =
+            json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": image}]}});
+        a.plane().create(&pods, Some("web"), &pod).await;
+    }
+    let patch = json!({"spec": {"syncResources": [{"group": "", "resources": ["pods"]}]}});
+    host.plane.patch(&PEDIA_CLUSTERS, None, "a", &patch).await;
+    host.await_warnings(PODS, &[]).await;
+    for (parameter, code, names, text) in [
+        ("q=image:web:<2", 200, "old", "as in Pod web/word in a"),
+        ("q=new OR image:db:>1", 200, "new", "as in Pod web/bare in a"),
+        ("q=-image:!web:<2", 200, "old", "web/word"),
+        ("q=image:web:<2 -word", 200, "old", ""),
+        ("q=image:web:<2,web:stable", 200, "old word", ""),
+        ("q=image:web -image:web:>=2", 200, "old word", ""),
+        ("q=name:^old", 200, "", "regular expression"),
+        ("q=status.podIP:10.0.0.0/8", 200, "", "address range"),
+        ("fieldSelector=spec.id>9007199254740992", 400, "", "2^53"),
+        ("labelSelector=id>9007199254740992", 400, "", "2^53"),
+        ("whereSQL=object->>'id' = 9007199254740993", 400, "", "2^53"),
+        ("whereSQL=name::int = '9007199254740993'", 400, "", "2^53"),
+        ("whereSQL=name::int < uid::int", 200, "", "2^53"),
+        ("whereSQL=name = '9007199254740993'", 200, "", ""),
+    ] {
+        let parameters = kubeio::query_string(&[parameter.split_once('=').unwrap()]);
+        let answer = host.get(&format!("{PODS}{parameters}")).await;
+        let said = answer.warnings.concat() + answer.body["message"].as_str().unwrap_or_default();
+        assert_eq!(
+            (answer.code, &*answer.names().replace("a/web/", "")),
+            (code, names),
+            "{parameter}: {said}"
+        );
+        assert!(
+            said.contains(text) && said.is_empty() == text.is_empty(),
+            "{parameter}: {said}"
         );
     }
 }

@@ -1,0 +1,63 @@
+//! Notices that the database went back in time, before synchronization does and the PediaClusters' statuses say so.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use catalog::Catalog;
+use clock::MutexExt as _;
+use kubeio::CancellationToken;
+use machinery::ApiError;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::storage_error;
+
+/// A longer step of the sequence number is a restart of the journal, by a writer that noticed the restore first.
+const MAX_STEP: u64 = 100_000;
+
+pub(super) struct Restores {
+    sequence: watch::Receiver<u64>,
+    /// The last sequence number seen, and when one last fell or jumped.
+    seen: Mutex<(u64, Option<Instant>)>,
+}
+
+impl Restores {
+    pub(super) fn follow(mut sequence: watch::Receiver<u64>, shutdown: CancellationToken) -> Arc<Self> {
+        let restores = Arc::new(Self {
+            sequence: sequence.clone(),
+            seen: Mutex::new((*sequence.borrow(), None)),
+        });
+        let followed = restores.clone();
+        tokio::spawn(shutdown.run_until_cancelled_owned(async move {
+            while sequence.changed().await.is_ok() {
+                followed.observe();
+            }
+        }));
+        restores
+    }
+
+    fn observe(&self) -> (u64, Option<Instant>) {
+        let mut seen = self.seen.locked();
+        let newest = *self.sequence.borrow();
+        let is_continuous = (seen.0..=seen.0 + MAX_STEP).contains(&newest);
+        *seen = (
+            newest,
+            if is_continuous {
+                seen.1
+            } else {
+                Some(Instant::now())
+            },
+        );
+        *seen
+    }
+
+    /// Whether there was one within `period`. Asks the database, because the last poll may predate it.
+    pub(super) async fn is_recent(&self, catalog: &dyn Catalog, period: Duration) -> Result<bool, ApiError> {
+        let (sequence, noticed) = self.observe();
+        match catalog.events(&[], sequence, 1).await {
+            Ok(_) => Ok(noticed.is_some_and(|at| at.elapsed() < period)),
+            Err(catalog::Error::Expired { .. }) => Ok(true),
+            Err(error) => Err(storage_error(error)),
+        }
+    }
+}
