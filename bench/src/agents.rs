@@ -26,7 +26,6 @@ pub(crate) const VERSION: &str = "version";
 /// How many are started at a time.
 const STARTING: usize = 16;
 
-/// The name of a cluster.
 pub(crate) fn cluster_name(index: usize) -> String {
     format!("member-{index}")
 }

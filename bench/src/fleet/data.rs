@@ -94,7 +94,6 @@ fn subscription_name(index: usize) -> String {
 /// For each Subscription, in the order of their names, where it has to go.
 pub(crate) struct Expected(Vec<Vec<String>>);
 
-/// Makes everything.
 pub(crate) async fn fill(target: &Target, crds: Crds) -> anyhow::Result<Expected> {
     let clients = try_join_all((0..CLIENTS).map(|_| target.connect())).await?;
     let mut admin = target.connect().await?;

@@ -22,7 +22,6 @@ use crate::servers::{self, Kind, Server, Up};
 enum Part {
     /// Decisions alone.
     Placement,
-    /// The embedded hub.
     Embedded,
     /// Ours on a Kubernetes hub.
     Real,

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use api::kubernetes::CLUSTER_ROLE_BINDINGS;
 use edge_api::builtin::{CONFIG_MAPS, CRDS, DEPLOYMENTS, MUTATING_WEBHOOKS, NODES, VALIDATING_WEBHOOKS};
 use edge_api::{NODE_BUCKETS, NODE_POOLS, YURT_APP_SETS};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -18,12 +19,6 @@ use serde_json::{Value, json};
 use self::data::{NODES_PER_POOL, SITE_LABEL, Size};
 use crate::servers::{self, Kind, Process, Server};
 
-const BINDINGS: ApiResource = ApiResource::cluster(
-    "rbac.authorization.k8s.io",
-    "v1",
-    "clusterrolebindings",
-    "ClusterRoleBinding",
-);
 const EVENTS: &str = "resource=\"events\"";
 const WEBHOOK_PORT: &str = "17310";
 /// For both programs: the controllers that both have and run by default, and a limit that
@@ -190,7 +185,7 @@ async fn populate(client: &Client, size: Size) -> anyhow::Result<()> {
         "metadata": {"name": "bench"}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "Group", "name": "system:serviceaccounts:kube-system"}],
     });
-    create(&BINDINGS, vec![binding]).await?;
+    create(&CLUSTER_ROLE_BINDINGS, vec![binding]).await?;
     create(&NODES, (0..size.nodes()).map(data::node).collect()).await?;
     for resource in [NODE_POOLS, YURT_APP_SETS] {
         let informer = Cache::start(client.clone(), resource, CacheOptions::default());

@@ -8,8 +8,9 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
 use kubeio::{Client, ConfigOverrides, Kubeconfig, ResponseFormat, WatchEvent};
-use machinery::{ApiResource, meta};
+use machinery::meta;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
@@ -19,12 +20,6 @@ use crate::servers::{self, Kind, Process, Server};
 const API: &str = "/apis/clusterpedia.io/v1beta1";
 const PODS: &str = "resources/api/v1/pods";
 const GET: &str = "resources/clusters/c3/api/v1/namespaces/ns-17/pods/pod-777";
-const CRDS: ApiResource = ApiResource::cluster(
-    "apiextensions.k8s.io",
-    "v1",
-    "customresourcedefinitions",
-    "CustomResourceDefinition",
-);
 const PORT: u16 = 17_300;
 const POSTGRES_PORT: &str = "17302";
 const SYNC_LIMIT: Duration = Duration::from_mins(15);
@@ -141,7 +136,7 @@ async fn on_postgres(peer: Option<&Path>, realkube: &Path, scratch: &Path) -> an
     postgres.script("up")?;
     let host = client(&server.kubeconfig, None).await?;
     for crd in search_api::crds() {
-        host.create(&CRDS, None, &crd).await?;
+        host.create(&CUSTOM_RESOURCE_DEFINITIONS, None, &crd).await?;
     }
     host.create(
         &api::kubernetes::NAMESPACES,

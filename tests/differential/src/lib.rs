@@ -26,6 +26,7 @@ pub use run::Suite;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use machinery::json::text;
 use serde_json::Value;
 
 /// A file or folder of this crate.
@@ -49,10 +50,6 @@ fn documents(path: &Path) -> Result<Vec<Value>> {
     let mut found = read().with_context(|| format!("reading {}", path.display()))?;
     found.retain(|document| !document.is_null());
     Ok(found)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn items(value: &Value) -> &[Value] {

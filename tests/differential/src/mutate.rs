@@ -56,12 +56,7 @@ pub(crate) fn places<'a>(value: &Value, schema: Option<&'a Schema>) -> Vec<(Stri
     let mut found = vec![(String::new(), value, schema)];
     let mut next = 0;
     while let Some((pointer, value, schema)) = found.get(next).cloned() {
-        for (key, value) in value
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(key, _)| *key != "managedFields")
-        {
+        for (key, value) in machinery::json::entries(value).filter(|(key, _)| *key != "managedFields") {
             found.push((
                 below(&pointer, key),
                 value,

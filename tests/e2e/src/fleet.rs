@@ -17,7 +17,6 @@ const END: Duration = Duration::from_secs(10);
 pub enum Part {
     Hub,
     Scheduler,
-    /// The controllers.
     Controllers,
     /// The agent of a child, by its place in [`Fleet::children`].
     Agent(usize),

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use machinery::json::list;
 use serde_json::{Value, json};
 
 use crate::{Kubectl, wait_for};
@@ -156,10 +157,7 @@ impl Suite<'_> {
     pub fn reports(&self) {
         wait_for("the Subscription shows both", LIMIT, || {
             let status = self.admin.json("subscription web")?["status"].take();
-            let statuses = status["aggregatedStatuses"]
-                .as_array()
-                .cloned()
-                .unwrap_or_default();
+            let statuses = list(&status["aggregatedStatuses"]).to_vec();
             let deployment = statuses.iter().find(|it| it["kind"] == "Deployment");
             let ready = deployment.map(|it| &it["feedStatusSummary"]["replicaStatus"]["readyReplicas"]);
             if ready == Some(&json!(4)) && status["completedReleases"] == 2 {

@@ -25,7 +25,6 @@ const RESOURCES_HEAD: &str = "\
 # subresource. VERBS: c create, d delete, x deletecollection, g get, l list, p patch, u update, w watch.
 ";
 
-/// Makes the table of types.
 pub(super) fn types(server: &ApiServer) -> anyhow::Result<String> {
     let index = server.get("/openapi/v3")?;
     let paths = index["paths"]
@@ -73,11 +72,7 @@ fn type_line(package: &str, name: &str, schema: &Value) -> anyhow::Result<String
     if text(schema, "x-kubernetes-map-type") == "atomic" {
         line.push('#');
     }
-    for gvk in schema["x-kubernetes-group-version-kind"]
-        .as_array()
-        .into_iter()
-        .flatten()
-    {
+    for gvk in items(&schema["x-kubernetes-group-version-kind"]) {
         write!(
             line,
             "@{}/{}/{}",
@@ -98,12 +93,7 @@ fn type_line(package: &str, name: &str, schema: &Value) -> anyhow::Result<String
         write!(line, " ={code}")?;
         return Ok(line);
     }
-    let required: Vec<&str> = schema["required"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect();
+    let required: Vec<&str> = strings(&schema["required"]);
     for (field, schema) in fields {
         let mark = if required.contains(&field.as_str()) {
             "*"
@@ -179,12 +169,7 @@ fn facts(schema: &Value, line: &mut String) -> anyhow::Result<()> {
         | Value::Array(_)
         | Value::Object(_) => {}
     }
-    let keys: Vec<&str> = schema["x-kubernetes-list-map-keys"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect();
+    let keys: Vec<&str> = strings(&schema["x-kubernetes-list-map-keys"]);
     match text(schema, "x-kubernetes-list-type") {
         "" => {}
         "map" => write!(line, ";L=map,{}", keys.join(","))?,
@@ -204,7 +189,6 @@ fn facts(schema: &Value, line: &mut String) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the table of resources.
 pub(super) fn resources(server: &ApiServer) -> anyhow::Result<String> {
     let mut out = String::from(RESOURCES_HEAD);
     for path in ["/api", "/apis"] {
@@ -213,7 +197,7 @@ pub(super) fn resources(server: &ApiServer) -> anyhow::Result<String> {
             let name = group["metadata"]["name"].as_str().unwrap_or_default();
             for version in group["versions"].as_array().context("versions")? {
                 writeln!(out, "= {name}/{}", text(version, "version"))?;
-                for resource in version["resources"].as_array().into_iter().flatten() {
+                for resource in items(&version["resources"]) {
                     writeln!(out, "{}", resource_line(resource)?)?;
                 }
             }
@@ -224,12 +208,7 @@ pub(super) fn resources(server: &ApiServer) -> anyhow::Result<String> {
 
 fn resource_line(resource: &Value) -> anyhow::Result<String> {
     let list = |key: &str| {
-        let words: Vec<&str> = resource[key]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
+        let words: Vec<&str> = strings(&resource[key]);
         if words.is_empty() {
             "-".to_owned()
         } else {
@@ -250,7 +229,7 @@ fn resource_line(resource: &Value) -> anyhow::Result<String> {
         list("categories"),
         verbs(resource)?,
     );
-    for subresource in resource["subresources"].as_array().into_iter().flatten() {
+    for subresource in items(&resource["subresources"]) {
         write!(
             line,
             " {}:{}:{}",
@@ -272,10 +251,7 @@ fn kind(resource: &Value) -> String {
 }
 
 fn verbs(resource: &Value) -> anyhow::Result<String> {
-    resource["verbs"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    items(&resource["verbs"])
         .map(|verb| match verb.as_str().unwrap_or_default() {
             "create" => Ok('c'),
             "delete" => Ok('d'),
@@ -288,4 +264,12 @@ fn verbs(resource: &Value) -> anyhow::Result<String> {
             other => bail!("the verb {other:?} has no letter"),
         })
         .collect()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn strings(list: &Value) -> Vec<&str> {
+    items(list).filter_map(Value::as_str).collect()
 }

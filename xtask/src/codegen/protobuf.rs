@@ -46,7 +46,6 @@ const HEAD: &str = "\
 # `^` the fields stand in the parent's JSON object.
 ";
 
-/// Makes the table's text.
 pub(super) fn table() -> anyhow::Result<String> {
     let mut packages = BTreeMap::new();
     for module in MODULES {

@@ -10,6 +10,7 @@ use api::clusters::MANAGED_CLUSTERS;
 use api::kubernetes::CONFIG_MAPS;
 use hub::Hub;
 use kubeio::{Cache, CacheOptions, Changes, Client};
+use machinery::json::text;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -124,10 +125,7 @@ pub(crate) async fn create_sample(admin: &Client) -> Result<Sample, Error> {
 fn desired_replicas(templates: &[Value], feed: &Value) -> Option<i64> {
     templates
         .iter()
-        .find(|object| {
-            meta::kind(object) == meta::kind(feed)
-                && meta::name(object) == feed["name"].as_str().unwrap_or_default()
-        })
+        .find(|object| meta::kind(object) == meta::kind(feed) && meta::name(object) == text(&feed["name"]))
         .and_then(|object| object["spec"]["replicas"].as_i64())
 }
 

@@ -139,10 +139,7 @@ fn covers(earlier: &Resources, later: &Resources) -> bool {
 fn providers(path: &str, entry: &Value) -> Result<Arc<[Provider]>, String> {
     let (mut providers, mut names) = (Vec::new(), BTreeSet::new());
     for (path, provider) in items(path, entry, "providers")? {
-        let kinds: Vec<&str> = provider
-            .as_object()
-            .into_iter()
-            .flatten()
+        let kinds: Vec<&str> = machinery::json::entries(provider)
             .map(|(kind, _)| kind.as_str())
             .collect();
         match kinds[..] {

@@ -8,6 +8,7 @@ use api::apps::{self, GLOBALIZATIONS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
 use api::feed::Feed;
 use api::rollouts::ROLLOUTS;
 use kubeio::ListOptions;
+use machinery::meta::namespaced_name;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -49,10 +50,6 @@ pub(crate) fn feed_of(object: &Value) -> Feed {
     Feed::from_template(object)
         .filter(|_| is_kind(&own, &MANIFESTS))
         .unwrap_or(own)
-}
-
-pub(crate) fn qualified_name(object: &Value) -> String {
-    format!("{}/{}", meta::namespace(object), meta::name(object))
 }
 
 /// Returns the objects that were applied with a Subscription, oldest first.
@@ -130,7 +127,7 @@ pub(crate) async fn exclusive_overrides(
     for feed in overrides {
         let others = all
             .iter()
-            .filter(|it| qualified_name(it) != qualified_name(subscription));
+            .filter(|it| namespaced_name(it) != namespaced_name(subscription));
         if find_user(others.clone(), feed).is_none() {
             let resource = if is_kind(feed, &GLOBALIZATIONS) {
                 GLOBALIZATIONS
@@ -144,7 +141,7 @@ pub(crate) async fn exclusive_overrides(
             let has_moved = !contains_feed(desired, &Feed::from_value(&live["spec"]["feed"]));
             match find_override_user(others, &live)
                 .filter(|_| has_moved)
-                .map(qualified_name)
+                .map(namespaced_name)
             {
                 Some(user) => hub.warn(&format!("{feed} is kept: subscription {user:?} uses its feed")),
                 None => found.push((object, live)),

@@ -9,10 +9,11 @@ use api::change_set;
 use api::feed::Feed;
 use kubeio::{Client, Patch};
 use machinery::meta;
+use machinery::meta::namespaced_name;
 use machinery::patch::merge_diff;
 use serde_json::Value;
 
-use crate::applied::{self, qualified_name};
+use crate::applied;
 use crate::dangling::KnownFeeds;
 use crate::data_loss::DataLoss;
 use crate::desired::{DesiredObject, read_desired, reject_null_selectors};
@@ -291,7 +292,7 @@ impl ApplyPlan {
             changes: written.chain(self.pruned.iter().map(|it| &it.1)).collect(),
             owner,
             is_full_apply: prune == Prune::Yes,
-            exempt: exempt.map(|it| qualified_name(&it.object)).collect(),
+            exempt: exempt.map(|it| namespaced_name(&it.object)).collect(),
         }
     }
 

@@ -8,6 +8,7 @@ use api::proxies::SOCKETS;
 use jiff::Timestamp;
 use kubeio::ListOptions;
 use machinery::age::human_duration;
+use machinery::json::items;
 use machinery::meta;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
@@ -156,10 +157,7 @@ fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) ->
         Some(false) => "Lost",
         None => "Unknown",
     };
-    let ready = status["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    let ready = items(&status["conditions"])
         .find(|condition| condition["type"] == "Ready")
         .and_then(|condition| condition["status"].as_str())
         // The condition depends on heartbeats, which take minutes to time out.
@@ -198,7 +196,7 @@ pub(crate) async fn find(hub: &Hub, name: &str) -> Result<Value, Error> {
 
 pub(crate) fn find_by_name<'a>(clusters: &'a [Value], name: &str) -> Result<&'a Value, Error> {
     let is_match = |cluster: &&Value| {
-        let qualified = format!("{}/{}", meta::namespace(cluster), meta::name(cluster));
+        let qualified = meta::namespaced_name(cluster);
         meta::name(cluster) == name || qualified == name || cluster["spec"]["clusterId"] == name
     };
     let mut found = clusters.iter().filter(is_match);

@@ -11,10 +11,11 @@ use api::feed::Feed;
 use kubeio::ListOptions;
 use machinery::json::items;
 use machinery::meta;
+use machinery::meta::namespaced_name;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
-use crate::applied::{self, contains_feed, qualified_name};
+use crate::applied::{self, contains_feed};
 use crate::confirm::{Confirm, describe, holds_data};
 use crate::{Error, Hub};
 
@@ -46,7 +47,7 @@ impl<'a> DataLoss<'a> {
         let (feed, target_namespace) = (Feed::from_object(object), &object["spec"]["targetNamespace"]);
         if applied::is_subscription(&feed) {
             self.after
-                .retain(|it| qualified_name(it) != qualified_name(object));
+                .retain(|it| namespaced_name(it) != namespaced_name(object));
             self.after.push(object.clone());
         } else if feed.is_chart() && live.is_some_and(|it| it["spec"]["targetNamespace"] != *target_namespace)
         {
@@ -60,9 +61,9 @@ impl<'a> DataLoss<'a> {
 
     /// Records a deletion of an object of any kind.
     pub(crate) fn delete(&mut self, object: &Value) {
-        let (feed, key) = (applied::feed_of(object), qualified_name(object));
+        let (feed, key) = (applied::feed_of(object), namespaced_name(object));
         if applied::is_subscription(&feed) {
-            self.after.retain(|it| qualified_name(it) != key || is_kept(it));
+            self.after.retain(|it| namespaced_name(it) != key || is_kept(it));
         } else if feed.kind == MANAGED_CLUSTERS.kind {
             let bound = self.after.iter_mut();
             for bound in bound.filter_map(|it| it["status"]["bindingClusters"].as_array_mut()) {
@@ -87,18 +88,18 @@ impl<'a> DataLoss<'a> {
                 .any(|selector| selector.matches(|key| clusters::label(it, key)))
         };
         let is_same = |it: &Value| {
-            qualified_name(it) == qualified_name(subscription) && it["spec"]["subscribers"] == *subscribers
+            namespaced_name(it) == namespaced_name(subscription) && it["spec"]["subscribers"] == *subscribers
         };
         let is_unchanged = self.before.iter().any(is_same);
         let mut selected: BTreeSet<String> = if is_unchanged {
             bound(subscription).collect()
         } else {
-            clusters.iter().filter(is_selected).map(qualified_name).collect()
+            clusters.iter().filter(is_selected).map(namespaced_name).collect()
         };
         for cluster in &self.relabeled {
-            selected.remove(&qualified_name(cluster));
+            selected.remove(&namespaced_name(cluster));
         }
-        selected.extend(self.relabeled.iter().filter(is_selected).map(qualified_name));
+        selected.extend(self.relabeled.iter().filter(is_selected).map(namespaced_name));
         if selected.is_empty() && (is_unchanged || !clusters.is_empty()) {
             selected.extend(bound(subscription));
         }

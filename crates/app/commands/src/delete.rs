@@ -13,10 +13,11 @@ use distribution::sync;
 use kubeio::{DeleteOptions, DryRun, ListOptions};
 use machinery::json::list;
 use machinery::meta;
+use machinery::meta::namespaced_name;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::applied::{self, contains_feed, feed_of, qualified_name};
+use crate::applied::{self, contains_feed, feed_of};
 use crate::confirm::holds_data;
 use crate::data_loss::{DataLoss, is_kept};
 use crate::desired::resolve;
@@ -64,7 +65,6 @@ pub enum Cascade {
     Orphan,
 }
 
-/// The flags of `delete`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeleteFlags {
     /// Whether a missing object is not an error.
@@ -240,7 +240,7 @@ impl<'a> DeletePlan<'a> {
         }
         for (object, live) in std::mem::take(&mut self.objects) {
             let user = user(&feed_of(&live)).or_else(|| applied::find_override_user(remaining.iter(), &live));
-            match user.map(qualified_name) {
+            match user.map(namespaced_name) {
                 Some(user) => writeln!(
                     notes,
                     "{} kept: subscription {user:?} uses it",
@@ -265,7 +265,7 @@ impl<'a> DeletePlan<'a> {
             ));
         }
         for subscription in self.deleted_subscriptions() {
-            let key = qualified_name(subscription);
+            let key = namespaced_name(subscription);
             if is_orphaning {
                 rejections.record(check_orphaning(hub, subscription).await)?;
             } else if is_kept(subscription) {
@@ -287,7 +287,7 @@ impl<'a> DeletePlan<'a> {
                     "cannot delete {}: subscription {:?} uses it; remove it from the feeds first, or delete the \
                      Subscription too with --subscription",
                     title(object),
-                    qualified_name(user)
+                    namespaced_name(user)
                 ))))?;
             }
             match send_delete(hub, object, DryRunMode::Server).await {
@@ -386,7 +386,7 @@ async fn check_orphaning(hub: &Hub, subscription: &Value) -> Result<(), Error> {
 fn can_orphan(subscription: &Value, clusters: &[Value]) -> Result<(), Error> {
     let bound = api::apps::binding_clusters(subscription);
     let would_delete = |cluster: &&Value| {
-        bound.contains(&json!(qualified_name(cluster)))
+        bound.contains(&json!(namespaced_name(cluster)))
             && sync::deployer_of(cluster) != sync::Deployer::Hub
             && !list(&cluster["status"]["features"]).contains(&json!(DEMAND_FEATURE))
     };
@@ -403,7 +403,7 @@ fn can_orphan(subscription: &Value, clusters: &[Value]) -> Result<(), Error> {
     } else {
         return Ok(());
     };
-    let key = qualified_name(subscription);
+    let key = namespaced_name(subscription);
     Err(Error::Failed(format!(
         "cannot orphan the objects of subscription {key:?}: {reason}"
     )))

@@ -13,6 +13,7 @@ use api::rollouts::ROLLOUTS;
 use api::{annotations, labels, reasons};
 use distribution::rollout;
 use jiff::Timestamp;
+use machinery::json::items;
 use machinery::meta;
 use placement::explain::{ClusterExplanation, explain as rows};
 use placement::{
@@ -156,10 +157,7 @@ impl Explanation {
 
 /// Returns whether the scheduler moves replicas away from clusters that are not ready, according to its condition.
 fn fail_over(subscription: &Value) -> FailOver {
-    let mut conditions = subscription["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let mut conditions = items(&subscription["status"]["conditions"]);
     if conditions.any(|it| it["type"] == reasons::FAIL_OVER && it["reason"] == placement::outage::OFF) {
         FailOver::Off
     } else {

@@ -608,7 +608,7 @@ impl Rollback<'_> {
             content,
             ..
         } = *self;
-        let name: SubscriptionName = applied::qualified_name(subscription).parse()?;
+        let name: SubscriptionName = meta::namespaced_name(subscription).parse()?;
         let all = applied::subscriptions(hub, Some(&name)).await?;
         let desired: Vec<Feed> = objects(content).map(Feed::from_object).collect();
         let dropped = applied::dropped_overrides(subscription, &desired);
@@ -705,7 +705,7 @@ impl Rollback<'_> {
         };
         let feeds = json!({"spec": {"feeds": self.content["feeds"]}});
         let patched = apply::patch(&hub.client, &desired, Patch::Merge, &feeds, dry_run).await;
-        let key = applied::qualified_name(self.subscription);
+        let key = meta::namespaced_name(self.subscription);
         patched.map_err(Error::hub(format!(
             "cannot restore the feeds of Subscription {key}"
         )))

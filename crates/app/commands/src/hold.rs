@@ -15,10 +15,11 @@ use api::entry::Digest;
 use api::feed::Feed;
 use kubeio::Patch;
 use machinery::meta;
+use machinery::meta::namespaced_name;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::applied::{self, contains_feed, qualified_name};
+use crate::applied::{self, contains_feed};
 use crate::resolve::ObjectRef;
 use crate::{DryRunMode, Error, Hub};
 
@@ -52,7 +53,7 @@ pub(crate) struct PlannedWrites<'a> {
 impl PlannedWrites<'_> {
     fn is_owner(&self, subscription: &Value) -> bool {
         self.owner
-            .is_some_and(|it| qualified_name(it) == qualified_name(subscription))
+            .is_some_and(|it| namespaced_name(it) == namespaced_name(subscription))
     }
 
     /// Whether the overrides applied with a Subscription change. They then take effect regardless of their policy.
@@ -66,9 +67,9 @@ impl PlannedWrites<'_> {
 
     /// Returns the number of changes that concern a Subscription.
     fn count_changes(&self, subscription: &Value) -> usize {
-        let key = qualified_name(subscription);
+        let key = namespaced_name(subscription);
         let is_this_subscription =
-            |it: &Value| applied::is_subscription(&Feed::from_object(it)) && qualified_name(it) == key;
+            |it: &Value| applied::is_subscription(&Feed::from_object(it)) && namespaced_name(it) == key;
         let states = self.changes.iter().copied().filter(|it| is_this_subscription(it));
         let feeds: Vec<Feed> = states
             .chain([subscription])
@@ -97,7 +98,7 @@ impl PlannedWrites<'_> {
         }
         let is_waiting =
             change_set::from_object(subscription).is_some() && change_set::is_frozen(subscription);
-        let is_exempt = is_waiting || self.exempt.contains(&qualified_name(subscription));
+        let is_exempt = is_waiting || self.exempt.contains(&namespaced_name(subscription));
         if !is_exempt && (self.count_changes(subscription) > 1 || self.changes_overrides_of(subscription)) {
             Decision::Hold
         } else {
@@ -141,7 +142,7 @@ impl Hold {
                 }
                 Decision::HeldByAnother => hub.warn(&format!(
                     "subscription {:?} does not get this change yet: {}",
-                    qualified_name(subscription),
+                    namespaced_name(subscription),
                     change_set::interrupted(subscription).unwrap_or_default()
                 )),
                 Decision::Skip => {}
@@ -166,7 +167,7 @@ impl Hold {
         if let Err(error) = writes {
             let note = |it: &Value| {
                 let reason = change_set::interrupted(it).unwrap_or_default();
-                Error::Failed(format!("subscription {:?}: {reason}", qualified_name(it)))
+                Error::Failed(format!("subscription {:?}: {reason}", namespaced_name(it)))
             };
             let notes: Vec<Error> = self.held.iter().map(note).collect();
             return Err(if notes.is_empty() {
@@ -191,7 +192,7 @@ impl Hold {
                 }
                 Some(_) => hub.warn(&format!(
                     "another command is changing subscription {:?} at the same time",
-                    qualified_name(subscription)
+                    namespaced_name(subscription)
                 )),
                 None => {}
             }
@@ -269,7 +270,7 @@ pub(crate) async fn annotate(
     let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
     let (patch, key) = (
         json!({"metadata": {"annotations": annotations}}),
-        qualified_name(subscription),
+        namespaced_name(subscription),
     );
     match hub
         .client
@@ -318,7 +319,7 @@ mod tests {
         ] {
             let mut it = json!({"apiVersion": api, "kind": "Subscription", "spec": {"feeds": feeds}});
             it["metadata"] = json!({"namespace": "n", "name": "app", "annotations": {
-                api::annotations::CHANGE_SETS_TAKEN: "done/3", CHANGE_SET: (!set.is_empty()).then_some(&set)}});
+                api::annotations::COMPLETED_CHANGE_SETS: "done/3", CHANGE_SET: (!set.is_empty()).then_some(&set)}});
             let plan = PlannedWrites {
                 command: "apply-1".into(),
                 changes,

@@ -56,7 +56,6 @@ impl FromStr for HubUrl {
     }
 }
 
-/// The options of `join`.
 #[derive(Debug, Clone)]
 pub struct JoinOptions {
     /// The member cluster's name.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use api::apps::DESCRIPTIONS;
 use api::{kubernetes, labels, reasons};
 use kubeio::ListOptions;
+use machinery::json::text;
 use machinery::meta;
 
 use crate::Hub;
@@ -50,9 +51,7 @@ pub(crate) async fn warn(hub: &Hub, descriptions: &[String]) {
             .iter()
             .any(|uid| event["involvedObject"]["uid"] == **uid)
         {
-            *clusters
-                .entry(event["message"].as_str().unwrap_or_default())
-                .or_default() += 1;
+            *clusters.entry(text(&event["message"])).or_default() += 1;
         }
     }
     for (message, count) in clusters {

@@ -66,7 +66,7 @@ pub use lister::{Lister, Objects};
 pub use manifests::{crds, install, print as print_manifests, print_rbac, search_crds};
 pub use member::{KubectlArgs, run_in_member};
 pub use membership::{Scheduling, cordon, remove_cluster};
-pub use metadata::{ExistingValues, MetadataChanges, annotate, label};
+pub use metadata::{ExistingValues, MetadataChanges, MetadataField, edit_metadata};
 pub use node_kubeconfig::node_kubeconfig;
 pub use objects::{Source, read};
 pub use output::Format;

@@ -101,63 +101,30 @@ impl MetadataChanges {
     }
 }
 
-/// Sets and removes labels of templates.
+/// The map of `metadata` that a command edits.
+#[derive(Debug, Clone, Copy)]
+pub enum MetadataField {
+    Labels,
+    Annotations,
+}
+
+/// Sets and removes labels or annotations of templates.
 ///
 /// # Errors
 /// Returns an [`Error`] for those that are missing or have a value that may not be overwritten; the others are changed.
-pub async fn label(
+pub async fn edit_metadata(
     hub: &Hub,
     selection: &Selection,
     changes: &MetadataChanges,
     existing: ExistingValues,
+    field: MetadataField,
     output: Option<&Format>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    change(
-        hub,
-        selection,
-        changes,
-        existing,
-        ("labels", "labeled"),
-        output,
-        out,
-    )
-    .await
-}
-
-/// Sets and removes annotations of templates.
-///
-/// # Errors
-/// The same as for [`label`].
-pub async fn annotate(
-    hub: &Hub,
-    selection: &Selection,
-    changes: &MetadataChanges,
-    existing: ExistingValues,
-    output: Option<&Format>,
-    out: &mut (dyn Write + Send),
-) -> Result<(), Error> {
-    change(
-        hub,
-        selection,
-        changes,
-        existing,
-        ("annotations", "annotated"),
-        output,
-        out,
-    )
-    .await
-}
-
-async fn change(
-    hub: &Hub,
-    selection: &Selection,
-    changes: &MetadataChanges,
-    existing: ExistingValues,
-    (field, verb): (&str, &str),
-    output: Option<&Format>,
-    out: &mut (dyn Write + Send),
-) -> Result<(), Error> {
+    let (field, verb) = match field {
+        MetadataField::Labels => ("labels", "labeled"),
+        MetadataField::Annotations => ("annotations", "annotated"),
+    };
     let discovery = hub.discover().await?;
     let (mut failures, mut results) = (Failures::default(), ResultPrinter::new(output));
     for object in ObjectRef::find(hub, &discovery, selection, out).await? {

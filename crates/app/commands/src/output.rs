@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::io::Write;
 use std::str::FromStr;
 
+use machinery::json::items;
 use machinery::jsonpath::{JsonPath, Template, to_text};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -161,10 +162,7 @@ pub(crate) struct TableView {
 impl TableView {
     /// Returns the indexes and headers of the columns to show.
     pub(crate) fn header(&self, table: &Value) -> (Vec<usize>, Vec<String>) {
-        let columns = table["columnDefinitions"].as_array();
-        let shown = columns
-            .into_iter()
-            .flatten()
+        let shown = items(&table["columnDefinitions"])
             .enumerate()
             .filter(|(_, column)| self.wide || column["priority"].as_i64().unwrap_or(0) == 0);
         let (indexes, mut header): (Vec<usize>, Vec<String>) = shown
@@ -193,7 +191,7 @@ impl TableView {
             }
             cells
         };
-        table["rows"].as_array().into_iter().flatten().map(row).collect()
+        items(&table["rows"]).map(row).collect()
     }
 }
 

@@ -13,6 +13,7 @@ use api::rollouts::{ROLLOUTS, RolloutPhase};
 use distribution::version::Version;
 use jiff::Timestamp;
 use kubeio::{ListOptions, Patch, WatchOptions};
+use machinery::conditions::condition;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -115,7 +116,7 @@ async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
     );
     let name: SubscriptionName = key.parse()?;
     let mut all = applied::subscriptions(hub, Some(&name)).await?;
-    let Some(subscription) = all.iter_mut().find(|it| applied::qualified_name(it) == key) else {
+    let Some(subscription) = all.iter_mut().find(|it| meta::namespaced_name(it) == key) else {
         return Ok(());
     };
     let options = ListOptions::default();
@@ -315,11 +316,6 @@ fn failure(rollout: &Value) -> Option<String> {
 fn blocked_reason(rollout: &Value) -> Option<&str> {
     let progressing = condition(rollout, "Progressing")?;
     (progressing["reason"] == reasons::ROLLOUT_BLOCKED).then(|| text(progressing, "message"))
-}
-
-fn condition<'a>(rollout: &'a Value, kind: &str) -> Option<&'a Value> {
-    let conditions = rollout["status"]["conditions"].as_array();
-    conditions.into_iter().flatten().find(|it| it["type"] == kind)
 }
 
 fn text<'a>(value: &'a Value, field: &str) -> &'a str {

@@ -146,7 +146,7 @@ impl SubscriptionArgs {
             }
             let feed = feed.to_value();
             let is_template =
-                desired.resource.group == SHADOW && !hub::shadow::is_bookkeeping(&desired.object);
+                desired.resource.group == SHADOW && !hub::shadow::is_release_or_apply_set(&desired.object);
             if (is_template || desired.resource == HELM_CHARTS) && !feeds.contains(&feed) {
                 feeds.push(feed);
             }

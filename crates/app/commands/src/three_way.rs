@@ -164,11 +164,7 @@ fn replace_ambiguous_lists(
 
 fn has_duplicate_key(list: &Value, key: &str) -> bool {
     let mut seen = std::collections::BTreeSet::new();
-    let mut keys = list
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|item| item.get(key));
+    let mut keys = machinery::json::items(list).filter_map(|item| item.get(key));
     keys.any(|key| !seen.insert(key.to_string()))
 }
 

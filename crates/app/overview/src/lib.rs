@@ -21,6 +21,7 @@ use std::sync::Arc;
 use distribution::FeedIndex;
 use jiff::Timestamp;
 use machinery::json::items;
+pub use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
 
@@ -158,11 +159,6 @@ fn cli_args(object: &Value) -> String {
 pub fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
     let found = items(&object["status"]["conditions"]).find(|it| it["type"] == kind);
     found.unwrap_or(&Value::Null)
-}
-
-/// Returns the value as a string, or `""` if it is not one.
-pub fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn transition_time(condition: &Value) -> Option<Timestamp> {

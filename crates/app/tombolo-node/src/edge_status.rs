@@ -9,6 +9,7 @@ use clock::Env;
 use edge::status::{Report, Status, Verdict};
 use jiff::Timestamp;
 use kubeio::{Client, Connection, Trust};
+use machinery::age::short_duration;
 use serde::de::DeserializeOwned;
 
 #[derive(Debug, Args)]
@@ -108,7 +109,10 @@ fn describe(status: &Status, now: Timestamp) -> String {
         ("Node:", format!("{node} in pool {pool}")),
         (
             "Cloud:",
-            format!("{state} since {since} ({})", age(seconds.try_into().unwrap_or(0))),
+            format!(
+                "{state} since {since} ({})",
+                short_duration(seconds.try_into().unwrap_or(0))
+            ),
         ),
     ];
     for server in servers {
@@ -154,7 +158,7 @@ fn describe(status: &Status, now: Timestamp) -> String {
         let (objects, watchers, age) = (
             it.objects.to_string(),
             it.watchers.to_string(),
-            age(it.age_seconds),
+            short_duration(it.age_seconds),
         );
         [
             &it.resource,
@@ -172,15 +176,6 @@ fn describe(status: &Status, now: Timestamp) -> String {
         "{fields}\n{}",
         columns([header.map(str::to_owned)].into_iter().chain(streams).collect())
     )
-}
-
-pub(crate) fn age(seconds: u64) -> String {
-    match seconds {
-        ..120 => format!("{seconds}s"),
-        120..7_200 => format!("{}m", seconds / 60),
-        7_200..172_800 => format!("{}h", seconds / 3_600),
-        _ => format!("{}d", seconds / 86_400),
-    }
 }
 
 /// Formats a table. Control characters are removed, because pods choose the selectors.

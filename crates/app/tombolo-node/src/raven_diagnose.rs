@@ -14,7 +14,7 @@ use netplan::diagnosis::{Endpoints, elected_agent};
 use netplan::report::{NAMESPACE, Path, Report};
 use serde_json::json;
 
-use crate::edge_status::{Format, age, columns, write_stdout};
+use crate::edge_status::{Format, columns, write_stdout};
 use crate::flags::{ClusterArgs, client};
 use crate::raven::{metrics_address, non_empty};
 
@@ -156,7 +156,7 @@ async fn report(client: &Client, node: &str) -> anyhow::Result<Option<Report>> {
 }
 
 fn describe(report: &Report, now: i64) -> String {
-    let since = |time: i64| age(now.saturating_sub(time).try_into().unwrap_or(0));
+    let since = |time: i64| machinery::age::short_duration(now.saturating_sub(time).try_into().unwrap_or(0));
     let role = match (&report.gateway, &report.endpoint) {
         (Some(gateway), Some(node)) if *node == report.node => {
             format!(", the tunnel endpoint of Gateway {gateway}")

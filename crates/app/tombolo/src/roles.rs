@@ -157,7 +157,7 @@ fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::con
         .with_gates(&args.feature_gates)?;
     config.workers = usize::from(args.threadiness);
     config.reserved_namespace.clone_from(&args.reserved_namespace);
-    config.own_kinds = args.replica_path.iter().cloned().collect();
+    config.custom_kinds = args.replica_path.iter().cloned().collect();
     config.election = election(&args.role, names::CONTROLLERS, env)?;
     config.settle = args.settle;
     config.helm = args.helm.on_hub();

@@ -9,8 +9,8 @@ use assembly::sim::{SimConfig, SimFailure};
 use clock::Env;
 use commands::{
     DeleteFlags, DeliveredObjects, ExistingValues, Follow, GetOptions, Hub, HubLocation, ImportFiles, Intent,
-    JoinOptions, KubectlArgs, MetadataChanges, Namespaces, PlanOptions, RolloutOperation, SelectBy,
-    Selection, Source, Target,
+    JoinOptions, KubectlArgs, MetadataChanges, MetadataField, Namespaces, PlanOptions, RolloutOperation,
+    SelectBy, Selection, Source, Target,
 };
 use jiff::SignedDuration;
 use tombolo_node::conversion;
@@ -241,16 +241,9 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
             let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
             commands::scale(&hub, &selection, args.replicas, args.print.output.as_ref(), out).await?;
         }
-        ClientCommand::Label(args) => {
-            let (it, output) = (metadata_edit(&args, "label").await?, args.print.output.as_ref());
-            commands::label(&it.hub, &it.selection, &it.changes, it.existing, output, out).await?;
-        }
+        ClientCommand::Label(args) => edit_metadata(&args, "label", MetadataField::Labels, out).await?,
         ClientCommand::Annotate(args) => {
-            let (it, output) = (
-                metadata_edit(&args, "annotate").await?,
-                args.print.output.as_ref(),
-            );
-            commands::annotate(&it.hub, &it.selection, &it.changes, it.existing, output, out).await?;
+            edit_metadata(&args, "annotate", MetadataField::Annotations, out).await?
         }
         ClientCommand::ApiResources(args) => commands::api_resources(&hub(&args).await?, out).await?,
         ClientCommand::Status(args) => status::status(args, out).await?,
@@ -411,7 +404,7 @@ async fn run_in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
 async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let options = PlanOptions {
         placement: roles::placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?,
-        own_kinds: args.replica_path,
+        custom_kinds: args.replica_path,
         now: Some(Env::system().now()),
         subscribe: args.subscription.map(|name| commands::SubscriptionArgs {
             name,
@@ -559,31 +552,25 @@ async fn files(args: &FileArgs) -> Result<(Hub, Vec<Source>), Failure> {
     ))
 }
 
-/// The parsed arguments of `label` and `annotate`.
-struct MetadataEdit {
-    hub: Hub,
-    selection: Selection,
-    changes: MetadataChanges,
-    existing: ExistingValues,
-}
-
-/// Parses the arguments of `label` or `annotate`. Those with `=` or a final `-` are changes, and the others name
-/// objects.
-async fn metadata_edit(args: &MetadataArgs, verb: &str) -> Result<MetadataEdit, Failure> {
+/// Runs `label` or `annotate`. Arguments with `=` or a final `-` are changes, and the others name objects.
+async fn edit_metadata(
+    args: &MetadataArgs,
+    verb: &str,
+    field: MetadataField,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Failure> {
     let is_change = |arg: &String| arg.contains('=') || arg.ends_with('-');
     let (pairs, names): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_change);
     let selection = Selection::parse(&names, SelectBy::from(&args.selection), verb)?;
     let changes = MetadataChanges::parse(&pairs)?;
-    Ok(MetadataEdit {
-        hub: hub_in(&args.hub, &args.selection.namespaces).await?,
-        selection,
-        changes,
-        existing: if args.overwrite {
-            ExistingValues::Replace
-        } else {
-            ExistingValues::Keep
-        },
-    })
+    let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
+    let existing = if args.overwrite {
+        ExistingValues::Replace
+    } else {
+        ExistingValues::Keep
+    };
+    let output = args.print.output.as_ref();
+    Ok(commands::edit_metadata(&hub, &selection, &changes, existing, field, output, out).await?)
 }
 
 async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {

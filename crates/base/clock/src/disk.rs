@@ -10,7 +10,7 @@ use std::fmt;
 use std::io;
 
 pub use sim::SimDisk;
-pub use system::SystemDisk;
+pub use system::{SystemDisk, create_private, create_private_dir};
 
 /// One flat directory.
 pub trait Disk: Send + Sync + fmt::Debug {

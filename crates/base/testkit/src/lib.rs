@@ -109,6 +109,14 @@ impl Random {
     }
 }
 
+/// Expands to the path of the calling crate's fuzz corpus with this name.
+#[macro_export]
+macro_rules! corpus {
+    ($name:literal) => {
+        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/", $name)
+    };
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use edge_api::builtin::{NODES, PODS};
 use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
 use kubeio::{Client, ConfigOverrides, Kubeconfig, ListOptions, Patch};
+use machinery::json::text;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -92,9 +93,7 @@ async fn own_name(client: &Client) -> Result<String, Error> {
     let review = json!({"apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind});
     let review = client.create(&SELF_REVIEWS, None, &review).await;
     let review = review.map_err(Error::api("ask the API server for the node's name (--node-name)"))?;
-    let user = review["status"]["userInfo"]["username"]
-        .as_str()
-        .unwrap_or_default();
+    let user = text(&review["status"]["userInfo"]["username"]);
     let name = user.strip_prefix("system:node:").map(str::to_owned);
     name.ok_or_else(|| {
         Error::Refused(format!(

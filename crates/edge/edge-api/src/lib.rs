@@ -35,18 +35,13 @@ pub const APPS_GROUP: &str = "apps.openyurt.io";
 /// The API group of PoolServices.
 pub const NETWORK_GROUP: &str = "network.openyurt.io";
 
-/// NodePools.
 pub const NODE_POOLS: ApiResource = ApiResource::cluster(APPS_GROUP, "v1beta2", "nodepools", "NodePool");
-/// NodeBuckets.
 pub const NODE_BUCKETS: ApiResource =
     ApiResource::cluster(APPS_GROUP, "v1alpha1", "nodebuckets", "NodeBucket");
-/// YurtAppSets.
 pub const YURT_APP_SETS: ApiResource =
     ApiResource::namespaced(APPS_GROUP, "v1beta1", "yurtappsets", "YurtAppSet");
-/// YurtStaticSets.
 pub const YURT_STATIC_SETS: ApiResource =
     ApiResource::namespaced(APPS_GROUP, "v1alpha1", "yurtstaticsets", "YurtStaticSet");
-/// PoolServices.
 pub const POOL_SERVICES: ApiResource =
     ApiResource::namespaced(NETWORK_GROUP, "v1alpha1", "poolservices", "PoolService");
 

@@ -5,7 +5,6 @@ use serde_json::Value;
 
 /// The API group of Gateways.
 pub const GROUP: &str = "raven.openyurt.io";
-/// Gateways.
 pub const GATEWAYS: ApiResource = ApiResource::cluster(GROUP, "v1beta1", "gateways", "Gateway");
 
 /// The type of a layer 3 endpoint.

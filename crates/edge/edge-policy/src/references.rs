@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use machinery::json::text;
 use serde_json::Value;
 
 /// A resource that pods refer to, or that the kubelet reads only when it starts.
@@ -224,10 +225,6 @@ impl Found {
             self.add(kind, namespace, text(name));
         }
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn select<'a>(root: &'a Value, path: &str) -> Vec<&'a Value> {

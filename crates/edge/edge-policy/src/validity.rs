@@ -8,9 +8,7 @@ const BACKDATE: i64 = 300;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
-    /// Its start.
     pub not_before: Timestamp,
-    /// Its end.
     pub not_after: Timestamp,
 }
 

@@ -1,9 +1,9 @@
 //! Replacing a file so that a power cut leaves the old content or the new.
 
 use std::ffi::OsString;
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 /// Writes a file that only its owner can read, and creates its directory if needed.
@@ -34,7 +34,7 @@ fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Res
     name.push(path.file_name().unwrap_or_default());
     let temporary = directory.join(name).with_added_extension("new");
     let steps = || {
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        clock::disk::create_private_dir(directory)?;
         let _left_by_a_crash = std::fs::remove_file(&temporary);
         create(&temporary)?;
         std::fs::rename(&temporary, path)?;

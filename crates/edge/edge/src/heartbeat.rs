@@ -26,7 +26,6 @@ const DELEGATED: &str = "openyurt.io/delegate-heartbeat";
 /// After a renewal that failed, and the least time between two.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
-/// The path of a node's Lease.
 pub(crate) fn lease_path(node: &str) -> String {
     LEASES.path(Some(NAMESPACE), Some(node))
 }

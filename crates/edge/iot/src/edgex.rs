@@ -66,7 +66,6 @@ pub(crate) struct Listing {
     pub(crate) is_complete: bool,
 }
 
-/// One EdgeX.
 #[derive(Debug)]
 pub struct EdgeX {
     metadata: Service,

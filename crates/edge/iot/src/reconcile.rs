@@ -309,14 +309,8 @@ impl Term<'_> {
     }
 
     async fn patch_spec(&self, kind: Kind, object: &Value, patch: Value) -> Result<Value, kubeio::Error> {
-        let fields = Vec::from_iter(
-            patch
-                .as_object()
-                .into_iter()
-                .flatten()
-                .map(|(field, _)| field.as_str()),
-        )
-        .join(", ");
+        let fields =
+            Vec::from_iter(machinery::json::entries(&patch).map(|(field, _)| field.as_str())).join(", ");
         let patched = self.patch(kind, object, None, json!({"spec": patch})).await?;
         if status::is_edited(object) || !status::is_synced(object) {
             let note = format!(

@@ -1,8 +1,7 @@
 //! The file with the secret from which the mirror's keys are derived.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use clock::Env;
@@ -29,14 +28,9 @@ pub(crate) fn read_or_create(path: &Path, env: &Env) -> io::Result<Vec<u8>> {
 pub(crate) fn write(path: &Path, secret: &[u8]) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let directory = path.parent().unwrap_or(&path);
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    clock::disk::create_private_dir(directory)?;
     let temporary = path.with_extension("new");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
+    let mut file = clock::disk::create_private(&temporary)?;
     file.write_all(secret)?;
     file.sync_all()?;
     fs::rename(&temporary, &path)?;

@@ -14,7 +14,6 @@ use crate::Config;
 
 /// The MutatingWebhookConfiguration. With Yurt-Manager's name, it replaces Yurt-Manager's.
 pub const MUTATING_CONFIGURATION: &str = "yurt-manager-mutating-webhook-configuration";
-/// The ValidatingWebhookConfiguration.
 pub const VALIDATING_CONFIGURATION: &str = "yurt-manager-validating-webhook-configuration";
 /// The CRDs whose `spec.conversion` is kept current.
 pub(crate) const CONVERTED_CRDS: &[&str] = &[

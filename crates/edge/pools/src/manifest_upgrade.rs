@@ -1,9 +1,8 @@
 //! What a YurtStaticSet's worker does on its node: replace a static pod's manifest, and restore it unless the controller
 //! confirms in time that the new pod is ready.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -129,12 +128,7 @@ impl ManifestUpgrade {
     fn replace(&self, path: &Path, text: &[u8]) -> Result<(), UpgradeError> {
         let temporary = self.hidden("new");
         let write = || {
-            let mut file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&temporary)?;
+            let mut file = clock::disk::create_private(&temporary)?;
             file.set_permissions(fs::metadata(&self.target)?.permissions())?;
             file.write_all(text)?;
             file.sync_all()?;

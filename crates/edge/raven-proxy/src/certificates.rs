@@ -1,9 +1,7 @@
 //! Gets certificates through CertificateSigningRequests, keeps them on disk and rotates them.
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -190,17 +188,9 @@ async fn request(agent: &Agent, wanted: &Wanted) -> Result<String, BoxError> {
 
 /// A file that a power cut damages is detected when it is read, and replaced.
 fn save(path: &Path, text: &str) -> io::Result<()> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path.parent().unwrap_or(path))?;
+    clock::disk::create_private_dir(path.parent().unwrap_or(path))?;
     let temporary = path.with_extension("new");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
+    let mut file = clock::disk::create_private(&temporary)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     std::fs::rename(temporary, path)

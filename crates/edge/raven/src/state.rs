@@ -1,10 +1,9 @@
 //! What the agent keeps on disk: its private key, and the network as it last knew it.
 
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
 use std::net::SocketAddrV4;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use base64::Engine as _;
@@ -103,14 +102,9 @@ impl Snapshot {
 
 /// Replaces a file, for its owner only, so that a power cut leaves the old content or the new.
 fn write(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    clock::disk::create_private_dir(directory)?;
     let temporary = directory.join(format!(".{name}.new"));
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
+    let mut file = clock::disk::create_private(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     std::fs::rename(&temporary, directory.join(name))?;

@@ -13,17 +13,7 @@ pub mod value;
 
 pub use kind::Kind;
 
-use serde_json::Value;
-
-/// A string field; empty if it is anything else.
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-/// The entries of an object; none of anything else.
-fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
-}
+use machinery::json::{entries, text};
 
 /// The start of a text from a device or from EdgeX, at most `limit` bytes long.
 pub fn clip(text: &str, limit: usize) -> &str {

@@ -1,6 +1,6 @@
 //! What to do next about one EdgeX name: which object stands for it, and which side is written.
 
-use machinery::json::list;
+use machinery::json::items;
 use machinery::meta;
 use machinery::patch::merge_diff;
 use serde_json::{Value, json};
@@ -138,9 +138,7 @@ fn adopt(kind: Kind, spec: &Value, remote: &Value, fields: &[&str]) -> Step {
         .into_iter()
         .flatten()
     {
-        let ours = list(&spec["deviceResources"])
-            .iter()
-            .find(|it| it["name"] == resource["name"]);
+        let ours = items(&spec["deviceResources"]).find(|it| it["name"] == resource["name"]);
         if let Some(tag) = ours.and_then(|it| it.get("tag")) {
             resource["tag"] = tag.clone();
         }

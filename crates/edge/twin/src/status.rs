@@ -1,7 +1,7 @@
 //! The status of an object: EdgeX's id and states, the values of properties, and the conditions.
 
 use jiff::Timestamp;
-use machinery::json::list;
+use machinery::json::{items, list};
 use machinery::patch::merge_diff;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
@@ -57,9 +57,7 @@ pub fn is_edited(object: &Value) -> bool {
 }
 
 fn properties_condition(object: &Value) -> Option<&Value> {
-    list(&object["status"]["conditions"])
-        .iter()
-        .find(|it| it["type"] == PROPERTIES_SYNCED)
+    items(&object["status"]["conditions"]).find(|it| it["type"] == PROPERTIES_SYNCED)
 }
 
 /// Whether a Device's status reports a problem with its properties.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use api::{annotations, clusters, kubernetes, secret};
 use jiff::{SignedDuration, Timestamp};
 use kubeio::{Cache, Client, Patch};
+use machinery::json::text;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -132,10 +133,7 @@ async fn request(hub: &Client, current: &Claims, lifetime: Duration) -> Result<S
             &request,
         )
         .await?;
-    Ok(response["status"]["token"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned())
+    Ok(text(&response["status"]["token"]).to_owned())
 }
 
 /// Returns the membership with the hub's current CA, if that has changed and verifies the hub.

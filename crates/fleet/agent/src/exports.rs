@@ -81,11 +81,11 @@ impl Exports {
             return;
         }
         let copies = CacheOptions {
-            project: strip_managed,
+            project: strip_managed_fields,
             ..CacheOptions::namespace(&self.namespace)
         };
         let informers = Informers {
-            exports: self.watch(&mcs::SERVICE_EXPORTS, strip_managed),
+            exports: self.watch(&mcs::SERVICE_EXPORTS, strip_managed_fields),
             copies: Cache::start(self.hub.clone(), kubernetes::ENDPOINT_SLICES, copies),
             member: Mutex::new(None),
         };
@@ -368,7 +368,7 @@ fn slice_view(mut slice: Value) -> Value {
     })
 }
 
-fn strip_managed(mut object: Value) -> Value {
+fn strip_managed_fields(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("managedFields");
     object
 }

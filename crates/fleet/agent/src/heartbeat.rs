@@ -7,6 +7,7 @@ use api::{clusters, kubernetes, labels};
 use clock::{Backoff, Env};
 use http::Request;
 use kubeio::{Cache, Client, ListOptions, ObjectKey, Patch};
+use machinery::json::list;
 use machinery::meta;
 use machinery::quantity::Quantity;
 use sealing::KeyRing;
@@ -260,10 +261,7 @@ impl Heartbeat {
             usage: &sample.usage,
             features,
             encryption_key: self.ring.public().map(|key| key.to_string()),
-            conditions: cluster["status"]["conditions"]
-                .as_array()
-                .map(Vec::as_slice)
-                .unwrap_or_default(),
+            conditions: list(&cluster["status"]["conditions"]),
         };
         let patch = json!({
             "metadata": {"resourceVersion": meta::resource_version(cluster)},

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use crate::error::Error;
 use crate::identity;
 
-/// The options of [`leave`].
 #[derive(Debug, Clone)]
 pub struct LeaveOptions {
     /// The agent's namespace in the member.

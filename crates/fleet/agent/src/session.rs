@@ -211,7 +211,7 @@ fn deployer_mode(config: &Config, cluster: Option<&Value>) -> Mode {
     match sync::deployer(mode, Some(config.gates.app_pusher)) {
         sync::Deployer::Agent => Mode::Deploy,
         sync::Deployer::Hub => Mode::Observe,
-        sync::Deployer::Nobody(_) => Mode::Release,
+        sync::Deployer::Blocked(_) => Mode::Release,
     }
 }
 

@@ -45,7 +45,7 @@ pub const SETTLE: &str = "apps.tombolo.io/settle";
 /// objects have the same value.
 pub const CHANGE_SET: &str = "apps.tombolo.io/change-set";
 /// On a Subscription, set by the controllers: the comma-separated change sets that affect it and have completed.
-pub const CHANGE_SETS_TAKEN: &str = "apps.tombolo.io/change-sets-taken";
+pub const COMPLETED_CHANGE_SETS: &str = "apps.tombolo.io/change-sets-taken";
 /// On a Subscription, set by the controllers: the comma-separated incomplete change sets that freeze it.
 pub const FROZEN_BY: &str = "apps.tombolo.io/frozen-by";
 /// On a Subscription, set by `apply --subscription`: the objects that were applied with it, as a JSON list of

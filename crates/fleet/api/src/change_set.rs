@@ -5,7 +5,7 @@ use std::fmt;
 use machinery::{meta, names};
 use serde_json::Value;
 
-use crate::annotations::{CHANGE_SET, CHANGE_SETS_TAKEN, FROZEN_BY};
+use crate::annotations::{CHANGE_SET, COMPLETED_CHANGE_SETS, FROZEN_BY};
 
 /// The maximum number of objects in a change set.
 pub const MAX_SIZE: usize = 1_000;
@@ -56,7 +56,7 @@ pub fn from_object(object: &Value) -> Option<&str> {
 
 /// Returns the completed change sets that affect a Subscription.
 pub fn completed(subscription: &Value) -> impl Iterator<Item = &str> {
-    let text = meta::annotation(subscription, CHANGE_SETS_TAKEN).unwrap_or_default();
+    let text = meta::annotation(subscription, COMPLETED_CHANGE_SETS).unwrap_or_default();
     text.split(',').filter(|set| !set.is_empty())
 }
 
@@ -132,7 +132,7 @@ mod tests {
         ] {
             let annotations = [
                 (CHANGE_SET, set),
-                (CHANGE_SETS_TAKEN, completed),
+                (COMPLETED_CHANGE_SETS, completed),
                 (FROZEN_BY, frozen_by),
             ];
             let mut object = json!({"metadata": {"annotations": {}}});

@@ -4,7 +4,7 @@ use machinery::ApiResource;
 
 pub const GROUP: &str = "proxies.clusternet.io";
 pub const VERSION: &str = "v1alpha1";
-/// The subresource that serves a member the payloads that its Descriptions reference, as discovery names it.
+/// The discovery name of the subresource from which a member fetches its Descriptions' payloads.
 pub const PAYLOADS: &str = "sockets/payloads";
 /// The subresource that lists the objects that the hub's Subscriptions still require in a member.
 pub const DEMAND: &str = "sockets/demand";

@@ -55,9 +55,7 @@ mod tests {
         ] {
             let remaining = without(manifest, "shop", |it| kept.contains(meta::name(it)));
             let remaining = remaining.split(SEPARATOR).flat_map(|it| objects(it, "shop"));
-            let names: Vec<_> = remaining
-                .map(|it| format!("{}/{}", meta::namespace(&it), meta::name(&it)))
-                .collect();
+            let names: Vec<_> = remaining.map(|it| meta::namespaced_name(&it)).collect();
             assert_eq!(names.join(" "), expected);
         }
     }

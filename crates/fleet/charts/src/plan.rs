@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::chart_version;
 use jiff::Timestamp;
+use machinery::json::equal;
 use machinery::meta;
 use serde_json::Value;
 
@@ -82,7 +83,8 @@ pub fn step(view: &View<'_>) -> Step {
         {
             pull_or(&stored.chart.version, Step::Upgrade)
         }
-        None if is_same_chart && are_equal(&stored.values, &desired.values) => {
+        // Helm reads every number as a float, so `1` must equal `1.0`.
+        None if is_same_chart && equal(&stored.values, &desired.values) => {
             let resolved = view.pulled.unwrap_or(version);
             if resolved.trim_start_matches('v') == stored.chart.version.trim_start_matches('v') {
                 Step::Adopt
@@ -101,7 +103,7 @@ pub fn earlier_revision(desired: &DesiredRelease, history: &[StoredRevision]) ->
         matches!(it.info.status.as_str(), "superseded" | "deployed")
             && it.chart.name == desired.source.chart_name()
             && it.chart.version.trim_start_matches('v') == desired.source.version.trim_start_matches('v')
-            && are_equal(&it.values, &desired.values)
+            && equal(&it.values, &desired.values)
     });
     matching.map(|it| it.revision).max()
 }
@@ -121,22 +123,6 @@ fn locked_for(view: &View<'_>, stored: &StoredRevision) -> Option<Duration> {
     (view.desired.timeout * 2)
         .checked_sub(age)
         .filter(|remaining| !remaining.is_zero())
-}
-
-/// Compares values, treating `1` and `1.0` as equal because Helm reads every number as a float.
-fn are_equal(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
-        (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| are_equal(a, b))
-        }
-        (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len()
-                && a.iter()
-                    .all(|(key, a)| b.get(key).is_some_and(|b| are_equal(a, b)))
-        }
-        _ => a == b,
-    }
 }
 
 /// Returns the HelmReleases that target a release and are not being deleted.

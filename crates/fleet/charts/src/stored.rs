@@ -189,7 +189,7 @@ fn unpack<T: for<'a> Deserialize<'a>>(object: &Value) -> Result<T, DecodeError> 
             .ok()?;
         serde_json::from_slice(&text).ok()
     };
-    read().ok_or_else(|| DecodeError(format!("{}/{}", meta::namespace(object), meta::name(object))))
+    read().ok_or_else(|| DecodeError(meta::namespaced_name(object)))
 }
 
 pub(crate) fn pack(record: &Value) -> Value {

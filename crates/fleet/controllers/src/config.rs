@@ -32,7 +32,7 @@ pub struct Config {
     /// Whether to create FeedInventories (the `FeedInventory` gate). If not, another controller must. Default true.
     pub feed_inventory: bool,
     /// The user-defined kinds whose replicas can be divided. Default none.
-    pub own_kinds: CustomKinds,
+    pub custom_kinds: CustomKinds,
     /// What happens to a template that is deleted while in use (the `FeedInUseProtection` gate). Default: it is
     /// protected.
     pub in_use: InUse,
@@ -63,7 +63,7 @@ impl Default for Config {
             controllers: BTreeSet::from(Controller::ALL),
             workers: 10,
             feed_inventory: true,
-            own_kinds: CustomKinds::default(),
+            custom_kinds: CustomKinds::default(),
             in_use: InUse::Protect,
             cluster_init: false,
             multi_cluster_service: false,

@@ -6,7 +6,7 @@ use std::fmt;
 use api::{annotations, labels};
 pub(crate) use distribution::kept::is_annotated;
 use kubeio::ObjectKey;
-use machinery::json::items;
+use machinery::json::{items, strings};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -241,8 +241,7 @@ pub(crate) fn hand_over_patch(new_owner: &ObjectKey) -> Value {
 
 /// Describes what an object's deletion is waiting for.
 pub(crate) fn waits_for(live: &Value) -> String {
-    let finalizers =
-        meta::finalizers(live).chain(items(&live["spec"]["finalizers"]).filter_map(Value::as_str));
+    let finalizers = meta::finalizers(live).chain(strings(&live["spec"]["finalizers"]));
     let mut parts: Vec<String> = finalizers.map(|name| format!("finalizer {name}")).collect();
     // The conditions of a namespace or CRD report which of its objects remain.
     let conditions = items(&live["status"]["conditions"]).filter(|condition| {

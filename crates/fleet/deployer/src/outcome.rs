@@ -148,10 +148,7 @@ pub fn status(description: &Value, progress: Progress<'_>, manifests: Vec<Value>
         "observedGeneration": generation,
         "lastTransitionTime": conditions::time(now),
     });
-    let old_conditions = old["conditions"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
+    let old_conditions = list(&old["conditions"]);
     let mut status = json!({
         "phase": phase,
         "reason": reason,

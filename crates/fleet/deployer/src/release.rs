@@ -4,7 +4,7 @@
 use api::{annotations, secret};
 use charts::spec::Target;
 use kubeio::ObjectKey;
-use machinery::json::items;
+use machinery::json::{items, text};
 use machinery::{Gvk, meta};
 use serde_json::{Value, json};
 
@@ -26,7 +26,6 @@ fn named(namespace: &str, name: &str) -> ObjectId {
     }
 }
 
-/// Whether an id is that of a release.
 pub fn is_release(id: &ObjectId) -> bool {
     id.is(GROUP, KIND)
 }
@@ -41,10 +40,7 @@ pub fn target(id: &ObjectId) -> Target {
 
 /// Returns the release of the HelmChart `name`.
 pub(crate) fn for_chart(name: &str, chart: &Value) -> ObjectId {
-    named(
-        chart["spec"]["targetNamespace"].as_str().unwrap_or_default(),
-        name,
-    )
+    named(text(&chart["spec"]["targetNamespace"]), name)
 }
 
 /// Returns the releases that a Helm Description specifies.

@@ -185,8 +185,7 @@ fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Res
 /// Truncates a message so that it fits in an annotation.
 fn truncate(mut message: String) -> String {
     if message.len() > TEXT_LIMIT {
-        let end = (0..=TEXT_LIMIT).rev().find(|end| message.is_char_boundary(*end));
-        message.truncate(end.unwrap_or(0));
+        message.truncate(message.floor_char_boundary(TEXT_LIMIT));
         message.push('…');
     }
     message
@@ -300,7 +299,7 @@ fn delete_description(view: &View<'_>, description: &Value, plan: &mut Plan) {
 }
 
 fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
-    let name = format!("{}/{}", meta::namespace(object), meta::name(object));
+    let name = meta::namespaced_name(object);
     let Some(current) = view
         .descriptions
         .iter()

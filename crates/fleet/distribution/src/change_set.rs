@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use api::annotations::{CHANGE_SETS_TAKEN, FROZEN_BY};
+use api::annotations::{COMPLETED_CHANGE_SETS, FROZEN_BY};
 use api::change_set::{UNFINISHED, command_of, completed, count, from_object};
 use api::{apps, reasons};
 use machinery::meta;
@@ -130,7 +130,7 @@ impl ChangeSetState {
         let frozen: Vec<&str> = self.incomplete.iter().map(|it| &*it.set).collect();
         let completed: Vec<&str> = self.completed.iter().map(|it| &**it).collect();
         let mut patch = json!({});
-        for (key, sets) in [(FROZEN_BY, frozen), (CHANGE_SETS_TAKEN, completed)] {
+        for (key, sets) in [(FROZEN_BY, frozen), (COMPLETED_CHANGE_SETS, completed)] {
             let desired = Some(sets.join(",")).filter(|text| !text.is_empty());
             if meta::annotation(subscription, key) != desired.as_deref() {
                 patch[key] = json!(desired);
@@ -175,7 +175,7 @@ mod tests {
         if own.is_empty() {
             subscription["metadata"]["annotations"] = json!({});
         }
-        subscription["metadata"]["annotations"][CHANGE_SETS_TAKEN] = json!(completed);
+        subscription["metadata"]["annotations"][COMPLETED_CHANGE_SETS] = json!(completed);
         subscription["status"]["bindingClusters"] = json!(["shop/a"]);
         let objects = |texts: &[&str]| texts.iter().map(|text| object(text)).collect::<Vec<_>>();
         let related = objects(related);
@@ -240,13 +240,13 @@ mod tests {
             "change set r/4 is missing 2 object(s); it has Deployment shop/web, Subscription shop/app"
         );
         let mut subscription =
-            json!({"metadata": {"name": "app", "annotations": {CHANGE_SETS_TAKEN: "q/2,old/1"}}});
+            json!({"metadata": {"name": "app", "annotations": {COMPLETED_CHANGE_SETS: "q/2,old/1"}}});
         let mut plan = Plan::default();
         state.plan(&subscription, &mut plan);
         let Action::Patch { patch, .. } = &plan.actions[0] else {
             panic!("{plan:?}")
         };
-        let expected = json!({FROZEN_BY: "r/4", CHANGE_SETS_TAKEN: "q/2"});
+        let expected = json!({FROZEN_BY: "r/4", COMPLETED_CHANGE_SETS: "q/2"});
         assert_eq!(
             patch["metadata"]["annotations"], expected,
             "sets that no longer affect it are dropped"
@@ -262,7 +262,7 @@ mod tests {
         };
         assert_eq!(
             patch["metadata"]["annotations"],
-            json!({FROZEN_BY: null, CHANGE_SETS_TAKEN: null})
+            json!({FROZEN_BY: null, COMPLETED_CHANGE_SETS: null})
         );
         let many = Incomplete {
             set: "r/20".into(),

@@ -42,7 +42,6 @@ pub struct Overrides<'a> {
 pub struct OverrideError {
     /// The Globalization or Localization.
     pub policy: String,
-    /// The override's name.
     pub name: String,
     pub problem: Problem,
 }

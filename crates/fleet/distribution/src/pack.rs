@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use api::entry::{self, Digest, Entry, Reference, Sealed};
 use api::{apps, payloads, secret};
+use machinery::json::items;
 use machinery::{meta, resource};
 use serde_json::{Value, json};
 
@@ -109,11 +110,7 @@ pub(crate) struct TooLarge {
 
 /// Returns whether a cluster's agent supports payload references.
 pub fn supports_references(cluster: &Value) -> bool {
-    let features = cluster["status"]["features"].as_array();
-    features
-        .into_iter()
-        .flatten()
-        .any(|it| it == entry::PAYLOAD_REFERENCES)
+    items(&cluster["status"]["features"]).any(|it| it == entry::PAYLOAD_REFERENCES)
 }
 
 /// Returns whether an object must be encrypted.
@@ -130,7 +127,7 @@ fn recipient(cluster: Option<&Value>, seal: &dyn Seal) -> Result<Option<String>,
     if let Some(key) = status["encryptionKey"].as_str().filter(|key| !key.is_empty()) {
         return Ok(Some(match sync::deployer_of(cluster) {
             sync::Deployer::Hub => seal.hub_key(),
-            sync::Deployer::Agent | sync::Deployer::Nobody(_) => key.to_owned(),
+            sync::Deployer::Agent | sync::Deployer::Blocked(_) => key.to_owned(),
         }));
     }
     if status["lastObservedTime"].is_null() {

@@ -85,7 +85,7 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
         return plan;
     }
     let mut users = users(view);
-    users.sort_unstable_by_key(|it| name(it));
+    users.sort_unstable_by_key(|it| meta::namespaced_name(it));
     let protected =
         view.in_use == InUse::Protect && meta::has_finalizer(template, finalizers::FEED_PROTECTION);
     if !protected {
@@ -103,7 +103,11 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
     let message = format!(
         "deletion is blocked until all Subscriptions that use this object as a feed (including {}) are \
          deleted or drop the feed",
-        users.iter().map(|it| name(it)).collect::<Vec<_>>().join(", ")
+        users
+            .iter()
+            .map(|it| meta::namespaced_name(it))
+            .collect::<Vec<_>>()
+            .join(", ")
     );
     if meta::annotation(template, annotations::FEED_PROTECTION) != Some(&message) {
         let patch = json!({"metadata": {"annotations": {annotations::FEED_PROTECTION: message}}});
@@ -157,10 +161,6 @@ fn users<'a>(view: &View<'a>) -> Vec<&'a Arc<Value>> {
     let target = Feed::from_template(view.template);
     let using = |it: &&Arc<Value>| !meta::is_deleting(it) && uses(it, target.as_ref());
     view.subscriptions.iter().filter(using).collect()
-}
-
-fn name(object: &Value) -> String {
-    format!("{}/{}", meta::namespace(object), meta::name(object))
 }
 
 /// Returns the patch that removes a template from a Subscription's feeds.

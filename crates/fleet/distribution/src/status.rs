@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use api::{annotations, apps, change_set, reasons};
 use jiff::Timestamp;
+use machinery::json::items;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
 
@@ -415,7 +416,7 @@ impl Aggregate {
         let is_cleared = |kind: &Value| {
             NOTICES.iter().any(|notice| kind == notice) && own.iter().all(|it| it["type"] != *kind)
         };
-        let current = status["conditions"].as_array().into_iter().flatten();
+        let current = items(&status["conditions"]);
         let current: Vec<Value> = current.filter(|it| !is_cleared(&it["type"])).cloned().collect();
         own.into_iter()
             .fold(current, |all, condition| conditions::merge(&all, condition))
@@ -444,10 +445,7 @@ fn object_count(feeds: &[Feed]) -> usize {
 /// Returns the distinct messages of deployers that have no `helm` binary.
 fn missing_helm(descriptions: &[Arc<ReplicaCounts>]) -> BTreeSet<&str> {
     let lacks_helm = |description: &Value| {
-        let mut conditions = description["status"]["conditions"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let mut conditions = items(&description["status"]["conditions"]);
         conditions.any(|it| it["reason"] == reasons::CHARTS_NOT_EXECUTED)
     };
     let affected = descriptions

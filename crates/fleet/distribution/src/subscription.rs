@@ -105,7 +105,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     {
         let note = format!(
             "Subscription {} is synced to {} cluster(s)",
-            key(subscription),
+            meta::namespaced_name(subscription),
             bound.len()
         );
         plan.push(Action::normal(subscription, reasons::SYNCED, note));
@@ -239,10 +239,6 @@ fn base_patch(subscription: &Value, base: &Value, cluster_namespace: &Value) -> 
 fn bound_namespaces(subscription: &Value) -> Option<BTreeSet<String>> {
     let bound = apps::bound_namespaces(subscription).map(str::to_owned);
     apps::is_scheduled(subscription).then(|| bound.collect())
-}
-
-fn key(object: &Value) -> String {
-    format!("{}/{}", meta::namespace(object), meta::name(object))
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ pub enum Deployer {
     Agent,
     /// The controllers on the hub.
     Hub,
-    /// Neither, for now.
-    Nobody(PushBlocked),
+    /// Neither: the cluster is in `Push` mode, but the hub may not push.
+    Blocked(PushBlocked),
 }
 
 /// Why the hub cannot push to a cluster in `Push` mode.
@@ -46,8 +46,8 @@ pub fn deployer(mode: SyncMode, app_pusher: Option<bool>) -> Deployer {
     match (mode, app_pusher) {
         (SyncMode::Push | SyncMode::Dual, Some(true)) => Deployer::Hub,
         (SyncMode::Pull, _) | (SyncMode::Dual, Some(false) | None) => Deployer::Agent,
-        (SyncMode::Push, Some(false)) => Deployer::Nobody(PushBlocked::Forbidden),
-        (SyncMode::Push, None) => Deployer::Nobody(PushBlocked::NotReported),
+        (SyncMode::Push, Some(false)) => Deployer::Blocked(PushBlocked::Forbidden),
+        (SyncMode::Push, None) => Deployer::Blocked(PushBlocked::NotReported),
     }
 }
 
@@ -79,15 +79,15 @@ mod tests {
 
     #[test]
     fn selects_the_deployer_for_each_sync_mode() {
-        use Deployer::{Agent, Hub, Nobody};
+        use Deployer::{Agent, Blocked, Hub};
         use PushBlocked::{Forbidden, NotReported};
         for (mode, pusher, expected) in [
             (json!("Pull"), json!(true), Agent),
             (json!("Pull"), json!(false), Agent),
             (json!("Pull"), json!(null), Agent),
             (json!("Push"), json!(true), Hub),
-            (json!("Push"), json!(false), Nobody(Forbidden)),
-            (json!("Push"), json!(null), Nobody(NotReported)),
+            (json!("Push"), json!(false), Blocked(Forbidden)),
+            (json!("Push"), json!(null), Blocked(NotReported)),
             (json!("Dual"), json!(true), Hub),
             (json!("Dual"), json!(false), Agent),
             (json!("Dual"), json!(null), Agent),

@@ -272,7 +272,7 @@ pub(crate) fn secret(
         return Err(packed.len());
     }
     let (created_by, creator) = names::created_by();
-    let owner = format!("{}/{}", meta::namespace(subscription), meta::name(subscription));
+    let owner = meta::namespaced_name(subscription);
     Ok(json!({
         "apiVersion": kubernetes::SECRETS.api_version(), "kind": kubernetes::SECRETS.kind,
         "type": rollouts::REVISION_TYPE, "immutable": true,

@@ -138,9 +138,7 @@ fn sum(capacities: impl Iterator<Item = u32>) -> u32 {
 
 fn required_terms(value: &Value) -> &[Value] {
     let required = &value["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
-    required["nodeSelectorTerms"]
-        .as_array()
-        .map_or(&[], Vec::as_slice)
+    machinery::json::list(&required["nodeSelectorTerms"])
 }
 
 fn taints(node: &Value) -> impl Iterator<Item = Taint> {

@@ -9,7 +9,6 @@ use crate::decision::{Placement, PluginScore, Snapshot, Verdict};
 use crate::model::{Cluster, ClusterKey, Subscription};
 use crate::taints;
 
-/// The explanation for one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterExplanation {
     pub cluster: ClusterKey,

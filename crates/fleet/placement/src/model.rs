@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api::feed::Feed;
 use api::{clusters, stateful};
+use machinery::json::items;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
@@ -139,7 +140,6 @@ pub struct Inventory {
     pub feeds: Vec<InventoryFeed>,
 }
 
-/// One feed of an inventory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InventoryFeed {
     pub feed: Feed,
@@ -295,7 +295,7 @@ impl Subscription {
     ) -> Result<Self, InvalidSubscription> {
         let (metadata, spec) = (&object["metadata"], &object["spec"]);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let subscribers = array(&spec["subscribers"]).enumerate();
+        let subscribers = items(&spec["subscribers"]).enumerate();
         let subscribers = subscribers.map(|(index, value)| subscriber(index, value));
         Ok(Self {
             namespace: text(&metadata["namespace"]),
@@ -308,10 +308,10 @@ impl Subscription {
                 .and_then(|n| i32::try_from(n).ok())
                 .unwrap_or(0),
             subscribers: subscribers.collect::<Result<_, _>>()?,
-            tolerations: array(&spec["clusterTolerations"])
+            tolerations: items(&spec["clusterTolerations"])
                 .map(Toleration::from_value)
                 .collect(),
-            feeds: array(&spec["feeds"]).map(Feed::from_value).collect(),
+            feeds: items(&spec["feeds"]).map(Feed::from_value).collect(),
             spec_hash: api::spec_hash::compute(spec),
             deleting: !metadata["deletionTimestamp"].is_null(),
             bound: Bound::from_value(&object["status"], interner),
@@ -350,10 +350,6 @@ impl Subscription {
             .iter()
             .any(|subscriber| selects(&subscriber.affinity, labels))
     }
-}
-
-fn array(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 fn subscriber(index: usize, value: &Value) -> Result<Subscriber, InvalidSubscription> {

@@ -183,7 +183,6 @@ enum Division<'a> {
 }
 
 impl<'a> Division<'a> {
-    /// Returns the inventory's feeds.
     fn feeds(self) -> &'a [InventoryFeed] {
         match self {
             Self::Undivided => &[],

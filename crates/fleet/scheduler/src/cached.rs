@@ -6,6 +6,7 @@ use std::time::Duration;
 use api::{apps, change_set, settle};
 use clock::MutexExt as _;
 use kubeio::ObjectKey;
+use machinery::json::text;
 use machinery::meta;
 use placement::{InvalidSubscription, KeyInterner, Subscription};
 use serde_json::{Value, json};
@@ -38,10 +39,7 @@ impl CachedSubscription {
                 .is_null()
                 .then(|| meta::resource_version(object).to_owned()),
             deleting: meta::is_deleting(object),
-            scheduler_name: object["spec"]["schedulerName"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            scheduler_name: text(&object["spec"]["schedulerName"]).to_owned(),
             is_frozen: change_set::is_frozen(object),
             settle: settle::requested(object),
             conditions: conditions::owned(object),

@@ -7,7 +7,7 @@ use placement::outage::{FROZEN, IDLE};
 use placement::{Decision, InvalidSubscription, Report, UNDIVIDED_MESSAGE};
 use serde_json::{Value, json};
 
-/// In bytes.
+/// The maximum length of a condition's message, in bytes.
 const MESSAGE_LIMIT: usize = 2_000;
 
 pub(crate) fn owned(object: &Value) -> Vec<Value> {
@@ -125,10 +125,7 @@ fn condition(kind: &str, is_true: bool, reason: &str, message: String, now: Time
 
 fn truncated(mut message: String) -> String {
     if message.len() > MESSAGE_LIMIT {
-        let end = (0..=MESSAGE_LIMIT)
-            .rev()
-            .find(|end| message.is_char_boundary(*end));
-        message.truncate(end.unwrap_or(0));
+        message.truncate(message.floor_char_boundary(MESSAGE_LIMIT));
     }
     message
 }

@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use kubeio::Client;
+use machinery::json::entries;
 use machinery::{ApiError, ApiResource};
 use rest::UserInfo;
 use rest::authz::{Attributes, Decision, Target, Verdict};
@@ -95,10 +96,7 @@ fn user(value: &Value) -> UserInfo {
         name: value["username"].as_str().unwrap_or_default().to_owned(),
         uid: value["uid"].as_str().unwrap_or_default().to_owned(),
         groups: texts(&value["groups"]),
-        extra: value["extra"]
-            .as_object()
-            .into_iter()
-            .flatten()
+        extra: entries(&value["extra"])
             .map(|(key, values)| (key.clone(), texts(values)))
             .collect(),
     }

@@ -146,7 +146,7 @@ impl Writer {
         };
         if let Some(recorded) = self.recorded.get_mut(&key) {
             recorded.count += 1;
-            let patch = json!({"count": recorded.count, "lastTimestamp": seconds(now)});
+            let patch = json!({"count": recorded.count, "lastTimestamp": machinery::conditions::time(now)});
             let result = self
                 .client
                 .patch(
@@ -211,15 +211,10 @@ fn event(entry: &Entry, component: &str, namespace: &str, name: &str, now: Times
         "message": entry.note,
         "source": {"component": component},
         "reportingComponent": component,
-        "firstTimestamp": seconds(now),
-        "lastTimestamp": seconds(now),
+        "firstTimestamp": machinery::conditions::time(now),
+        "lastTimestamp": machinery::conditions::time(now),
         "count": 1,
     })
-}
-
-/// Formats a `metav1.Time`, in whole seconds.
-fn seconds(time: Timestamp) -> String {
-    format!("{time:.0}")
 }
 
 #[cfg(test)]

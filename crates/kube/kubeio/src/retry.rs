@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clock::{Backoff, Env};
 use http::{Method, Response, StatusCode, header};
+use machinery::json::text;
 
 use crate::https::NotSent;
 use crate::{Body, BoxError, Client, Error};
@@ -107,9 +108,7 @@ impl Client {
     pub async fn await_version(&self, max_delay: Duration, env: &Env) -> String {
         poll_until_some("the server's version", max_delay, env, || async {
             let version = self.get_path("/version").await?;
-            Ok(Some(
-                version["gitVersion"].as_str().unwrap_or_default().to_owned(),
-            ))
+            Ok(Some(text(&version["gitVersion"]).to_owned()))
         })
         .await
     }

@@ -6,6 +6,7 @@ use std::fmt;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use machinery::ApiError;
+use machinery::json::text;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ impl WatchEvent {
     pub fn resource_version(&self) -> &str {
         match self {
             Self::Added(object) | Self::Modified(object) | Self::Deleted(object) => {
-                object["metadata"]["resourceVersion"].as_str().unwrap_or_default()
+                text(&object["metadata"]["resourceVersion"])
             }
             Self::Bookmark(version) => version,
         }
@@ -106,10 +107,7 @@ fn parse_event(mut event: Value) -> Result<WatchEvent, LineError> {
         Some("MODIFIED") => Ok(WatchEvent::Modified(object)),
         Some("DELETED") => Ok(WatchEvent::Deleted(object)),
         Some("BOOKMARK") => Ok(WatchEvent::Bookmark(
-            object["metadata"]["resourceVersion"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            text(&object["metadata"]["resourceVersion"]).to_owned(),
         )),
         Some("ERROR") => {
             let code = object["code"]

@@ -38,6 +38,16 @@ pub fn human_duration(duration: SignedDuration) -> String {
     }
 }
 
+/// Formats seconds in a single unit, rounded down: `119s`, `2m`, `5h`, `3d`.
+pub fn short_duration(seconds: u64) -> String {
+    match seconds {
+        ..120 => format!("{seconds}s"),
+        120..7_200 => format!("{}m", seconds / 60),
+        7_200..172_800 => format!("{}h", seconds / 3_600),
+        _ => format!("{}d", seconds / 86_400),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

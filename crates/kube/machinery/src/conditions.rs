@@ -32,6 +32,10 @@ pub fn time(time: Timestamp) -> String {
     format!("{time:.0}")
 }
 
+pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+    crate::json::items(&object["status"]["conditions"]).find(|condition| condition["type"] == kind)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -1,4 +1,4 @@
-//! List accessors that treat a missing or mistyped value as empty.
+//! JSON accessors that treat a missing or mistyped value as empty.
 
 use serde_json::Value;
 
@@ -10,4 +10,36 @@ pub fn list(value: &Value) -> &[Value] {
 /// The items of a list, none where there is none.
 pub fn items(value: &Value) -> std::slice::Iter<'_, Value> {
     list(value).iter()
+}
+
+/// A string, empty where there is none.
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The items of a list that are strings.
+pub fn strings(value: &Value) -> impl Iterator<Item = &str> + Clone {
+    items(value).filter_map(Value::as_str)
+}
+
+/// The keys and values of an object, none where there is none.
+pub fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> + Clone {
+    value.as_object().into_iter().flatten()
+}
+
+/// Compares values, treating `1` and `1.0` as the same number.
+pub fn equal(left: &Value, right: &Value) -> bool {
+    match (left, right) {
+        (Value::Number(left), Value::Number(right)) => left == right || left.as_f64() == right.as_f64(),
+        (Value::Array(left), Value::Array(right)) => {
+            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| equal(left, right))
+        }
+        (Value::Object(left), Value::Object(right)) => {
+            left.len() == right.len()
+                && left
+                    .iter()
+                    .all(|(key, left)| right.get(key).is_some_and(|right| equal(left, right)))
+        }
+        (left, right) => left == right,
+    }
 }

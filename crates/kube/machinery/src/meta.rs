@@ -13,12 +13,7 @@ fn text<'a>(object: &'a Value, field: &str) -> &'a str {
 }
 
 fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
-    object
-        .get("metadata")
-        .and_then(|metadata| metadata.get(field))
-        .and_then(Value::as_array)
-        .map(Vec::as_slice)
-        .unwrap_or_default()
+    crate::json::list(&object["metadata"][field])
 }
 
 pub fn gvk(object: &Value) -> Gvk {
@@ -264,6 +259,11 @@ pub fn remove_finalizer(object: &mut Value, finalizer: &str) -> bool {
         }
     }
     true
+}
+
+/// Returns `NAMESPACE/NAME`.
+pub fn namespaced_name(object: &Value) -> String {
+    format!("{}/{}", namespace(object), name(object))
 }
 
 #[cfg(test)]

@@ -2,17 +2,8 @@
 
 use serde_json::Value;
 
-use crate::json::list;
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    list(&object["status"]["conditions"])
-        .iter()
-        .find(|condition| condition["type"] == kind)
-}
+pub use crate::conditions::condition;
+use crate::json::{items, list, text};
 
 pub fn node_status(object: &Value) -> String {
     let ready = match condition(object, "Ready").map(|condition| text(&condition["status"])) {
@@ -39,8 +30,7 @@ pub fn job_status(job: &Value) -> &'static str {
 
 /// Whether an init container runs beside the others.
 pub fn is_sidecar(pod: &Value, name: &Value) -> bool {
-    list(&pod["spec"]["initContainers"])
-        .iter()
+    items(&pod["spec"]["initContainers"])
         .any(|container| container["name"] == *name && container["restartPolicy"] == "Always")
 }
 
@@ -90,7 +80,7 @@ pub fn is_initializing(pod: &Value) -> bool {
 /// The state of the first init container that has not completed.
 fn init_reason(pod: &Value) -> Option<String> {
     let total = list(&pod["spec"]["initContainers"]).len();
-    for (index, status) in list(&pod["status"]["initContainerStatuses"]).iter().enumerate() {
+    for (index, status) in items(&pod["status"]["initContainerStatuses"]).enumerate() {
         let state = &status["state"];
         let terminated = &state["terminated"];
         if terminated["exitCode"] == 0 {
@@ -113,7 +103,7 @@ fn init_reason(pod: &Value) -> Option<String> {
 
 fn main_reason(pod: &Value, reason: &mut String) {
     let mut running = false;
-    for status in list(&pod["status"]["containerStatuses"]).iter().rev() {
+    for status in items(&pod["status"]["containerStatuses"]).rev() {
         let state = &status["state"];
         let waiting = text(&state["waiting"]["reason"]);
         if !waiting.is_empty() {

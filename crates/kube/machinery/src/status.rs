@@ -1,5 +1,7 @@
 //! API errors as `metav1.Status`.
 
+use crate::json::list;
+
 use std::fmt;
 
 use serde_json::{Value, json};
@@ -297,10 +299,7 @@ impl ApiError {
             group: text(&details["group"]),
             kind: text(&details["kind"]),
             uid: text(&details["uid"]),
-            causes: details["causes"]
-                .as_array()
-                .map(Vec::as_slice)
-                .unwrap_or_default()
+            causes: list(&details["causes"])
                 .iter()
                 .map(|cause| Cause {
                     reason: text(&cause["reason"]),

@@ -136,7 +136,7 @@ impl Presenter {
 
     /// Encodes an `ADDED`, `MODIFIED` or `DELETED` event.
     pub fn event(&self, event_type: &str, object: Value) -> Bytes {
-        self.frame(event_type, &self.object(object))
+        frame(&self.accepted, event_type, &self.object(object))
     }
 
     /// Encodes a bookmark. `initial_end` marks the end of a streaming list's initial events.
@@ -152,24 +152,12 @@ impl Presenter {
             Form::Metadata => partial(&json!({"metadata": metadata})),
             Form::Table => table::bookmark(&metadata),
         };
-        self.frame("BOOKMARK", &bookmark)
+        frame(&self.accepted, "BOOKMARK", &bookmark)
     }
 
     /// Encodes the `ERROR` event that ends a watch.
     pub fn error_event(&self, error: &ApiError) -> Bytes {
-        self.frame("ERROR", &error.to_value())
-    }
-
-    fn frame(&self, event_type: &str, value: &Value) -> Bytes {
-        let value = &*self.accepted.in_version(value);
-        match self.accepted.encoding {
-            Encoding::Json | Encoding::Yaml => json_frame(event_type, value.to_string().as_bytes()),
-            Encoding::Protobuf => codec::protobuf::encode_watch_event(event_type, value)
-                .or_else(|error| {
-                    codec::protobuf::encode_watch_event("ERROR", &respond::unencodable(error).to_value())
-                })
-                .unwrap_or_default(),
-        }
+        frame(&self.accepted, "ERROR", &error.to_value())
     }
 }
 
@@ -192,4 +180,17 @@ pub fn json_frame(event_type: &str, json: &[u8]) -> Bytes {
     ]
     .concat()
     .into()
+}
+
+/// Encodes a watch event in the negotiated version and encoding.
+pub fn frame(accepted: &Accepted, event_type: &str, value: &Value) -> Bytes {
+    let value = &*accepted.in_version(value);
+    match accepted.encoding {
+        Encoding::Json | Encoding::Yaml => json_frame(event_type, value.to_string().as_bytes()),
+        Encoding::Protobuf => codec::protobuf::encode_watch_event(event_type, value)
+            .or_else(|error| {
+                codec::protobuf::encode_watch_event("ERROR", &respond::unencodable(error).to_value())
+            })
+            .unwrap_or_default(),
+    }
 }

@@ -24,7 +24,7 @@ use crate::snapshot;
 use crate::state::Limits;
 use crate::stats::Stats;
 use crate::watch::Cursor;
-use crate::writer::{self, Committed, Shared, WriteResult, Writer, WriterParts, write_snapshot};
+use crate::writer::{self, Committed, Shared, WriteResult, Writer, write_snapshot};
 
 /// The number of entries that a list visits per lock acquisition, so that it cannot stall the writer.
 const SCAN_CHUNK: usize = 2_048;
@@ -136,7 +136,7 @@ impl Store {
             }
         };
         let shared = Arc::new(Shared::new(state));
-        let mut writer = Writer::new(WriterParts {
+        let mut writer = Writer {
             shared: shared.clone(),
             disk,
             mode,
@@ -148,7 +148,11 @@ impl Store {
             snapshot_size,
             reserve_bytes: options.reserve_bytes,
             encryption: options.encryption.clone(),
-        });
+            disk_full: Default::default(),
+            buffer: Vec::new(),
+            snapshot_job: None,
+            failed: None,
+        };
         writer.prepare().map_err(open_failure("prepare the log"))?;
         let backend = match mode {
             Mode::Inline => Backend::Inline(Box::new(Mutex::new(Some(writer)))),

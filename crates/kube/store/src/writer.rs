@@ -84,7 +84,7 @@ impl Committed {
 }
 
 #[derive(Debug)]
-struct SnapshotJob {
+pub(crate) struct SnapshotJob {
     thread: JoinHandle<Result<u64, Failure>>,
     /// The size of the log that it replaces.
     log_bytes: u64,
@@ -107,58 +107,11 @@ pub(crate) struct Writer {
     pub(crate) encryption: Encryption,
     pub(crate) disk_full: DiskFull,
     pub(crate) buffer: Vec<u8>,
-    snapshot_job: Option<SnapshotJob>,
-    failed: Option<String>,
-}
-
-pub(crate) struct WriterParts {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) mode: Mode,
-    pub(crate) segment_bytes: u64,
-    pub(crate) snapshot_bytes: u64,
-    pub(crate) incarnation: u128,
-    pub(crate) segment: Segment,
-    pub(crate) log_bytes: u64,
-    pub(crate) snapshot_size: u64,
-    pub(crate) reserve_bytes: u64,
-    pub(crate) encryption: Encryption,
+    pub(crate) snapshot_job: Option<SnapshotJob>,
+    pub(crate) failed: Option<String>,
 }
 
 impl Writer {
-    pub(crate) fn new(parts: WriterParts) -> Self {
-        let WriterParts {
-            shared,
-            disk,
-            mode,
-            segment_bytes,
-            snapshot_bytes,
-            incarnation,
-            segment,
-            log_bytes,
-            snapshot_size,
-            reserve_bytes,
-            encryption,
-        } = parts;
-        Self {
-            shared,
-            disk,
-            mode,
-            segment_bytes,
-            snapshot_bytes,
-            incarnation,
-            segment,
-            log_bytes,
-            snapshot_size,
-            reserve_bytes,
-            encryption,
-            disk_full: DiskFull::default(),
-            buffer: Vec::new(),
-            snapshot_job: None,
-            failed: None,
-        }
-    }
-
     /// Commits a batch. On return, the accepted writes are durable and visible.
     pub(crate) fn commit(&mut self, writes: Vec<Write>) -> Committed {
         let count = writes.len();

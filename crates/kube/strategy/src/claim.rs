@@ -1,5 +1,6 @@
 //! PersistentVolumeClaims.
 
+use machinery::json::text;
 use machinery::quantity::Quantity;
 use serde_json::{Value, json};
 
@@ -52,10 +53,7 @@ fn sync_data_sources(spec: &mut Value, old: &Value) {
     }
     let (source, reference) = (spec["dataSource"].clone(), &spec["dataSourceRef"]);
     if reference.is_null() {
-        let kind = (
-            source["apiGroup"].as_str().unwrap_or_default(),
-            source["kind"].as_str().unwrap_or_default(),
-        );
+        let kind = (text(&source["apiGroup"]), text(&source["kind"]));
         let known = matches!(
             kind,
             ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot")

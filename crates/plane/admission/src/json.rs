@@ -1,13 +1,8 @@
 //! Accessors for unvalidated objects, in which a field may be missing or of any type.
 
-pub(crate) use machinery::json::items;
+pub(crate) use machinery::json::{items, text};
 use serde_json::Value;
 use strategy::list_mut;
-
-/// A field's text, empty where there is none.
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
 
 /// Appends to the list in a field, which is made if it is missing.
 pub(crate) fn push(parent: &mut Value, field: &str, item: Value) {

@@ -15,7 +15,6 @@ use crate::{Diagnostics, Facts, Matcher, Request, Review, Stop};
 /// So many warnings, and so many audit annotations, are taken from one answer.
 const MAX_DIAGNOSTICS: usize = 50;
 
-/// One webhook of a configuration.
 #[derive(Debug)]
 pub struct Webhook {
     pub name: String,

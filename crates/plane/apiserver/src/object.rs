@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use machinery::ApiError;
-use machinery::json::items;
+use machinery::json::{entries, items};
 use serde_json::{Map, Value};
 use smol_str::SmolStr;
 use source::{Draft, Head, Object};
@@ -81,10 +81,7 @@ fn write_field(json: &mut Vec<u8>, key: &str, value: &Value) {
 /// What selectors and collectors need to know of an object.
 pub(crate) fn head(served: &Served, object: &Value) -> Head {
     let metadata = &object["metadata"];
-    let mut labels: Vec<(SmolStr, SmolStr)> = metadata["labels"]
-        .as_object()
-        .into_iter()
-        .flatten()
+    let mut labels: Vec<(SmolStr, SmolStr)> = entries(&metadata["labels"])
         .map(|(key, value)| {
             (
                 SmolStr::new(key),

@@ -6,6 +6,7 @@ use http::header::{ACCEPT, CACHE_CONTROL, HOST};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode};
 use machinery::ApiError;
+use machinery::json::text;
 use rest::body::Body;
 use rest::discovery::{self, Discovery, RemoteVersion, wants_aggregated};
 use rest::document::{version, with_etag};
@@ -162,12 +163,9 @@ fn root_paths(discovery: &Discovery) -> Vec<String> {
     .to_vec();
     paths.extend(["/openapi/v3", "/readyz", "/version"].map(str::to_owned));
     for group in discovery.group_list()["groups"].as_array().into_iter().flatten() {
-        paths.push(format!("/apis/{}", group["name"].as_str().unwrap_or_default()));
+        paths.push(format!("/apis/{}", text(&group["name"])));
         for version in group["versions"].as_array().into_iter().flatten() {
-            paths.push(format!(
-                "/apis/{}",
-                version["groupVersion"].as_str().unwrap_or_default()
-            ));
+            paths.push(format!("/apis/{}", text(&version["groupVersion"])));
         }
     }
     paths.sort();

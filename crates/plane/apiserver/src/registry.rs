@@ -83,7 +83,6 @@ impl Snapshot {
         }
     }
 
-    /// One resource.
     pub(crate) fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Served>> {
         let index = self
             .served

@@ -1,6 +1,7 @@
 //! Access, rules, token and self-subject reviews. Each maps the valid posted object to the response, and stores
 //! nothing.
 
+use machinery::json::text;
 use machinery::selector::{FieldSelector, LabelSelector};
 use machinery::{ApiError, Reason};
 use rest::request_info::NODE_FIELD;
@@ -39,10 +40,6 @@ pub(crate) async fn handle(
         _ => return Err(error::no_such_verb()),
     };
     Ok(review)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn read<T: DeserializeOwned + Default>(value: &Value) -> T {

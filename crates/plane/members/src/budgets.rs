@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use machinery::json::entries;
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
@@ -33,11 +34,7 @@ pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<A
             .collect();
         let mut status = json!({});
         let mut evicted = Vec::new();
-        for (pod_name, _) in budget["status"]["disruptedPods"]
-            .as_object()
-            .into_iter()
-            .flatten()
-        {
+        for (pod_name, _) in entries(&budget["status"]["disruptedPods"]) {
             let exists = pods.iter().any(|pod| name(pod) == pod_name);
             let pointer = format!("/status/disruptedPods/{pod_name}");
             if exists

@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use crate::action::Action;
 use crate::snapshot::{NODES, Snapshot, condition, name};
 
-/// A simulated node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSpec {
     pub name: String,

@@ -105,13 +105,8 @@ fn requests(pod: &Value) -> Resources {
 
 /// Whether the node has every label of the pod spec's node selector.
 pub(crate) fn matches_selector(spec: &Value, node: &Value) -> bool {
-    spec.get("nodeSelector")
-        .and_then(Value::as_object)
-        .is_none_or(|selector| {
-            selector
-                .iter()
-                .all(|(key, value)| node["metadata"]["labels"].get(key) == Some(value))
-        })
+    machinery::json::entries(&spec["nodeSelector"])
+        .all(|(key, value)| node["metadata"]["labels"].get(key) == Some(value))
 }
 
 /// Whether the pod spec tolerates the node's NoSchedule and NoExecute taints.
@@ -122,17 +117,13 @@ pub(crate) fn tolerates_taints(spec: &Value, node: &Value) -> bool {
         .flatten()
         .filter(|taint| taint["effect"] != "PreferNoSchedule")
         .all(|taint| {
-            spec.get("tolerations")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-                .any(|toleration| {
-                    let key = text(toleration, "/key");
-                    let exists = text(toleration, "/operator") == "Exists";
-                    let effect = text(toleration, "/effect");
-                    (key.is_empty() && exists || key == text(taint, "/key"))
-                        && (exists || text(toleration, "/value") == text(taint, "/value"))
-                        && (effect.is_empty() || effect == text(taint, "/effect"))
-                })
+            machinery::json::items(&spec["tolerations"]).any(|toleration| {
+                let key = text(toleration, "/key");
+                let exists = text(toleration, "/operator") == "Exists";
+                let effect = text(toleration, "/effect");
+                (key.is_empty() && exists || key == text(taint, "/key"))
+                    && (exists || text(toleration, "/value") == text(taint, "/value"))
+                    && (effect.is_empty() || effect == text(taint, "/effect"))
+            })
         })
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use machinery::ApiResource;
+pub(crate) use machinery::conditions::condition;
 use serde_json::Value;
 
 pub static NODES: ApiResource = ApiResource::cluster("", "v1", "nodes", "Node");
@@ -31,18 +32,12 @@ pub struct Snapshot {
 
 /// A text field by JSON pointer, empty if it is absent.
 pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object
-        .pointer(pointer)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
+    object.pointer(pointer).map_or("", machinery::json::text)
 }
 
 /// A pod's containers, without those that only start it.
 pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    pod.pointer("/spec/containers")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
+    machinery::json::items(&pod["spec"]["containers"])
 }
 
 /// A number field by JSON pointer.
@@ -76,14 +71,8 @@ pub(crate) fn controlled_by<'a>(objects: &'a [Arc<Value>], owner: &Value) -> Vec
 
 pub(crate) fn is_controlled_by(object: &Value, owner: &Value) -> bool {
     let uid = uid(owner);
-    object
-        .pointer("/metadata/ownerReferences")
-        .and_then(Value::as_array)
-        .is_some_and(|owners| {
-            owners
-                .iter()
-                .any(|entry| entry["controller"] == true && entry["uid"] == uid)
-        })
+    machinery::json::items(&object["metadata"]["ownerReferences"])
+        .any(|entry| entry["controller"] == true && entry["uid"] == uid)
 }
 
 pub(crate) fn time(object: &Value, pointer: &str) -> Option<Timestamp> {
@@ -97,11 +86,4 @@ pub(crate) fn is_pod_ready(pod: &Value) -> bool {
 /// Whether the pod still counts for its owner: not on its way out and not ended.
 pub(crate) fn is_pod_active(pod: &Value) -> bool {
     !is_terminating(pod) && !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
-}
-
-pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    object
-        .pointer("/status/conditions")
-        .and_then(Value::as_array)
-        .and_then(|conditions| conditions.iter().find(|condition| condition["type"] == kind))
 }

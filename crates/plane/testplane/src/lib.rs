@@ -70,7 +70,6 @@ impl Default for ManualClock {
 }
 
 impl ManualClock {
-    /// Moves it.
     pub fn advance(&self, seconds: i64) {
         self.0.fetch_add(seconds, Ordering::SeqCst);
     }

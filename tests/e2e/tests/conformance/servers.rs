@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use e2e::{Process, Up, wait_for};
-use machinery::json::items;
+use machinery::json::{items, text};
 use serde_json::Value;
 
 const PODS: &str = "get pods --all-namespaces -o json \
@@ -98,8 +98,4 @@ fn get(up: &Up, line: &str) -> Result<Value, String> {
 fn write(folder: &Path, file: &str, content: &[u8]) {
     std::fs::create_dir_all(folder).expect("a folder can be made");
     std::fs::write(folder.join(file), content).expect("a file can be written");
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use e2e::{Bench, ControlPlane, Kubectl, Process, Up, contains, wait_for};
+use machinery::json::{items, text};
 use serde_json::{Value, json};
 
 /// Go modules that `tests/realkube/mod/definitions` pins, and where their CRDs are.
@@ -70,14 +71,6 @@ impl Both {
         );
         ours
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 /// kubectl's flags for the CRDs of all modules, which are fetched unless Go has them.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use e2e::{
     Bench, ControlPlane, Fleet, Kubectl, Make, Part, Settings, Suite, Up, contains, deployment, wait_for,
 };
+use machinery::json::list;
 use serde_json::json;
 
 const PARENTS: [Part; 3] = [Part::Hub, Part::Scheduler, Part::Controllers];
@@ -441,9 +442,7 @@ fn share(fleet: &Fleet, suite: &Suite<'_>) {
                 let service = slice["metadata"]["labels"]["kubernetes.io/service-name"].as_str();
                 service.is_some_and(|service| service.starts_with("derived-suite-"))
             });
-            let found: usize = derived
-                .map(|slice| slice["endpoints"].as_array().map_or(0, Vec::len))
-                .sum();
+            let found: usize = derived.map(|slice| list(&slice["endpoints"]).len()).sum();
             if found == count {
                 Ok(())
             } else {

@@ -9,6 +9,7 @@ use e2e::{
     Bench, ControlPlane, Fleet, Kubectl, Make, Part, Process, Settings, contains, plain_http, tombolo, vault,
     wait_for,
 };
+use machinery::json::list;
 
 fn example(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -80,7 +81,7 @@ fn show_tunnels(fleet: &Fleet, state: &str) {
 fn hold_a_child(fleet: &Fleet, admin: &Kubectl) {
     let requests = wait_for("no lasting credential is left", Duration::from_secs(60), || {
         let requests = admin.json("clsrr")?;
-        let all = requests["items"].as_array().cloned().unwrap_or_default();
+        let all = list(&requests["items"]).to_vec();
         let lasting = "get secrets -A --field-selector type=kubernetes.io/service-account-token -o name";
         let lasting = admin.run(lasting);
         let is_gone = lasting.is_empty() && all.iter().all(|it| it["status"]["token"].is_null());
@@ -185,10 +186,7 @@ fn distribute(fleet: &Fleet, admin: &Kubectl) {
     }
     wait_for("the Subscription shows both", Duration::from_secs(60), || {
         let subscription = admin.json("subscription nginx")?;
-        let statuses = subscription["status"]["aggregatedStatuses"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default();
+        let statuses = list(&subscription["status"]["aggregatedStatuses"]).to_vec();
         let deployment = statuses.iter().find(|status| status["kind"] == "Deployment");
         let ready = deployment
             .and_then(|status| status["feedStatusSummary"]["replicaStatus"]["readyReplicas"].as_i64());
@@ -398,12 +396,12 @@ fn share_a_service(admin: &Kubectl, children: &[ControlPlane]) {
             let slices = admin.json(
                 "-n default endpointslices -l services.clusternet.io/multi-cluster-service-name=nginx",
             )?;
-            let slices = slices["items"].as_array().cloned().unwrap_or_default();
+            let slices = list(&slices["items"]).to_vec();
             let mut seen: Vec<String> = slices
                 .iter()
                 .map(|it| {
                     let cluster = &it["metadata"]["labels"]["clusters.clusternet.io/cluster-name"];
-                    let endpoints = it["endpoints"].as_array().map_or(0, Vec::len);
+                    let endpoints = list(&it["endpoints"]).len();
                     format!("{} {endpoints}", cluster.as_str().unwrap_or_default())
                 })
                 .collect();

@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::reasons;
+use machinery::json::entries;
 use machinery::meta;
 use serde_json::Value;
 use source::Key;
@@ -97,10 +98,7 @@ fn stays_bound(world: &World, change: &Change<'_>) -> Option<String> {
 /// Whether a Subscription selects a cluster. The scenarios use `matchLabels` only.
 fn selects(subscription: &Value, cluster: &Value) -> bool {
     machinery::json::items(&subscription["spec"]["subscribers"]).any(|it| {
-        let mut labels = it["clusterAffinity"]["matchLabels"]
-            .as_object()
-            .into_iter()
-            .flatten();
+        let mut labels = entries(&it["clusterAffinity"]["matchLabels"]);
         labels.all(|(key, value)| meta::label(cluster, key) == value.as_str())
     })
 }
@@ -448,7 +446,7 @@ fn check_binding(
         let all = application.weights.keys();
         return all.map(|name| (name.clone(), application.replicas)).collect();
     }
-    let shares = status["replicas"].as_object().into_iter().flatten();
+    let shares = entries(&status["replicas"]);
     let Some(shares) = shares.filter_map(|(_, it)| it.as_array()).next() else {
         missing.push("the Subscription says nothing of shares".to_owned());
         return BTreeMap::new();

@@ -143,10 +143,7 @@ async fn account_token(hub: &Hub, options: &JoinOptions) -> Result<String, kubei
             &request,
         )
         .await?;
-    Ok(response["status"]["token"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned())
+    Ok(machinery::json::text(&response["status"]["token"]).to_owned())
 }
 
 /// Returns the groups of a cluster's token. They allow it to create a registration request, and to read the one for

@@ -77,7 +77,7 @@ impl LiveState {
 /// How the hub's scheduler and controllers are configured.
 pub(super) struct SimulationConfig<'a> {
     pub(super) placement: &'a Config,
-    pub(super) own_kinds: &'a [CustomKind],
+    pub(super) custom_kinds: &'a [CustomKind],
     /// The time at which the scheduler decides.
     pub(super) now: Option<Timestamp>,
 }
@@ -198,7 +198,7 @@ fn inventory_after(
     notes: &mut Vec<String>,
 ) -> Option<Value> {
     let inferred = live.inventory.as_ref().into_iter().flat_map(inferred_kinds);
-    let custom_kinds: CustomKinds = inferred.chain(config.own_kinds.iter().cloned()).collect();
+    let custom_kinds: CustomKinds = inferred.chain(config.custom_kinds.iter().cloned()).collect();
     let plan = inventory::plan(&inventory::View {
         subscription: after,
         inventory: live.inventory.as_ref(),

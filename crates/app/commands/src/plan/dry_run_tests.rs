@@ -107,7 +107,7 @@ impl Fleet {
     fn plan(&self) -> SubscriptionPlan {
         let config = SimulationConfig {
             placement: &Config::default(),
-            own_kinds: &[],
+            custom_kinds: &[],
             now: None,
         };
         simulate(&self.subscription, &self.live, &self.hub_objects, &config).unwrap()
@@ -118,7 +118,7 @@ impl Fleet {
         let placement = Config::default();
         let config = SimulationConfig {
             placement: &placement,
-            own_kinds: &[],
+            custom_kinds: &[],
             now: None,
         };
         let mut notes = Vec::new();
@@ -412,7 +412,7 @@ fn reports_why_scheduling_is_undecided() {
     fleet.subscription["spec"]["schedulingStrategy"] = json!("Random");
     let config = SimulationConfig {
         placement: &Config::default(),
-        own_kinds: &[],
+        custom_kinds: &[],
         now: None,
     };
     let error = simulate(&fleet.subscription, &fleet.live, &fleet.hub_objects, &config).err();
@@ -461,7 +461,7 @@ fn reports_an_awaited_change_set() {
     let waits =
         "These changes would be held: change set x/2 is missing 1 object(s); it has Deployment shop/web.";
     assert_eq!(fleet.plan().notes, [waits]);
-    for key in [annotations::CHANGE_SET, annotations::CHANGE_SETS_TAKEN] {
+    for key in [annotations::CHANGE_SET, annotations::COMPLETED_CHANGE_SETS] {
         fleet.hub_objects.subscriptions = vec![Arc::new(json!({"metadata": {"annotations": {key: "x/2"}}}))];
         assert_eq!(fleet.plan().notes, [""; 0], "{key}");
     }

@@ -49,7 +49,7 @@ pub struct PlanOptions {
     /// The scheduler's configuration.
     pub placement: Config,
     /// Custom kinds that can be divided. Those that are already divided are inferred.
-    pub own_kinds: Vec<CustomKind>,
+    pub custom_kinds: Vec<CustomKind>,
     /// The time at which the scheduler decides. If `None`, every cluster that is not ready counts as lost.
     pub now: Option<jiff::Timestamp>,
     /// The Subscription that `apply --subscription` or `delete --subscription` would write too.
@@ -308,7 +308,7 @@ impl Edits {
             names = ClusterNames::new(hub_objects.clusters.iter().map(|cluster| meta::name(cluster)));
             let config = SimulationConfig {
                 placement: &options.placement,
-                own_kinds: &options.own_kinds,
+                custom_kinds: &options.custom_kinds,
                 now: options.now,
             };
             for subscription in &self.apply_template_deletions(subscriptions, &hub_objects, &mut notes) {

@@ -11,7 +11,7 @@ use edge_api::keys::NODE_POOL_LABEL;
 use edge_api::raven::GATEWAYS;
 use edge_api::{NODE_POOLS, YURT_APP_SETS};
 use kubeio::CacheOptions;
-use machinery::json::items;
+use machinery::json::{entries, items};
 use machinery::{ApiError, ApiResource, meta};
 use overview::{condition, examples, qualified_name, text};
 use serde_json::Value;
@@ -301,11 +301,7 @@ fn device_table(devices: &[Arc<Value>], cluster: Option<&str>, location: &Locati
             None if status["operatingState"] == "DOWN" => Health::Error.status("Down"),
             None => Health::Ok.status("Synced"),
         };
-        let properties = status["deviceProperties"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .take(MAX_PROPERTIES);
+        let properties = entries(&status["deviceProperties"]).take(MAX_PROPERTIES);
         let values = properties.map(|(name, it)| {
             let actual: String = text(&it["actualValue"]).chars().take(40).collect();
             match text(&spec["deviceProperties"][name]["desiredValue"]) {

@@ -37,7 +37,7 @@ impl SystemDisk {
     /// [`io::ErrorKind::WouldBlock`] if another process (or another part of this one) holds it; else what the
     /// operating system says.
     pub fn open(root: &Path) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(root)?;
+        create_private_dir(root)?;
         std::fs::set_permissions(root, Permissions::from_mode(0o700))?;
         let lock = options().create(true).truncate(false).open(root.join(LOCK))?;
         match lock.try_lock() {
@@ -155,6 +155,16 @@ impl DiskFile for SystemFile {
     fn sync(&mut self) -> io::Result<()> {
         self.0.sync_data()
     }
+}
+
+/// Creates or truncates a file for writing. A new one is readable by its owner only.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    options().create(true).truncate(true).open(path)
+}
+
+/// Creates a directory and its missing parents, accessible to their owner only.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 #[cfg(test)]

@@ -18,6 +18,6 @@ fn render(source: &str, data: &Value) -> Result<String, Error> {
 
 #[test]
 fn fuzz_corpus() {
-    let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/template");
+    let corpus = testkit::corpus!("template");
     testkit::replay(corpus, 2_000, gotemplate::fuzz::fuzz_template);
 }

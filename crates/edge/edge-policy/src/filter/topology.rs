@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machinery::json::items;
+use machinery::json::{items, text};
 use serde_json::Value;
 
 use super::rules::elements;
@@ -164,9 +164,7 @@ fn retain(object: &mut Value, field: &str, keep: impl Fn(&Value) -> bool) -> boo
 
 fn service_name(head: &Head) -> &str {
     match head.address_type {
-        Some(_) => head.metadata.labels["kubernetes.io/service-name"]
-            .as_str()
-            .unwrap_or_default(),
+        Some(_) => text(&head.metadata.labels["kubernetes.io/service-name"]),
         None => &head.metadata.name,
     }
 }

@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use kubeio::{Client, DeleteOptions, Patch};
+use machinery::conditions::condition;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -110,13 +111,6 @@ fn next_revision<'a>(pod: &'a Value, node: &str) -> Result<&'a str, Refusal> {
     waiting
         .map(revision)
         .ok_or_else(|| forbidden("the pod needs no upgrade"))
-}
-
-fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a Value> {
-    pod["status"]["conditions"]
-        .as_array()?
-        .iter()
-        .find(|it| it["type"] == kind)
 }
 
 fn revision(condition: &Value) -> &str {

@@ -8,18 +8,12 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::{Backoff, Env};
+pub use edge_api::builtin::CSRS;
 use kubeio::{BoxError, Client};
-use machinery::{ApiResource, meta};
+use machinery::meta;
 use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _};
 use serde_json::{Value, json};
 use tokio::time::Instant;
-
-pub const CSRS: ApiResource = ApiResource::cluster(
-    "certificates.k8s.io",
-    "v1",
-    "certificatesigningrequests",
-    "CertificateSigningRequest",
-);
 
 /// How long a request may be unreadable before it is given up.
 const PATIENCE: Duration = Duration::from_mins(15);

@@ -12,7 +12,7 @@ use machinery::ApiError;
 use machinery::resource::join_api_version;
 use mirror::{Object, StreamKey};
 use rest::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
-use rest::present::{Presenter, json_frame, partial};
+use rest::present::{Presenter, frame, json_frame, partial};
 use rest::table::{IncludeObject, Subject};
 use rest::{Body, respond};
 use serde_json::{Value, json};
@@ -222,7 +222,6 @@ impl View {
         respond::encode(self.accepted.encoding, &self.accepted.in_version(value))
     }
 
-    /// The response for one object.
     pub(super) fn object(&self, status: StatusCode, json: Bytes) -> Answer {
         let filtered = (!self.filters.is_empty()).then(|| {
             self.filters
@@ -376,7 +375,7 @@ impl View {
         if self.is_plain() {
             json_frame(event, json)
         } else {
-            self.frame(event, &self.shape(parse(json)))
+            frame(&self.accepted, event, &self.shape(parse(json)))
         }
     }
 
@@ -390,7 +389,8 @@ impl View {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         let kind = self.proxy.kind(&self.collection);
-        self.frame(
+        frame(
+            &self.accepted,
             "BOOKMARK",
             &self.shape(json!({"kind": kind, "apiVersion": self.api_version(), "metadata": metadata})),
         )
@@ -398,18 +398,6 @@ impl View {
 
     /// The last event of a watch that cannot go on.
     pub(super) fn failure(&self, error: &ApiError) -> Bytes {
-        self.frame("ERROR", &error.to_value())
-    }
-
-    fn frame(&self, event: &str, value: &Value) -> Bytes {
-        let value = self.accepted.in_version(value);
-        match self.accepted.encoding {
-            Encoding::Json | Encoding::Yaml => json_frame(event, value.to_string().as_bytes()),
-            Encoding::Protobuf => codec::protobuf::encode_watch_event(event, &value)
-                .or_else(|error| {
-                    codec::protobuf::encode_watch_event("ERROR", &respond::unencodable(error).to_value())
-                })
-                .unwrap_or_default(),
-        }
+        frame(&self.accepted, "ERROR", &error.to_value())
     }
 }

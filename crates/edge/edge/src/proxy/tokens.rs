@@ -13,7 +13,7 @@ use bytes::Bytes;
 use clock::MutexExt as _;
 use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
-use machinery::json::items;
+use machinery::json::{items, text};
 use machinery::{ApiError, Reason};
 use mirror::NODE_CLASS;
 use rest::Body;
@@ -68,10 +68,6 @@ fn projected_key(namespace: &str, pod: &str, uid: &str, audiences: &Value) -> St
         "{PROJECTED}{namespace}/{pod}/{uid}/{}",
         fingerprint(audiences.to_string().as_bytes())
     )
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 /// The token in an `Authorization` header.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::{Method, Request};
-use machinery::json::list;
+use machinery::json::{items, list};
 use serde_json::{Value, json};
 use twin::Kind;
 use twin::value::{as_text, boolean};
@@ -37,16 +37,12 @@ fn commands(profile: &Value) -> Vec<Command<'_>> {
             .iter()
             .find(|it| it["name"] == operation["deviceResource"])
     };
-    let combined = list(&profile["deviceCommands"])
-        .iter()
+    let combined = items(&profile["deviceCommands"])
         .filter(is_visible)
         .map(|it| Command {
             name: text(&it["name"]),
             access: text(&it["readWrite"]),
-            resources: list(&it["resourceOperations"])
-                .iter()
-                .filter_map(resource)
-                .collect(),
+            resources: items(&it["resourceOperations"]).filter_map(resource).collect(),
         });
     combined.chain(own).collect()
 }

@@ -4,7 +4,7 @@ use std::hash::BuildHasher as _;
 
 use bytes::Bytes;
 use http::Request;
-use machinery::json::list;
+use machinery::json::{items, list};
 use serde_json::{Value, json};
 use twin::Kind;
 
@@ -42,9 +42,7 @@ fn invalid_field(kind: Kind, object: &Value, is_patch: bool) -> Option<&'static 
         "deviceCommands" => list(value).iter().all(|it| {
             let operations = list(&it["resourceOperations"]);
             let exists = |it: &Value| {
-                list(&object["deviceResources"])
-                    .iter()
-                    .any(|resource| resource["name"] == it["deviceResource"])
+                items(&object["deviceResources"]).any(|resource| resource["name"] == it["deviceResource"])
             };
             is_named(&it["name"]) && has_access(it) && !operations.is_empty() && operations.iter().all(exists)
         }),
@@ -143,12 +141,7 @@ impl State {
         if kind == Kind::Profile {
             object = json!({"id": object["id"]});
         }
-        for (field, value) in given
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(_, value)| !value.is_null())
-        {
+        for (field, value) in machinery::json::entries(&given).filter(|(_, value)| !value.is_null()) {
             object[field] = value.clone();
         }
         self.store(kind, object)?;

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use clock::MutexExt as _;
 use http::{Request, Response, StatusCode};
+use machinery::json::text;
 use percent_encoding::percent_decode_str;
 use rest::plain::respond;
 use serde_json::{Value, json};
@@ -114,10 +115,6 @@ fn success(fields: Value) -> (u16, String) {
 
 fn failure((code, message): Refusal) -> Value {
     envelope(code, json!({"message": message}))
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 impl State {

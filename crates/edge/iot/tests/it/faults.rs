@@ -150,7 +150,7 @@ async fn each_invalid_object_says_why_and_fails_no_other() {
     }
     world.create(Device, "T-Good", device_spec(), json!({})).await;
     world.synced(Device, "t-good").await;
-    world.plane.delete(&Device.resource(), NAMESPACE, "t-bare").await;
+    world.delete(Device, "t-bare").await;
     world.object(Device, "t-bare", Value::is_null).await;
 }
 
@@ -207,10 +207,7 @@ async fn a_second_object_for_a_name_waits_and_then_takes_over() {
         .await;
     world.reason(Device, "t-device", "Synced", "DuplicateName").await;
     assert_eq!(world.site.take_writes(), Vec::<String>::new());
-    world
-        .plane
-        .delete(&Device.resource(), NAMESPACE, "hz-t-device")
-        .await;
+    world.delete(Device, "hz-t-device").await;
     assert_eq!(world.synced(Device, "t-device").await["status"]["edgeId"], id);
     assert_eq!(world.site.get(Device, "T-Device").await["description"], "mine");
 }
@@ -234,10 +231,7 @@ async fn a_new_edgex_name_loses_neither_the_object_nor_the_old_device() {
     world.imported().await;
     assert_eq!(world.list(Device).await.len(), 2);
 
-    world
-        .plane
-        .delete(&Device.resource(), NAMESPACE, "hz-thermostat-1")
-        .await;
+    world.delete(Device, "hz-thermostat-1").await;
     world
         .object(Device, "hz-thermostat-1", |it| {
             it["metadata"]["finalizers"] == json!(["example.io/other"])

@@ -8,8 +8,7 @@ use tokio::time::{Instant, sleep};
 use twin::Kind::{self, Device, Profile, Service};
 
 use crate::world::{
-    Fault, NAMESPACE, PERIOD, Site, condition, config, desire, device_spec, profile_spec, resource,
-    with_any_edgex,
+    Fault, PERIOD, Site, condition, config, desire, device_spec, profile_spec, resource, with_any_edgex,
 };
 
 fn specs(objects: &[Value]) -> Vec<(&str, &Value)> {
@@ -187,10 +186,7 @@ fn a_deletion_on_either_side_reaches_the_other() {
         }
         let _dock = world.dock();
         world.imported().await;
-        world
-            .plane
-            .delete(&Device.resource(), NAMESPACE, "hz-t-one")
-            .await;
+        world.delete(Device, "hz-t-one").await;
         world.object(Device, "hz-t-one", Value::is_null).await;
         assert!(world.site.get(Device, "T-One").await.is_null());
 
@@ -213,17 +209,11 @@ fn a_deletion_on_either_side_reaches_the_other() {
         assert_eq!(world.site.take_writes().len(), 1);
 
         // EdgeX keeps a profile that is in use, and so does the finalizer.
-        world
-            .plane
-            .delete(&Profile.resource(), NAMESPACE, "hz-t-profile")
-            .await;
+        world.delete(Profile, "hz-t-profile").await;
         world
             .reason(Profile, "hz-t-profile", "Synced", "DeleteFailed")
             .await;
-        world
-            .plane
-            .delete(&Device.resource(), NAMESPACE, "hz-t-managed")
-            .await;
+        world.delete(Device, "hz-t-managed").await;
         world.object(Profile, "hz-t-profile", Value::is_null).await;
         assert!(world.site.get(Profile, "T-Profile").await.is_null());
     });
@@ -292,10 +282,7 @@ fn pools_with_equal_names_stay_apart() {
         world
             .reason(Device, "bj-t-device", "PropertiesSynced", "Synced")
             .await;
-        world
-            .plane
-            .delete(&Device.resource(), NAMESPACE, "bj-t-device")
-            .await;
+        world.delete(Device, "bj-t-device").await;
         world.object(Device, "bj-t-device", Value::is_null).await;
         assert_eq!(
             (other.take_writes().len(), world.site.take_writes().len()),
@@ -413,7 +400,7 @@ fn any_name_round_trips_without_collisions() {
             let object = meta::name(all.iter().find(|it| twin::names::edgex_name(it) == name).unwrap());
             world.edit(Device, object, desire("Int16", "5")).await;
             world.reason(Device, object, "PropertiesSynced", "Synced").await;
-            world.plane.delete(&Device.resource(), NAMESPACE, object).await;
+            world.delete(Device, object).await;
             world.object(Device, object, Value::is_null).await;
             assert!(world.site.get(Device, name).await.is_null(), "{name}");
             assert_eq!(world.site.list(Device).await.len(), all.len() - 1);

@@ -21,7 +21,7 @@ async fn await_event(world: &World, part: &str) {
 /// Deletes a Device, and waits until that object is gone.
 async fn delete(world: &World, name: &str) {
     let old = world.synced(Device, name).await;
-    world.plane.delete(&Device.resource(), NAMESPACE, name).await;
+    world.delete(Device, name).await;
     world
         .object(Device, name, |it| meta::uid(it) != meta::uid(&old))
         .await;
@@ -233,10 +233,7 @@ async fn messages_say_what_to_change() {
             .await;
         says(Device, name, "Synced", part).await;
     }
-    world
-        .plane
-        .delete(&Profile.resource(), NAMESPACE, "hz-thermostat")
-        .await;
+    world.delete(Profile, "hz-thermostat").await;
     says(Profile, "hz-thermostat", "Synced", "deletion is pending").await;
 
     drop(dock);

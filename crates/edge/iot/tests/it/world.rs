@@ -376,6 +376,10 @@ impl World {
         self.until(async || self.get(kind, name).await, holds).await
     }
 
+    pub(crate) async fn delete(&self, kind: Kind, name: &str) {
+        self.plane.delete(&kind.resource(), NAMESPACE, name).await;
+    }
+
     /// Waits until a condition has a reason for the present spec. `suffix` follows the kind in its type.
     pub(crate) async fn reason(&self, kind: Kind, name: &str, suffix: &str, reason: &str) -> Value {
         self.object(kind, name, |it| {

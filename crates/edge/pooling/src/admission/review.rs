@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use machinery::ApiError;
+use machinery::json::text;
 use serde_json::{Value, json};
 
 use super::{Operation, Request};
@@ -24,10 +25,7 @@ impl Request {
             })?;
         Ok(Self {
             operation,
-            user: request["userInfo"]["username"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            user: text(&request["userInfo"]["username"]).to_owned(),
             object: request["object"].take(),
             old_object: request["oldObject"].take(),
             working_namespace: working_namespace.to_owned(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use edge_api::builtin::{CLUSTER_ROLES, CONFIG_MAPS};
 use edge_api::keys::CONFIG_MAP_NAME_LABEL;
-use machinery::json::{items, list};
+use machinery::json::{items, list, text};
 use machinery::meta;
 use machinery::patch::merge_diff;
 use reconcile::{Action, Plan};
@@ -76,10 +76,6 @@ fn joined(entries: &Value, fields: &[&str]) -> String {
             .join("/")
     };
     Vec::from_iter(items(entries).map(line).collect::<BTreeSet<_>>()).join(",")
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 /// Keeps the leaders' ClusterRole at the pool-scope resources of all pools. A wildcard is never granted.

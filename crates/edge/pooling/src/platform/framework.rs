@@ -1,7 +1,7 @@
 //! The ConfigMap `platformadmin-framework`: the components of a namespace's PlatformAdmins, in Yurt-Manager's format.
 //! It is written once and is then the user's. Only standard images follow a PlatformAdmin's version and registry.
 
-use machinery::json::list;
+use machinery::json::items;
 use machinery::patch::merge_patch;
 use machinery::{meta, names};
 use serde_json::{Value, json};
@@ -12,7 +12,6 @@ use super::catalog::{self, BOOTSTRAPPER, BOOTSTRAPPER_ARGS, DOCK, OWN_IMAGE, STA
 /// The key of the ConfigMap.
 pub(super) const KEY: &str = "framework";
 
-/// A parsed framework.
 pub(super) struct Framework(Value);
 
 /// What completes the images of a framework.
@@ -47,7 +46,7 @@ impl Framework {
         if !parsed["components"].is_array() {
             return Err("components: must be a list".to_owned());
         }
-        for (index, component) in list(&parsed["components"]).iter().enumerate() {
+        for (index, component) in items(&parsed["components"]).enumerate() {
             let name = component["name"].as_str().unwrap_or_default();
             names::is_dns1035_label(name)
                 .map_err(|why| format!("components[{index}].name: {name:?}: {why}"))?;
@@ -59,7 +58,7 @@ impl Framework {
                 ));
             }
         }
-        for (index, config_map) in list(&parsed["configMaps"]).iter().enumerate() {
+        for (index, config_map) in items(&parsed["configMaps"]).enumerate() {
             let name = meta::name(config_map);
             names::is_dns1123_subdomain(name)
                 .map_err(|why| format!("configMaps[{index}].metadata.name: {name:?}: {why}"))?;
@@ -70,11 +69,7 @@ impl Framework {
     /// The data of each ConfigMap, by name. The one that standard components need is always among them.
     pub(super) fn config_maps(&self) -> Vec<(&str, Value)> {
         let data = |it: &Value| Value::Object(it["data"].as_object().cloned().unwrap_or_default());
-        let mut all = Vec::from_iter(
-            list(&self.0["configMaps"])
-                .iter()
-                .map(|it| (meta::name(it), data(it))),
-        );
+        let mut all = Vec::from_iter(items(&self.0["configMaps"]).map(|it| (meta::name(it), data(it))));
         if all.iter().all(|(name, _)| *name != VARIABLES) {
             all.push((VARIABLES, json!({})));
         }
@@ -84,7 +79,7 @@ impl Framework {
     /// A component with its final images. A standard one need not be in the framework.
     pub(super) fn component(&self, name: &str, images: Images<'_>) -> Result<Value, String> {
         let standard = STANDARD.iter().find(|it| it.name == name);
-        let listed = list(&self.0["components"]).iter().find(|it| it["name"] == name);
+        let listed = items(&self.0["components"]).find(|it| it["name"] == name);
         let is_openyurts_dock = |entry: &Value| {
             let image = entry["deployment"]["template"]["spec"]["containers"][0]["image"].as_str();
             name == DOCK

@@ -14,7 +14,7 @@ use edge_api::device::DOCK_ACCOUNT;
 use edge_api::keys::{APP_SET_LABEL, POOL_NAME_LABEL, REVISION_HASH_LABEL, TOPOLOGY_KEYS_ANNOTATION};
 use edge_api::platform_admin::{FRAMEWORK_CONFIG_MAP, GENERATED_LABEL, PLATFORM_ADMINS};
 use jiff::Timestamp;
-use machinery::json::list;
+use machinery::json::{items, list, text};
 use machinery::patch::merge_diff;
 use machinery::{ApiResource, conditions, meta};
 use reconcile::{Action, Plan};
@@ -91,10 +91,7 @@ fn component_names(admin: &Value) -> Vec<&str> {
             .map(|it| it.name)
             .chain([DOCK]),
     );
-    for name in list(&admin["spec"]["components"])
-        .iter()
-        .filter_map(|it| it["name"].as_str())
-    {
+    for name in items(&admin["spec"]["components"]).filter_map(|it| it["name"].as_str()) {
         if !names.contains(&name) {
             names.push(name);
         }
@@ -208,10 +205,7 @@ impl<'a> Snapshot<'a> {
                 .iter()
                 .position(|it| spec["version"] == *it)
                 .unwrap_or_default(),
-            registry: spec["imageRegistry"]
-                .as_str()
-                .unwrap_or_default()
-                .trim_end_matches('/'),
+            registry: text(&spec["imageRegistry"]).trim_end_matches('/'),
             own: self.image,
         };
         let sets = self.owned(YURT_APP_SETS, "Deployment", self.sets);
@@ -335,7 +329,7 @@ fn component_writes(
     sets: &Owned<'_>,
     services: &Owned<'_>,
 ) -> Result<Vec<Action>, String> {
-    let name = component["name"].as_str().unwrap_or_default();
+    let name = text(&component["name"]);
     let template = json!({"metadata": {"labels": {"app": name}}, "spec": component["deployment"]});
     let (set_name, pools) = (set_name(sets.admin, name), list(&sets.admin["spec"]["nodepools"]));
     let set = json!({"spec": {

@@ -7,6 +7,7 @@ use edge_api::builtin::{CONTROLLER_REVISIONS, DEPLOYMENTS};
 use edge_api::keys::{NODE_POOL_LABEL, POOL_NAME_LABEL, RENDERED_ANNOTATION, REVISION_HASH_LABEL};
 use edge_api::{NODE_POOLS, YURT_APP_SETS};
 use jiff::Timestamp;
+use machinery::conditions::condition;
 use machinery::json::items;
 use machinery::patch::merge_patch;
 use machinery::{ApiError, meta};
@@ -199,9 +200,7 @@ impl Cluster {
     /// `STATUS REASON: MESSAGE`.
     fn condition(&self, kind: &str) -> String {
         let set = self.set();
-        let found = items(&set["status"]["conditions"])
-            .find(|it| it["type"] == kind)
-            .unwrap();
+        let found = condition(&set, kind).unwrap();
         let text = |field: &str| found[field].as_str().unwrap_or_default();
         format!("{} {}: {}", text("status"), text("reason"), text("message"))
     }

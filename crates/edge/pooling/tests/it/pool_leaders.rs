@@ -6,7 +6,7 @@ use std::time::Duration;
 use edge_api::NODE_POOLS;
 use edge_api::builtin::{CLUSTER_ROLES, CONFIG_MAPS};
 use jiff::{SignedDuration, Timestamp};
-use machinery::json::items;
+use machinery::json::{items, text};
 use machinery::{meta, names};
 use pooling::node_pool::{leader_config, leaders};
 use proptest::prelude::*;
@@ -90,13 +90,7 @@ fn leaders_are_ready_nodes_with_an_address_and_stay() {
         let old = led_by(strategy, replicas, before);
         let new = elected(&old, &nodes(members));
         assert_eq!(leader_names(&new).join(" "), expected, "{case}");
-        assert_eq!(
-            new["status"]["conditions"][0]["reason"]
-                .as_str()
-                .unwrap_or_default(),
-            reason,
-            "{case}"
-        );
+        assert_eq!(text(&new["status"]["conditions"][0]["reason"]), reason, "{case}");
         let changed = leader_names(&old) != leader_names(&new);
         assert_eq!(
             new["status"]["leaderLastElectedTime"] == NOW.to_string(),

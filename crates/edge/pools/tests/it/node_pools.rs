@@ -67,12 +67,7 @@ async fn a_node_that_moves_changes_both_pools_their_buckets_and_its_attributes()
     assert_eq!(listed, [(Some("b"), &json!([{"name": "n1"}]))]);
 
     world
-        .patch(
-            &NODE_POOLS,
-            None,
-            "b",
-            &json!({"spec": {"labels": {"site": "c"}}}),
-        )
+        .patch_pool("b", &json!({"spec": {"labels": {"site": "c"}}}))
         .await;
     world
         .await_object(&NODES, None, "n1", |it| meta::label(it, "site") == Some("c"))
@@ -149,12 +144,7 @@ async fn the_leader_outlasts_an_outage_of_its_pool_and_is_replaced_after_its_own
         })
         .await;
     world
-        .patch(
-            &NODE_POOLS,
-            None,
-            "a",
-            &json!({"spec": {"enableLeaderElection": false}}),
-        )
+        .patch_pool("a", &json!({"spec": {"enableLeaderElection": false}}))
         .await;
     config("enable-leader-election", "false").await;
     config("leaders", "").await;

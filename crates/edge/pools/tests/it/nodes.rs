@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use edge_api::NAMESPACE;
 use edge_api::builtin::{JOBS, LEASES, NODES, PODS};
 use edge_api::keys::{AUTONOMY_DURATION_ANNOTATION, EDGE_WORKER_LABEL, NODE_POOL_LABEL};
-use edge_api::{NAMESPACE, NODE_POOLS};
 use machinery::json::items;
 use machinery::meta;
 use pools::Config;
@@ -56,13 +56,13 @@ async fn a_pools_annotation_binds_the_pods_of_its_nodes() {
     let down = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
     world.patch_status(&NODES, None, "n", &down).await;
     let raised = json!({"spec": {"annotations": {AUTONOMY_DURATION_ANNOTATION: "7d"}}});
-    world.patch(&NODE_POOLS, None, "site", &raised).await;
+    world.patch_pool("site", &raised).await;
     let is_unlimited = |pod: &Value| pod["spec"]["tolerations"][1]["tolerationSeconds"].is_null();
     world.await_object(&PODS, DEFAULT, "n", is_unlimited).await;
     world.await_object(&PODS, DEFAULT, "n", tolerates(604_800)).await;
 
     world
-        .patch(&NODE_POOLS, None, "site", &json!({"spec": {"annotations": null}}))
+        .patch_pool("site", &json!({"spec": {"annotations": null}}))
         .await;
     world.await_object(&PODS, DEFAULT, "n", tolerates(300)).await;
     world.assert_quiet().await;

@@ -1,8 +1,8 @@
 //! Service topology, and load balancers in several pools.
 
+use edge_api::POOL_SERVICES;
 use edge_api::builtin::{ENDPOINT_SLICES, ENDPOINTS, SERVICES};
 use edge_api::keys::{NODE_POOL_SELECTOR_ANNOTATION, TOPOLOGY_KEYS_ANNOTATION, UPDATE_TRIGGER_ANNOTATION};
-use edge_api::{NODE_POOLS, POOL_SERVICES};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -63,12 +63,7 @@ async fn a_load_balancer_follows_the_pools_and_is_deleted_with_its_service() {
     world.create(&SERVICES, DEFAULT, &service).await;
     world.assert_quiet().await;
     world
-        .patch(
-            &NODE_POOLS,
-            None,
-            "a",
-            &json!({"metadata": {"labels": {"tier": "shop"}}}),
-        )
+        .patch_pool("a", &json!({"metadata": {"labels": {"tier": "shop"}}}))
         .await;
     world
         .await_object(&POOL_SERVICES, DEFAULT, "web-a", |it| {

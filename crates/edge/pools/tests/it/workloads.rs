@@ -91,9 +91,7 @@ async fn the_example_gives_each_pool_its_deployment() {
         .workload(&DEPLOYMENTS, "airport", |it| meta::uid(it) != meta::uid(&airport))
         .await;
     world
-        .patch(
-            &NODE_POOLS,
-            None,
+        .patch_pool(
             "airport",
             &json!({"metadata": {"labels": {"example.com/site": "office"}}}),
         )

@@ -123,6 +123,10 @@ impl World {
         self.create(&NODES, None, &node).await;
     }
 
+    pub(crate) async fn patch_pool(&self, name: &str, patch: &Value) {
+        self.patch(&NODE_POOLS, None, name, patch).await;
+    }
+
     /// Lets the controllers settle, and then asserts that nothing is written for five minutes.
     pub(crate) async fn assert_quiet(&self) {
         let revision = async || {

@@ -7,7 +7,6 @@ use serde_json::Value;
 pub struct Cidrs {
     /// The pod CIDR.
     pub cluster: Option<String>,
-    /// The Service CIDR.
     pub service: Option<String>,
 }
 

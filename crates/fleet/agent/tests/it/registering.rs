@@ -3,17 +3,14 @@
 use std::time::Duration;
 
 use api::{clusters, kubernetes, labels, names};
+use machinery::conditions::condition;
 use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::harness::{Fixture, NAMESPACE, expiry_of, long_lived_token};
 
 fn ready(cluster: &Value) -> Option<&str> {
-    cluster["status"]["conditions"]
-        .as_array()?
-        .iter()
-        .find(|condition| condition["type"] == "Ready")?["status"]
-        .as_str()
+    condition(cluster, "Ready")?["status"].as_str()
 }
 
 #[tokio::test(start_paused = true)]

@@ -99,7 +99,7 @@ pub(crate) async fn run(
         indexes: Mutex::new(Indexes::new(shared)),
         queue: shared.context.queue("deployer", options),
         feed_inventory: config.feed_inventory,
-        custom_kinds: config.own_kinds.clone(),
+        custom_kinds: config.custom_kinds.clone(),
         in_use: config.in_use,
         settle: Settle::new(config.settle),
         waits: Waits::default(),

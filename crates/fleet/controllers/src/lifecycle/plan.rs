@@ -5,6 +5,7 @@ use std::time::Duration;
 use api::{annotations, clusters, reasons, transitions};
 use distribution::{Action, Next, Plan};
 use jiff::Timestamp;
+use machinery::json::list;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
@@ -112,10 +113,7 @@ fn check_liveness(cluster: &Value, now: Timestamp, heartbeat_age: Duration) -> L
 
 /// Returns the desired conditions. An unchanged condition keeps its timestamps.
 fn conditions(cluster: &Value, liveness: &Liveness, init_state: &InitState, now: Timestamp) -> Vec<Value> {
-    let mut conditions = cluster["status"]["conditions"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
+    let mut conditions = list(&cluster["status"]["conditions"]).to_vec();
     let mut set = |kind: &str, status: &str, reason: &str, message: &str| {
         let new = json!({
             "type": kind, "status": status, "reason": reason, "message": message,

@@ -1,4 +1,4 @@
-//! Reports on each Description why the hub cannot deliver to a cluster whose agent does not apply.
+//! Reports on each Description why the hub cannot deliver to a cluster that relies on the hub to push.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -94,8 +94,8 @@ fn delivery_error(deployer: sync::Deployer, error: Option<String>, deleting: boo
     match deployer {
         sync::Deployer::Agent => None,
         // The agent finalizes deleted Descriptions itself.
-        sync::Deployer::Nobody(PushBlocked::Forbidden) if deleting => None,
-        sync::Deployer::Nobody(blocked) => Some(blocked.to_string()),
+        sync::Deployer::Blocked(PushBlocked::Forbidden) if deleting => None,
+        sync::Deployer::Blocked(blocked) => Some(blocked.to_string()),
         sync::Deployer::Hub => error.map(|error| {
             let suffix = if deleting {
                 "; the applied objects remain in the cluster"
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn explains_why_no_deployer_applies() {
-        use sync::Deployer::{Agent, Hub, Nobody};
+        use sync::Deployer::{Agent, Blocked, Hub};
         for (deployer, error, deleting, expected) in [
             (Agent, Some("no token"), false, None),
             (Hub, None, false, None),
@@ -164,10 +164,10 @@ mod tests {
                 Some("cannot push to the cluster: no token; until"),
             ),
             (Hub, Some("no token"), true, Some("remain in the cluster")),
-            (Nobody(PushBlocked::Forbidden), None, false, Some("AppPusher")),
-            (Nobody(PushBlocked::Forbidden), None, true, None),
+            (Blocked(PushBlocked::Forbidden), None, false, Some("AppPusher")),
+            (Blocked(PushBlocked::Forbidden), None, true, None),
             (
-                Nobody(PushBlocked::NotReported),
+                Blocked(PushBlocked::NotReported),
                 None,
                 true,
                 Some("has not yet reported"),

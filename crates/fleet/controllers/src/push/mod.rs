@@ -191,7 +191,7 @@ fn push_mode(cluster: &Value) -> Option<Mode> {
     match sync::deployer_of(cluster) {
         sync::Deployer::Hub => Some(Mode::Deploy),
         sync::Deployer::Agent => sync::hub_prunes(cluster).then_some(Mode::Prune),
-        sync::Deployer::Nobody(_) => None,
+        sync::Deployer::Blocked(_) => None,
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::{annotations, clusters, kubernetes, labels, names, reasons};
 use distribution::{Action, Next, Plan, Target};
 use jiff::Timestamp;
+use machinery::json::text;
 use machinery::{ApiResource, meta, names as rules};
 use serde_json::{Map, Value, json};
 
@@ -49,11 +50,7 @@ pub struct View {
 
 /// Returns whether a request is still undecided.
 pub fn is_open(request: &Value) -> bool {
-    !meta::is_deleting(request)
-        && request["status"]["result"]
-            .as_str()
-            .unwrap_or_default()
-            .is_empty()
+    !meta::is_deleting(request) && text(&request["status"]["result"]).is_empty()
 }
 
 pub fn is_approved(request: &Value) -> bool {
@@ -67,7 +64,7 @@ pub fn is_named_after(request: &Value, id: &str) -> bool {
 
 /// Returns the cluster name that a request asks for.
 pub fn cluster_name(request: &Value) -> &str {
-    request["spec"]["clusterName"].as_str().unwrap_or_default()
+    text(&request["spec"]["clusterName"])
 }
 
 /// Returns a sort key that orders objects by creation time, then name.

@@ -1,14 +1,10 @@
 //! Replays the committed fuzz corpora, both unchanged and mutated.
 
-use testkit::replay;
+use testkit::{corpus, replay};
 
 const ROUNDS: usize = 3_000;
 
 #[test]
 fn plans() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/plans"),
-        ROUNDS,
-        controllers::fuzz::fuzz_plans,
-    );
+    replay(corpus!("plans"), ROUNDS, controllers::fuzz::fuzz_plans);
 }

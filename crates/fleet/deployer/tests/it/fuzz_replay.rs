@@ -1,14 +1,10 @@
 //! Replays the committed fuzz corpora, both unchanged and mutated.
 
-use testkit::replay;
+use testkit::{corpus, replay};
 
 const ROUNDS: usize = 3_000;
 
 #[test]
 fn descriptions() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/description"),
-        ROUNDS,
-        deployer::fuzz::fuzz_description,
-    );
+    replay(corpus!("description"), ROUNDS, deployer::fuzz::fuzz_description);
 }

@@ -229,6 +229,7 @@ fn status_patch(view: &View<'_>, export: &Value, valid: Condition) -> Option<Act
 #[cfg(test)]
 mod tests {
     use api::kubernetes;
+    use machinery::json::text;
 
     use super::*;
     use crate::world::World;
@@ -335,11 +336,7 @@ mod tests {
                 .filter(|it| meta::namespace(it) == CLUSTER_NAMESPACE);
             let condition = self.current_export().map(|it| &it["status"]["conditions"][0]);
             let condition = condition.map_or_else(String::new, |it| {
-                format!(
-                    "{} {}",
-                    it["status"].as_str().unwrap_or_default(),
-                    it["reason"].as_str().unwrap_or_default()
-                )
+                format!("{} {}", text(&it["status"]), text(&it["reason"]))
             });
             let lines = copies.map(|it| {
                 let addresses: Vec<&str> = slice::items(it, "endpoints")

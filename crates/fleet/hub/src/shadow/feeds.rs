@@ -1,7 +1,7 @@
 //! Keeps Subscription feeds in sync with writes through the templates endpoint, so that it behaves like a cluster to
 //! tools.
 //!
-//! Deleting a template removes it from the feeds that name it, instead of waiting for them. An endpoint scoped to a
+//! Deleting a template removes it from the feeds that name it, so they do not block deletion. An endpoint scoped to a
 //! Subscription also adds each written template to its feeds, hides all other templates, and changes nothing that
 //! another Subscription delivers. It labels its Manifests so that lists and watches can select them. Feeds are written
 //! as the caller.
@@ -52,7 +52,7 @@ impl Scope {
     pub(super) fn is_visible(&self, manifest: &Value) -> bool {
         self.has_label(manifest)
             && (self.subscription.iter().all(|it| has_feed(it, manifest))
-                || is_bookkeeping(&manifest["template"])
+                || is_release_or_apply_set(&manifest["template"])
                 || meta::is_deleting(manifest))
     }
 
@@ -63,13 +63,13 @@ impl Scope {
     /// Returns whether the template is missing from the feeds, or has changed its `apiVersion`.
     fn needs_feed(&self, template: &Value) -> bool {
         let has_exact_feed = |it: &Value| Feed::all_from_spec(it).contains(&Feed::from_object(template));
-        !is_bookkeeping(template) && !self.subscription.iter().any(has_exact_feed)
+        !is_release_or_apply_set(template) && !self.subscription.iter().any(has_exact_feed)
     }
 }
 
 /// Whether an object is a tool's record of what it applied: a Helm release or the parent of a kubectl ApplySet. It is
 /// stored for the tool and never becomes a feed.
-pub fn is_bookkeeping(object: &Value) -> bool {
+pub fn is_release_or_apply_set(object: &Value) -> bool {
     meta::api_version(object) == "v1"
         && matches!(meta::kind(object), "Secret" | "ConfigMap")
         && (meta::name(object).starts_with("sh.helm.release.v1.")
@@ -86,10 +86,6 @@ fn has_feed(subscription: &Value, manifest: &Value) -> bool {
     Feed::all_from_spec(subscription)
         .iter()
         .any(|it| it.is_same(&feed))
-}
-
-fn key(subscription: &Value) -> String {
-    format!("{}/{}", meta::namespace(subscription), meta::name(subscription))
 }
 
 /// Returns the part of a template that is delivered.
@@ -138,7 +134,7 @@ impl Shadow {
                 .subscribers(old)
                 .await?
                 .iter()
-                .map(key)
+                .map(meta::namespaced_name)
                 .find(|it| it != scope_key)
             {
                 return reject(&format!(
@@ -177,7 +173,10 @@ impl Shadow {
         ctx: &Context<'_>,
         manifest: &Value,
     ) -> Result<(Vec<Value>, bool), ApiError> {
-        let is_affected = |it: &Value| ctx.scope().is_none_or(|scope| scope.key == key(it));
+        let is_affected = |it: &Value| {
+            ctx.scope()
+                .is_none_or(|scope| scope.key == meta::namespaced_name(it))
+        };
         let (affected, others): (Vec<Value>, _) = self
             .subscribers(manifest)
             .await?
@@ -233,7 +232,7 @@ impl Shadow {
     ) -> Result<(), ApiError> {
         // Helm writes all objects of a kind at once, which would otherwise conflict with each other.
         let _guard = self.feed_locks
-            [usize::from(fnv1a(key(subscription).bytes()) as u8) % self.feed_locks.len()]
+            [usize::from(fnv1a(meta::namespaced_name(subscription).bytes()) as u8) % self.feed_locks.len()]
         .lock()
         .await;
         let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));

@@ -46,7 +46,7 @@ use self::delete::Deletion;
 pub(crate) use self::endpoint::RESOURCE as ENDPOINT;
 pub use self::endpoint::{endpoint_path, split_endpoint_url};
 use self::feeds::Scope;
-pub use self::feeds::is_bookkeeping;
+pub use self::feeds::is_release_or_apply_set;
 use self::hub_client::HubClient;
 pub(crate) use self::hub_client::Parameters;
 use self::mirrors::Mirrors;

@@ -8,6 +8,7 @@ use futures::stream;
 use http::Response;
 use kubeio::{WatchEvent, WatchOptions, WatchStream};
 use machinery::ApiError;
+use machinery::json::text;
 use machinery::selector::FieldSelector;
 use rest::options::ListOptions;
 use rest::present::Presenter;
@@ -45,10 +46,7 @@ impl Shadow {
             pending.extend(
                 read::items(&list, request).map(|manifest| presenter.event("ADDED", view.object(manifest))),
             );
-            resource_version = list["metadata"]["resourceVersion"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned();
+            resource_version = text(&list["metadata"]["resourceVersion"]).to_owned();
             if request.bookmarks {
                 pending.push_back(presenter.bookmark(&resource_version, true));
             }

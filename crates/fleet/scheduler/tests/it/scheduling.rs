@@ -5,22 +5,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::{apps, clusters, kubernetes};
-use apiserver::ApiServer;
 use bytes::Bytes;
 use clock::Env;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use kubeio::{Client, DeleteOptions, ListOptions, Patch};
-use machinery::ApiResource;
+use kubeio::{Client, Patch};
 use rest::{Body, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
+use testplane::TestPlane;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tower::ServiceExt as _;
 
 struct TestHub {
-    client: Client,
+    plane: TestPlane,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
@@ -67,6 +66,14 @@ impl Gate {
     }
 }
 
+impl std::ops::Deref for TestHub {
+    type Target = TestPlane;
+
+    fn deref(&self) -> &TestPlane {
+        &self.plane
+    }
+}
+
 impl TestHub {
     async fn start() -> Self {
         Self::start_with_gate(Gate::new("nobody")).await
@@ -78,34 +85,15 @@ impl TestHub {
 
     async fn start_with(gate: Arc<Gate>, crds: Vec<Value>) -> Self {
         let env = Env::system();
-        let disk = clock::disk::SimDisk::new(1);
-        let store = store::Store::open(
-            Arc::new(disk),
-            store::Options::new(env.clone()),
-            store::Mode::Inline,
-        )
-        .unwrap();
-        let config = apiserver::Config::new(store, env.clone(), Arc::new(apiserver::authz::AllowAll));
-        let server = ApiServer::start(config).await.unwrap();
-        let client = Client::from_service(server.client_service(UserInfo::loopback()));
+        let plane = TestPlane::start(&env).await;
         for crd in crds {
-            client
+            plane
                 .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &crd)
-                .await
-                .unwrap();
+                .await;
         }
-        for name in ["default", "ns-a", "ns-b"] {
-            client
-                .create(
-                    &kubernetes::NAMESPACES,
-                    None,
-                    &json!({"metadata": {"name": name}}),
-                )
-                .await
-                .unwrap();
-        }
+        plane.create_namespaces(&["default", "ns-a", "ns-b"]).await;
         let stop = CancellationToken::new();
-        let service = server.client_service(UserInfo::loopback());
+        let service = plane.server.client_service(UserInfo::loopback());
         let scheduler_client = Client::from_service(tower::service_fn(move |request| {
             let (gate, service) = (Arc::clone(&gate), service.clone());
             async move {
@@ -131,7 +119,7 @@ impl TestHub {
             .unwrap()
         };
         Self {
-            client,
+            plane,
             stop,
             task: tokio::spawn(run),
         }
@@ -140,16 +128,6 @@ impl TestHub {
     async fn stop(self) {
         self.stop.cancel();
         self.task.await.unwrap();
-    }
-
-    async fn create(&self, resource: &ApiResource, namespace: &str, object: &Value) {
-        let mut object = object.clone();
-        object["apiVersion"] = json!(resource.api_version());
-        object["kind"] = json!(resource.kind);
-        self.client
-            .create(resource, Some(namespace), &object)
-            .await
-            .unwrap();
     }
 
     async fn subscribe(&self, area: &str) {
@@ -161,47 +139,32 @@ impl TestHub {
             "subscribers": [{"clusterAffinity": {"matchLabels": {"area": area}}}],
             "feeds": [{"apiVersion": "v1", "kind": "Namespace", "name": "foo"}],
         }});
-        self.create(&apps::SUBSCRIPTIONS, "default", &subscription).await;
+        self.create(&apps::SUBSCRIPTIONS, Some("default"), &subscription)
+            .await;
     }
 
     async fn cluster(&self, name: &str, area: &str) {
         let cluster = json!({"metadata": {"name": name, "labels": {"area": area}},
             "spec": {"clusterId": Env::system().uuid(), "clusterType": "EdgeCluster", "syncMode": "Pull"}});
-        self.create(&clusters::MANAGED_CLUSTERS, &format!("ns-{name}"), &cluster)
+        self.create(&clusters::MANAGED_CLUSTERS, Some(&format!("ns-{name}")), &cluster)
             .await;
     }
 
     async fn change(&self, cluster: &str, patch: &Value) {
         let namespace = format!("ns-{cluster}");
-        self.client
-            .patch(
-                &clusters::MANAGED_CLUSTERS,
-                Some(&namespace),
-                cluster,
-                None,
-                Patch::Merge,
-                patch,
-            )
-            .await
-            .unwrap();
+        self.patch(&clusters::MANAGED_CLUSTERS, Some(&namespace), cluster, patch)
+            .await;
     }
 
     async fn edit(&self, name: &str, patch: &Value) {
         let resource = &apps::SUBSCRIPTIONS;
-        self.client
-            .patch(resource, Some("default"), name, None, Patch::Merge, patch)
-            .await
-            .unwrap();
+        self.patch(resource, Some("default"), name, patch).await;
     }
 
     /// Waits for the given status and reason in the condition `Scheduled`, and returns its message.
     async fn await_scheduled(&self, status: &str, reason: &str) -> String {
         for _ in 0..400 {
-            let object = self
-                .client
-                .get(&apps::SUBSCRIPTIONS, Some("default"), "app")
-                .await
-                .unwrap();
+            let object = self.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
             let conditions = object["status"]["conditions"].as_array();
             let mut condition = conditions.into_iter().flatten();
             if let Some(condition) = condition
@@ -220,11 +183,7 @@ impl TestHub {
 
     async fn await_bound_as(&self, name: &str, expected: &[&str]) -> Value {
         for _ in 0..400 {
-            let object = self
-                .client
-                .get(&apps::SUBSCRIPTIONS, Some("default"), name)
-                .await
-                .unwrap();
+            let object = self.get(&apps::SUBSCRIPTIONS, Some("default"), name).await;
             if object["status"]["bindingClusters"] == json!(expected) {
                 return object;
             }
@@ -235,12 +194,7 @@ impl TestHub {
 
     async fn await_event(&self, reason: &str) -> String {
         for _ in 0..400 {
-            let events = self
-                .client
-                .list(&kubernetes::EVENTS, None, &ListOptions::default())
-                .await
-                .unwrap()
-                .items;
+            let events = self.list(&kubernetes::EVENTS, None).await;
             if let Some(event) = events.iter().rev().find(|event| event["reason"] == reason) {
                 return event["message"].as_str().unwrap().to_owned();
             }
@@ -271,11 +225,7 @@ async fn binds_and_follows_the_clusters() {
     hub.await_bound(&["ns-a/a"]).await;
     hub.change("b", &json!({"spec": {"taints": []}})).await;
     hub.await_bound(&["ns-a/a", "ns-b/b"]).await;
-    let options = DeleteOptions::background();
-    hub.client
-        .delete(&clusters::MANAGED_CLUSTERS, Some("ns-b"), "b", &options)
-        .await
-        .unwrap();
+    hub.delete(&clusters::MANAGED_CLUSTERS, Some("ns-b"), "b").await;
     hub.await_bound(&["ns-a/a"]).await;
     hub.stop().await;
 }
@@ -318,11 +268,7 @@ async fn keeps_the_last_binding_and_warns_when_nothing_fits() {
          The current binding to 1 cluster(s) is kept."
     );
     hub.await_bound(&["ns-a/a"]).await;
-    let options = DeleteOptions::background();
-    hub.client
-        .delete(&clusters::MANAGED_CLUSTERS, Some("ns-a"), "a", &options)
-        .await
-        .unwrap();
+    hub.delete(&clusters::MANAGED_CLUSTERS, Some("ns-a"), "a").await;
     // The binding to a deleted cluster is not kept.
     hub.await_bound(&[]).await;
     hub.stop().await;
@@ -363,14 +309,10 @@ async fn leaves_other_schedulers_work_alone() {
     hub.cluster("a", "1").await;
     let foreign = json!({"metadata": {"name": "theirs"}, "spec": {"schedulerName": "mine",
         "subscribers": [{"clusterAffinity": {}}], "feeds": []}});
-    hub.create(&apps::SUBSCRIPTIONS, "default", &foreign).await;
+    hub.create(&apps::SUBSCRIPTIONS, Some("default"), &foreign).await;
     hub.subscribe("1").await;
     hub.await_bound(&["ns-a/a"]).await;
-    let foreign = hub
-        .client
-        .get(&apps::SUBSCRIPTIONS, Some("default"), "theirs")
-        .await
-        .unwrap();
+    let foreign = hub.get(&apps::SUBSCRIPTIONS, Some("default"), "theirs").await;
     assert!(foreign["status"]["bindingClusters"].is_null());
     hub.stop().await;
 }
@@ -437,7 +379,7 @@ async fn retries_failed_condition_writes() {
         let reported = async {
             loop {
                 let (resource, namespace) = (&apps::SUBSCRIPTIONS, Some("default"));
-                let object = hub.client.get(resource, namespace, "app").await.unwrap();
+                let object = hub.get(resource, namespace, "app").await;
                 if object["status"]["conditions"][0]["reason"] == "Unschedulable" {
                     return;
                 }
@@ -513,10 +455,7 @@ async fn a_crd_without_conditions_costs_one_patch_a_binding_until_it_is_upgraded
     assert_eq!(patches(), 6);
 
     let crds = &kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
-    hub.client
-        .patch(crds, None, name, None, Patch::Merge, &upgrade)
-        .await
-        .unwrap();
+    hub.patch(crds, None, name, &upgrade).await;
     hub.change("b", &json!({"metadata": {"labels": {"area": "2"}}}))
         .await;
     hub.await_scheduled("True", "Scheduled").await;

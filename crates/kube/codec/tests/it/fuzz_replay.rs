@@ -1,23 +1,15 @@
 //! Replays the committed fuzz corpora, unchanged and mutated.
 
-use testkit::replay;
+use testkit::{corpus, replay};
 
 const ROUNDS: usize = 5_000;
 
 #[test]
 fn yaml() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/yaml"),
-        ROUNDS,
-        codec::fuzz::fuzz_yaml,
-    );
+    replay(corpus!("yaml"), ROUNDS, codec::fuzz::fuzz_yaml);
 }
 
 #[test]
 fn protobuf() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/protobuf"),
-        ROUNDS,
-        codec::fuzz::fuzz_protobuf,
-    );
+    replay(corpus!("protobuf"), ROUNDS, codec::fuzz::fuzz_protobuf);
 }

@@ -81,12 +81,7 @@ pub(super) fn read(object: &Value) -> Managers {
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = &Value> {
-    object
-        .get("metadata")
-        .and_then(|metadata| metadata.get("managedFields"))
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
+    crate::json::items(&object["metadata"]["managedFields"])
 }
 
 fn decode_one(entry: &Value) -> Option<(Manager, Managed)> {

@@ -1,6 +1,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::json::list;
 
 fn now(seconds: i64) -> Timestamp {
     Timestamp::from_second(1_700_000_000 + seconds).expect("a time")
@@ -80,10 +81,7 @@ impl Fixture {
     }
 
     fn fields(&self, manager: &str) -> String {
-        let entries = self.object["metadata"]["managedFields"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default();
+        let entries = list(&self.object["metadata"]["managedFields"]).to_vec();
         let found: Vec<String> = entries
             .iter()
             .filter(|entry| entry["manager"] == manager)
@@ -142,10 +140,7 @@ fn apply_sets_keeps_and_removes() {
         .apply("two", json!({"metadata": {"name": "x"}, "spec": {"containers": [{"name": "c", "image": "2"}, {"name": "b", "image": "1"}]}}), false)
         .expect("applies");
     let names = |fixture: &Fixture| -> Vec<String> {
-        fixture.object["spec"]["containers"]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default()
+        list(&fixture.object["spec"]["containers"])
             .iter()
             .map(|item| item["name"].as_str().unwrap_or_default().to_owned())
             .collect()

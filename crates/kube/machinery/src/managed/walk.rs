@@ -8,24 +8,8 @@ use super::path::PathElement;
 use super::set::FieldSet;
 use super::shape::{Atom, ListShape, MapShape, Relation, Type};
 use crate::field;
+pub(super) use crate::json::equal;
 use crate::schema::Kind;
-
-/// Equal where `1` and `1.0` are the same number.
-pub(super) fn equal(left: &Value, right: &Value) -> bool {
-    match (left, right) {
-        (Value::Number(left), Value::Number(right)) => left == right || left.as_f64() == right.as_f64(),
-        (Value::Array(left), Value::Array(right)) => {
-            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| equal(left, right))
-        }
-        (Value::Object(left), Value::Object(right)) => {
-            left.len() == right.len()
-                && left
-                    .iter()
-                    .all(|(key, left)| right.get(key).is_some_and(|right| equal(left, right)))
-        }
-        (left, right) => left == right,
-    }
-}
 
 /// What keeps a value from being of a type.
 pub(super) fn validate(value: &Value, ty: Type<'_>, path: &str, problems: &mut Vec<String>) {
@@ -202,10 +186,7 @@ struct Compare {
 
 /// A list's items; none where there is no list.
 pub(super) fn items_of(value: Option<&Value>) -> &[Value] {
-    value
-        .and_then(Value::as_array)
-        .map(Vec::as_slice)
-        .unwrap_or_default()
+    value.map(crate::json::list).unwrap_or_default()
 }
 
 type Pair<'a> = (Option<&'a Value>, Option<&'a Value>);

@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 
 use super::PatchError;
-use crate::json::items;
+use crate::json::{equal, items};
 
 /// How many operations one patch may have.
 pub const MAX_OPERATIONS: usize = 10_000;
@@ -210,23 +210,6 @@ fn test(doc: &mut Value, path: &str, want: &Value) -> Result<(), PatchError> {
         Err(PatchError::TestFailed {
             path: path.to_owned(),
         })
-    }
-}
-
-/// Equal where `1` and `1.0` are the same number.
-fn equal(left: &Value, right: &Value) -> bool {
-    match (left, right) {
-        (Value::Number(left), Value::Number(right)) => left == right || left.as_f64() == right.as_f64(),
-        (Value::Array(left), Value::Array(right)) => {
-            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| equal(left, right))
-        }
-        (Value::Object(left), Value::Object(right)) => {
-            left.len() == right.len()
-                && left
-                    .iter()
-                    .all(|(key, left)| right.get(key).is_some_and(|right| equal(left, right)))
-        }
-        (left, right) => left == right,
     }
 }
 

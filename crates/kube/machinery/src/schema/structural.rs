@@ -78,10 +78,7 @@ pub(super) fn properties(node: &Value) -> Option<&Map<String, Value>> {
 }
 
 pub(super) fn branches<'a>(node: &'a Value, keyword: &str) -> &'a [Value] {
-    node.get(keyword)
-        .and_then(Value::as_array)
-        .map(Vec::as_slice)
-        .unwrap_or_default()
+    crate::json::list(&node[keyword])
 }
 
 /// The value restrictions of a node, each with its path.

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
+use machinery::json::entries;
 use machinery::{builtin, openapi};
 use serde_json::{Map, Value};
 
@@ -83,10 +84,7 @@ fn summary(path: &Value) -> BTreeMap<String, String> {
             // these have the fields of their options as parameters
             parameters.clear();
         }
-        let mut types: Vec<&String> = operation["responses"]["200"]["content"]
-            .as_object()
-            .into_iter()
-            .flatten()
+        let mut types: Vec<&String> = entries(&operation["responses"]["200"]["content"])
             .map(|(name, _)| name)
             .collect();
         types.retain(|name| *name != "text/plain");

@@ -143,7 +143,6 @@ impl Identity {
     }
 }
 
-/// A certificate authority.
 pub struct CertificateAuthority {
     certificate_pem: String,
     key: KeyPair,

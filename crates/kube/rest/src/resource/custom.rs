@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use machinery::json::list;
+use machinery::json::{items, list, text};
 use machinery::jsonpath::JsonPath;
 use machinery::resource::ALL_VERBS;
 use machinery::schema::Schema;
@@ -24,10 +24,6 @@ pub(crate) struct CustomColumn {
     pub(crate) path: Option<JsonPath>,
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
 fn strings(value: &Value) -> Vec<SmolStr> {
     list(value)
         .iter()
@@ -40,7 +36,7 @@ pub fn versions(crd: &Value) -> Vec<Descriptor> {
     if !crd::is_condition_true(crd, "Established") {
         return Vec::new();
     }
-    let versions = list(&crd["spec"]["versions"]).iter();
+    let versions = items(&crd["spec"]["versions"]);
     versions.map(|version| descriptor(crd, version)).collect()
 }
 
@@ -51,9 +47,8 @@ fn deprecation(spec: &Value, version: &Value) -> String {
     }
     let (group, kind) = (text(&spec["group"]), text(&spec["names"]["kind"]));
     let name = text(&version["name"]);
-    let current = list(&spec["versions"])
-        .iter()
-        .filter(|other| other["served"] == true && other["deprecated"] != true);
+    let current =
+        items(&spec["versions"]).filter(|other| other["served"] == true && other["deprecated"] != true);
     let best = current
         .map(|other| text(&other["name"]))
         .max_by_key(|other| version_rank(other));
@@ -87,8 +82,7 @@ fn descriptor(crd: &Value, version: &Value) -> Descriptor {
     if scale.is_some() {
         served_subresources.push(subresource("scale", "Scale", Some(("autoscaling", "v1"))));
     }
-    let mut selectable: Vec<SmolStr> = list(&version["selectableFields"])
-        .iter()
+    let mut selectable: Vec<SmolStr> = items(&version["selectableFields"])
         .map(|field| SmolStr::new(text(&field["jsonPath"]).trim_start_matches('.')))
         .collect();
     selectable.sort();
@@ -121,10 +115,7 @@ fn descriptor(crd: &Value, version: &Value) -> Descriptor {
         selectable,
         strategy: &CUSTOM,
         custom: Some(Custom {
-            columns: list(&version["additionalPrinterColumns"])
-                .iter()
-                .map(column)
-                .collect(),
+            columns: items(&version["additionalPrinterColumns"]).map(column).collect(),
             deprecation: (version["deprecated"] == true).then(|| deprecation(spec, version)),
             openapi: published_schema(version).map(Arc::new),
             served: version["served"] == true,

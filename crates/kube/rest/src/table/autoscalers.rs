@@ -1,5 +1,6 @@
 //! The TARGETS column of a HorizontalPodAutoscaler.
 
+use machinery::json::list;
 use serde_json::Value;
 
 const MAX_SHOWN: usize = 2;
@@ -10,9 +11,7 @@ pub(super) fn targets(autoscaler: &Value) -> String {
     if let Some(convert) = strategy::for_resource("autoscaling", "horizontalpodautoscalers").convert {
         convert(&mut autoscaler, "autoscaling/v2");
     }
-    let metrics = autoscaler["spec"]["metrics"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
+    let metrics = list(&autoscaler["spec"]["metrics"]);
     let readings = &autoscaler["status"]["currentMetrics"];
     let shown: Vec<String> = metrics
         .iter()

@@ -2,17 +2,13 @@
 
 use jiff::Timestamp;
 use machinery::age::human_duration;
-use machinery::json::list;
+use machinery::json::{items, list, text};
 use machinery::printed::{condition, job_status, node_status, pod_status};
 use machinery::selector::LabelSelector;
 use serde_json::{Map, Value};
 
 use super::age::since;
 use super::pods;
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
 
 fn or_placeholder(text: String, absent: &str) -> String {
     if text.is_empty() { absent.to_owned() } else { text }
@@ -61,8 +57,7 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
         "slice-ports" => slice_ports(object),
         "slice-endpoints" => or_placeholder(
             truncated_list(
-                list(&object["endpoints"])
-                    .iter()
+                items(&object["endpoints"])
                     .flat_map(|endpoint| list(&endpoint["addresses"]))
                     .map(text),
             ),
@@ -138,8 +133,7 @@ fn uncommon_cell(name: &str, object: &Value) -> String {
             Some(condition) => format!("{} ({})", text(&condition["status"]), text(&condition["reason"])),
             None => "Unknown".to_owned(),
         },
-        "controller" => list(&object["metadata"]["ownerReferences"])
-            .iter()
+        "controller" => items(&object["metadata"]["ownerReferences"])
             .find(|owner| owner["controller"] == true)
             .map_or_else(|| "<none>".to_owned(), controller),
         "scale-target" => format!(
@@ -160,8 +154,7 @@ fn uncommon_cell(name: &str, object: &Value) -> String {
         "quota-limits" => quota(object, true),
         "ingress-hosts" => or_placeholder(
             truncated_list(
-                list(&spec["rules"])
-                    .iter()
+                items(&spec["rules"])
                     .map(|rule| text(&rule["host"]))
                     .filter(|host| !host.is_empty()),
             ),
@@ -187,9 +180,7 @@ fn uncommon_cell(name: &str, object: &Value) -> String {
         "modes" => or_placeholder(joined(list(&spec["volumeLifecycleModes"]), ","), "<none>"),
         "token-requests" => or_placeholder(
             joined(
-                list(&spec["tokenRequests"])
-                    .iter()
-                    .map(|request| &request["audience"]),
+                items(&spec["tokenRequests"]).map(|request| &request["audience"]),
                 ",",
             ),
             "<unset>",
@@ -261,7 +252,7 @@ fn slice_ports(slice: &Value) -> String {
             .as_i64()
             .map_or_else(|| text(&port["name"]).to_owned(), |number| number.to_string())
     };
-    let ports: Vec<String> = list(&slice["ports"]).iter().map(shown).collect();
+    let ports: Vec<String> = items(&slice["ports"]).map(shown).collect();
     or_placeholder(truncated_list(ports.iter().map(String::as_str)), "<unset>")
 }
 
@@ -274,7 +265,7 @@ fn access_modes(holder: &Value) -> String {
     ];
     let present = SHORT
         .iter()
-        .filter(|(long, _)| list(&holder["accessModes"]).iter().any(|mode| mode == long));
+        .filter(|(long, _)| items(&holder["accessModes"]).any(|mode| mode == long));
     present.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
 }
 
@@ -308,8 +299,7 @@ fn endpoints(object: &Value) -> String {
 
 fn node(name: &str, object: &Value) -> String {
     let address = |kind: &str| {
-        list(&object["status"]["addresses"])
-            .iter()
+        items(&object["status"]["addresses"])
             .find(|address| address["type"] == kind)
             .map_or_else(
                 || "<none>".to_owned(),
@@ -366,8 +356,7 @@ fn service_external(object: &Value) -> String {
 }
 
 fn service_ports(object: &Value) -> String {
-    let ports: Vec<String> = list(&object["spec"]["ports"])
-        .iter()
+    let ports: Vec<String> = items(&object["spec"]["ports"])
         .map(|port| {
             let protocol = match text(&port["protocol"]) {
                 "" => "TCP",
@@ -477,8 +466,7 @@ fn csr_condition(object: &Value) -> String {
 }
 
 fn subjects(object: &Value, kind: &str) -> String {
-    list(&object["subjects"])
-        .iter()
+    items(&object["subjects"])
         .filter(|subject| subject["kind"] == kind)
         .map(|subject| match (kind, text(&subject["namespace"])) {
             ("ServiceAccount", namespace) => format!("{namespace}/{}", text(&subject["name"])),

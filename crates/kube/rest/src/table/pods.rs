@@ -1,29 +1,22 @@
 //! The Table cells of a pod.
 
 use jiff::Timestamp;
-use machinery::json::list;
+use machinery::json::{items, list, text};
 use machinery::printed::{condition, is_initializing, is_sidecar};
 use serde_json::Value;
 
 use super::age::since;
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
 /// `READY`: ready and total containers.
 pub(super) fn ready(pod: &Value) -> String {
-    let sidecars = list(&pod["spec"]["initContainers"])
-        .iter()
+    let sidecars = items(&pod["spec"]["initContainers"])
         .filter(|container| container["restartPolicy"] == "Always")
         .count();
     let total = list(&pod["spec"]["containers"]).len() + sidecars;
-    let main = list(&pod["status"]["containerStatuses"])
-        .iter()
+    let main = items(&pod["status"]["containerStatuses"])
         .filter(|status| status["ready"] == true && !status["state"]["running"].is_null())
         .count();
-    let side = list(&pod["status"]["initContainerStatuses"])
-        .iter()
+    let side = items(&pod["status"]["initContainerStatuses"])
         .filter(|status| status["ready"] == true && is_sidecar(pod, &status["name"]))
         .count();
     format!("{}/{total}", main + side)

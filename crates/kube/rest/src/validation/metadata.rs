@@ -147,13 +147,8 @@ fn finalizers(list: Field<'_>) {
 }
 
 fn no_new_finalizers(list: Field<'_>) {
-    let [now, before] = [list.value, list.old()].map(|list| {
-        list.as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect::<BTreeSet<_>>()
-    });
+    let [now, before] =
+        [list.value, list.old()].map(|list| machinery::json::strings(list).collect::<BTreeSet<_>>());
     let added: Vec<String> = now.difference(&before).map(|name| format!("{name:?}")).collect();
     if !added.is_empty() {
         list.forbidden(format!(

@@ -8,7 +8,7 @@ use super::*;
 use crate::encryption::Encryption;
 use crate::options::Mode;
 use crate::state::{Limits, State};
-use crate::writer::{Shared, WriterParts};
+use crate::writer::Shared;
 
 fn key(name: &str) -> Key {
     Key::new(&Resource::new("", "pods"), "default", name)
@@ -41,7 +41,7 @@ fn full_writer(names: &[&str]) -> (SimDisk, Writer) {
         count: 0,
     };
     let limits = Limits { events: 1, bytes: 1 };
-    let mut writer = Writer::new(WriterParts {
+    let mut writer = Writer {
         shared: Arc::new(Shared::new(State::new(Revision(1), limits))),
         disk: Arc::new(disk.clone()),
         mode: Mode::Inline,
@@ -53,7 +53,11 @@ fn full_writer(names: &[&str]) -> (SimDisk, Writer) {
         log_bytes: 0,
         snapshot_size: 0,
         reserve_bytes: 2_000,
-    });
+        disk_full: Default::default(),
+        buffer: Vec::new(),
+        snapshot_job: None,
+        failed: None,
+    };
     writer.prepare().unwrap();
     disk.set_capacity(Some(30_000));
     for name in names {

@@ -1,7 +1,7 @@
 //! Conversion to and from `autoscaling/v1`, which only has CPU utilization. Other fields round-trip through
 //! annotations, as JSON in an older layout; one table serves both directions.
 
-use machinery::json::items;
+use machinery::json::{items, text};
 use serde_json::{Map, Value, json};
 
 use crate::paths::{drop_at, edit};
@@ -318,9 +318,7 @@ fn to_v2(autoscaler: &mut Value) {
         status.retain(|name, count| name != "currentReplicas" || *count != 0);
     }
     for (annotation, path, shape) in ANNOTATIONS {
-        let text = autoscaler["metadata"]["annotations"][annotation]
-            .as_str()
-            .unwrap_or_default();
+        let text = text(&autoscaler["metadata"]["annotations"][annotation]);
         if let Some(value) = serde_json::from_str(text)
             .ok()
             .and_then(|value| shape.read(&value))

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use machinery::json::{entries, text};
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
@@ -176,11 +177,7 @@ pub fn validate_binding(binding: Field) {
 pub fn bind(pod: &mut Value, binding: &Value, now: &str) -> Result<(), ApiError> {
     check_bindable(pod, binding)?;
     set_field(&mut pod["spec"], "nodeName", binding["target"]["name"].clone());
-    for (key, value) in binding["metadata"]["annotations"]
-        .as_object()
-        .into_iter()
-        .flatten()
-    {
+    for (key, value) in entries(&binding["metadata"]["annotations"]) {
         if let Some(annotations) = field_mut(&mut pod["metadata"], "annotations") {
             set_field(annotations, key, value.as_str().unwrap_or_default());
         }
@@ -218,8 +215,7 @@ fn set_condition(pod: &mut Value, mut condition: Value, now: &str) {
 fn check_bindable(pod: &Value, binding: &Value) -> Result<(), ApiError> {
     let name = meta::name(pod);
     for (field, word) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
-        let [desired, found] =
-            [binding, pod].map(|object| object["metadata"][field].as_str().unwrap_or_default());
+        let [desired, found] = [binding, pod].map(|object| text(&object["metadata"][field]));
         if !desired.is_empty() && desired != found {
             let why = format!(
                 "Precondition failed: {word} in precondition: {desired}, {word} in object meta: {found}"

@@ -99,12 +99,7 @@ fn gates_only_shrink(gates: Field) {
 /// While a pod is gated, the nodes that it may go to can become fewer.
 fn nodes_only_narrow(spec: Field) {
     let selector = spec.at("nodeSelector");
-    let is_kept = selector
-        .old()
-        .as_object()
-        .into_iter()
-        .flatten()
-        .all(|(key, old)| selector.value[key] == *old);
+    let is_kept = machinery::json::entries(selector.old()).all(|(key, old)| selector.value[key] == *old);
     selector.must(
         is_kept,
         "only additions to spec.nodeSelector are allowed (no mutations or deletions)",

@@ -9,6 +9,7 @@ mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use machinery::json::text;
 use serde_json::{Value, json};
 
 pub use allocation::{AllocationError, Claim, Pool, claims};
@@ -195,16 +196,11 @@ fn carry_node_ports(spec: &mut Value, before: &Value) {
     let named = node_ports(spec);
     if allocates_node_ports(before) && allocates_node_ports(spec) {
         let spare: BTreeMap<&str, i64> = ports(before)
-            .filter_map(|port| {
-                Some((
-                    port["name"].as_str().unwrap_or_default(),
-                    port["nodePort"].as_i64()?,
-                ))
-            })
+            .filter_map(|port| Some((text(&port["name"]), port["nodePort"].as_i64()?)))
             .filter(|(_, number)| !named.contains(number))
             .collect();
         for port in items_mut(spec, &["ports"]) {
-            if let Some(number) = spare.get(port["name"].as_str().unwrap_or_default()).copied() {
+            if let Some(number) = spare.get(text(&port["name"])).copied() {
                 default_field(port, "nodePort", number);
             }
         }

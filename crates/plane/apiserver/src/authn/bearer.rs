@@ -24,7 +24,6 @@ const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// How long a token outlasts the `deletionTimestamp` of an object that finalizers hold.
 const DELETION_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
-/// The date in UTC.
 pub(crate) fn utc_date(time: Timestamp) -> String {
     time.strftime("%F").to_string()
 }

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use machinery::json::list;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Attributes, Target};
 
-/// One rule of a role.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Rule {
@@ -50,10 +50,7 @@ pub enum RuleKind {
 impl Rule {
     /// The rules of a Role or ClusterRole. What cannot be read grants nothing.
     pub fn from_role(role: &Value) -> Vec<Self> {
-        role["rules"]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default()
+        list(&role["rules"])
             .iter()
             .filter_map(|rule| Self::deserialize(rule).ok())
             .collect()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use fairness::{FlowSchema, defaults};
 use futures::future::try_join_all;
+use machinery::json::list;
 use machinery::{ApiError, conditions, meta};
 use serde_json::{Value, json};
 use source::{ObjectSource, Resource};
@@ -85,10 +86,7 @@ impl FlowController {
             "message": format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}"),
             "lastTransitionTime": conditions::time(self.env.now()),
         });
-        let before = schema["status"]["conditions"]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default();
+        let before = list(&schema["status"]["conditions"]);
         let after = conditions::merge(before, dangling);
         if after != before {
             let revision = &schema["metadata"]["resourceVersion"];

@@ -287,10 +287,7 @@ fn conditions(old: &Value, left: &BTreeMap<String, Leftover>, failures: &Failure
     desired
         .into_iter()
         .map(|(kind, (status, reason, message))| {
-            let same = old
-                .as_array()
-                .into_iter()
-                .flatten()
+            let same = machinery::json::items(old)
                 .find(|one| one["type"] == kind && one["status"] == status);
             let since = same.map_or_else(|| json!(now), |one| one["lastTransitionTime"].clone());
             json!({

@@ -76,16 +76,34 @@ impl Fixture {
         panic!("never came: {what}");
     }
 
+    async fn await_deleted(&self, resource: &str, namespace: &str, name: &str) {
+        let is_gone = async |fixture: &Self| fixture.find(resource, namespace, name).await.is_none();
+        self.wait_until(&format!("deletion of {name}"), is_gone).await;
+    }
+
+    async fn create(&self, path: &str, object: &Value) -> Value {
+        self.api.create(path, object).await.unwrap()
+    }
+
+    async fn delete(&self, path: &str) {
+        self.api.delete(path, &json!({})).await.unwrap();
+    }
+
+    async fn delete_with(&self, path: &str, policy: &str) {
+        let options = json!({"propagationPolicy": policy});
+        self.api.delete(path, &options).await.unwrap();
+    }
+
     async fn namespace(&self, name: &str) {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-        self.api.create("/api/v1/namespaces", &object).await.unwrap();
+        self.create("/api/v1/namespaces", &object).await;
     }
 
     async fn config_map(&self, namespace: &str, name: &str, metadata: Value) -> Value {
         let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
         object["metadata"]["name"] = json!(name);
         let path = format!("/api/v1/namespaces/{namespace}/configmaps");
-        self.api.create(&path, &object).await.unwrap()
+        self.create(&path, &object).await
     }
 
     /// Has a policy refuse an operation on a resource, until the binding at [`DENY_BINDING`] is deleted.
@@ -98,7 +116,7 @@ impl Fixture {
         for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
             let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{plural}");
             let object = json!({"metadata": {"name": "no"}, "spec": spec});
-            self.api.create(&path, &object).await.unwrap();
+            self.create(&path, &object).await;
         }
     }
 
@@ -127,7 +145,7 @@ async fn recreates_the_kubernetes_service() {
             async |fixture: &Fixture| fixture.find(resource, "default", "kubernetes").await.is_some();
         fixture.wait_until(resource, exists).await;
         let path = format!("/api/v1/namespaces/default/{resource}/kubernetes");
-        fixture.api.delete(&path, &json!({})).await.unwrap();
+        fixture.delete(&path).await;
         fixture.wait_until(resource, exists).await;
     }
     let endpoints = fixture.find("endpoints", "default", "kubernetes").await.unwrap();
@@ -149,14 +167,10 @@ async fn ip_address_follows_its_service() {
         fixture.wait_until("the holder", condition).await;
     };
     let service = |name: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.96.0.10", "ports": [{"port": 80}]}});
-    fixture.api.create(PATH, &service("a")).await.unwrap();
+    fixture.create(PATH, &service("a")).await;
     shows(json!("a")).await;
-    fixture
-        .api
-        .delete(&format!("{PATH}/a"), &json!({}))
-        .await
-        .unwrap();
-    fixture.api.create(PATH, &service("b")).await.unwrap();
+    fixture.delete(&format!("{PATH}/a")).await;
+    fixture.create(PATH, &service("b")).await;
     shows(json!("b")).await;
     let away = json!({"spec": {"type": "ExternalName", "externalName": "a.b"}});
     fixture.api.merge(&format!("{PATH}/b"), &away).await.unwrap();
@@ -206,19 +220,8 @@ async fn deletes_dependents_after_their_owner() {
         .config_map("default", "grandchild", owned_by(&child, false))
         .await;
     fixture.config_map("default", "stranger", json!({})).await;
-    fixture
-        .api
-        .delete(&format!("{MAPS}/owner"), &json!({}))
-        .await
-        .unwrap();
-    fixture
-        .wait_until("grandchild gone", async |fixture| {
-            fixture
-                .find("configmaps", "default", "grandchild")
-                .await
-                .is_none()
-        })
-        .await;
+    fixture.delete(&format!("{MAPS}/owner")).await;
+    fixture.await_deleted("configmaps", "default", "grandchild").await;
     assert!(fixture.find("configmaps", "default", "child").await.is_none());
     assert!(fixture.find("configmaps", "default", "stranger").await.is_some());
     // One that never had a living owner goes too; one that has another owner only forgets.
@@ -257,18 +260,14 @@ async fn deletion_completes_after_a_crash_at_any_write() {
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
         },
     });
-    fixture.api.create(CRDS, &crd).await.unwrap();
+    fixture.create(CRDS, &crd).await;
     let crew = json!({"apiVersion": "example.com/v1", "kind": "Crew", "metadata": {"name": "one"}});
-    fixture
-        .api
-        .create("/apis/example.com/v1/crews", &crew)
-        .await
-        .unwrap();
+    fixture.create("/apis/example.com/v1/crews", &crew).await;
     let owner = fixture.config_map("team", "owner", json!({})).await;
     let mut pod =
         json!({"metadata": owned_by(&owner, true), "spec": {"containers": [{"name": "a", "image": "a"}]}});
     pod["metadata"]["name"] = json!("web");
-    fixture.api.create(&format!("{TEAM}/pods"), &pod).await.unwrap();
+    fixture.create(&format!("{TEAM}/pods"), &pod).await;
     let whole = fixture.stop().await;
 
     let (pod, owner) = (format!("{TEAM}/pods/web"), format!("{TEAM}/configmaps/owner"));
@@ -285,11 +284,7 @@ async fn deletion_completes_after_a_crash_at_any_write() {
             async |fixture: &Fixture| fixture.api.get(last).await.is_err_and(|error| error.code == 404);
         let fixture = fixture_on(whole.as_of(whole.revision().0)).await;
         let first = fixture.source.revision().0 + 1;
-        fixture
-            .api
-            .delete(deleted, &json!({"propagationPolicy": policy}))
-            .await
-            .unwrap();
+        fixture.delete_with(deleted, policy).await;
         fixture.wait_until(last, is_gone).await;
         let source = fixture.stop().await;
         assert!(source.revision().0 > first, "{deleted} takes several writes");
@@ -322,11 +317,7 @@ async fn owner_cycle_does_not_deadlock() {
             .merge(&first, &json!({"metadata": owned_by(&last, true)}))
             .await
             .unwrap();
-        fixture
-            .api
-            .delete(&first, &json!({"propagationPolicy": "Foreground"}))
-            .await
-            .unwrap();
+        fixture.delete_with(&first, "Foreground").await;
         fixture
             .wait_until("all are gone", async |fixture| {
                 !fixture.api.get(MAPS).await.unwrap().to_string().contains("link-")
@@ -345,11 +336,7 @@ async fn orphans_dependents_missing_from_the_graph() {
     fixture
         .config_map("default", "child", owned_by(&owner, true))
         .await;
-    fixture
-        .api
-        .delete(&format!("{MAPS}/owner"), &json!({"propagationPolicy": "Orphan"}))
-        .await
-        .unwrap();
+    fixture.delete_with(&format!("{MAPS}/owner"), "Orphan").await;
     let stale_collector = garbage::GarbageCollector::new(&fixture.server, fixture.api.clone());
     let key = Key::new(&Resource::from("configmaps"), "default", "owner");
     stale_collector.reconcile(&key, &mut Vec::new()).await.unwrap();
@@ -365,12 +352,7 @@ async fn a_foreground_deletion_waits_for_its_dependents() {
     let mut metadata = owned_by(&owner, true);
     metadata["finalizers"] = json!(["example.com/hold"]);
     fixture.config_map("default", "child", metadata).await;
-    let options = json!({"propagationPolicy": "Foreground"});
-    fixture
-        .api
-        .delete(&format!("{MAPS}/owner"), &options)
-        .await
-        .unwrap();
+    fixture.delete_with(&format!("{MAPS}/owner"), "Foreground").await;
     fixture
         .wait_until("child marked", async |fixture| {
             let child = fixture.find("configmaps", "default", "child").await.unwrap();
@@ -384,11 +366,7 @@ async fn a_foreground_deletion_waits_for_its_dependents() {
     );
     let patch = json!({"metadata": {"finalizers": null}});
     fixture.api.merge(&format!("{MAPS}/child"), &patch).await.unwrap();
-    fixture
-        .wait_until("owner gone", async |fixture| {
-            fixture.find("configmaps", "default", "owner").await.is_none()
-        })
-        .await;
+    fixture.await_deleted("configmaps", "default", "owner").await;
     fixture.stop().await;
 }
 
@@ -401,17 +379,8 @@ async fn orphans_lose_their_owner_reference_and_remain() {
         .await;
     // The graph has to know the child before the owner goes.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let options = json!({"propagationPolicy": "Orphan"});
-    fixture
-        .api
-        .delete(&format!("{MAPS}/owner"), &options)
-        .await
-        .unwrap();
-    fixture
-        .wait_until("owner gone", async |fixture| {
-            fixture.find("configmaps", "default", "owner").await.is_none()
-        })
-        .await;
+    fixture.delete_with(&format!("{MAPS}/owner"), "Orphan").await;
+    fixture.await_deleted("configmaps", "default", "owner").await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     let child = fixture.find("configmaps", "default", "child").await.unwrap();
     assert!(child["metadata"]["ownerReferences"].is_null());
@@ -431,11 +400,7 @@ async fn deleting_a_namespace_deletes_its_content() {
     fixture
         .config_map("shop", "held", json!({"finalizers": ["example.com/hold"]}))
         .await;
-    fixture
-        .api
-        .delete("/api/v1/namespaces/shop", &json!({}))
-        .await
-        .unwrap();
+    fixture.delete("/api/v1/namespaces/shop").await;
     fixture
         .wait_until("conditions", async |fixture| {
             let namespace = fixture.find("namespaces", "", "shop").await.unwrap();
@@ -449,11 +414,7 @@ async fn deleting_a_namespace_deletes_its_content() {
     let patch = json!({"metadata": {"finalizers": null}});
     let held = "/api/v1/namespaces/shop/configmaps/held";
     fixture.api.merge(held, &patch).await.unwrap();
-    fixture
-        .wait_until("namespace gone", async |fixture| {
-            fixture.find("namespaces", "", "shop").await.is_none()
-        })
-        .await;
+    fixture.await_deleted("namespaces", "", "shop").await;
     let source = fixture.stop().await;
     let key = Key::new(&Resource::from("serviceaccounts"), "shop", "default");
     assert!(source.get(&key).await.unwrap().is_none(), "it does not come back");
@@ -464,32 +425,22 @@ async fn token_secrets_follow_their_account() {
     let fixture = fixture().await;
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}});
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    fixture.api.create(accounts, &account).await.unwrap();
+    fixture.create(accounts, &account).await;
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "robot-token", "annotations": {"kubernetes.io/service-account.name": "robot"}},
     });
     fixture
-        .api
         .create("/api/v1/namespaces/default/secrets", &secret)
-        .await
-        .unwrap();
+        .await;
     fixture
         .wait_until("a token", async |fixture| {
             let secret = fixture.find("secrets", "default", "robot-token").await.unwrap();
             secret["data"]["token"].is_string() && secret["data"]["ca.crt"].is_string()
         })
         .await;
-    fixture
-        .api
-        .delete(&format!("{accounts}/robot"), &json!({}))
-        .await
-        .unwrap();
-    fixture
-        .wait_until("the Secret gone", async |fixture| {
-            fixture.find("secrets", "default", "robot-token").await.is_none()
-        })
-        .await;
+    fixture.delete(&format!("{accounts}/robot")).await;
+    fixture.await_deleted("secrets", "default", "robot-token").await;
     fixture.stop().await;
 }
 
@@ -504,7 +455,7 @@ async fn recreates_the_default_account() {
     };
     fixture.wait_until("it", exists).await;
     let path = "/api/v1/namespaces/default/serviceaccounts/default";
-    fixture.api.delete(path, &json!({})).await.unwrap();
+    fixture.delete(path).await;
     fixture.wait_until("it again", exists).await;
     assert!(fixture.server.env().now().as_second() > 0);
     fixture.stop().await;
@@ -522,7 +473,7 @@ async fn escapes_names_in_paths() {
         json!({"metadata": {"name": "a?b"}, "aggregationRule": {"clusterRoleSelectors": selectors}}),
         json!({"metadata": {"name": "a #b", "ownerReferences": gone}}),
     ] {
-        fixture.api.create(ROLES, &role).await.unwrap();
+        fixture.create(ROLES, &role).await;
     }
     fixture
         .wait_until("one is filled, one collected", async |fixture| {
@@ -541,13 +492,9 @@ async fn namespace_reports_denied_deletes_and_deletes_the_rest() {
     fixture.namespace("shop").await;
     fixture.config_map("shop", "kept", json!({})).await;
     let secret = json!({"metadata": {"name": "a"}});
-    fixture
-        .api
-        .create(&format!("{SHOP}/secrets"), &secret)
-        .await
-        .unwrap();
+    fixture.create(&format!("{SHOP}/secrets"), &secret).await;
     fixture.deny("DELETE", "configmaps").await;
-    fixture.api.delete(SHOP, &json!({})).await.unwrap();
+    fixture.delete(SHOP).await;
     fixture
         .wait_until("the condition", async |fixture| {
             let namespace = fixture.api.get(SHOP).await.unwrap().to_string();
@@ -555,7 +502,7 @@ async fn namespace_reports_denied_deletes_and_deletes_the_rest() {
         })
         .await;
     assert_eq!(fixture.find("secrets", "shop", "a").await, None);
-    fixture.api.delete(DENY_BINDING, &json!({})).await.unwrap();
+    fixture.delete(DENY_BINDING).await;
     fixture
         .wait_until("its end", async |fixture| fixture.api.get(SHOP).await.is_err())
         .await;
@@ -580,9 +527,9 @@ async fn starts_when_a_flow_schema_status_is_denied() {
     let fixture = fixture().await;
     fixture.deny("UPDATE", "flowschemas/status").await;
     let schema = json!({"metadata": {"name": "a"}, "spec": {"priorityLevelConfiguration": {"name": "none"}}});
-    fixture.api.create(SCHEMAS, &schema).await.unwrap();
+    fixture.create(SCHEMAS, &schema).await;
     let fixture = fixture_on(fixture.stop().await).await;
-    fixture.api.delete(DENY_BINDING, &json!({})).await.unwrap();
+    fixture.delete(DENY_BINDING).await;
     fixture
         .wait_until("the condition", async |fixture| {
             let schema = fixture.api.get(&format!("{SCHEMAS}/a")).await.unwrap();
@@ -640,11 +587,7 @@ async fn rejects_escalation_before_validation() {
         ("clusterroles", role("other", "pods")),
         ("clusterrolebindings", binding),
     ] {
-        fixture
-            .api
-            .create(&format!("{RBAC}/{plural}"), &object)
-            .await
-            .unwrap();
+        fixture.create(&format!("{RBAC}/{plural}"), &object).await;
     }
     let mut invalid = role("other", "pods");
     invalid["metadata"]["labels"] = json!({"no label": ""});
@@ -678,7 +621,7 @@ async fn named_escalate_needs_the_name_in_the_path() {
     });
     for (plural, object) in [("clusterroles", held), ("clusterrolebindings", binding)] {
         let path = format!("{RBAC}/{plural}");
-        fixture.api.create(&path, &object).await.unwrap();
+        fixture.create(&path, &object).await;
     }
     for (kind, collection) in [
         ("ClusterRole", "clusterroles"),

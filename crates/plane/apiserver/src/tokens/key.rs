@@ -392,7 +392,6 @@ fn pkcs8_from_sec1(der: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(encode_der(0x30, &content))
 }
 
-/// A DER element.
 fn encode_der(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len();
     let mut der = vec![tag];

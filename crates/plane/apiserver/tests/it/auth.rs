@@ -142,6 +142,10 @@ impl TestServer {
             .await
     }
 
+    async fn get_status(&self, token: &str, path: &str) -> u16 {
+        self.bearer(token, "GET", path, Value::Null).await.0
+    }
+
     async fn stop(self) {
         self.shutdown.cancel();
         self.served.await.unwrap();
@@ -223,13 +227,7 @@ async fn role_changes_apply_immediately() {
     plane
         .admin("DELETE", &format!("{CORE}/serviceaccounts/robot"), Value::Null)
         .await;
-    assert_eq!(
-        plane
-            .bearer(&token, "GET", &format!("{CORE}/pods"), Value::Null)
-            .await
-            .0,
-        401
-    );
+    assert_eq!(plane.get_status(&token, &format!("{CORE}/pods")).await, 401);
     plane.stop().await;
 }
 
@@ -373,20 +371,8 @@ async fn bootstrap_token_authenticates_with_its_groups() {
             .0,
         201
     );
-    assert_eq!(
-        plane
-            .bearer("abcdef.0123456789abcdef", "GET", &path, Value::Null)
-            .await
-            .0,
-        403
-    );
-    assert_eq!(
-        plane
-            .bearer("abcdef.0123456789abcdeX", "GET", &path, Value::Null)
-            .await
-            .0,
-        401
-    );
+    assert_eq!(plane.get_status("abcdef.0123456789abcdef", &path).await, 403);
+    assert_eq!(plane.get_status("abcdef.0123456789abcdeX", &path).await, 401);
     plane.stop().await;
 }
 
@@ -501,11 +487,7 @@ async fn resource_names_restrict_list_and_watch() {
         ("watch=1", 403),
     ] {
         let path = format!("{CORE}/configmaps?{query}");
-        assert_eq!(
-            plane.bearer(&token, "GET", &path, Value::Null).await.0,
-            code,
-            "{query}"
-        );
+        assert_eq!(plane.get_status(&token, &path).await, code, "{query}");
     }
     plane.stop().await;
 }

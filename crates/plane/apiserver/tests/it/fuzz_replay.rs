@@ -2,29 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use testkit::replay;
+use testkit::{corpus, replay};
 
 const ROUNDS: usize = 1_000;
 
 #[test]
 fn requests() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/request"),
-        ROUNDS,
-        apiserver::fuzz::fuzz_request,
-    );
+    replay(corpus!("request"), ROUNDS, apiserver::fuzz::fuzz_request);
 }
 
 #[test]
 fn impersonation() {
     replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/impersonation"),
+        corpus!("impersonation"),
         ROUNDS,
         apiserver::fuzz::fuzz_impersonation,
     );
 }
 
-const OBJECTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/object");
+const OBJECTS: &str = corpus!("object");
 
 #[test]
 fn objects() {

@@ -1,32 +1,20 @@
 //! Replays the committed fuzz corpora, unchanged and mutated.
 
-use testkit::replay;
+use testkit::{corpus, replay};
 
 const ROUNDS: usize = 5_000;
 
 #[test]
 fn spdy() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/spdy"),
-        ROUNDS,
-        members::fuzz::fuzz_spdy,
-    );
+    replay(corpus!("spdy"), ROUNDS, members::fuzz::fuzz_spdy);
 }
 
 #[test]
 fn channels() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/channels"),
-        1_000,
-        members::fuzz::fuzz_channels,
-    );
+    replay(corpus!("channels"), 1_000, members::fuzz::fuzz_channels);
 }
 
 #[test]
 fn behaviours() {
-    replay(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/behaviour"),
-        1_000,
-        members::fuzz::fuzz_behaviour,
-    );
+    replay(corpus!("behaviour"), 1_000, members::fuzz::fuzz_behaviour);
 }

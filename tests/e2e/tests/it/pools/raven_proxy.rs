@@ -203,12 +203,7 @@ fn set_up(site: &Site) -> String {
     }));
 
     // What CoreDNS would serve.
-    let text = |map: &Value| {
-        map["data"]["tunnel-nodes"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
+    let text = |map: &Value| machinery::json::text(&map["data"]["tunnel-nodes"]).to_owned();
     let hosts = site.await_object("-n kube-system cm edge-tunnel-nodes", |it| {
         text(it).starts_with("10.77.0.101\tcloud\n10.96.")
     });

@@ -194,7 +194,7 @@ async fn delivers_a_change_set_once_it_is_complete() {
         .await_object(&apps::SUBSCRIPTIONS, Some(app.0), app.1, unfrozen)
         .await;
     assert_eq!(
-        object["metadata"]["annotations"][annotations::CHANGE_SETS_TAKEN],
+        object["metadata"]["annotations"][annotations::COMPLETED_CHANGE_SETS],
         "release-1/2"
     );
     let is_updated = |it: &Value| it["spec"]["feeds"][0]["desiredReplicas"] == 5;

@@ -1,51 +1,42 @@
 //! A test fixture with an API server on a simulated disk and the controllers. Tests play all other components.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::{apps, clusters, finalizers, kubernetes, labels};
-use apiserver::ApiServer;
-use clock::{Clock, Env};
+use clock::{Clock as _, Env};
 use futures::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyExt as _;
-use kubeio::{Client, DeleteOptions, ListOptions, Patch};
+use kubeio::{Client, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use rest::UserInfo;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
+use testplane::{ManualClock, TestPlane};
 use tokio::task::JoinHandle;
 
 /// The token of every service account.
 pub(crate) const TOKEN: &str = "dG9rZW4=";
 
-/// A wall clock that only moves when it is advanced.
-#[derive(Debug)]
-pub(crate) struct ManualClock(AtomicI64);
-
-impl ManualClock {
-    pub(crate) fn advance(&self, seconds: i64) {
-        self.0.fetch_add(seconds, Ordering::SeqCst);
-    }
-}
-
-impl Clock for ManualClock {
-    fn now(&self) -> jiff::Timestamp {
-        jiff::Timestamp::from_second(self.0.load(Ordering::SeqCst)).unwrap()
-    }
-}
-
 pub(crate) struct Fleet {
-    pub(crate) client: Client,
+    plane: TestPlane,
     pub(crate) env: Arc<ManualClock>,
     /// Whether the fake token controller populates token Secrets.
     pub(crate) fills_tokens: Arc<AtomicBool>,
     pub(crate) config: controllers::Config,
     /// The resource whose watch events reach the controllers three seconds late, from their next start.
     pub(crate) lagging: Option<&'static str>,
-    server: Arc<ApiServer>,
     stop: CancellationToken,
     tasks: Vec<JoinHandle<()>>,
+}
+
+impl std::ops::Deref for Fleet {
+    type Target = TestPlane;
+
+    fn deref(&self) -> &TestPlane {
+        &self.plane
+    }
 }
 
 impl Fleet {
@@ -54,44 +45,21 @@ impl Fleet {
     }
 
     pub(crate) async fn start_with(controllers_config: controllers::Config) -> Self {
-        let clock = Arc::new(ManualClock(AtomicI64::new(1_800_000_000)));
+        let clock = Arc::new(ManualClock::default());
         let env = Env {
             clock: clock.clone(),
             ..Env::system()
         };
-        let disk = clock::disk::SimDisk::new(1);
-        let store = store::Store::open(
-            Arc::new(disk),
-            store::Options::new(env.clone()),
-            store::Mode::Inline,
-        )
-        .unwrap();
-        let config = apiserver::Config::new(store, env.clone(), Arc::new(apiserver::authz::AllowAll));
-        let server = ApiServer::start(config).await.unwrap();
-        let client = Client::from_service(server.client_service(UserInfo::loopback()));
-        for crd in api::crds() {
-            client
-                .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &crd)
-                .await
-                .unwrap();
-        }
-        for name in ["default", "clusternet-reserved", "clusternet-system"] {
-            client
-                .create(
-                    &kubernetes::NAMESPACES,
-                    None,
-                    &json!({"metadata": {"name": name}}),
-                )
-                .await
-                .unwrap();
-        }
+        let plane = TestPlane::start_hub(&env).await;
+        plane
+            .create_namespaces(&["default", "clusternet-reserved", "clusternet-system"])
+            .await;
         let mut fleet = Self {
-            client,
+            plane,
             env: clock,
             fills_tokens: Arc::new(AtomicBool::new(true)),
             config: controllers_config,
             lagging: None,
-            server,
             stop: CancellationToken::new(),
             tasks: Vec::new(),
         };
@@ -173,13 +141,7 @@ impl Fleet {
             kubernetes::NAMESPACES,
         ];
         for kind in kinds {
-            for object in self
-                .client
-                .list(&kind, None, &ListOptions::default())
-                .await
-                .unwrap()
-                .items
-            {
+            for object in self.list(&kind, None).await {
                 let name = format!(
                     "{} {}/{}",
                     kind.kind,
@@ -192,30 +154,6 @@ impl Fleet {
         all
     }
 
-    pub(crate) async fn get(&self, resource: &ApiResource, namespace: Option<&str>, name: &str) -> Value {
-        self.client.get(resource, namespace, name).await.unwrap()
-    }
-
-    /// Creates an object; its `apiVersion` and kind are filled in.
-    pub(crate) async fn create(
-        &self,
-        resource: &ApiResource,
-        namespace: Option<&str>,
-        object: &Value,
-    ) -> Value {
-        let mut object = object.clone();
-        object["apiVersion"] = json!(resource.api_version());
-        object["kind"] = json!(resource.kind);
-        self.client.create(resource, namespace, &object).await.unwrap()
-    }
-
-    pub(crate) async fn delete(&self, resource: &ApiResource, namespace: Option<&str>, name: &str) {
-        self.client
-            .delete(resource, namespace, name, &DeleteOptions::background())
-            .await
-            .unwrap();
-    }
-
     /// Polls until `until` returns a value, for at most 400 s of paused time.
     pub(crate) async fn wait<T>(&self, what: &str, mut until: impl AsyncFnMut() -> Option<T>) -> T {
         for _ in 0..1_600 {
@@ -224,12 +162,7 @@ impl Fleet {
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
-        let events = self
-            .client
-            .list(&kubernetes::EVENTS, None, &ListOptions::default())
-            .await
-            .unwrap()
-            .items;
+        let events = self.list(&kubernetes::EVENTS, None).await;
         let events: Vec<String> = events
             .iter()
             .map(|it| format!("{}: {}", it["reason"], it["message"]))
@@ -283,12 +216,7 @@ impl Fleet {
     /// Waits for the only object of a kind in a namespace.
     pub(crate) async fn await_one(&self, resource: &ApiResource, namespace: &str) -> Value {
         self.wait(&format!("a {}", resource.kind), async || {
-            let mut items = self
-                .client
-                .list(resource, Some(namespace), &ListOptions::default())
-                .await
-                .unwrap()
-                .items;
+            let mut items = self.list(resource, Some(namespace)).await;
             assert!(items.len() <= 1);
             items.pop()
         })
@@ -298,12 +226,7 @@ impl Fleet {
     /// Waits for events with a reason on an object, and returns their messages.
     pub(crate) async fn await_events(&self, kind: &str, name: &str, reason: &str) -> Vec<String> {
         self.wait(&format!("{reason} on {kind} {name}"), async || {
-            let events = self
-                .client
-                .list(&kubernetes::EVENTS, None, &ListOptions::default())
-                .await
-                .unwrap()
-                .items;
+            let events = self.list(&kubernetes::EVENTS, None).await;
             let matches = |it: &&Value| {
                 it["involvedObject"]["kind"] == kind
                     && it["involvedObject"]["name"] == name
@@ -402,12 +325,7 @@ impl Fleet {
 
     /// Creates a Subscription of all [`manifest`](Self::manifest) templates and binds it to some namespaces.
     pub(crate) async fn subscribe(&self, namespaces: &[&str]) -> Value {
-        let manifests = self
-            .client
-            .list(&apps::MANIFESTS, None, &ListOptions::default())
-            .await
-            .unwrap()
-            .items;
+        let manifests = self.list(&apps::MANIFESTS, None).await;
         let mut feeds: Vec<Value> = manifests
             .iter()
             .map(|it| {
@@ -502,7 +420,6 @@ async fn fill_tokens(client: Client, on: Arc<AtomicBool>, stop: CancellationToke
     }
 }
 
-/// The objects of a Description.
 pub(crate) fn objects(description: &Value) -> Vec<Value> {
     use base64::Engine as _;
     let raw = description["spec"]["raw"].as_array().unwrap().iter();

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::{apps, clusters, kubernetes, labels};
+use machinery::json::items;
 use machinery::meta;
 use serde_json::json;
 
@@ -724,11 +725,7 @@ async fn reports_a_missing_feed_once() {
         fleet.report(cluster_namespace, name, &status).await;
     }
     let applied_starts_with = |it: &serde_json::Value, prefix: &str| {
-        let conditions = it["status"]["conditions"].as_array();
-        let applied = conditions
-            .into_iter()
-            .flatten()
-            .find(|it| it["type"] == "Applied");
+        let applied = items(&it["status"]["conditions"]).find(|it| it["type"] == "Applied");
         applied.is_some_and(|it| it["message"].as_str().unwrap().starts_with(prefix))
     };
     let subscriptions = &apps::SUBSCRIPTIONS;

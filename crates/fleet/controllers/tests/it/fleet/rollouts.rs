@@ -33,10 +33,7 @@ async fn set_text(fleet: &Fleet, text: &str) {
 }
 
 fn text(description: &Value) -> String {
-    objects(description)[0]["data"]["text"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned()
+    machinery::json::text(&objects(description)[0]["data"]["text"]).to_owned()
 }
 
 /// Waits until a cluster's Description has this text, then reports `phase` for it.

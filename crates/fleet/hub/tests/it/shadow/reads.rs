@@ -94,9 +94,7 @@ async fn lists_support_selectors_pages_and_tables() {
         .await;
     let names = |list: &Value| -> Vec<String> {
         let items = list["items"].as_array().expect("a list").iter();
-        items
-            .map(|item| format!("{}/{}", meta::namespace(item), meta::name(item)))
-            .collect()
+        items.map(meta::namespaced_name).collect()
     };
     for (path, expected) in [
         ("/deployments", vec!["other/a", "shop/a", "shop/b", "shop/c"]),

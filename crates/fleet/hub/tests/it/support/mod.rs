@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kubeio::Client;
+use machinery::json::text;
 use rest::query::Query;
 use rest::{Body, RequestInfo, UserInfo};
 use serde_json::{Value, json};
@@ -31,11 +32,7 @@ impl FakeApiServer {
     pub(crate) fn put(&self, object: Value) {
         let plural = format!("{}s", object["kind"].as_str().expect("a kind").to_lowercase());
         let meta = &object["metadata"];
-        let key = format!(
-            "{plural}/{}/{}",
-            meta["namespace"].as_str().unwrap_or(""),
-            meta["name"].as_str().unwrap_or("")
-        );
+        let key = format!("{plural}/{}/{}", text(&meta["namespace"]), text(&meta["name"]));
         self.objects.lock().expect("no panic").insert(key, object);
     }
 
@@ -106,7 +103,7 @@ impl FakeApiServer {
                 json!({"status": {"allowed": body["spec"]["user"] == "jane"}}),
             ),
             "create" => {
-                let name = body["metadata"]["name"].as_str().unwrap_or_default();
+                let name = text(&body["metadata"]["name"]);
                 objects.insert(format!("{prefix}{}/{name}", info.namespace), body.clone());
                 (StatusCode::CREATED, body)
             }

@@ -77,7 +77,7 @@ async fn debounce_is_bounded_and_configurable() {
 #[tokio::test(start_paused = true)]
 async fn frozen_subscription_only_loses_deleted_clusters() {
     let world = World::start().await;
-    let change_set = |set: Option<&str>, completed: Option<&str>| json!({annotations::CHANGE_SET: set, annotations::CHANGE_SETS_TAKEN: completed});
+    let change_set = |set: Option<&str>, completed: Option<&str>| json!({annotations::CHANGE_SET: set, annotations::COMPLETED_CHANGE_SETS: completed});
     let edit = json!({"metadata": {"annotations": change_set(Some("r/2"), None)}, "spec": {"subscribers": weights(0)}});
     world.subscription(edit).await;
     world.inventory(5).await;

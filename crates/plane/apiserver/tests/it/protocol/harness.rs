@@ -109,6 +109,11 @@ impl Harness {
         self.send("DELETE", uri, &[], Vec::new()).await
     }
 
+    pub(crate) async fn delete_with(&self, uri: &str, options: Value) -> TestResponse {
+        self.send("DELETE", uri, &[], options.to_string().into_bytes())
+            .await
+    }
+
     /// A patch; `kind` is `merge`, `json`, `strategic`…
     pub(crate) async fn patch(&self, uri: &str, kind: &str, body: Value) -> TestResponse {
         let kind = match kind {

@@ -320,30 +320,14 @@ async fn deletes_honor_preconditions() {
     let it = Harness::new().await;
     it.post(MAPS, config_map("one")).await.expect(201);
     let uri = format!("{MAPS}/one");
-    let options = |body: Value| body.to_string().into_bytes();
-    it.send(
-        "DELETE",
-        &uri,
-        &[],
-        options(json!({"preconditions": {"uid": "other"}})),
-    )
-    .await
-    .expect(409);
-    it.send(
-        "DELETE",
-        &uri,
-        &[],
-        options(json!({"propagationPolicy": "Sideways"})),
-    )
-    .await
-    .expect(422);
+    it.delete_with(&uri, json!({"preconditions": {"uid": "other"}}))
+        .await
+        .expect(409);
+    it.delete_with(&uri, json!({"propagationPolicy": "Sideways"}))
+        .await
+        .expect(422);
     let terminating = it
-        .send(
-            "DELETE",
-            &uri,
-            &[],
-            options(json!({"propagationPolicy": "Foreground"})),
-        )
+        .delete_with(&uri, json!({"propagationPolicy": "Foreground"}))
         .await
         .expect(200);
     assert_eq!(
