@@ -58,7 +58,7 @@ pub(super) fn types(server: &ApiServer) -> anyhow::Result<String> {
     Ok(out)
 }
 
-fn alias(package: &str) -> String {
+pub(super) fn alias(package: &str) -> String {
     let words: Vec<&str> = package.rsplit('.').take(2).collect();
     words.into_iter().rev().collect::<Vec<_>>().join(".")
 }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, bail};
 
+use super::builtin::alias;
 use super::go;
 
 /// Modules that hold the `generated.proto` files, with the version whose facts the table states.
@@ -58,7 +59,7 @@ pub(super) fn table() -> anyhow::Result<String> {
             }
             let folder = file.parent().context("a proto file stands in a folder")?;
             let (structs, group) = go::read_go(folder)?;
-            packages.insert(short(&package), (package, messages, structs, group));
+            packages.insert(alias(&package), (package, messages, structs, group));
         }
     }
     let mut out = String::from(HEAD);
@@ -160,14 +161,8 @@ fn type_code(kind: &str) -> String {
         "int64" => "l".to_owned(),
         "double" => "d".to_owned(),
         message => match message.strip_prefix('.').and_then(|full| full.rsplit_once('.')) {
-            Some((package, name)) => format!("{}/{name}", short(package)),
+            Some((package, name)) => format!("{}/{name}", alias(package)),
             None => message.to_owned(),
         },
     }
-}
-
-/// The last two words of a package's name.
-fn short(package: &str) -> String {
-    let words: Vec<&str> = package.rsplit('.').take(2).collect();
-    words.into_iter().rev().collect::<Vec<_>>().join(".")
 }

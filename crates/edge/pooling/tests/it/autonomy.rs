@@ -9,7 +9,6 @@ use edge_api::keys::{
 };
 use jiff::Timestamp;
 use machinery::json::items;
-use machinery::patch::merge_patch;
 use machinery::{ApiResource, meta};
 use pooling::admission::{Lookups, Operation, Request, WEBHOOKS};
 use pooling::autonomy::monitor::{self, Monitor, Settings};
@@ -19,6 +18,7 @@ use reconcile::{Action, Next, Plan};
 use serde_json::{Value, json};
 
 use crate::node_pools::{after, seeded};
+use crate::objects::merged;
 
 const TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 const SAVED: [&str; 2] = [
@@ -34,13 +34,8 @@ fn lasting(duration: &str) -> Value {
     edge_node(json!({AUTONOMY_DURATION_ANNOTATION: duration}))
 }
 
-fn with(mut object: Value, patch: Value) -> Value {
-    merge_patch(&mut object, &patch);
-    object
-}
-
 fn toleration(key: &str, seconds: Option<i64>) -> Value {
-    with(
+    merged(
         json!({"key": key, "operator": "Exists", "effect": "NoExecute"}),
         json!({"tolerationSeconds": seconds}),
     )
@@ -102,12 +97,12 @@ fn one_rule_says_which_nodes_are_autonomous() {
         (lasting("d"), Autonomy::Invalid),
         (lasting("99999999999999999999d"), Autonomy::Invalid),
         (
-            with(lasting("0s"), json!({"metadata": {"labels": null}})),
+            merged(lasting("0s"), json!({"metadata": {"labels": null}})),
             Autonomy::NotEdge,
         ),
     ] {
         assert_eq!(Autonomy::of(&node), expected, "{node}");
-        let down = with(
+        let down = merged(
             node,
             json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}),
         );
@@ -152,14 +147,14 @@ fn daemon_set_pods_and_static_pods_are_left_alone() {
         json!({"ownerReferences": [owner]}),
         json!({"annotations": {"kubernetes.io/config.mirror": "x"}}),
     ] {
-        let pod = bound(&lasting("0"), &with(usual_pod(), json!({"metadata": metadata})));
+        let pod = bound(&lasting("0"), &merged(usual_pod(), json!({"metadata": metadata})));
         assert_eq!(evicted_after(&pod), [Some(300); 2]);
     }
 }
 
 #[test]
 fn an_annotation_without_effect_is_reported_and_changes_no_pod() {
-    let unlabelled = |node| with(node, json!({"metadata": {"labels": null}}));
+    let unlabelled = |node| merged(node, json!({"metadata": {"labels": null}}));
     for (node, why) in [
         (unlabelled(lasting("48h")), EDGE_WORKER_LABEL),
         (
@@ -204,7 +199,7 @@ fn a_limit_that_changes_during_an_outage_is_lifted_first_so_that_kubernetes_sche
         ("1h", "", 300),
     ] {
         for outage in &outages {
-            let down = |duration| with(lasting(duration), outage.clone());
+            let down = |duration| merged(lasting(duration), outage.clone());
             let before = bound(&lasting(old), &usual_pod());
             assert_eq!(
                 plan_now(&down(old), [&binding::project(before.clone())]),
@@ -293,7 +288,7 @@ proptest! {
 fn silenced_pod() -> Value {
     let conditions =
         json!([{"type": "Ready", "status": "False"}, {"type": "ContainersReady", "status": "True"}]);
-    with(usual_pod(), json!({"status": {"conditions": conditions}}))
+    merged(usual_pod(), json!({"status": {"conditions": conditions}}))
 }
 
 fn mutated(resource: &ApiResource, lookups: &Lookups, body: Value) -> Value {
@@ -301,7 +296,7 @@ fn mutated(resource: &ApiResource, lookups: &Lookups, body: Value) -> Value {
     let request = Request {
         operation: Operation::Update,
         user: String::new(),
-        object: with(head, body),
+        object: merged(head, body),
         old_object: Value::Null,
         working_namespace: String::new(),
     };
@@ -322,11 +317,11 @@ fn stays_an_endpoint(node: &Value, pod: Option<Value>, change: Value) -> bool {
         });
     let target = json!({"kind": "Pod", "namespace": "shop", "name": "p", "uid": "u"});
     let (address, other) = (
-        with(json!({"nodeName": "n", "targetRef": target}), change),
+        merged(json!({"nodeName": "n", "targetRef": target}), change),
         json!({"ip": "10.0.0.9"}),
     );
 
-    let endpoint = with(
+    let endpoint = merged(
         address.clone(),
         json!({"conditions": {"ready": false, "serving": false}}),
     );
@@ -360,7 +355,7 @@ fn only_a_pod_that_its_kubelet_found_ready_stays_an_endpoint() {
         json!({"metadata": {"uid": "successor"}}),
     ] {
         assert!(
-            !stays_an_endpoint(&node, Some(with(silenced_pod(), change.clone())), json!({})),
+            !stays_an_endpoint(&node, Some(merged(silenced_pod(), change.clone())), json!({})),
             "{change}"
         );
     }

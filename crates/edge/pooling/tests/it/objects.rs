@@ -69,3 +69,8 @@ impl Objects {
         }
     }
 }
+
+pub(crate) fn merged(mut value: Value, patch: Value) -> Value {
+    merge_patch(&mut value, &patch);
+    value
+}

@@ -13,7 +13,6 @@ use edge_api::keys::{
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::meta::{self, OwnerReference};
-use machinery::patch::merge_patch;
 use pooling::daemon_set::{self, preheat};
 use pooling::platform::ROLE_BINDINGS;
 use pooling::static_set::{self, Image, ROLES};
@@ -23,18 +22,13 @@ use serde_json::{Value, json};
 
 use crate::app_sets::{admit, warnings};
 use crate::node_pools::seeded;
-use crate::objects::Objects;
+use crate::objects::{Objects, merged};
 
 const NAMESPACE: &str = "kube-system";
 const NOTHING: [&str; 0] = [];
 
 fn now() -> Timestamp {
     "2027-01-01T00:00:00Z".parse().unwrap()
-}
-
-fn merged(mut value: Value, patch: Value) -> Value {
-    merge_patch(&mut value, &patch);
-    value
 }
 
 fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {

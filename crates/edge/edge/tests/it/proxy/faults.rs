@@ -103,12 +103,7 @@ async fn watches_stay_unbroken_and_ordered_through_cuts_outages_and_dying_leader
         let metadata =
             json!({"name": "leader-hub-site", "labels": {"openyurt.io/configmap-name": "leader-hub-site"}});
         let data = json!({"leaders": "edge-1/10.0.0.1", "pool-scoped-metadata": "/v1/secrets", "enable-leader-election": "true"});
-        world
-            .create(
-                "/api/v1/namespaces/kube-system/configmaps",
-                json!({"metadata": metadata, "data": data}),
-            )
-            .await;
+        world.system_config_map(metadata, data).await;
         let (path, nodes) = (
             "/api/v1/namespaces/default/secrets",
             [world.node(1).await, world.node(2).await],

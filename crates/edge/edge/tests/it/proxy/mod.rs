@@ -235,6 +235,12 @@ impl World {
         .await
     }
 
+    async fn system_config_map(&self, metadata: Value, data: Value) {
+        let path = "/api/v1/namespaces/kube-system/configmaps";
+        self.create(path, json!({"metadata": metadata, "data": data}))
+            .await;
+    }
+
     async fn service(&self, name: &str, annotations: Value) -> Value {
         let service = json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"ports": [{"name": "https", "port": 443}]}});
         self.create("/api/v1/namespaces/default/services", service).await

@@ -83,12 +83,7 @@ async fn site(members: &str) -> (Arc<World>, Node, Node) {
     let metadata =
         json!({"name": "leader-hub-site", "labels": {"openyurt.io/configmap-name": "leader-hub-site"}});
     let data = json!({"members": members, "pool-scoped-metadata": "discovery.k8s.io/v1/endpointslices"});
-    world
-        .create(
-            "/api/v1/namespaces/kube-system/configmaps",
-            json!({"metadata": metadata, "data": data}),
-        )
-        .await;
+    world.system_config_map(metadata, data).await;
     for (number, ip) in (1..).zip(STORED.split(' ')) {
         world.pod(&format!("p{number}"), &format!("edge-{number}")).await;
         world.send(status(number, ip)).await.ok();

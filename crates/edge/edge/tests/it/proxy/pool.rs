@@ -13,12 +13,7 @@ async fn led_by(leaders: u8) -> Arc<World> {
     let metadata =
         json!({"name": "leader-hub-site", "labels": {"openyurt.io/configmap-name": "leader-hub-site"}});
     let data = json!({"leaders": leaders.join(","), "pool-scoped-metadata": "/v1/services", "enable-leader-election": "true"});
-    world
-        .create(
-            "/api/v1/namespaces/kube-system/configmaps",
-            json!({"metadata": metadata, "data": data}),
-        )
-        .await;
+    world.system_config_map(metadata, data).await;
     world.service("first", json!({})).await;
     world
 }
