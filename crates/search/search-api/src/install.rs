@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{CLUSTER_GROUP, MANAGED_CLUSTERS, NAMESPACE, crds, rbac};
+use crate::{CLUSTER_GROUP, MANAGED_CLUSTERS, NAMESPACE, TEAMS, crds, rbac};
 
 /// The name of the ServiceAccount, the Service and the Deployment.
 pub const NAME: &str = "tombolo-search";
@@ -80,6 +80,7 @@ pub fn roles() -> Vec<Value> {
             API_SERVICE,
             &["get", "patch"],
         ),
+        rule(&TEAMS.group, &["teams"], &["list"]),
         // Members of the fleet are reached through the hub's proxy, with the token that their agents publish.
         rule(&MANAGED_CLUSTERS.group, &["managedclusters"], &["get", "list"]),
         rule("", &["namespaces"], &["get"]),

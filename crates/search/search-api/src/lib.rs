@@ -53,6 +53,8 @@ pub const MANAGED_CLUSTERS: ApiResource = ApiResource::namespaced(
     "managedclusters",
     "ManagedCluster",
 );
+/// The fleet's Teams, which search reads as untyped JSON.
+pub const TEAMS: ApiResource = ApiResource::cluster("apps.tombolo.io", "v1alpha1", "teams", "Team");
 
 /// With the value `false` on a ManagedCluster, it is not imported automatically.
 pub const IMPORT_LABEL: &str = "search.tombolo.io/import";

@@ -2,6 +2,7 @@
 //!
 //! A member of the fleet needs `get` on its `sockets/proxy`. With `--authorize-objects` a query also needs `list` on
 //! `RESOURCE.GROUP` in the API group `search.tombolo.io`, where the resource name is the cluster.
+//! A caller whom only the role of Teams lets in sees its Teams' namespaces in their clusters instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -10,12 +11,17 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use extension::delegated::AccessReviewer;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use machinery::{ApiError, Reason};
+use machinery::json::items;
+use machinery::selector::LabelSelector;
+use machinery::{ApiError, Reason, meta};
 use query::{Grant, Query, ResourceFilter};
-use rest::UserInfo;
-use rest::authz::Attributes;
+use rest::authz::{Attributes, Target};
+use rest::{RequestInfo, UserInfo};
+use search_api::{MANAGED_CLUSTERS, TEAMS};
+use serde_json::Value;
 use tokio::time::Instant;
 
+use super::Server;
 use super::directory::{Cluster, Directory};
 use crate::sync::select::qualified;
 
@@ -26,6 +32,137 @@ const CACHE_ENTRIES: usize = 100_000;
 /// Decisions about single clusters that one query may need.
 const REVIEW_LIMIT: usize = 20_000;
 const CONCURRENCY: usize = 16;
+/// A resource name in the rule that lets Teams' members and viewers in, by which search recognizes that rule.
+const TEAM_MARKER: &str = "own-teams";
+
+pub(super) struct Caller {
+    pub(super) user: UserInfo,
+    /// Sees only what its Teams have.
+    pub(super) is_confined: bool,
+}
+
+/// What a caller sees of the clusters in its [`Directory`].
+pub(super) enum View {
+    /// Those are all that there may be.
+    AllClusters,
+    SomeClusters,
+    /// One grant for each of its Teams.
+    Teams(Vec<Grant>),
+}
+
+impl Server {
+    /// Teams and labels are read for each request, so that a change takes effect at once.
+    pub(super) async fn view(&self, caller: &Caller) -> Result<(Directory, View), ApiError> {
+        let user = &caller.user;
+        if !caller.is_confined {
+            return self.access.visible(user, self.clusters.list()).await;
+        }
+        let mut teams = self.list_on_host(&TEAMS).await?;
+        teams.retain(|team| {
+            !meta::is_deleting(team) && (is_among(user, team, "members") || is_among(user, team, "viewers"))
+        });
+        if teams.is_empty() {
+            let text = format!("User {:?} is neither a member nor a viewer of a Team", user.name);
+            return Err(ApiError::new(Reason::Forbidden, text));
+        }
+        let managed = self.list_on_host(&MANAGED_CLUSTERS).await?;
+        let mut directory = Directory(self.clusters.list());
+        let grants: Vec<Grant> = teams
+            .iter()
+            .filter_map(|team| team_grant(user, team, &managed, &directory))
+            .collect();
+        directory
+            .0
+            .retain(|it| grants.iter().any(|grant| grant.clusters.contains(&it.name)));
+        Ok((directory, View::Teams(grants)))
+    }
+}
+
+fn is_among(user: &UserInfo, team: &Value, subjects: &str) -> bool {
+    items(&team["spec"][subjects]).any(|subject| {
+        match ["kind", "namespace", "name"].map(|field| subject[field].as_str()) {
+            [Some("User"), _, Some(name)] => user.name == name,
+            [Some("Group"), _, Some(name)] => user.is_in_group(name),
+            [Some("ServiceAccount"), Some(namespace), Some(name)] => {
+                user.name == format!("system:serviceaccount:{namespace}:{name}")
+            }
+            _ => false,
+        }
+    })
+}
+
+/// A ManagedCluster's label as the fleet reads it: a member can write its identity labels, but not these fields.
+fn cluster_label<'a>(cluster: &'a Value, key: &str) -> Option<&'a str> {
+    match key {
+        "clusters.clusternet.io/cluster-id" => cluster["spec"]["clusterId"].as_str(),
+        "clusters.clusternet.io/cluster-name" => Some(meta::name(cluster)),
+        _ => meta::label(cluster, key),
+    }
+}
+
+/// Nothing for a Team without a valid selector.
+fn team_grant(user: &UserInfo, team: &Value, managed: &[Value], all: &Directory) -> Option<Grant> {
+    let selector = team["spec"].get("clusterSelector").filter(|it| it.is_object())?;
+    let selector = LabelSelector::from_value(selector).ok()?;
+    let selected: BTreeSet<_> = managed
+        .iter()
+        .filter(|it| selector.matches(|key| cluster_label(it, key)))
+        .map(|it| [meta::namespace(it), meta::name(it)])
+        .collect();
+    let clusters = all.0.iter().filter(|it| selected.contains(&it.member_key()));
+    let mut resources = Vec::new();
+    // Kubernetes' `view` role has no Secrets either.
+    if !is_among(user, team, "members") {
+        let readable = all
+            .resources()
+            .into_keys()
+            .filter(|it| qualified(&it.resource, &it.group) != "secrets");
+        resources.extend(readable.map(ResourceFilter::from));
+        // An empty list would allow every resource.
+        resources.first()?;
+    }
+    // The status lacks those that belong to another Team, and has none if the Team is invalid.
+    let is_owned = |name: &&Value| items(&team["status"]["namespaces"]).any(|it| it == *name);
+    let namespaces = items(&team["spec"]["namespaces"])
+        .filter(is_owned)
+        .filter_map(Value::as_str);
+    Some(Grant {
+        clusters: clusters.map(|it| it.name.clone()).collect(),
+        resources,
+        namespaces: Some(namespaces.map(str::to_owned).collect()),
+    })
+}
+
+/// Refuses a query for what none of the caller's Teams may read, whose empty answer would mislead.
+pub(super) fn check_teams(grants: &[Grant], directory: &Directory, query: &Query) -> Result<(), ApiError> {
+    let own: BTreeSet<&str> = grants
+        .iter()
+        .flat_map(|it| it.namespaces.iter().flatten())
+        .map(String::as_str)
+        .collect();
+    let mut asked = directory.resources();
+    asked.retain(|gvr, _| query.includes_resource(gvr));
+    let is_readable = asked.iter().any(|(gvr, it)| {
+        it.namespaced
+            && grants
+                .iter()
+                .any(|grant| ResourceFilter::any(&grant.resources, gvr))
+    });
+    if (asked.is_empty() || is_readable)
+        && query
+            .named_namespaces()
+            .iter()
+            .flatten()
+            .all(|it| own.contains(it))
+    {
+        return Ok(());
+    }
+    let text = format!(
+        "your Teams can search only objects in the namespaces {:?}, and their viewers no Secrets",
+        Vec::from_iter(own)
+    );
+    Err(ApiError::new(Reason::Forbidden, text))
+}
 
 pub(super) struct Access {
     reviewer: Arc<dyn AccessReviewer>,
@@ -50,17 +187,53 @@ impl Access {
     }
 
     pub(super) async fn allows(&self, user: &UserInfo, attributes: Attributes) -> Result<bool, ApiError> {
+        self.decide(user, format!("{attributes:?}"), self.review(user, &attributes))
+            .await
+    }
+
+    async fn review(&self, user: &UserInfo, attributes: &Attributes) -> Result<bool, ApiError> {
+        Ok(self.reviewer.review(user, attributes).await?.is_allowed())
+    }
+
+    /// Confines a user unless a rule other than that of Teams allows the request.
+    pub(super) async fn caller(&self, user: UserInfo, request: &RequestInfo) -> Result<Caller, ApiError> {
+        let asked = Attributes::from_request(request);
+        let [unnamed, marked] = ["", TEAM_MARKER].map(|other| {
+            let mut attributes = asked.clone();
+            if let Target::Resource { name, .. } = &mut attributes.target {
+                *name = other.into();
+            }
+            attributes
+        });
+        // The request is reviewed again, because a Team's binding may have been removed since it let the user in.
+        let has_other_rule = async {
+            Ok(self.review(&user, &unnamed).await?
+                || !self.review(&user, &marked).await? && self.review(&user, &asked).await?)
+        };
+        let is_confined = !self
+            .decide(&user, format!("unconfined {asked:?}"), has_other_rule)
+            .await?;
+        Ok(Caller { user, is_confined })
+    }
+
+    /// The remembered answer to a question, or else a new one.
+    async fn decide(
+        &self,
+        user: &UserInfo,
+        question: String,
+        answer: impl Future<Output = Result<bool, ApiError>>,
+    ) -> Result<bool, ApiError> {
         if user.is_in_group(rest::user::MASTERS) {
             return Ok(true);
         }
         let key = rest::document::etag(&format!(
-            "{:?} {:?} {:?} {attributes:?}",
+            "{:?} {:?} {:?} {question}",
             user.name, user.groups, user.extra
         ));
         if let Some(allowed) = self.remembered(|decisions| decisions.get(&key).copied()) {
             return Ok(allowed);
         }
-        let allowed = self.reviewer.review(user, &attributes).await?.is_allowed();
+        let allowed = answer.await?;
         self.remembered(|decisions| decisions.insert(key, allowed));
         Ok(allowed)
     }
@@ -83,20 +256,23 @@ impl Access {
         Ok(allowed.into_iter().flatten().collect())
     }
 
-    /// The clusters that a user can see, and whether that is any cluster there may be.
+    /// The clusters that an unconfined user can see.
     pub(super) async fn visible(
         &self,
         user: &UserInfo,
         clusters: Vec<Arc<Cluster>>,
-    ) -> Result<(Directory, bool), ApiError> {
+    ) -> Result<(Directory, View), ApiError> {
         let proxy = |id: &str| Attributes::resource("get", "proxies.clusternet.io", "sockets/proxy", "", id);
         if self.allows(user, proxy("")).await? {
-            return Ok((Directory(clusters), true));
+            return Ok((Directory(clusters), View::AllClusters));
         }
         let asked = clusters
             .into_iter()
             .map(|cluster| (cluster.clone(), cluster.member_id.as_deref().map(proxy)));
-        Ok((Directory(self.filter(user, asked.collect()).await?), false))
+        Ok((
+            Directory(self.filter(user, asked.collect()).await?),
+            View::SomeClusters,
+        ))
     }
 
     pub(super) async fn lists_everything(&self, user: &UserInfo) -> Result<bool, ApiError> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kubeio::ListOptions;
 use machinery::schema::Schema;
-use machinery::{ApiError, Reason, meta};
+use machinery::{ApiError, ApiResource, Reason, meta};
 use query::{Clause, Filter, Period, Query, ResourceFilter, Test};
 use rest::kinds::Kind;
 use rest::resource::builtin;
@@ -20,6 +20,14 @@ const SAMPLES: usize = 50;
 const CRD_READS: usize = 64;
 
 impl Server {
+    pub(super) async fn list_on_host(&self, resource: &ApiResource) -> Result<Vec<Value>, ApiError> {
+        let listed = self.host.list_all(resource, None, &ListOptions::default()).await;
+        listed.map(|it| it.items).map_err(|error| {
+            let text = format!("cannot read {}s: {}", resource.kind, runtime::Chain(&error));
+            ApiError::new(Reason::ServiceUnavailable, text)
+        })
+    }
+
     /// The labels of each PediaCluster, over those of its ManagedCluster; nothing unless the request selects by them.
     pub(super) async fn cluster_labels(
         &self,
@@ -31,25 +39,14 @@ impl Server {
         }
         let mut members = Vec::new();
         if directory.0.iter().any(|cluster| cluster.member.is_object()) {
-            let listed = self
-                .host
-                .list_all(&MANAGED_CLUSTERS, None, &ListOptions::default())
-                .await;
-            let failed = |error| {
-                let text = format!(
-                    "cannot read the labels of ManagedClusters: {}",
-                    runtime::Chain(&error)
-                );
-                ApiError::new(Reason::ServiceUnavailable, text)
-            };
-            members = listed.map_err(failed)?.items;
+            members = self.list_on_host(&MANAGED_CLUSTERS).await?;
         }
         let members: BTreeMap<_, _> = members
             .iter()
             .map(|it| ([meta::namespace(it), meta::name(it)], &it["metadata"]["labels"]))
             .collect();
         let labelled = directory.0.iter().map(|cluster| {
-            let key = ["namespace", "name"].map(|field| cluster.member[field].as_str().unwrap_or_default());
+            let key = cluster.member_key();
             let maps = members.get(&key).copied().into_iter().chain([&cluster.labels]);
             let labels = maps.filter_map(Value::as_object).flat_map(Clone::clone);
             (cluster.name.clone(), Value::Object(labels.collect()))

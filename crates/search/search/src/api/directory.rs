@@ -95,6 +95,11 @@ impl Cluster {
         }
     }
 
+    /// The namespace and name of its ManagedCluster; empty if it is no member of the fleet.
+    pub(super) fn member_key(&self) -> [&str; 2] {
+        ["namespace", "name"].map(|field| self.member[field].as_str().unwrap_or_default())
+    }
+
     /// Whether it may have objects of a resource that it does not synchronize.
     pub(super) fn may_serve(&self, group: &str, resource: &str) -> bool {
         let names = [qualified(resource, group), qualified("*", group), "*".to_owned()];

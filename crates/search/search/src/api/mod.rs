@@ -39,7 +39,7 @@ use rest::{Body, GroupHandler, RequestInfo, UserInfo, respond};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
-use self::access::Access;
+use self::access::{Access, Caller, View};
 pub(crate) use self::convert::converted_versions;
 use self::coverage::Coverage;
 use self::directory::{Cluster, Directory};
@@ -82,7 +82,7 @@ impl fmt::Debug for Api {
 /// One authorized query.
 struct Call {
     api: Arc<Server>,
-    user: UserInfo,
+    caller: Caller,
     directory: Directory,
     query: Query,
     /// The resource of the request's path, to whose version objects are converted.
@@ -268,15 +268,20 @@ impl Server {
         tokio::time::timeout(START_TIMEOUT, self.clusters.ready())
             .await
             .map_err(starting)?;
+        let caller = self.access.caller(user, info).await?;
         if let Some((Some(cluster), path)) = route(&info.path).filter(|_| info.resource == "resources")
             && let Some(target) = forward::target(&request, path, &self.config.forwarding)
         {
-            return self.forward(cluster, &target, &user, request, body).await;
+            if caller.is_confined {
+                let text = "search does not forward requests for Teams: use `tombolo kubeconfig CLUSTER`";
+                return Err(ApiError::new(Reason::Forbidden, text));
+            }
+            return self.forward(cluster, &target, &caller.user, request, body).await;
         }
         if let Some((cluster, path)) = route(&info.path).filter(|_| info.resource == "resources")
             && let Some(review) = review::Review::of(&request.method, path)
         {
-            return self.review(review, cluster, &user, &request, body).await;
+            return self.review(review, cluster, &caller, &request, body).await;
         }
         if request.method != Method::GET {
             return Err(no_such_verb());
@@ -284,7 +289,7 @@ impl Server {
         let parameters = rest::query::Query::parse(request.uri.query().unwrap_or_default());
         match (info.resource.as_str(), info.name.as_str()) {
             ("resources", _) => {
-                self.resources(&info.path, &parameters, user, request.headers)
+                self.resources(&info.path, &parameters, caller, request.headers)
                     .await
             }
             ("collectionresources", "") if info.verb == "watch" => Err(no_such_verb()),
@@ -293,7 +298,7 @@ impl Server {
                 Ok(encode(accepted, &collections::index(accepted), &request.headers))
             }
             ("collectionresources", name) if info.subresource.is_empty() => {
-                self.collection(name, &parameters, user, request.headers).await
+                self.collection(name, &parameters, caller, request.headers).await
             }
             _ => Err(no_such_path()),
         }
@@ -303,12 +308,12 @@ impl Server {
         self: &Arc<Self>,
         path: &str,
         parameters: &rest::query::Query,
-        user: UserInfo,
+        caller: Caller,
         headers: HeaderMap,
     ) -> Result<Response<Body>, ApiError> {
         let (cluster, path) = route(path).ok_or_else(no_such_path)?;
         history::refuse(parameters, self.env.now())?;
-        let (mut directory, sees_all) = self.access.visible(&user, self.clusters.list()).await?;
+        let (mut directory, view) = self.view(&caller).await?;
         if let Some(name) = cluster {
             directory.0.retain(|cluster| cluster.name == name);
             directory.0.first().ok_or_else(|| unknown_cluster(name))?;
@@ -355,7 +360,7 @@ impl Server {
         let presenter = presenter.with_first_column("Cluster", cluster_of);
         let (call, mut coverage) = Call {
             api: self.clone(),
-            user,
+            caller,
             directory,
             query,
             served: Some(gvr.clone()),
@@ -363,7 +368,7 @@ impl Server {
             accepted,
             headers,
         }
-        .authorize(sees_all)
+        .authorize(view)
         .await?;
         coverage.warnings.extend(call.skipped_tags(None).await?);
         let mut response = match (info.name.as_str(), cluster) {
@@ -395,11 +400,11 @@ impl Server {
         self: &Arc<Self>,
         name: &str,
         parameters: &rest::query::Query,
-        user: UserInfo,
+        caller: Caller,
         headers: HeaderMap,
     ) -> Result<Response<Body>, ApiError> {
         let resources = collections::resources(name, parameters.pairs())?;
-        let (directory, sees_all) = self.access.visible(&user, self.clusters.list()).await?;
+        let (directory, view) = self.view(&caller).await?;
         let mut query = self.parse(parameters.pairs(), &directory, None, None).await?;
         let accepted = accepted(&headers, false)?;
         query.resources = resources;
@@ -408,7 +413,7 @@ impl Server {
         let period = Period::parse(parameters.pairs(), self.env.now())?;
         let (mut call, mut coverage) = Call {
             api: self.clone(),
-            user,
+            caller,
             directory,
             query,
             served,
@@ -416,7 +421,7 @@ impl Server {
             accepted,
             headers,
         }
-        .authorize(sees_all)
+        .authorize(view)
         .await?;
         let is_list = period.is_none() && call.served.is_none() && !parameters.is_on("watch");
         // Plain collections return every stored version, as in Clusterpedia.
@@ -490,7 +495,7 @@ impl Server {
 
 impl Call {
     /// Confines the query to what the user may see; returns what its answer covers.
-    async fn authorize(mut self, sees_all: bool) -> Result<(Self, Coverage), ApiError> {
+    async fn authorize(mut self, view: View) -> Result<(Self, Coverage), ApiError> {
         let named = self.query.named_clusters();
         let unknown: Vec<&str> = named
             .iter()
@@ -502,7 +507,7 @@ impl Call {
         }
         let mut warnings: Vec<String> = unknown.iter().map(|name| unknown_cluster(name).message).collect();
         let unknown: Vec<String> = unknown.into_iter().map(str::to_owned).collect();
-        self.query.grants = self.grants(&self.directory, sees_all).await?;
+        self.query.grants = self.grants(&self.directory, view).await?;
         self.check_fields().await?;
         self.granted.clone_from(&self.query.grants);
         let mut coverage = coverage::of(&self.directory, &self.query, self.served.as_ref());
@@ -523,11 +528,21 @@ impl Call {
         Ok((self, coverage))
     }
 
-    async fn grants(&self, directory: &Directory, sees_all: bool) -> Result<Option<Vec<Grant>>, ApiError> {
+    async fn grants(&self, directory: &Directory, view: View) -> Result<Option<Vec<Grant>>, ApiError> {
         let mut query = self.query.clone();
         query.grants = None;
+        if let View::Teams(mut grants) = view {
+            for grant in &mut grants {
+                grant.clusters.retain(|name| query.includes_cluster(name));
+            }
+            return access::check_teams(&grants, directory, &query).map(|()| Some(grants));
+        }
         if self.api.config.authorize_objects
-            && let Some(grants) = self.api.access.grants(&self.user, directory, &query).await?
+            && let Some(grants) = self
+                .api
+                .access
+                .grants(&self.caller.user, directory, &query)
+                .await?
         {
             return Ok(Some(grants));
         }
@@ -536,7 +551,7 @@ impl Call {
             .iter()
             .map(|cluster| cluster.name.clone())
             .filter(|name| query.includes_cluster(name));
-        Ok((!sees_all).then(|| {
+        Ok(matches!(view, View::SomeClusters).then(|| {
             vec![Grant {
                 clusters: clusters.collect(),
                 ..Grant::default()
@@ -546,13 +561,9 @@ impl Call {
 
     /// Whether the user would be granted something else now, or other versions would be read.
     async fn is_outdated(&self) -> Result<bool, ApiError> {
-        let (directory, sees_all) = self
-            .api
-            .access
-            .visible(&self.user, self.api.clusters.list())
-            .await?;
+        let (directory, view) = self.api.view(&self.caller).await?;
         let mut query = self.query.clone();
-        query.grants = self.grants(&directory, sees_all).await?;
+        query.grants = self.grants(&directory, view).await?;
         if let Some(gvr) = &self.served {
             directory.read_sources(&mut query, gvr);
         }

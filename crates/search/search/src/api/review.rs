@@ -11,6 +11,7 @@ use rest::decode::{BodyFormat, decode};
 use rest::{Body, RequestInfo, UserInfo, respond};
 use serde_json::{Value, json};
 
+use super::access::{Caller, View, check_teams};
 use super::directory::Directory;
 use super::{API_VERSION, Server, unknown_cluster};
 use crate::sync::select::qualified;
@@ -44,6 +45,7 @@ struct Reviewer<'a> {
     user: &'a UserInfo,
     cluster: Option<&'a str>,
     directory: Directory,
+    view: View,
 }
 
 impl Server {
@@ -51,17 +53,18 @@ impl Server {
         &self,
         review: Review,
         cluster: Option<&str>,
-        user: &UserInfo,
+        caller: &Caller,
         request: &Parts,
         body: Body,
     ) -> Result<Response<Body>, ApiError> {
+        let user = &caller.user;
         let content_type = request
             .headers
             .get(header::CONTENT_TYPE)
             .and_then(|it| it.to_str().ok());
         let format = BodyFormat::from_content_type(content_type.unwrap_or_default())?;
         let (asked, _) = decode(format, &rest::read_body(body, &user.name).await?)?;
-        let (mut directory, _) = self.access.visible(user, self.clusters.list()).await?;
+        let (mut directory, view) = self.view(caller).await?;
         if let Some(name) = cluster {
             directory.0.retain(|cluster| cluster.name == name);
             directory.0.first().ok_or_else(|| unknown_cluster(name))?;
@@ -71,6 +74,7 @@ impl Server {
             user,
             cluster,
             directory,
+            view,
         };
         let spec = &asked["spec"];
         let (kind, status) = match review {
@@ -118,7 +122,11 @@ impl Reviewer<'_> {
         if !subresource.is_empty() {
             let forwarding = &self.api.config.forwarding;
             let name = format!("{resource}/{subresource}");
-            if self.cluster.is_none() || !group.is_empty() || !forwarding.subresources.contains(&&*name) {
+            if self.cluster.is_none()
+                || matches!(self.view, View::Teams(_))
+                || !group.is_empty()
+                || !forwarding.subresources.contains(&&*name)
+            {
                 return Ok(Some(format!("search does not forward {name}")));
             }
         } else if !READ_VERBS.contains(&verb) {
@@ -140,7 +148,7 @@ impl Reviewer<'_> {
         self.denial(outer_verb, gvr, namespace).await
     }
 
-    /// Why RBAC refuses a resource: on `clusterpedia.io`, or with `--authorize-objects`.
+    /// Why RBAC refuses a resource: on `clusterpedia.io`, by the caller's Teams, or with `--authorize-objects`.
     async fn denial(&self, verb: &str, gvr: &Gvr, namespace: &str) -> Result<Option<String>, ApiError> {
         let cluster = self
             .cluster
@@ -161,7 +169,7 @@ impl Reviewer<'_> {
         if !self.api.access.allows(self.user, attributes.clone()).await? {
             return Ok(Some(attributes.forbidden(self.user, "").message));
         }
-        if !self.api.config.authorize_objects {
+        if !self.api.config.authorize_objects && !matches!(self.view, View::Teams(_)) {
             return Ok(None);
         }
         let namespace = Some(namespace).filter(|it| !it.is_empty());
@@ -172,6 +180,11 @@ impl Reviewer<'_> {
                 .parse(&[], &self.directory, self.cluster, namespace)
                 .await?
         };
+        if let View::Teams(grants) = &self.view {
+            return Ok(check_teams(grants, &self.directory, &query)
+                .err()
+                .map(|error| error.message));
+        }
         match self.api.access.grants(self.user, &self.directory, &query).await {
             Ok(_) => Ok(None),
             Err(error) if error.reason == Reason::Forbidden => Ok(Some(error.message)),

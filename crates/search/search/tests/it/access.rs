@@ -68,7 +68,13 @@ async fn a_member_of_the_fleet_is_hidden_from_users_who_may_not_reach_it() {
         )
         .await
         .unwrap();
-    host.serve(Rules(vec![["visitor", "get", "sockets/proxy", "", "id-b"]]));
+    host.serve(Rules::searching(vec![[
+        "visitor",
+        "get",
+        "sockets/proxy",
+        "",
+        "id-b",
+    ]]));
     assert_eq!(
         get(&host, "visitor", ALL).await.names(),
         "a/db/only a/web/same b/web/same"
@@ -93,7 +99,7 @@ async fn a_member_of_the_fleet_is_hidden_from_users_who_may_not_reach_it() {
 async fn objects_are_authorized_by_cluster_namespace_and_resource() {
     let (mut host, ..) = two_members().await;
     host.config.authorize_objects = true;
-    host.serve(Rules(vec![
+    host.serve(Rules::searching(vec![
         ["team", "list", "configmaps", "web", ""],
         ["site", "list", "configmaps", "", "a"],
     ]));

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::fleet::{API, CRDS, Fault, Host, Member, Rules, ask, eventually, two_members};
 
 /// The status of a review that a user creates below `resources` and `scope`.
-async fn review(host: &Host, user: &str, scope: &str, resource: &str, spec: Value) -> Value {
+pub(crate) async fn review(host: &Host, user: &str, scope: &str, resource: &str, spec: Value) -> Value {
     let user = UserInfo {
         name: user.to_owned(),
         ..UserInfo::default()
@@ -36,6 +36,7 @@ async fn a_review_says_what_search_would_allow() {
         ["admin", "", "", "", ""],
         ["team", "get", "", "", ""],
         ["team", "list", "configmaps", "web", "a"],
+        ["", "create", "", "", ""],
         ["outsider", "list", "", "", ""],
     ]));
     for (user, scope, question, denial) in [

@@ -197,6 +197,14 @@ impl rest::listen::Handle for Member {
 /// Allows what is listed as `user verb resource/subresource namespace name`; an empty name or namespace allows any.
 pub(crate) struct Rules(pub(crate) Vec<[&'static str; 5]>);
 
+impl Rules {
+    /// These, and for everybody the paths of search by name.
+    pub(crate) fn searching(mut rules: Vec<[&'static str; 5]>) -> Self {
+        rules.extend(["any", "api", "clusters"].map(|name| ["", "get", "", "", name]));
+        Self(rules)
+    }
+}
+
 impl AccessReviewer for Rules {
     fn review<'a>(
         &'a self,

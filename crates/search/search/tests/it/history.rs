@@ -101,7 +101,7 @@ async fn changes_are_listed_with_what_is_known_of_their_time() {
     await_changes(&host, &path, &format!("{replayed}, Recreated b/web/same late")).await;
 
     host.config.authorize_objects = true;
-    host.serve(Rules(vec![["team", "list", "configmaps", "db", ""]]));
+    host.serve(Rules::searching(vec![["team", "list", "configmaps", "db", ""]]));
     let team = get(&host, "team", &format!("{path}&namespaces=web,db")).await;
     assert_eq!(changes(&team), "Deleted a/db/only", "{team:?}");
     assert_eq!(get(&host, "stranger", &path).await.code, 403);

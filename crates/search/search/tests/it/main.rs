@@ -11,4 +11,5 @@ mod forward;
 mod history;
 mod queries;
 mod sync;
+mod teams;
 mod watch;

@@ -1,0 +1,178 @@
+//! What the members and viewers of a Team see.
+
+use std::time::Duration;
+
+use kubeio::{Client, ResponseFormat, WatchEvent};
+use machinery::ApiResource;
+use rest::UserInfo;
+use search_api::{MANAGED_CLUSTERS, PEDIA_CLUSTERS, TEAMS};
+use serde_json::json;
+
+use crate::access::get;
+use crate::clients::review;
+use crate::fleet::{API, CRDS, Host, Rules, key, two_members};
+
+const ALL: &str = "resources/api/v1/configmaps";
+const FIND: &str = "collectionresources/any?groups=*";
+const OWN: &str = "a/web/key a/web/same";
+const ROBOT: &str = "system:serviceaccount:web:robot";
+
+/// The Team `shop` owns `web` in `a`, and only asks for `db`. `b` is a member with other labels, and `c` is no member.
+async fn hub() -> Host {
+    let (mut host, a, b) = two_members().await;
+    host.import("c", &b).await;
+    let secrets = ApiResource::namespaced("", "v1", "secrets", "Secret");
+    a.plane()
+        .create(&secrets, Some("web"), &json!({"metadata": {"name": "key"}}))
+        .await;
+    let patch = json!({"spec": {"syncResources": [{"group": "", "resources": ["configmaps", "namespaces", "secrets"]}]}});
+    host.plane.patch(&PEDIA_CLUSTERS, None, "a", &patch).await;
+    host.await_names("resources/api/v1/secrets", "a/web/key").await;
+    a.put("db", "only", "changed").await;
+    a.put("web", "same", "changed").await;
+    host.await_names(
+        &format!("{ALL}?labelSelector=tier=changed"),
+        "a/db/only a/web/same",
+    )
+    .await;
+    host.stop_sync().await;
+    for (it, scope) in [(TEAMS, "Cluster"), (MANAGED_CLUSTERS, "Namespaced")] {
+        let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let crd = json!({"metadata": {"name": format!("{}.{}", it.plural, it.group)}, "spec": {
+            "group": it.group, "scope": scope, "names": {"plural": it.plural, "kind": it.kind},
+            "versions": [{"name": it.version, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+        }});
+        host.plane.create(&CRDS, None, &crd).await;
+    }
+    host.plane.create_namespaces(&["fleet"]).await;
+    for name in ["a", "b"] {
+        let managed = json!({"metadata": {"name": name, "labels": {"site": name}}});
+        host.plane
+            .create(&MANAGED_CLUSTERS, Some("fleet"), &managed)
+            .await;
+        let patch = json!({"spec": {"managedCluster": {"namespace": "fleet", "name": name}}});
+        host.plane.patch(&PEDIA_CLUSTERS, None, name, &patch).await;
+    }
+    let user = |name| json!({"kind": "User", "name": name});
+    let robot = json!({"kind": "ServiceAccount", "namespace": "web", "name": "robot"});
+    let team = json!({"metadata": {"name": "shop"}, "status": {"namespaces": ["web"]}, "spec": {
+        "namespaces": ["web", "db"], "clusterSelector": {"matchLabels": {"site": "a"}},
+        "members": [user("member"), user("admin"), robot], "viewers": [user("viewer"), {"kind": "Group", "name": "support"}],
+    }});
+    host.plane.create(&TEAMS, None, &team).await;
+    host.config.gates = search::Gates::parse("AllowProxyRequestToClusters=true").unwrap();
+    host
+}
+
+fn rules() -> Rules {
+    let mut rules = vec![
+        ["admin", "", "", "", ""],
+        ["member", "get", "sockets/proxy", "", ""],
+    ];
+    for user in ["member", "viewer", "former", ROBOT] {
+        rules.extend(["own-teams", "any", "api", "apis", "clusters"].map(|name| [user, "", "", "", name]));
+    }
+    Rules(rules)
+}
+
+#[tokio::test]
+async fn a_team_sees_its_namespaces_in_its_clusters() {
+    let mut host = hub().await;
+    for authorize_objects in [false, true] {
+        host.config.authorize_objects = authorize_objects;
+        host.serve(rules());
+        for (user, path, code, names) in [
+            ("admin", ALL, 200, "a/db/only a/web/same b/web/same c/web/same"),
+            ("member", ALL, 200, "a/web/same"),
+            ("member", FIND, 200, OWN),
+            (ROBOT, FIND, 200, OWN),
+            ("viewer", FIND, 200, "a/web/same"),
+            (
+                "viewer",
+                "resources/clusters/a/api/v1/namespaces/web/secrets/key",
+                403,
+                "",
+            ),
+            ("former", FIND, 403, ""),
+            ("unbound", FIND, 403, ""),
+            ("member", "resources/api/v1/namespaces", 403, ""),
+            (
+                "member",
+                "resources/clusters/a/api/v1/namespaces/db/configmaps/only",
+                403,
+                "",
+            ),
+            ("member", "resources/clusters/b/api", 400, ""),
+            ("member", "resources/clusters/c/api", 400, ""),
+            ("member", &format!("{FIND}&q=ns:d*"), 200, ""),
+            (
+                "member",
+                "resources/clusters/a/api/v1/configmaps?labelSelector=search.clusterpedia.io/forward",
+                403,
+                "",
+            ),
+        ] {
+            let answer = get(&host, user, path).await;
+            assert_eq!(
+                (answer.code, &*answer.names()),
+                (code, names),
+                "{user} {path}: {answer:?}"
+            );
+        }
+    }
+    for more in ["countBy=cluster,name", "changedSince=1h", "compare=true"] {
+        let answer = get(&host, "member", &format!("{FIND}&q=kind:cm&{more}")).await;
+        let has = |name| answer.body.to_string().contains(&format!("{name:?}"));
+        assert!(
+            has("same") && !["only", "b", "c"].into_iter().any(has),
+            "{answer:?}"
+        );
+    }
+    for (namespace, allowed) in [("web", true), ("db", false)] {
+        let spec =
+            json!({"resourceAttributes": {"verb": "list", "resource": "configmaps", "namespace": namespace}});
+        assert_eq!(
+            review(&host, "member", "", "selfsubjectaccessreviews", spec).await["allowed"],
+            allowed
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_watch_is_confined_and_a_changed_team_applies_at_once() {
+    let host = hub().await;
+    host.serve(rules());
+    let user = UserInfo {
+        name: "former".into(),
+        groups: vec!["support".into()],
+        ..UserInfo::default()
+    };
+    let client = Client::from_service(host.plane.server.client_service(user));
+    let path = format!("{API}/{ALL}?watch=1&timeoutSeconds=1");
+    let mut events = client
+        .watch_path(&path, ResponseFormat::Objects, Duration::from_mins(1))
+        .await
+        .unwrap();
+    let mut seen = Vec::new();
+    while let Some(Ok(WatchEvent::Added(object))) = events.next().await {
+        seen.push(key(&object));
+    }
+    assert_eq!(seen, ["a/web/same"]);
+    for (spec, names) in [
+        (
+            json!({"clusterSelector": {"matchLabels": {"site": null, "clusters.clusternet.io/cluster-name": "b"}}}),
+            "b/web/same",
+        ),
+        (
+            json!({"clusterSelector": {"matchLabels": null}}),
+            "a/web/same b/web/same",
+        ),
+        (json!({"namespaces": ["db"]}), ""),
+        (json!({"namespaces": ["web"], "members": []}), ""),
+    ] {
+        host.plane
+            .patch(&TEAMS, None, "shop", &json!({"spec": spec}))
+            .await;
+        assert_eq!(get(&host, "member", ALL).await.names(), names);
+    }
+}
