@@ -97,6 +97,8 @@ pub struct Fleet {
     pub children: [ControlPlane; 2],
     /// For files.
     pub folder: tempfile::TempDir,
+    /// More flags for our controllers and agents.
+    pub deployer_flags: Vec<String>,
     /// The first of the parts' ports.
     port: u16,
     gates: String,
@@ -132,6 +134,7 @@ impl Fleet {
             parent,
             children,
             folder: tempfile::tempdir().expect("a temporary folder"),
+            deployer_flags: Vec::new(),
             port: free_ports(),
             gates: gates.to_owned(),
             mode: mode.to_owned(),
@@ -228,6 +231,9 @@ impl Fleet {
     }
 
     fn add_our_flags(&self, part: Part, command: &mut Command) {
+        if matches!(part, Part::Controllers | Part::Agent(_)) {
+            command.args(&self.deployer_flags);
+        }
         match part {
             Part::Hub => {
                 command.args([

@@ -9,7 +9,6 @@ use apiserver::controllers::DISK_FULL_RETRY;
 use clock::Env;
 use hub::Hub;
 use kubeio::Client;
-use kubeio::controller::Metrics;
 use machinery::ApiResource;
 use runtime::{Chain, Supervisor};
 use serde_json::Value;
@@ -104,8 +103,7 @@ pub(crate) fn start_roles(
     plane: &ControlPlane,
     env: &Env,
     excluded: &[Role],
-    queues: &Metrics,
-    helm: &helm::Helm,
+    controllers_config: controllers::Config,
     tasks: &mut Supervisor,
 ) -> Hub {
     let shutdown = tasks.shutdown().clone();
@@ -137,11 +135,6 @@ pub(crate) fn start_roles(
         );
     }
     if !excluded.contains(&Role::Controllers) {
-        let controllers_config = controllers::Config {
-            queue_metrics: queues.clone(),
-            helm: helm.clone(),
-            ..controllers::Config::default()
-        };
         let metrics = controllers_config.metrics.clone();
         plane
             .server

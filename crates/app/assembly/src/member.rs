@@ -69,6 +69,7 @@ pub async fn start_member(
     let rbac = move || {
         member(&MemberOptions {
             allow_all,
+            team_roles: Some(Vec::new()),
             ..MemberOptions::default()
         })
     };

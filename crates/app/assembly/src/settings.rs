@@ -9,6 +9,8 @@ pub struct Settings {
     pub encryption_config: Option<std::path::PathBuf>,
     /// The prefixes of the labels that a member may change on its ManagedCluster.
     pub member_label_prefixes: Vec<String>,
+    /// The controllers' `--admin-namespaces`.
+    pub admin_namespaces: Option<Vec<String>>,
     /// The OpenID Connect provider whose tokens are accepted.
     pub oidc: Option<OidcConfig>,
     /// The audit log.

@@ -344,7 +344,13 @@ async fn start_roles(
         .server
         .metrics()
         .hook(move |text| text.push_str(&metrics.render()));
-    let hub = hub_roles::start_roles(hub_plane, env, &config.without, &queues, &config.helm, roles);
+    let controllers = controllers::Config {
+        queue_metrics: queues.clone(),
+        helm: config.helm.clone(),
+        admin_namespaces: config.settings.admin_namespaces.clone(),
+        ..controllers::Config::default()
+    };
+    let hub = hub_roles::start_roles(hub_plane, env, &config.without, controllers, roles);
     if has_pools {
         pools::start(hub_plane, pools::config(), env, &queues, roles).await?;
         crate::signer::start(hub_plane, env, roles);

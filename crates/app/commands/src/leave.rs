@@ -96,11 +96,15 @@ pub async fn leave(
     )
     .await?;
     let shared = is_namespace_shared(member_client).await?;
-    for object in member_objects(&MemberOptions::default()).iter().rev() {
+    let with_teams = MemberOptions {
+        team_roles: Some(Vec::new()),
+        ..MemberOptions::default()
+    };
+    for object in member_objects(&with_teams).iter().rev() {
         let Some(resource) = resource_of(object) else {
             continue;
         };
-        if shared && meta::kind(object) == "Namespace" {
+        if shared && meta::kind(object) == "Namespace" && meta::name(object) == SYSTEM_NAMESPACE {
             writeln!(out, "Namespace {SYSTEM_NAMESPACE} kept: other components use it")?;
             continue;
         }

@@ -155,6 +155,7 @@ fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::con
     let mut config = ::controllers::Config::default()
         .with_controllers(names)?
         .with_gates(&args.feature_gates)?;
+    config.admin_namespaces.clone_from(&args.teams.admin_namespaces);
     config.workers = usize::from(args.threadiness);
     config.reserved_namespace.clone_from(&args.reserved_namespace);
     config.custom_kinds = args.replica_path.iter().cloned().collect();

@@ -585,6 +585,7 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
     let permissions = MemberOptions {
         allow,
         allow_all: args.allow_all,
+        team_roles: args.teams.then_some(args.team_role),
     };
     let (false, Some(name), Some(hub_url)) = (args.print_rights, args.name, args.parent_url) else {
         return Ok(commands::print_rbac(&permissions, out)?);

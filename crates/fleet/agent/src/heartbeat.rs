@@ -3,7 +3,7 @@
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use api::{clusters, kubernetes, labels};
+use api::{clusters, kubernetes, labels, teams};
 use clock::{Backoff, Env};
 use http::Request;
 use kubeio::{Cache, Client, ListOptions, ObjectKey, Patch};
@@ -68,6 +68,7 @@ impl Heartbeat {
         }
         let mut cidrs = Cidrs::default();
         let mut features = Vec::new();
+        let mut has_teams = false;
         let mut last: Option<(Instant, Value)> = None;
         let mut unauthorized = 0;
         let mut backoff = Backoff::new(Duration::from_secs(1), self.config.collect_interval);
@@ -84,13 +85,28 @@ impl Heartbeat {
             if due {
                 sealing_key::refresh(&self.member, &self.config.namespace, &self.ring, &self.env).await;
             }
+            // Only `join --teams` creates this namespace.
+            if let Ok(found) = self
+                .member
+                .get_opt(&kubernetes::NAMESPACES, None, teams::ACCOUNTS_NAMESPACE)
+                .await
+                && found.is_some() != has_teams
+            {
+                (has_teams, last) = (found.is_some(), None);
+            }
+            let announced = Vec::from_iter(
+                features
+                    .iter()
+                    .copied()
+                    .filter(|it| has_teams || *it != teams::FEATURE),
+            );
             let sample = self.sample().await;
             let changed = last
                 .as_ref()
                 .is_none_or(|(_, key)| *key != sample.fingerprint(&self.config));
             let mut delay = self.config.collect_interval;
             if due || changed {
-                match self.report(&sample, &cidrs, &features).await {
+                match self.report(&sample, &cidrs, &announced).await {
                     Ok(true) => {
                         unauthorized = 0;
                         backoff.reset();

@@ -76,6 +76,7 @@ fn served(resources: &Value) -> Vec<&'static str> {
     let features = [
         (proxies::PAYLOADS, entry::PAYLOAD_REFERENCES),
         (proxies::DEMAND, proxies::DEMAND_FEATURE),
+        (api::teams::AS_CALLER, api::teams::FEATURE),
     ];
     features
         .into_iter()

@@ -31,6 +31,7 @@ pub mod settle;
 pub mod shadow_url;
 pub mod spec_hash;
 pub mod stateful;
+pub mod teams;
 pub mod transitions;
 
 use serde_json::Value;
@@ -55,6 +56,7 @@ pub fn generate_crds() -> Vec<Value> {
         mcs::CRD_SPECS,
         payloads::CRD_SPECS,
         rollouts::CRD_SPECS,
+        teams::CRD_SPECS,
     ]
     .into_iter()
     .flatten()

@@ -29,6 +29,9 @@ pub fn error(stdout: &str, stderr: &str) -> String {
 /// Subscription shows only the start.
 pub fn with_remedy(error: &str) -> String {
     let text = truncate(error);
+    if let Some(bounds) = api::teams::explain_denial(error) {
+        return format!("{bounds}: {text}");
+    }
     if error.contains("permissions not currently held") {
         return format!("the deployer needs `tombolo join --allow-all`: {text}");
     }

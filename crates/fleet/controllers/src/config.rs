@@ -47,6 +47,8 @@ pub struct Config {
     /// The namespace that holds the Manifests and the revisions that Rollouts can roll back to. Default
     /// `clusternet-reserved`.
     pub reserved_namespace: String,
+    /// Where Teams exist, the namespaces whose Subscriptions are unconfined. Default: every namespace of no Team.
+    pub admin_namespaces: Option<Vec<String>>,
     /// The Helm binary, which verifies charts and installs them in Push mode. Default none.
     pub helm: helm::Helm,
     /// The leader election settings, or `None` for a single process. Default `None`.
@@ -71,6 +73,7 @@ impl Default for Config {
             reserved_namespace: api::names::RESERVED_NAMESPACE.to_owned(),
             helm: helm::Helm::default(),
             election: None,
+            admin_namespaces: None,
             metrics: ::deployer::Metrics::default(),
             queue_metrics: kubeio::controller::Metrics::default(),
         }

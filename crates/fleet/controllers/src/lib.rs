@@ -7,6 +7,7 @@
 //! | `deployer` | Subscription → Base → Description, status aggregation, template protection ([`deployer`]) |
 //! | | Description → member, for clusters that the hub pushes to ([`push`]) |
 //! | | HelmChart → its status; pull secrets → cluster namespaces |
+//! | | Team → namespaces, RBAC and admission policies; its setup in each cluster ([`teams`]) |
 //! | `clusterdiscovery` | installs the agent in Cluster API clusters ([`discovery`]) |
 //! | `serviceimport` | ServiceImport → Service with the endpoints of all exporting clusters ([`services`]) |
 //!
@@ -25,6 +26,7 @@ pub mod registration;
 mod seal;
 pub mod services;
 mod shared;
+mod teams;
 
 use std::sync::Arc;
 
@@ -120,7 +122,8 @@ async fn run_controller(controller: Controller, config: &Config, clients: &Clien
             tokio::join!(
                 deployer::run(shared, config, &sealer, stop),
                 push::run(shared, &config.metrics, &sealer.ring, stop),
-                helm_charts::run(shared, stop)
+                helm_charts::run(shared, stop),
+                teams::run(shared, config)
             );
         }
         Controller::ServiceImport if config.imports_services() => services::run(shared, config.workers).await,

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api::install::Controller;
-use api::{kubernetes, labels, mcs, payloads, rollouts};
+use api::{kubernetes, labels, mcs, payloads, rollouts, teams};
 use clock::Env;
-use kubeio::controller::{Context, Plan, is_stale};
-use kubeio::{Cache, CacheOptions, Client, Error, ListOptions, Outcome};
+use kubeio::controller::{Context, Plan, is_stale, synced_if_served};
+use kubeio::{Cache, CacheOptions, Client, Error, Outcome};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -32,6 +32,8 @@ pub(crate) struct Shared {
     /// The `ClusterInit` gate, read by the registration and lifecycle controllers.
     pub(crate) cluster_init: bool,
     pub(crate) helm: helm::Helm,
+    /// The Namespaces with a Team's label.
+    pub(crate) team_namespaces: Cache,
     /// By plural; each kind once.
     caches: BTreeMap<String, Cache>,
 }
@@ -55,6 +57,7 @@ impl Shared {
             context: context.clone(),
             cluster_init: config.cluster_init,
             helm: config.helm.clone(),
+            team_namespaces: context.informer(kubernetes::NAMESPACES, CacheOptions::labels(teams::LABEL)),
             caches,
         }
     }
@@ -62,15 +65,21 @@ impl Shared {
     /// Waits until the required caches have synced.
     pub(crate) async fn ready(&self) {
         for cache in self.caches.values() {
-            let required = if *cache.resource() == rollouts::ROLLOUTS {
-                self.serves_rollouts().await
-            } else {
-                !SERVICE_RESOURCES.contains(cache.resource()) && *cache.resource() != payloads::PAYLOADS
-            };
-            if required {
+            let resource = cache.resource();
+            if [rollouts::ROLLOUTS, teams::TEAMS].contains(resource) {
+                if let Err(error) = synced_if_served(&self.client, cache).await {
+                    tracing::warn!(
+                        kind = %resource.kind,
+                        error = %Chain(&error),
+                        "cannot read a kind, assuming that it has no objects; apply the output of `tombolo \
+                         install` to the hub cluster"
+                    );
+                }
+            } else if !SERVICE_RESOURCES.contains(resource) && *resource != payloads::PAYLOADS {
                 cache.ready().await;
             }
         }
+        self.team_namespaces.ready().await;
         let payloads = self.cache(&payloads::PAYLOADS).ready();
         if tokio::time::timeout(PAYLOADS_SYNC_TIMEOUT, payloads)
             .await
@@ -80,26 +89,6 @@ impl Shared {
                 "cannot read Payloads, so large objects are delivered inline; apply the output of `tombolo \
                  install` again"
             );
-        }
-    }
-
-    /// Returns whether the hub may have Rollouts. One set up by an earlier version has none, and the cache syncs once
-    /// that changes.
-    async fn serves_rollouts(&self) -> bool {
-        let one = ListOptions {
-            limit: 1,
-            ..ListOptions::default()
-        };
-        match self.client.list(&rollouts::ROLLOUTS, None, &one).await {
-            Err(error) if error.is_not_found() || error.is_forbidden() => {
-                tracing::warn!(
-                    error = %Chain(&error),
-                    "cannot read Rollouts, assuming that there are none; apply the output of `tombolo \
-                     install` to the hub cluster"
-                );
-                false
-            }
-            Ok(_) | Err(_) => true,
         }
     }
 

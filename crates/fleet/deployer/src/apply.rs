@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::teams;
 use clock::Env;
 use jiff::Timestamp;
 use kubeio::{Client, Mapper, ObjectKey};
@@ -16,8 +17,9 @@ use crate::drift::{self, Record};
 use crate::finished::{self, History};
 use crate::metrics::{Action, Metrics};
 use crate::outcome::{self, ObjectState, Problem};
-use crate::plan::ObjectId;
+use crate::plan::{self, ObjectId};
 use crate::step::{Step, is_plain_edit, step};
+use crate::team;
 use crate::watches::Watches;
 use crate::write::{WriteError, Written, apply_from_cache, write};
 
@@ -76,6 +78,11 @@ impl Applier {
         }
     }
 
+    /// Returns the client that reads and writes a Description's objects.
+    fn client(&self, description: &Value) -> Client {
+        teams::of(description).map_or_else(|| self.member.clone(), |it| team::client(&self.member, it))
+    }
+
     /// Brings one object to its desired state. `record` is the state from the previous pass.
     pub(crate) async fn reconcile(
         &self,
@@ -88,11 +95,15 @@ impl Applier {
         let id = &desired.id;
         let mut result = Reconciled::new(record.filter(|record| record.hash == desired.hash));
         let list_count = self.watches.list_count(id);
-        let cached = self.watches.get(id).flatten();
+        // The watches see everything, so they must not answer a Team about objects that it does not own.
+        let is_visible = |view: &Value| {
+            teams::of(description).is_none() || plan::owner(view).as_ref() == Some(&desired.owner)
+        };
+        let cached = self.watches.get(id).flatten().filter(|it| is_visible(it));
         let is_done = match cached {
             Some(view) if self.skips_write(desired, &view, exists, &mut result) => true,
             Some(view) if is_plain_edit(desired, &view) => {
-                let written = apply_from_cache(&self.member, resource, desired, &view).await;
+                let written = apply_from_cache(&self.client(description), resource, desired, &view).await;
                 written
                     .map(|written| self.record_write(desired, Some(&view), written, description, &mut result))
                     .is_some()
@@ -164,11 +175,8 @@ impl Applier {
         result: &mut Reconciled,
     ) -> bool {
         let id = &desired.id;
-        let live = match self
-            .member
-            .get_opt(resource, id.key.namespace(), &id.key.name)
-            .await
-        {
+        let member = self.client(description);
+        let live = match member.get_opt(resource, id.key.namespace(), &id.key.name).await {
             Ok(live) => live.map(desired::unmark_copy),
             Err(error) => {
                 (result.state, result.problem) = (
@@ -192,7 +200,7 @@ impl Applier {
         if result.due.is_some() {
             return true;
         }
-        match write(&self.member, resource, desired, live.as_ref()).await {
+        match write(&member, resource, desired, live.as_ref()).await {
             Ok(written) => self.record_write(desired, live.as_ref(), written, description, result),
             Err(WriteError::Stale) => return false,
             Err(WriteError::Missing(problem)) => {

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::annotations::{KEEP, VERSION};
 use api::feed::Feed;
 use api::labels;
+use api::teams::{Owner, Tenancy};
 use distribution::base::base_name;
 use futures::future::BoxFuture;
 use kubeio::ObjectKey;
@@ -36,6 +37,9 @@ pub trait Source: Send + Sync + std::fmt::Debug {
 pub struct Demand {
     /// The Subscriptions that select the member, are bound to it or have a Base in it.
     pub(crate) subscriptions: Vec<Entry>,
+    /// The namespaces of the Teams that select the member.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) team_namespaces: Vec<String>,
 }
 
 /// One Subscription in one member.
@@ -95,7 +99,10 @@ impl Demand {
 
 /// The hub's Subscriptions, reduced to what a demand needs.
 #[derive(Debug, Default)]
-pub(crate) struct Snapshot(Vec<SubscriptionInfo>);
+pub(crate) struct Snapshot {
+    subscriptions: Vec<SubscriptionInfo>,
+    tenancy: Tenancy,
+}
 
 #[derive(Debug)]
 struct SubscriptionInfo {
@@ -110,7 +117,7 @@ struct SubscriptionInfo {
 }
 
 impl Snapshot {
-    pub(crate) fn new(subscriptions: &[Value], charts: &[Value]) -> Self {
+    pub(crate) fn new(subscriptions: &[Value], charts: &[Value], tenancy: Tenancy) -> Self {
         let charts: BTreeMap<ObjectKey, &Value> =
             charts.iter().map(|it| (ObjectKey::from_object(it), it)).collect();
         let id = |feed: &Feed| {
@@ -122,7 +129,9 @@ impl Snapshot {
         };
         let mut interner = placement::KeyInterner::default();
         let info = |object: &Value| {
-            let parsed = Subscription::from_value_interned(object, &mut interner).ok();
+            let parsed = Subscription::from_value_interned(object, &mut interner)
+                .and_then(|it| it.confine(&tenancy))
+                .ok();
             let bound = api::apps::bound_namespaces(object).map(str::to_owned);
             SubscriptionInfo {
                 uid: meta::uid(object).to_owned(),
@@ -139,6 +148,7 @@ impl Snapshot {
                         .iter()
                         .filter_map(id)
                         .map(|it| it.to_json())
+                        .filter(|it| tenancy.may_hold(meta::namespace(object), &Feed::from_value(it)))
                         .collect(),
                     ..Entry::default()
                 },
@@ -147,11 +157,19 @@ impl Snapshot {
                 parsed,
             }
         };
-        Self(subscriptions.iter().map(info).collect())
+        Self {
+            subscriptions: subscriptions.iter().map(info).collect(),
+            tenancy,
+        }
     }
 
     /// Returns the demand in a ManagedCluster, given the Bases in its namespace.
     pub(crate) fn demand(&self, cluster: &Cluster, bases: &[Value]) -> Demand {
+        let is_outside = |owner: &Owner| {
+            owner
+                .team()
+                .map(|it| !model::selects(&it.selector, &cluster.labels))
+        };
         let entry = |info: &SubscriptionInfo| {
             let is_own = |it: &&Value| meta::label(it, labels::SUBSCRIPTION_UID) == Some(&info.uid);
             let base = bases.iter().filter(is_own).min_by_key(|it| meta::is_deleting(it));
@@ -159,7 +177,10 @@ impl Snapshot {
                 let mut subscribers = it.subscribers.iter();
                 subscribers.any(|it| model::selects(&it.affinity, &cluster.labels))
             });
-            let placement = info.placement(cluster, selects);
+            let placement = match is_outside(&self.tenancy.owner(&info.entry.namespace)) {
+                Some(true) => Placement::No,
+                Some(false) | None => info.placement(cluster, selects),
+            };
             (placement != Placement::No || base.is_some()).then(|| {
                 let mut entry = info.entry.clone();
                 (entry.placement, entry.selects) = (placement, selects);
@@ -174,8 +195,13 @@ impl Snapshot {
                 entry
             })
         };
+        let granted = self
+            .tenancy
+            .owners()
+            .filter(|(_, owner)| is_outside(owner) == Some(false));
         Demand {
-            subscriptions: self.0.iter().filter_map(entry).collect(),
+            team_namespaces: granted.map(|(namespace, _)| namespace.to_owned()).collect(),
+            subscriptions: self.subscriptions.iter().filter_map(entry).collect(),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::{apps, finalizers};
+use api::{apps, finalizers, teams};
 use charts::spec::Target;
 use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
@@ -170,6 +170,17 @@ impl Deployer {
         let is_helm = apps::is_helm(change.object());
         if old.is_some() && is_helm || old.map(plan::recorded) != new.map(plan::recorded) {
             self.requeue_waiting(&change.key);
+        }
+        // A Team's Descriptions fail until its namespaces and RoleBindings exist.
+        if let Some(team) = new.filter(|it| apps::is_success(it)).and_then(teams::set_up_by) {
+            for description in self
+                .descriptions
+                .list()
+                .iter()
+                .filter(|it| teams::of(it) == Some(team))
+            {
+                self.queue.add(ObjectKey::from_object(description));
+            }
         }
         if plan::needs_reconcile(old, new) {
             self.queue.add(change.key.clone());

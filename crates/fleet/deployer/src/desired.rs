@@ -95,6 +95,20 @@ impl Desired {
         if let Some(live) = live {
             fields::carry_over(&mut object, live);
         }
+        // A Team that takes a namespace over keeps the metadata that an application gave it, such as sidecar injection.
+        if let Some(live) = live.filter(|_| self.id.is("", "Namespace") && api::teams::of(&object).is_some())
+        {
+            let applied = last_applied(live);
+            for map in ["labels", "annotations"] {
+                let earlier = machinery::json::entries(&live["metadata"][map])
+                    .filter(|(key, _)| applied["metadata"][map].get(key).is_some());
+                for (key, value) in earlier {
+                    meta::ensure_map(&mut object["metadata"], map)
+                        .entry(key)
+                        .or_insert_with(|| value.clone());
+                }
+            }
+        }
         // Clusternet's agent and the client-side fallback compute their patches from this. It omits the markers, which
         // that agent would otherwise remove.
         let applied = redacted(&object).as_ref().unwrap_or(&object).to_string();

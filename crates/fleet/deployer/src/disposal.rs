@@ -72,6 +72,8 @@ pub enum KeepReason {
     Instance(String),
     /// A CRD whose objects cannot be listed, with the cause.
     Unlisted(String),
+    /// It holds data of this Team, which has lost the cluster or the namespace.
+    TeamData(String),
 }
 
 impl fmt::Display for KeepReason {
@@ -80,6 +82,7 @@ impl fmt::Display for KeepReason {
             Self::Annotated => write!(f, "it has the annotation {} or {}", annotations::KEEP, annotations::HELM_RESOURCE_POLICY),
             Self::Inherited(holder) => write!(f, "{holder} has the annotation {}", annotations::KEEP),
             Self::NoHelm(reason) => f.write_str(reason),
+            Self::TeamData(team) => write!(f, "it holds data of Team {team:?}, whose bounds have changed"),
             Self::Adopted => f.write_str("it existed before it was first applied"),
             Self::UnknownOrigin => f.write_str(
                 "the agent that first applied it did not record whether it existed before; delete it by hand if it is \
@@ -111,6 +114,8 @@ pub struct Needs {
     pub(crate) kept: Vec<ObjectId>,
     /// If set, nothing may be deleted, for this reason.
     pub(crate) keep: Option<KeepReason>,
+    /// The namespaces that Teams currently have in the member.
+    pub(crate) team_namespaces: Vec<String>,
 }
 
 impl Needs {
@@ -146,6 +151,10 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
     let mut owners = needs.desired.iter().chain(&needs.claimed);
     if let Some((_, new_owner)) = owners.find(|(desired, _)| desired.is_same_object(&id)) {
         return Disposal::HandOver(new_owner.clone());
+    }
+    // Access is revoked even in a cluster that keeps its objects.
+    if is_team_binding(live) && !is_annotated(live) {
+        return Disposal::Delete;
     }
     let demanded_by = needs
         .demanded
@@ -197,6 +206,17 @@ pub(crate) fn protection(live: &Value) -> Option<KeepReason> {
         Origin::Unknown => Some(KeepReason::UnknownOrigin),
         Origin::Pinned => Some(KeepReason::Pinned),
     }
+}
+
+/// Returns whether an object is one of the RoleBindings that set up a Team.
+pub(crate) fn is_team_binding(object: &Value) -> bool {
+    meta::kind(object) == "RoleBinding" && api::teams::of(object).is_some()
+}
+
+/// Returns whether deleting an object deletes a PersistentVolumeClaim.
+pub(crate) fn deletes_claims(live: &Value) -> bool {
+    meta::kind(live) == "PersistentVolumeClaim"
+        || live["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete"
 }
 
 /// Returns the group and kind that a CRD defines.

@@ -30,6 +30,7 @@ pub mod release;
 mod removal;
 mod scan;
 mod step;
+pub mod team;
 mod watches;
 mod write;
 

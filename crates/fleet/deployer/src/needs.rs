@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::annotations::{OVERRIDES, VERSION};
+use api::teams;
 use charts::spec::Target;
 use distribution::base::base_name;
 use kubeio::ObjectKey;
@@ -33,7 +34,10 @@ pub(crate) struct HubState<'a> {
 }
 
 pub(crate) fn collect(state: &HubState<'_>) -> Needs {
-    let mut needs = Needs::default();
+    let mut needs = Needs {
+        team_namespaces: state.demand.team_namespaces.clone(),
+        ..Needs::default()
+    };
     let subscription = state.demand.owner(&state.owner.name);
     let is_terminating = subscription.is_some_and(|it| it.base.as_ref().is_some_and(|it| it.terminating));
     let is_sibling =
@@ -44,7 +48,7 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
         let key = ObjectKey::from_object(description);
         if is_live(&key, description) {
             needs.desired.extend(
-                plan::desired_ids(description)
+                permitted_ids(state, description)
                     .into_iter()
                     .map(|id| (id, key.clone())),
             );
@@ -111,6 +115,25 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
         needs.keep = Some(KeepReason::Inherited("its Subscription"));
     }
     needs
+}
+
+/// Returns the objects that a Description specifies, without those outside the namespaces that its Team has in the
+/// member. They must not be handed over to it.
+fn permitted_ids(state: &HubState<'_>, description: &Value) -> Vec<ObjectId> {
+    let mut ids = plan::desired_ids(description);
+    if let Some(team) = teams::of(description).filter(|_| meta::name(description) != state.owner.name) {
+        let setup = state
+            .descriptions
+            .iter()
+            .find(|it| teams::set_up_by(it) == Some(team));
+        let granted = setup.map(|it| plan::desired_ids(it)).unwrap_or_default();
+        ids.retain(|id| {
+            granted
+                .iter()
+                .any(|it| it.is("", "Namespace") && it.key.name == id.key.namespace)
+        });
+    }
+    ids
 }
 
 /// Adds what one Subscription needs beyond its Descriptions.

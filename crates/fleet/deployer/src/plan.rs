@@ -140,6 +140,7 @@ pub fn needs_reconcile(old: Option<&Value>, new: Option<&Value>) -> bool {
         || meta::is_deleting(old) != meta::is_deleting(new)
         || !meta::finalizers(old).eq(meta::finalizers(new))
         || meta::uid(old) != meta::uid(new)
+        || api::teams::of(old) != api::teams::of(new)
 }
 
 /// Returns the objects in a Description's status or in `owned` that are no longer desired.

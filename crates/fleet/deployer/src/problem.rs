@@ -87,6 +87,10 @@ impl Problem {
     ) -> Self {
         let id = id.clone();
         match error.api() {
+            Some(api) if let Some(bounds) = api::teams::explain_denial(&api.message) => Self::Rejected {
+                id,
+                message: format!("{bounds}: {}", api.message),
+            },
             Some(api) if api.reason == Reason::Forbidden && is_rbac_denial(&api.message) => Self::Forbidden {
                 id,
                 verb,

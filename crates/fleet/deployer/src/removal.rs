@@ -18,7 +18,7 @@ use crate::disposal::{self, Disposal, KeepReason, Needs, Origin};
 use crate::order::Stage;
 use crate::outcome::Problem;
 use crate::plan::{self, ObjectId};
-use crate::{desired, release};
+use crate::{desired, release, team};
 
 /// The number of objects removed concurrently.
 const CONCURRENCY: usize = 8;
@@ -242,7 +242,16 @@ impl Removal<'_> {
         if disposal != Disposal::Delete {
             return Ok(disposal);
         }
-        match self.collateral(live, &needs, discovery).await {
+        let namespace = meta::namespace(live);
+        let kept =
+            if disposal::deletes_claims(live) && !needs.team_namespaces.iter().any(|it| it == namespace) {
+                team::of_namespace(self.member, namespace)
+                    .await
+                    .map(|it| it.map(KeepReason::TeamData))
+            } else {
+                self.collateral(live, &needs, discovery).await
+            };
+        match kept {
             Ok(kept) => Ok(kept.map_or(Disposal::Delete, Disposal::Release)),
             Err(error) => Err(Problem::from_error(
                 &ObjectId::from_object(live),

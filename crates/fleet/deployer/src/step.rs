@@ -109,6 +109,7 @@ pub(crate) fn is_plain_edit(desired: &Desired, view: &Value) -> bool {
         && !desired.was_applied_to(view)
         && !desired.has_annotation(annotations::SERVER_SIDE, "false")
         && !fields::needs_history(&desired.object, view)
+        && api::teams::of(&desired.object).is_none()
 }
 
 /// Whether an edit needs a client-side patch first. Server-side apply does not remove a field that has another manager,

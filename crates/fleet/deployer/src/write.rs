@@ -173,6 +173,8 @@ impl<'a> Writer<'a> {
             .await
             .map_err(|error| self.write_error("list", &error))?;
         let kept = kept.or_else(|| disposal::is_annotated(&desired.object).then_some(KeepReason::Annotated));
+        // A new `memberRole` must replace the old one everywhere.
+        let kept = kept.filter(|_| !disposal::is_team_binding(&desired.object));
         if kept.is_some() || !step::is_replaceable(desired, api) {
             let (id, message) = (id.clone(), api.message.clone());
             return Err(WriteError::Failed(Problem::Immutable { id, message, kept }));

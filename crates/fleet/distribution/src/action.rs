@@ -1,6 +1,6 @@
 //! Helpers that this crate's plans share, on top of the actions in `reconcile`.
 
-use api::{apps, finalizers, reasons};
+use api::{apps, finalizers, reasons, teams};
 use machinery::meta;
 pub use reconcile::{Action, EventKind, Next, Plan, Target};
 pub(crate) use reconcile::{add_finalizer, remove_finalizers};
@@ -38,7 +38,10 @@ pub(crate) fn update_patch(current: &Value, desired: &Value, spec: &Value) -> Op
     let finalizer = add_finalizer(current, finalizers::APP).filter(|_| !is_detached);
     let mut patch = finalizer.unwrap_or_else(|| empty.clone());
     if let Some(labels) = meta::labels(desired) {
-        let missing = labels::missing(current, labels);
+        let mut missing = labels::missing(current, labels);
+        if teams::of(current).is_some() && teams::of(desired).is_none() {
+            missing.insert(teams::LABEL.to_owned(), Value::Null);
+        }
         if !missing.is_empty() {
             patch["metadata"]["labels"] = Value::Object(missing);
         }

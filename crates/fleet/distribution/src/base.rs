@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::entry::{self, Entry};
+use api::teams::{self, Tenancy};
 use api::{annotations, apps, finalizers, payloads, reasons, stateful};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -19,12 +20,14 @@ use crate::min_available;
 use crate::overrides::{self, Applied, OverrideError, Overrides};
 use crate::pack::{self, Item, PackError, Packing, TooLarge};
 use crate::release;
+use crate::team;
 use crate::version::Version;
 
 /// The maximum length in bytes of a Base's blocked reason and of a Description's list of overrides.
 const TEXT_LIMIT: usize = 500;
 /// The annotations that are kept in sync on a Description.
-const SYNCED_ANNOTATIONS: [&str; 3] = [
+const SYNCED_ANNOTATIONS: [&str; 4] = [
+    annotations::MOVED_OBJECTS,
     annotations::VERSION,
     annotations::OVERRIDES,
     annotations::DROPPED_OVERRIDES,
@@ -53,6 +56,7 @@ pub struct View<'a> {
     pub descriptions: &'a [Arc<Value>],
     pub overrides: &'a Overrides<'a>,
     pub packing: &'a Packing<'a>,
+    pub tenancy: &'a Tenancy,
 }
 
 /// The two kinds of Descriptions.
@@ -143,6 +147,8 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
 fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), String> {
     let base = view.base;
     let feeds = Feed::all_from_spec(base);
+    team::admit(view.tenancy, base, &feeds, view.overrides.clusters)
+        .inspect_err(|refusal| plan.next = Next::Blocked(refusal.clone()))?;
     let found: Vec<(&Feed, Option<Arc<Value>>)> =
         feeds.iter().map(|feed| (feed, (view.template)(feed))).collect();
     if let Some(division) = view.overrides.division {
@@ -346,6 +352,8 @@ enum RenderError {
     Pack(#[from] PackError),
     #[error("{0} cannot be delivered: it would be mistaken for a payload reference or an encrypted object")]
     ReservedKind(Feed),
+    #[error("{0}")]
+    Team(String),
 }
 
 /// Returns the feeds that would be added, changed or removed if the Descriptions were rendered from `templates`.
@@ -395,6 +403,10 @@ struct Rendered {
 }
 
 fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, RenderError> {
+    // A Rollout's version may have other feeds than the Base.
+    let feeds = templates.iter().map(|(feed, _)| *feed);
+    let owner =
+        team::admit(view.tenancy, view.base, feeds, view.overrides.clusters).map_err(RenderError::Team)?;
     let (mut charts, mut manifests) = (Vec::new(), Vec::new());
     for (feed, template) in templates {
         if feed.is_chart() {
@@ -410,6 +422,9 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
         for (feed, chart) in charts {
             names.push(json!({"namespace": feed.namespace, "name": feed.name}));
             let (values, chart) = overrides::chart(view.overrides, feed, chart, &mut applied)?;
+            if let Some(bounds) = owner.bounds() {
+                team::check_chart(bounds, feed, &chart).map_err(RenderError::Team)?;
+            }
             // The CRD's format `byte` rejects an empty string, so empty values are one space, as in Clusternet.
             let values = if values.is_empty() { " " } else { values.as_str() };
             raw.push(json!(BASE64.encode(values)));
@@ -421,13 +436,18 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
             .push(description(view, Deployer::Helm, spec, &applied));
     }
     if !manifests.is_empty() {
-        let (mut items, mut applied) = (Vec::new(), Applied::default());
+        let (mut items, mut applied, mut moved) = (Vec::new(), Applied::default(), Vec::new());
         for (feed, manifest) in manifests {
             let object = overrides::manifest(view.overrides, feed, manifest, &mut applied)?;
             let rendered_feed = Feed::from_object(&object);
             if entry::is_document(&rendered_feed) {
                 return Err(RenderError::ReservedKind(rendered_feed));
             }
+            let original = Feed::from_object(&manifest["template"]);
+            moved.extend(
+                team::check_identity(view.tenancy, &owner, &original, &rendered_feed)
+                    .map_err(RenderError::Team)?,
+            );
             let division = view.overrides.division;
             let must_inline = min_available::reports_readiness(feed)
                 || feed.kind == "DaemonSet"
@@ -447,9 +467,20 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
         )?;
         (rendered.chunks, rendered.too_large) = (packed.chunks, packed.too_large);
         let spec = json!({"raw": packed.raw});
-        rendered
-            .descriptions
-            .push(description(view, Deployer::Generic, spec, &applied));
+        let mut generic = description(view, Deployer::Generic, spec, &applied);
+        if !moved.is_empty() {
+            meta::set_annotation(
+                &mut generic,
+                annotations::MOVED_OBJECTS,
+                &truncate(moved.join("\n")),
+            );
+        }
+        rendered.descriptions.push(generic);
+    }
+    if let Some(bounds) = owner.team() {
+        for description in &mut rendered.descriptions {
+            meta::set_label(description, teams::LABEL, &bounds.team);
+        }
     }
     Ok(rendered)
 }

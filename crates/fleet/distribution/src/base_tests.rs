@@ -62,6 +62,10 @@ fn reconcile_divided(world: &World, division: &Division) -> Plan {
     }
     let base = world.get(&apps::BASES, NAMESPACE, BASE).unwrap();
     plan(&View {
+        tenancy: &Tenancy::new(
+            &world.list(&teams::TEAMS),
+            &world.list(&api::kubernetes::NAMESPACES),
+        ),
         base,
         content: Content::Current,
         template: &|feed| index.get(feed).cloned(),

@@ -14,6 +14,7 @@ use crate::{
 };
 
 /// Runs all plans on a JSON array of a Subscription, a Base, a template, a policy, a Description and a ManagedCluster.
+#[expect(clippy::too_many_lines, reason = "a list of all plans")]
 pub fn fuzz_plans(bytes: &[u8]) {
     let Ok(Value::Array(parts)) = serde_json::from_slice::<Value>(bytes) else {
         return;
@@ -47,6 +48,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
     };
     drop([
         subscription::plan(&subscription::View {
+            is_outside_team: None,
             subscription: &sub,
             namespace: &|name| (*name == namespace).then(|| Arc::clone(&a_base)),
             bases: &bases,
@@ -61,6 +63,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             change_sets: &crate::change_set::ChangeSetState::default(),
         }),
         base::plan(&base::View {
+            tenancy: &api::teams::Tenancy::default(),
             base: &a_base,
             content: base::Content::Current,
             template: &|feed| feeds.get(feed).cloned(),

@@ -69,6 +69,7 @@ pub(crate) fn inherited(resource: &ApiResource, owner: &Value) -> Map<String, Va
         labels::SUBSCRIPTION_NAME,
         labels::SUBSCRIPTION_NAMESPACE,
         labels::SUBSCRIPTION_UID,
+        api::teams::LABEL,
     ] {
         set(key, meta::label(owner, key).unwrap_or_default());
     }

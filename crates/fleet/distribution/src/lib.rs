@@ -38,6 +38,7 @@ pub mod stateful;
 pub mod status;
 pub mod subscription;
 pub mod sync;
+pub mod team;
 pub mod undivided;
 pub mod version;
 

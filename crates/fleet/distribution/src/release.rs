@@ -214,6 +214,8 @@ fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) ->
     owner.api_version = apps::DESCRIPTIONS.api_version();
     owner.kind = apps::DESCRIPTIONS.kind.to_string();
     let mut labels = meta::labels(object).cloned().unwrap_or_default();
+    // A chart's author must not choose the identity that installs it.
+    labels.remove(api::teams::LABEL);
     labels.extend(names::inherited(&apps::DESCRIPTIONS, description));
     let mut release = json!({
         "apiVersion": apps::HELM_RELEASES.api_version(), "kind": apps::HELM_RELEASES.kind,

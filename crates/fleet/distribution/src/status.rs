@@ -22,8 +22,9 @@ use machinery::json::items;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
 
-use self::causes::Causes;
+pub use self::causes::Causes;
 pub use self::observed::observed_generation;
+pub use self::report::unapplied;
 use self::report::{ClusterReport, FeedReport, ReplicaNumbers};
 use self::shorten::{Detail, Entry};
 use crate::action::{Action, Next, Plan, Target};

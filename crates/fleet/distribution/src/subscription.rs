@@ -31,6 +31,8 @@ pub struct View<'a> {
     /// Returns whether a Base with this namespace and name exists.
     pub is_taken: &'a dyn Fn(&str, &str) -> bool,
     pub change_sets: &'a ChangeSetState,
+    /// Set for a Team's Subscription. Returns whether the cluster of a namespace is outside the Team.
+    pub is_outside_team: Option<&'a dyn Fn(&str) -> bool>,
 }
 
 /// Reconciles a Subscription.
@@ -54,9 +56,12 @@ pub fn plan(view: &View<'_>) -> Plan {
         plan.push(Action::warning(subscription, reasons::INVALID_SETTLE, error));
     }
     // Until a scheduler has written a result, there is nothing to create or delete.
-    let Some(bound) = bound_namespaces(subscription) else {
+    let Some(mut bound) = bound_namespaces(subscription) else {
         return plan;
     };
+    // The Subscription's author chooses its scheduler and can delay a move, so neither may keep such a cluster.
+    let is_outside = |namespace: &str| view.is_outside_team.is_some_and(|it| it(namespace));
+    bound.retain(|it| !is_outside(it));
     let written = plan.actions.len();
     if let Some(incomplete) = view.change_sets.incomplete.first() {
         plan.next = Next::Blocked(incomplete.to_string());
@@ -78,7 +83,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         if meta::is_deleting(base) {
             continue;
         }
-        match (view.hold_reason)(base) {
+        match (view.hold_reason)(base).filter(|_| !is_outside(meta::namespace(base))) {
             None => plan.push(Action::delete(&apps::BASES, base)),
             Some(message) => {
                 plan.push(Action::normal(subscription, reasons::MOVE_HELD, message.clone()));
@@ -161,7 +166,7 @@ fn plan_base(view: &View<'_>, namespace: &str, bases: Vec<&Arc<Value>>, plan: &m
         );
         plan.push(Action::warning(subscription, reasons::MULTIPLE_BASES, note));
     }
-    if let Some(patch) = base_patch(subscription, base, &cluster_namespace) {
+    if let Some(patch) = base_patch(view, base, &cluster_namespace) {
         plan.push(Action::patch(&apps::BASES, base, patch));
         let note = format!("Base {namespace}/{} updated", meta::name(base));
         plan.push(Action::normal(subscription, reasons::BASE_UPDATED, note));
@@ -185,10 +190,16 @@ fn new_base(view: &View<'_>, cluster_namespace: &Value) -> Value {
         },
         "spec": {"feeds": apps::feeds(subscription)},
     });
-    if let Some(init) = meta::annotation(subscription, annotations::IS_DEFAULT_CLUSTER_INIT) {
+    if let Some(init) = default_init(view) {
         meta::set_annotation(&mut base, annotations::IS_DEFAULT_CLUSTER_INIT, init);
     }
     base
+}
+
+/// Returns the annotation that makes new clusters wait for this Subscription. A Team may not hold up the others.
+fn default_init<'a>(view: &View<'a>) -> Option<&'a str> {
+    meta::annotation(view.subscription, annotations::IS_DEFAULT_CLUSTER_INIT)
+        .filter(|_| view.is_outside_team.is_none())
 }
 
 fn base_labels(subscription: &Value, cluster_namespace: &Value) -> Map<String, Value> {
@@ -219,15 +230,16 @@ fn base_labels(subscription: &Value, cluster_namespace: &Value) -> Map<String, V
 }
 
 /// Returns the patch that brings a Base up to date.
-fn base_patch(subscription: &Value, base: &Value, cluster_namespace: &Value) -> Option<Value> {
+fn base_patch(view: &View<'_>, base: &Value, cluster_namespace: &Value) -> Option<Value> {
+    let subscription = view.subscription;
     let mut patch = add_finalizer(base, finalizers::APP).unwrap_or_else(|| json!({"metadata": {}}));
     let missing = names::missing(base, &base_labels(subscription, cluster_namespace));
     if !missing.is_empty() {
         patch["metadata"]["labels"] = Value::Object(missing);
     }
     let key = annotations::IS_DEFAULT_CLUSTER_INIT;
-    if meta::annotation(base, key) != meta::annotation(subscription, key) {
-        patch["metadata"]["annotations"] = json!({key: meta::annotation(subscription, key)});
+    if meta::annotation(base, key) != default_init(view) {
+        patch["metadata"]["annotations"] = json!({key: default_init(view)});
     }
     if base["spec"]["feeds"] != json!(apps::feeds(subscription)) {
         patch["spec"] = json!({"feeds": apps::feeds(subscription)});

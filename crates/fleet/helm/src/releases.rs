@@ -170,7 +170,8 @@ fn retry_key(release: &Value) -> Value {
         meta::uid(release),
         meta::generation(release),
         meta::is_deleting(release),
-        meta::annotations(release)
+        meta::annotations(release),
+        api::teams::of(release)
     ])
 }
 
@@ -217,6 +218,23 @@ impl Controller<'_> {
 
     fn description_changed(&self, change: &Change) {
         self.reports.add_after(change.key.name.clone(), DEBOUNCE);
+        // A Team's releases fail until its namespaces and RoleBindings exist.
+        if let Some(team) =
+            api::teams::set_up_by(change.object()).filter(|_| apps::is_success(change.object()))
+        {
+            for release in self
+                .releases
+                .list()
+                .iter()
+                .filter(|it| api::teams::of(it) == Some(team))
+            {
+                let name = meta::name(release).to_owned();
+                self.records()
+                    .entry(name.clone())
+                    .and_modify(|it| it.retry = None);
+                self.queue.add(name);
+            }
+        }
         // An uninstall may be waiting for custom resources of the chart's CRDs to be deleted.
         if !apps::is_helm(change.object()) {
             self.requeue_removals();

@@ -129,6 +129,14 @@ fn describe(
 
 /// Returns the reason and remedy for an unmatched cluster, from the subscriber with the fewest unmet terms.
 fn closest_mismatch(subscription: &Subscription, cluster: &Cluster) -> (String, String) {
+    if let Some(team) = subscription
+        .team
+        .as_ref()
+        .filter(|_| subscription.excludes(cluster))
+    {
+        let remedy = "ask an administrator to label the cluster or to change the Team";
+        return (team.outside_clusters("the cluster"), remedy.to_owned());
+    }
     let label = |key: &str| cluster.labels.get(key).map(String::as_str);
     let missing = |affinity: &machinery::selector::LabelSelector| -> Vec<String> {
         let terms = affinity.requirements().iter();

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use api::feed::Feed;
+use api::teams::{Bounds, Tenancy};
 use api::{clusters, stateful};
 use machinery::json::items;
 use machinery::selector::LabelSelector;
@@ -260,6 +261,8 @@ pub struct Subscription {
     pub deleting: bool,
     /// The binding in its status.
     pub bound: Bound,
+    /// Its Team, once [`Self::confine`] has narrowed the subscribers to it.
+    pub team: Option<Arc<Bounds>>,
 }
 
 /// Why a Subscription is invalid.
@@ -274,6 +277,9 @@ pub enum InvalidSubscription {
     /// An unknown value for the strategy or the dividing type.
     #[error("{field}: unsupported value \"{value}\"")]
     UnsupportedValue { field: &'static str, value: String },
+    /// Its namespace is frozen, or a feed is outside its Team.
+    #[error("{0}")]
+    Refused(String),
 }
 
 impl Subscription {
@@ -315,7 +321,41 @@ impl Subscription {
             spec_hash: api::spec_hash::compute(spec),
             deleting: !metadata["deletionTimestamp"].is_null(),
             bound: Bound::from_value(&object["status"], interner),
+            team: None,
         })
+    }
+
+    /// Narrows the subscribers to the clusters of the Subscription's Team, if it has one.
+    ///
+    /// # Errors
+    /// [`InvalidSubscription::Refused`].
+    pub fn confine(mut self, tenancy: &Tenancy) -> Result<Self, InvalidSubscription> {
+        let owner = tenancy
+            .admit(&self.namespace, &self.feeds)
+            .map_err(InvalidSubscription::Refused)?;
+        self.team = owner.bounds().cloned();
+        if let Some(team) = &self.team {
+            for Subscriber { affinity, .. } in &mut self.subscribers {
+                if *affinity != LabelSelector::nothing() {
+                    *affinity =
+                        LabelSelector::new([affinity.requirements(), team.selector.requirements()].concat());
+                }
+            }
+        }
+        Ok(self)
+    }
+
+    /// Returns whether a cluster is outside the Subscription's Team. It is then unbound, even without an alternative.
+    pub fn excludes(&self, cluster: &Cluster) -> bool {
+        self.team
+            .as_ref()
+            .is_some_and(|it| !selects(&it.selector, &cluster.labels))
+    }
+
+    /// Returns the selectors that scheduling depends on.
+    pub fn selectors(&self) -> impl Iterator<Item = &LabelSelector> {
+        let affinities = self.subscribers.iter().map(|it| &it.affinity);
+        affinities.chain(self.team.iter().map(|it| &it.selector))
     }
 
     /// Returns whether both have the same spec, as far as scheduling reads it.
@@ -333,6 +373,7 @@ impl Subscription {
             spec_hash,
             deleting: _,
             bound: _,
+            team,
         } = self;
         *spec_hash == other.spec_hash
             && *strategy == other.strategy
@@ -342,6 +383,7 @@ impl Subscription {
             && *subscribers == other.subscribers
             && *tolerations == other.tolerations
             && *feeds == other.feeds
+            && *team == other.team
     }
 
     /// Returns whether any subscriber's affinity matches these labels.

@@ -234,13 +234,27 @@ fn unschedulable<'a>(snapshot: &Snapshot<'a>, evaluation: &Evaluation<'a>) -> De
     };
     count(Verdict::Deleting, clusters.terminating());
     let matched = evaluation.candidates.len();
+    let subscription = snapshot.subscription;
+    let excluded = subscription.team.as_ref().map(|team| {
+        let outside = clusters
+            .iter()
+            .filter(|it| !it.deleting && subscription.excludes(it));
+        (
+            format!(
+                "cluster(s) were outside the clusterSelector of Team {:?} ({})",
+                team.team, team.selector
+            ),
+            outside.count(),
+        )
+    });
     count(
         Verdict::Unmatched,
-        clusters.len() - clusters.terminating() - matched,
+        clusters.len() - clusters.terminating() - matched - excluded.as_ref().map_or(0, |it| it.1),
     );
     for (_, rejection) in &evaluation.rejected {
         count(rejection.verdict(), 1);
     }
+    reasons.extend(excluded.filter(|it| it.1 > 0));
     let error = FitError {
         total: clusters.len(),
         reasons,
@@ -272,7 +286,10 @@ impl<'a> CurrentShares<'a> {
             return Self::default();
         }
         let stays_bound = |key: &ClusterKey| {
-            let cluster = snapshot.clusters.get(key).filter(|cluster| !cluster.deleting);
+            let cluster = snapshot
+                .clusters
+                .get(key)
+                .filter(|it| !it.deleting && !subscription.excludes(it));
             let evicts = |taint: &Taint| taints::evicts(taint, &subscription.tolerations, snapshot.now);
             cluster.is_some_and(|it| !it.taints.iter().any(evicts))
         };
@@ -362,15 +379,15 @@ fn candidates<'a>(
     Ok(candidates)
 }
 
-/// Returns the current binding without deleted and terminating clusters, or `None` if it has none. It is used when no
-/// new decision is made.
+/// Returns the current binding without deleted and terminating clusters and those outside the Team, or `None` if it has
+/// none. It is used when no new decision is made.
 pub fn prune_binding<'a>(snapshot: &Snapshot<'a>) -> Option<Binding<'a>> {
     let bound = &snapshot.subscription.bound;
     let stays_bound = |key: &ClusterKey| {
         snapshot
             .clusters
             .get(key)
-            .is_some_and(|cluster| !cluster.deleting)
+            .is_some_and(|it| !it.deleting && !snapshot.subscription.excludes(it))
     };
     if bound.clusters.iter().all(|key| stays_bound(key)) {
         return None;

@@ -1,8 +1,9 @@
 //! The scheduler's cached form of a Subscription, with only the fields that decisions read.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use api::teams::{Owner, Tenancy};
 use api::{apps, change_set, settle};
 use clock::MutexExt as _;
 use kubeio::ObjectKey;
@@ -15,7 +16,7 @@ use crate::conditions;
 
 /// A Subscription whose status is reduced to the last binding and the scheduler's conditions, so that other status
 /// writes cause no change.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CachedSubscription {
     pub(crate) uid: String,
     pub(crate) generation: i64,
@@ -45,6 +46,20 @@ impl CachedSubscription {
             conditions: conditions::owned(object),
             parsed: Subscription::from_value_interned(object, &mut interner.locked()),
         }
+    }
+
+    /// Applies [`Subscription::confine`], without copying a Subscription that is unconfined.
+    pub(crate) fn confined(self: Arc<Self>, tenancy: &Tenancy) -> Arc<Self> {
+        if self
+            .parsed
+            .iter()
+            .all(|it| tenancy.admit(&it.namespace, &it.feeds) == Ok(Owner::Admin))
+        {
+            return self;
+        }
+        let mut confined = Arc::unwrap_or_clone(self);
+        confined.parsed = confined.parsed.and_then(|it| it.confine(tenancy));
+        Arc::new(confined)
     }
 
     pub(crate) fn has_same_spec(&self, other: &Self) -> bool {

@@ -28,6 +28,7 @@ use crate::predictions::{Cycle, PredictionRound, PredictionTasks};
 use crate::predictors::{Predictors, SharedPredictors};
 use crate::requeue::{CachedCluster, SelectorIndex};
 use crate::status_writer::{Bind, StatusWriter, Write, WriteResult};
+use crate::teams::Teams;
 
 const CAPACITY_RETRY: Duration = Duration::from_secs(30);
 
@@ -78,6 +79,7 @@ struct Scheduler<'a> {
     subscriptions: Informer<CachedSubscription>,
     clusters: Informer<Option<CachedCluster>>,
     inventories: Informer<Inventory>,
+    teams: Teams,
     /// Subscriptions with a known scheduler name. Invalid ones are tracked but not scheduled.
     known: BTreeMap<ObjectKey, Arc<CachedSubscription>>,
     selector_index: SelectorIndex<ObjectKey>,
@@ -121,6 +123,7 @@ impl<'a> Scheduler<'a> {
             subscriptions: Informer::start(client, apps::SUBSCRIPTIONS, project),
             clusters: Informer::start(client, clusters::MANAGED_CLUSTERS, CachedCluster::from_value),
             inventories: Informer::start(client, apps::FEED_INVENTORIES, Inventory::from_value),
+            teams: Teams::start(client),
             known: BTreeMap::new(),
             selector_index: SelectorIndex::default(),
             fleet: Fleet::default(),
@@ -134,6 +137,7 @@ impl<'a> Scheduler<'a> {
         self.subscriptions.cache.ready().await;
         self.clusters.cache.ready().await;
         self.inventories.cache.ready().await;
+        self.teams.ready().await;
         loop {
             self.drain();
             while let Some(round) = self.predictions.try_next() {
@@ -179,6 +183,7 @@ impl<'a> Scheduler<'a> {
             change = self.subscriptions.changes.next() => self.subscription_changed(change),
             change = self.clusters.changes.next() => self.cluster_changed(&change),
             change = self.inventories.changes.next() => self.inventory_changed(&change),
+            () = self.teams.changed() => {}
             round = self.predictions.next() => {
                 self.drain();
                 self.resume(round);
@@ -196,6 +201,12 @@ impl<'a> Scheduler<'a> {
         while let Some(change) = self.clusters.changes.try_next() {
             self.cluster_changed(&change);
         }
+        if self.teams.refresh() {
+            for key in Vec::from_iter(self.known.keys().cloned()) {
+                let new = self.subscriptions.cache.get_key(&key);
+                self.subscription_changed(Change { key, old: None, new });
+            }
+        }
         while let Some(change) = self.subscriptions.changes.try_next() {
             self.subscription_changed(change);
         }
@@ -205,7 +216,9 @@ impl<'a> Scheduler<'a> {
     }
 
     fn subscription_changed(&mut self, change: Change<CachedSubscription>) {
-        let Change { key, old, new } = change;
+        let Change { key, old: _, new } = change;
+        let old = self.known.get(&key).cloned();
+        let new = new.map(|it| it.confined(&self.teams.tenancy));
         let Some(new) = new.filter(|new| !new.deleting) else {
             self.forget(&key);
             return;
@@ -266,7 +279,7 @@ impl<'a> Scheduler<'a> {
         };
         let old = self.known.get(&key).map(Arc::clone);
         let old = old.as_ref().and_then(|old| old.parsed.as_ref().ok());
-        if old.is_none_or(|old| old.subscribers != subscription.subscribers) {
+        if old.is_none_or(|old| !old.selectors().eq(subscription.selectors())) {
             // Add before releasing, so that selectors in both versions stay cached.
             for subscriber in &subscription.subscribers {
                 self.fleet.cache_selector(&subscriber.affinity);

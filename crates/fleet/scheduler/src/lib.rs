@@ -16,6 +16,7 @@ mod predictions;
 mod predictors;
 pub mod requeue;
 mod status_writer;
+mod teams;
 
 pub use config::Config;
 pub use controller::run;

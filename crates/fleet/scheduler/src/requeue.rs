@@ -64,25 +64,25 @@ impl<K> Default for SelectorIndex<K> {
 
 impl<K: Ord + Clone> SelectorIndex<K> {
     pub fn add(&mut self, key: &K, subscription: &Subscription) {
-        for subscriber in &subscription.subscribers {
-            match self.0.get_mut(&subscriber.affinity) {
+        for selector in subscription.selectors() {
+            match self.0.get_mut(selector) {
                 Some(keys) => {
                     keys.insert(key.clone());
                 }
                 None => {
                     let keys = BTreeSet::from([key.clone()]);
-                    self.0.insert(subscriber.affinity.clone(), keys);
+                    self.0.insert(selector.clone(), keys);
                 }
             }
         }
     }
 
     pub fn remove(&mut self, key: &K, subscription: &Subscription) {
-        for subscriber in &subscription.subscribers {
-            if let Some(keys) = self.0.get_mut(&subscriber.affinity) {
+        for selector in subscription.selectors() {
+            if let Some(keys) = self.0.get_mut(selector) {
                 keys.remove(key);
                 if keys.is_empty() {
-                    self.0.remove(&subscriber.affinity);
+                    self.0.remove(selector);
                 }
             }
         }

@@ -11,6 +11,7 @@ mod elect;
 mod error;
 pub mod fuzz;
 mod https;
+mod impersonation;
 mod key;
 mod kubeconfig;
 mod mapper;

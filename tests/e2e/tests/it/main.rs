@@ -29,6 +29,7 @@ mod search;
 mod self_registered;
 mod serial;
 mod status;
+mod teams;
 mod templates;
 mod templates_endpoint;
 mod webhooks;

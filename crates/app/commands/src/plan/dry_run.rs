@@ -443,6 +443,7 @@ fn bases_after(after: &Value, live: &LiveState, hub_objects: &HubObjects) -> Vec
         })
         .collect();
     let plan = subscription::plan(&subscription::View {
+        is_outside_team: None,
         subscription: after,
         namespace: &|name| namespaces.get(name).cloned(),
         bases: &live.bases,
@@ -495,6 +496,7 @@ fn descriptions_after(
             overrides.localizations = &effective.localizations;
         }
         let plan = base::plan(&base::View {
+            tenancy: &api::teams::Tenancy::default(),
             base: object,
             // Show the final state, whichever wave a cluster waits for.
             content: base::Content::Current,

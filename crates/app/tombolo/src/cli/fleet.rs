@@ -413,7 +413,7 @@ fn edge_flags_exclude(others: &'static [&'static str]) -> impl Fn(clap::Arg) -> 
 }
 
 #[derive(Debug, Args)]
-#[command(mut_args(edge_flags_exclude(&["print_rights", "name", "parent_url", "image", "skip_checks", "allow", "allow_all", "kubeconfig"])))]
+#[command(mut_args(edge_flags_exclude(&["print_rights", "name", "parent_url", "image", "skip_checks", "allow", "allow_all", "teams", "team_role", "kubeconfig"])))]
 pub(crate) struct JoinArgs {
     /// Print only the agent's namespace, ServiceAccounts and RBAC objects. Needs no hub.
     #[arg(long)]
@@ -440,6 +440,13 @@ pub(crate) struct JoinArgs {
     /// roles and webhooks are refused otherwise. Whoever controls the hub then controls the cluster.
     #[arg(long)]
     pub(crate) allow_all: bool,
+    /// Support Teams, and requests under the identity of the hub's users. This lets the deployer bind `edit` and `view`, and
+    /// impersonate any user or group, which amounts to cluster-admin: whoever controls the hub then controls the cluster.
+    #[arg(long)]
+    pub(crate) teams: bool,
+    /// Another ClusterRole that a Team's memberRole may name; may be repeated.
+    #[arg(long, value_name = "NAME", requires = "teams")]
+    pub(crate) team_role: Vec<String>,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
     #[command(flatten)]

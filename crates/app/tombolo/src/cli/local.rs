@@ -66,6 +66,21 @@ pub(crate) struct MemberPolicyArgs {
     /// --labels-aggregate-prefix. May be repeated.
     #[arg(long, value_name = "PREFIX", default_value = api::labels::NODE_PREFIX)]
     pub(crate) child_label_prefix: Vec<String>,
+    #[command(flatten)]
+    pub(crate) teams: TeamArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TeamArgs {
+    /// Where Teams exist, the namespaces whose Subscriptions may deliver anything to any cluster, separated by commas.
+    /// Those in other namespaces of no Team are frozen [default: every namespace of no Team].
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        env = "TOMBOLO_ADMIN_NAMESPACES"
+    )]
+    pub(crate) admin_namespaces: Option<Vec<String>>,
 }
 
 #[derive(Debug, Args)]
@@ -214,6 +229,7 @@ impl From<InstallArgs> for HubClusterOptions {
             image: args.image,
             compat_anonymous_proxy: args.compat_anonymous_proxy,
             member_label_prefixes: args.member_policy.child_label_prefix,
+            admin_namespaces: args.member_policy.teams.admin_namespaces,
         }
     }
 }

@@ -28,6 +28,7 @@ impl From<ControlPlaneArgs> for Settings {
         Self {
             encryption_config: args.encryption.encryption_provider_config,
             member_label_prefixes: args.member_policy.child_label_prefix,
+            admin_namespaces: args.member_policy.teams.admin_namespaces,
             oidc: args.oidc.into_config(),
             audit: args.audit.into_settings(),
             tls_sans: args.tls_san,

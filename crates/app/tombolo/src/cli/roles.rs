@@ -103,6 +103,8 @@ pub(crate) struct ControllersArgs {
         env = "TOMBOLO_RESERVED_NAMESPACE"
     )]
     pub(crate) reserved_namespace: String,
+    #[command(flatten)]
+    pub(crate) teams: super::local::TeamArgs,
     /// The number of workers of each controller.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) threadiness: u16,

@@ -1,6 +1,7 @@
 //! The manifests of a hub cluster.
 
 pub(super) mod controllers;
+pub mod people;
 
 use serde_json::{Value, json};
 
@@ -16,7 +17,7 @@ use crate::names::{
 
 const APPS: &str = "apps.clusternet.io";
 const CLUSTERS: &str = "clusters.clusternet.io";
-const PAYLOADS: &str = "apps.tombolo.io";
+const TOMBOLO: &str = "apps.tombolo.io";
 const PROXIES: &str = "proxies.clusternet.io";
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 const JOIN_ROLE: &str = "clusternet:system:joining";
@@ -38,6 +39,8 @@ pub struct HubClusterOptions {
     pub compat_anonymous_proxy: bool,
     /// The prefixes of the ManagedCluster labels that a member may change: those that agents aggregate from nodes.
     pub member_label_prefixes: Vec<String>,
+    /// The controllers' `--admin-namespaces`.
+    pub admin_namespaces: Option<Vec<String>>,
 }
 
 impl Default for HubClusterOptions {
@@ -48,6 +51,7 @@ impl Default for HubClusterOptions {
             image: None,
             compat_anonymous_proxy: false,
             member_label_prefixes: vec![NODE_PREFIX.to_owned()],
+            admin_namespaces: None,
         }
     }
 }
@@ -69,7 +73,7 @@ pub fn hub_cluster(options: &HubClusterOptions) -> Vec<Value> {
     objects.extend(limits::policy(&options.member_label_prefixes));
     objects.extend(hub_service(options));
     if let Some(image) = &options.image {
-        objects.extend(deployments(image, options.container_port()));
+        objects.extend(deployments(image, options));
     }
     objects
 }
@@ -83,6 +87,7 @@ pub fn roles(options: &HubClusterOptions) -> Vec<Value> {
     objects.push(controllers::role());
     objects.extend(hub());
     objects.extend(proxy_users(options));
+    objects.extend(people::roles());
     for account in [HUB, SCHEDULER, CONTROLLERS] {
         objects.push(cluster_binding(account, account, vec![account_subject(account)]));
         objects.push(leases(account));
@@ -148,6 +153,8 @@ fn scheduler() -> Vec<Value> {
             rule(&[APPS], &["subscriptions", "feedinventories"], READ),
             rule(&[APPS], &["subscriptions/status"], &["get", "update", "patch"]),
             rule(&[CLUSTERS], &["managedclusters"], READ),
+            rule(&[TOMBOLO], &["teams"], READ),
+            rule(&[""], &["namespaces"], READ),
             // Predictors are queried through the tunnels.
             rule(&[PROXIES], &["sockets/proxy"], &["create"]),
             // Authorizes requests for its metrics.
@@ -190,13 +197,21 @@ fn hub() -> Vec<Value> {
             vec![
                 rule(&[APPS], &["manifests"], WRITE),
                 rule(&[APPS], &["manifests"], &["deletecollection"]),
-                rule(&[APPS], &["subscriptions"], &["get", "list"]),
+                // Serves each Team its part of these, and tells a member what is still desired before it deletes anything.
+                rule(
+                    &[APPS],
+                    &["subscriptions", "feedinventories", "bases", "descriptions"],
+                    READ,
+                ),
+                rule(
+                    &[APPS],
+                    &["helmcharts", "helmreleases", "localizations", "globalizations"],
+                    READ,
+                ),
+                rule(&[TOMBOLO], &["teams", "rollouts"], READ),
                 rule(&[CLUSTERS], &["managedclusters"], READ),
                 // Serves a member the payloads that its Descriptions reference.
-                rule(&[APPS], &["descriptions"], &["get"]),
-                rule(&[PAYLOADS], &["payloads"], &["get"]),
-                // A member checks what is still desired before it deletes anything.
-                rule(&[APPS], &["bases", "helmcharts"], &["list"]),
+                rule(&[TOMBOLO], &["payloads"], &["get"]),
                 // A namespace's labels identify the cluster that it was created for.
                 rule(&[""], &["namespaces"], READ),
                 rule(&["apiextensions.k8s.io"], &["customresourcedefinitions"], READ),
@@ -309,7 +324,14 @@ fn hub_service(options: &HubClusterOptions) -> Vec<Value> {
     ]
 }
 
-fn deployments(image: &str, hub_port: u16) -> Vec<Value> {
+fn deployments(image: &str, options: &HubClusterOptions) -> Vec<Value> {
+    let hub_port = options.container_port();
+    let admin_namespaces = options
+        .admin_namespaces
+        .as_ref()
+        .map(|it| format!("--admin-namespaces={}", it.join(",")));
+    let mut controllers = vec!["controllers", "--controllers=*", "--leader-elect=true", "--v=2"];
+    controllers.extend(admin_namespaces.as_deref());
     let deployment = |name: &str, arguments: Value, port: u16| {
         let mut deployment = json!({
             "apiVersion": "apps/v1", "kind": "Deployment",
@@ -356,10 +378,6 @@ fn deployments(image: &str, hub_port: u16) -> Vec<Value> {
             json!(["scheduler", "--leader-elect=true", "--v=2"]),
             10_659,
         ),
-        deployment(
-            CONTROLLERS,
-            json!(["controllers", "--controllers=*", "--leader-elect=true", "--v=2"]),
-            10_660,
-        ),
+        deployment(CONTROLLERS, json!(controllers), 10_660),
     ]
 }

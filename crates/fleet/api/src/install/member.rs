@@ -76,6 +76,8 @@ pub struct MemberOptions {
     /// Gives the deployer every verb (`escalate` and `bind` too) on every resource and non-resource URL. RBAC lets it
     /// grant only what it holds, so it needs all of these to install an operator's roles.
     pub allow_all: bool,
+    /// If set, the cluster supports Teams, whose `memberRole` may be `edit`, `view` or one of these ClusterRoles.
+    pub team_roles: Option<Vec<String>>,
 }
 
 impl Default for MemberOptions {
@@ -83,6 +85,7 @@ impl Default for MemberOptions {
         Self {
             allow: GroupResources::defaults(),
             allow_all: false,
+            team_roles: None,
         }
     }
 }
@@ -120,6 +123,7 @@ pub fn member(options: &MemberOptions) -> Vec<Value> {
         ),
     ]);
     manifests.extend(search_reader());
+    manifests.extend(options.team_roles.iter().flat_map(|roles| team_support(roles)));
     manifests.extend(system_namespace_roles());
     manifests
 }
@@ -139,6 +143,29 @@ fn deployer(options: &MemberOptions) -> Value {
         })
         .collect();
     cluster_role(DEPLOYER, rules)
+}
+
+/// Returns the objects with which the agent and the hub set up Teams, and act as them and as the hub's users. RBAC cannot
+/// limit impersonation to a prefix, so this amounts to cluster-admin.
+fn team_support(roles: &[String]) -> [Value; 3] {
+    const NAME: &str = "tombolo:teams";
+    let rbac = &["rbac.authorization.k8s.io"];
+    let roles = Vec::from_iter(
+        ["edit", "view"]
+            .into_iter()
+            .chain(roles.iter().map(String::as_str)),
+    );
+    let rules = vec![
+        rule(rbac, &["rolebindings"], WRITE),
+        named_rule(rbac, &["clusterroles"], &roles, &["bind"]),
+        rule(&[""], &["users", "groups", "serviceaccounts"], &["impersonate"]),
+    ];
+    [
+        cluster_role(NAME, rules),
+        cluster_binding(NAME, NAME, [AGENT, APP_DEPLOYER].map(account_subject).into()),
+        // Last, because the agent announces support once this exists.
+        namespace(crate::teams::ACCOUNTS_NAMESPACE),
+    ]
 }
 
 /// Returns the ClusterRole with which the agent collects the cluster's status.
@@ -289,6 +316,7 @@ mod tests {
         for (resources, group, expected) in table {
             let allow = vec![GroupResources::new(group, resources)];
             let manifests = member(&MemberOptions {
+                team_roles: None,
                 allow,
                 allow_all: false,
             });

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 pub use agent::{AgentOptions, BOOTSTRAP_SECRET, agent, bootstrap_secret};
 pub use hub_cluster::controllers::{Controller, Registration};
-pub use hub_cluster::{HubClusterOptions, hub_cluster, join_account, roles};
+pub use hub_cluster::{HubClusterOptions, hub_cluster, join_account, people, roles};
 pub use member::{GroupResources, MemberOptions, member};
 
 use crate::names::SYSTEM_NAMESPACE;
@@ -136,7 +136,11 @@ mod tests {
         let objects = hub_cluster(&options)
             .into_iter()
             .chain(member(&MemberOptions::default()));
+        // These are for people and must cover custom kinds. The manifests bind none of them.
+        let unbound = [people::TEAM_MEMBER, people::TEAM_SEARCH, "tombolo:fleet-admin"];
+        let objects = objects.filter(|it| !unbound.contains(&machinery::meta::name(it)));
         for object in objects.filter(|object| object["apiVersion"] == RBAC) {
+            assert!(!unbound.iter().any(|role| object["roleRef"]["name"] == *role));
             let text = object.to_string();
             assert!(!text.contains("\"*\""), "{text}");
             assert!(!text.contains("cluster-admin"), "{text}");

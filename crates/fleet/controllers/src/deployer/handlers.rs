@@ -37,6 +37,20 @@ impl Deployer {
     pub(super) fn controller(&self, workers: usize) -> Controller<'_, Job, ()> {
         let cache = |resource| self.shared.cache(&resource);
         Controller::for_queue(&self.queue, workers)
+            .on_change(cache(api::teams::TEAMS), |it| {
+                if changed(
+                    it,
+                    &[
+                        "/spec",
+                        "/metadata/annotations",
+                        DELETION,
+                        "/status/adminNamespaces",
+                    ],
+                ) {
+                    self.refresh_tenancy();
+                }
+            })
+            .on_change(&self.shared.team_namespaces, |_| self.refresh_tenancy())
             .on_change(cache(apps::SUBSCRIPTIONS), |it| self.on_subscription(it))
             .on_change(cache(apps::BASES), |it| self.on_base(it))
             .on_change(cache(apps::DESCRIPTIONS), |it| self.on_description(it))
@@ -360,6 +374,20 @@ impl Deployer {
                 self.queue.add(Job::Base(ObjectKey::from_object(&base)));
             }
         }
+        // The cluster may have entered or left a Team.
+        if change.old.is_some() && changed(change, &["/metadata/labels"]) {
+            let bound = self
+                .indexes()
+                .subscriptions
+                .keys(&[IndexKey::Namespace(change.key.namespace.clone())]);
+            let tenancy = self.tenancy();
+            for key in bound
+                .into_iter()
+                .filter(|it| tenancy.owner(&it.namespace).bounds().is_some())
+            {
+                self.queue.add(Job::Subscription(key));
+            }
+        }
         // A wave may be waiting for this heartbeat.
         if let Some(old) = &change.old
             && changed(change, &["/status/lastObservedTime"])
@@ -454,7 +482,7 @@ impl Deployer {
     }
 
     /// Queues every Base of a Subscription.
-    fn enqueue_bases(&self, subscription: &Value) {
+    pub(super) fn enqueue_bases(&self, subscription: &Value) {
         let uid = IndexKey::Uid(meta::uid(subscription).to_owned());
         for key in self.indexes().bases.keys(&[uid]) {
             self.queue.add(Job::Base(key));

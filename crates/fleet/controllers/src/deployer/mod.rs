@@ -9,6 +9,7 @@ mod reconcile;
 mod rendering;
 mod rollout;
 mod settle;
+mod tenancy;
 mod waits;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use api::entry::Digest;
+use api::teams::Tenancy;
 use clock::MutexExt as _;
 use distribution::protection::InUse;
 use distribution::replicas::CustomKinds;
@@ -69,6 +71,7 @@ pub(crate) struct Deployer {
     settle: Settle,
     waits: Waits,
     rendering: Rendering,
+    tenancy: Mutex<Arc<Tenancy>>,
     reserved_namespace: String,
     /// The size of the smallest Description that the hub rejected as too large.
     rejected_size: AtomicUsize,
@@ -104,6 +107,7 @@ pub(crate) async fn run(
         settle: Settle::new(config.settle),
         waits: Waits::default(),
         rendering: Rendering::default(),
+        tenancy: Mutex::new(tenancy::read(shared)),
         reserved_namespace: config.reserved_namespace.clone(),
         rejected_size: AtomicUsize::new(usize::MAX),
         versions: Mutex::default(),

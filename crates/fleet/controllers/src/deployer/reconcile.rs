@@ -15,7 +15,7 @@ use distribution::overrides::Overrides;
 use distribution::pack::{self, Packing};
 use distribution::{
     EventKind, Feed, Next, base, deferred, description, division, inventory, min_available, payload, policy,
-    protection, release, stateful, status, subscription, undivided,
+    protection, release, stateful, status, subscription, team, undivided,
 };
 use jiff::Timestamp;
 use kubeio::{ObjectKey, Outcome};
@@ -67,7 +67,14 @@ impl Deployer {
         };
         let change_sets = self.change_set_state(&object);
         let is_retained = Cell::new(false);
+        let owner = self.tenancy().owner(&key.namespace);
+        let is_outside = |namespace: &str| {
+            owner
+                .bounds()
+                .is_some_and(|it| team::excludes(it, &self.clusters_of(namespace)))
+        };
         let mut plan = subscription::plan(&subscription::View {
+            is_outside_team: owner.team().is_some().then_some(&is_outside),
             subscription: &object,
             change_sets: &change_sets,
             namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_removing(name)),
@@ -179,13 +186,9 @@ impl Deployer {
         };
         let owner = meta::label(&object, labels::SUBSCRIPTION_UID);
         let descriptions = self.descriptions_of(&object);
-        let (templates, subscription) = {
-            let mut indexes = self.indexes();
-            (
-                indexes.templates_of(&Feed::all_from_spec(&object)),
-                owner.and_then(|uid| indexes.subscriptions.find(&IndexKey::Uid(uid.to_owned())).pop()),
-            )
-        };
+        let templates = self.indexes().templates_of(&Feed::all_from_spec(&object));
+        let by_owner = owner.map(|uid| IndexKey::Uid(uid.to_owned()));
+        let subscription = by_owner.and_then(|it| self.indexes().subscriptions.find(&it).pop());
         let inventory = subscription.as_deref().and_then(|it| self.inventory_of(it));
         if let Some(subscription) = subscription.as_deref().filter(|_| !meta::is_deleting(&object))
             && let Some(outcome) = self.hold_outcome(&BaseInputs {
@@ -234,6 +237,7 @@ impl Deployer {
         let is_stored = |name: &str| payloads.get(Some(payloads::NAMESPACE), name).is_some();
         let mut plan = base::plan_without(
             &base::View {
+                tenancy: &self.tenancy(),
                 base: &object,
                 content: source.content(),
                 template: &|feed| lookup(&templates, feed),
@@ -425,7 +429,12 @@ impl Deployer {
         if !self.feed_inventory || self.change_set_state(&object).is_frozen() {
             return Outcome::Done;
         }
-        let templates = self.indexes().templates_of(&Feed::all_from_spec(&object));
+        // An inventory would disclose the replicas and requirements of another Team's templates.
+        let feeds = Feed::all_from_spec(&object);
+        if self.tenancy().admit(&key.namespace, &feeds).is_err() {
+            return Outcome::Done;
+        }
+        let templates = self.indexes().templates_of(&feeds);
         let current = self.shared.cache(&apps::FEED_INVENTORIES).get_key(key);
         let plan = inventory::plan(&inventory::View {
             subscription: &object,
@@ -445,10 +454,9 @@ impl Deployer {
             Some(feed) => {
                 let index_key = super::indexes::feed_key(&feed);
                 let indexes = self.indexes();
-                (
-                    indexes.subscriptions.find(&index_key),
-                    indexes.bases.find(&index_key),
-                )
+                let (mut subscriptions, tenancy) = (indexes.subscriptions.find(&index_key), self.tenancy());
+                subscriptions.retain(|it| tenancy.may_hold(meta::namespace(it), &feed));
+                (subscriptions, indexes.bases.find(&index_key))
             }
             None => Default::default(),
         };

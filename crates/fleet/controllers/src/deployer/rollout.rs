@@ -204,6 +204,7 @@ impl Deployer {
         let undivided = Division::Shares(Vec::new());
         let division = undivided::fill_missing_shares(&move_context, rendered, &self.custom_kinds, undivided);
         let view = base::View {
+            tenancy: &self.tenancy(),
             base,
             content: Content::Current,
             template: &|_| None,

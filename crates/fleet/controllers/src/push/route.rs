@@ -40,6 +40,18 @@ impl ConnectionSettings {
     }
 }
 
+/// Turns the impersonation headers that are meant for the member into user extras, which the hub's proxy restores.
+fn forward_impersonation(headers: &mut HeaderMap) -> Result<(), kubeio::BoxError> {
+    for name in ["impersonate-user", "impersonate-group"] {
+        let extra = HeaderName::try_from(format!("impersonate-extra-clusternet-{name}"))?;
+        for value in Vec::from_iter(headers.get_all(name).iter().cloned()) {
+            headers.append(&extra, value);
+        }
+        headers.remove(name);
+    }
+    Ok(())
+}
+
 fn rate(status: &Value) -> Option<Rate> {
     let per_second = status["kubeQPS"].as_f64().filter(|rate| *rate > 0.0)?;
     let burst = status["kubeBurst"].as_u64().filter(|burst| *burst > 0);
@@ -133,7 +145,9 @@ impl Route {
                 token.set_sensitive(true);
                 let headers =
                     HeaderMap::from_iter([(USER, HeaderValue::from_static(PROXY_USER)), (TOKEN, token)]);
-                Ok(hub.with_prefix(&path, headers))
+                Ok(hub
+                    .with_prefix(&path, headers)
+                    .with_headers(forward_impersonation))
             }
             Self::Direct { server, ca, token } => Client::from_token(&Connection {
                 server: server.clone(),

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use api::{apps, clusters};
+use api::teams::{self, Tenancy};
+use api::{apps, clusters, kubernetes};
 use futures::future::BoxFuture;
 use kubeio::{Client, ListOptions};
 use machinery::ApiResource;
@@ -45,6 +46,23 @@ impl Reader {
         }
     }
 
+    async fn tenancy(&self) -> Result<Tenancy, String> {
+        let labelled = self
+            .client
+            .list_all(&kubernetes::NAMESPACES, None, &ListOptions::labels(teams::LABEL))
+            .await;
+        let namespaces = labelled
+            .map_err(|error| format!("cannot list namespaces: {}", Chain(&error)))?
+            .items;
+        // A hub that was installed by an earlier version does not serve Teams.
+        if namespaces.is_empty() {
+            return Ok(Tenancy::default());
+        }
+        let [teams, namespaces] = [self.list(&teams::TEAMS, None).await?, namespaces]
+            .map(|all| Vec::from_iter(all.into_iter().map(Arc::new)));
+        Ok(Tenancy::new(&teams, &namespaces))
+    }
+
     /// Returns a snapshot from a list request that started after this call. Concurrent callers share one request.
     async fn snapshot(&self) -> Result<Arc<Snapshot>, String> {
         let before = self.lists_started.load(Ordering::SeqCst);
@@ -53,7 +71,10 @@ impl Reader {
             let number = self.lists_started.fetch_add(1, Ordering::SeqCst) + 1;
             let subscriptions = self.list(&apps::SUBSCRIPTIONS, None).await?;
             let charts = self.list(&apps::HELM_CHARTS, None).await?;
-            *latest = (number, Arc::new(Snapshot::new(&subscriptions, &charts)));
+            *latest = (
+                number,
+                Arc::new(Snapshot::new(&subscriptions, &charts, self.tenancy().await?)),
+            );
         }
         Ok(Arc::clone(&latest.1))
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{annotations, finalizers, reasons};
+use api::{annotations, finalizers, reasons, teams};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use kubeio::{ObjectKey, Outcome};
@@ -283,7 +283,14 @@ impl Deployer {
                     return (desired, result);
                 }
             };
-            let exists = |key: &ObjectKey| self.description_exists(key) && !yielding.contains(key);
+            // A Team takes its namespaces over from applications, which then share them.
+            let is_setup = |it: &Value| teams::set_up_by(it).is_some();
+            let is_outranked = |key: &ObjectKey| {
+                is_setup(description) && !self.descriptions.get_key(key).is_some_and(|it| is_setup(&it))
+            };
+            let exists = |key: &ObjectKey| {
+                self.description_exists(key) && !yielding.contains(key) && !is_outranked(key)
+            };
             let result = self
                 .applier
                 .reconcile(desired, &resource, description, record, &exists)

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
 use api::annotations::HOLD_ORPHANS;
-use api::{apps, clusters, reasons};
+use api::{apps, clusters, reasons, teams};
 use clock::{Backoff, MutexExt as _};
 use kubeio::{Change, EventType, ListOptions, ObjectKey, Outcome};
 use machinery::meta;
@@ -22,7 +22,7 @@ use super::{Deployer, Mode, POLL_PERIOD, REMOVAL_PERIOD, RESYNC_PERIOD};
 use crate::disposal::Needs;
 use crate::plan::{self, ObjectId};
 use crate::removal::Removal;
-use crate::{release, scan};
+use crate::{release, scan, team};
 
 /// The suspected orphans. This is only a hint: every object is read again before it is removed.
 #[derive(Debug, Default)]
@@ -269,6 +269,15 @@ impl Deployer {
         let mut unknown: Vec<ObjectId> = ids.iter().filter(|id| !is_known(id)).cloned().collect();
         unknown.sort();
         unknown.dedup();
+        // A Team can name any Description as the owner of its objects, and add a finalizer to stall that one's deletion.
+        let own = teams::of(description).or(teams::set_up_by(description));
+        for id in unknown.clone() {
+            let team = team::of_namespace(&self.config.member, &id.key.namespace).await?;
+            if team.is_some_and(|it| Some(it.as_str()) != own) {
+                ids.retain(|it| *it != id);
+                unknown.retain(|it| *it != id);
+            }
+        }
         let held = !unknown.is_empty() && self.hold(key, &unknown).await?;
         if held {
             ids.retain(is_known);

@@ -68,8 +68,8 @@ impl Hub {
         let chart =
             json!({"metadata": {"namespace": "default", "name": "db"}, "spec": {"targetNamespace": "shop"}});
         let cluster = Cluster::from_value(&self.cluster).unwrap();
-        let demand =
-            Snapshot::new(&self.subscriptions, &[chart]).demand(&cluster, std::slice::from_ref(&self.base));
+        let demand = Snapshot::new(&self.subscriptions, &[chart], api::teams::Tenancy::default())
+            .demand(&cluster, std::slice::from_ref(&self.base));
         serde_json::from_value(json!(demand)).unwrap()
     }
 

@@ -185,6 +185,7 @@ impl Fleet {
                 let mut descriptions = self.world.list(&apps::DESCRIPTIONS);
                 descriptions.retain(|it| meta::namespace(it) == meta::namespace(base));
                 let view = base::View {
+                    tenancy: &api::teams::Tenancy::default(),
                     base,
                     content: base::Content::Current,
                     template: &|_| None,
@@ -233,6 +234,7 @@ impl Fleet {
             let mut descriptions = self.world.list(&apps::DESCRIPTIONS);
             descriptions.retain(|it| meta::namespace(it) == meta::namespace(&base));
             let plan = base::plan(&base::View {
+                tenancy: &api::teams::Tenancy::default(),
                 base: &base,
                 content,
                 template: &|feed| templates.get(feed).cloned(),

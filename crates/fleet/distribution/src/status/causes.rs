@@ -17,7 +17,7 @@ const MAX_CAUSE_LENGTH: usize = 500;
 
 /// Clusters grouped by cause, in binding order.
 #[derive(Debug, Default)]
-pub(super) struct Causes(BTreeMap<String, Cause>);
+pub struct Causes(BTreeMap<String, Cause>);
 
 #[derive(Debug, Default)]
 struct Cause {
@@ -27,7 +27,7 @@ struct Cause {
 
 impl Causes {
     /// Records a problem in a cluster.
-    pub(super) fn add(&mut self, description: &str, cluster: &str) {
+    pub fn add(&mut self, description: &str, cluster: &str) {
         let ellipsis = description.chars().nth(MAX_CAUSE_LENGTH).map(|_| '…');
         let description: String = description
             .chars()
@@ -70,7 +70,7 @@ impl Causes {
     }
 
     /// Lists the most frequent causes, each with its count and its first clusters.
-    pub(super) fn to_text(&self, total: usize) -> String {
+    pub fn to_text(&self, total: usize) -> String {
         let mut causes: Vec<(&String, &Cause)> = self.0.iter().collect();
         causes.sort_by_key(|(description, cause)| (Reverse(cause.count), *description));
         let lines = causes.iter().take(MAX_CAUSES).map(|(description, cause)| {

@@ -73,7 +73,7 @@ pub(super) struct ClusterReport {
     pub(super) is_outdated: bool,
     /// The overrides that were dropped.
     pub(super) dropped: Vec<String>,
-    /// The warnings from the cluster's API server.
+    /// The warnings from the cluster's API server, and those about objects that overrides moved.
     pub(super) warnings: Vec<String>,
 }
 
@@ -125,13 +125,18 @@ impl ClusterReport {
             let warnings = health::with_status(&it["status"], reasons::WARNINGS, "True")?;
             Some(warnings["message"].as_str()?.to_owned())
         });
+        let moved = own
+            .iter()
+            .filter_map(|it| meta::annotation(it, annotations::MOVED_OBJECTS));
         Self {
             feeds,
             unlisted,
             unapplied,
             is_outdated: own.iter().any(|it| is_outdated(it)),
             dropped: dropped.collect(),
-            warnings: warnings.collect(),
+            warnings: warnings
+                .chain(moved.flat_map(str::lines).map(str::to_owned))
+                .collect(),
         }
     }
 
@@ -161,7 +166,7 @@ impl ClusterReport {
 }
 
 /// Returns why a Description's current spec is not applied.
-fn unapplied(description: &Value) -> Option<String> {
+pub fn unapplied(description: &Value) -> Option<String> {
     let status = &description["status"];
     if is_outdated(description) {
         return Some(OUTDATED.to_owned());

@@ -2,6 +2,7 @@
 //! status.
 
 mod claims;
+mod identity;
 mod remove;
 
 use std::sync::{Arc, Mutex};
@@ -22,6 +23,7 @@ use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::report::read_workload;
 use super::{Controller, Mode, Record, Retry, generation, retry_key};
 use crate::process::Error;
 use crate::program::Job;
@@ -318,7 +320,10 @@ impl Pass<'_> {
     }
 
     async fn list(&self, target: &Target, selector: String) -> Result<Vec<Value>, PassError> {
-        let (member, options) = (&self.controller.config.member, ListOptions::labels(selector));
+        let (member, options) = (
+            self.identity(&target.namespace).await?.existing,
+            ListOptions::labels(selector),
+        );
         let listed = member
             .list(&kubernetes::SECRETS, Some(&target.namespace), &options)
             .await;
@@ -455,7 +460,7 @@ impl Pass<'_> {
         let target = &desired.target;
         let spec = &self.release["spec"];
         if let Some(chart) = chart.filter(|_| spec["replaceCRDs"] == true && spec["skipCRDs"] != true) {
-            self.replace_crds(chart).await?;
+            self.replace_crds(chart, target).await?;
         }
         // Set the origin label first: Helm copies it to the new revision, even if this process dies.
         if let Some(before) = before {
@@ -502,8 +507,8 @@ impl Pass<'_> {
     }
 
     /// Applies the CRDs in the chart's `crds/`, because Helm never updates existing ones.
-    async fn replace_crds(&self, chart: &Chart) -> Result<(), PassError> {
-        let config = self.controller.config;
+    async fn replace_crds(&self, chart: &Chart, target: &Target) -> Result<(), PassError> {
+        let member = self.identity(&target.namespace).await?.deploying;
         for crd in
             archive::crds(&chart.archive).map_err(|error| failed(reasons::HELM_RELEASE_FAILURE, error))?
         {
@@ -512,7 +517,7 @@ impl Pass<'_> {
                 force: true,
             };
             let (resource, name) = (&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, meta::name(&crd));
-            match config.member.patch(resource, None, name, None, patch, &crd).await {
+            match member.patch(resource, None, name, None, patch, &crd).await {
                 Err(error) if error.api().is_some() => {
                     let message = format!(
                         "cannot replace CRD {name}: {}",
@@ -533,14 +538,25 @@ impl Pass<'_> {
         content: Option<(&Chart, &Value)>,
     ) -> Result<(), PassError> {
         let Controller { config, stop, .. } = self.controller;
+        let identity = self.identity(&target.namespace).await?;
+        let member = if operation == Operation::Uninstall {
+            identity.existing
+        } else {
+            identity.deploying
+        };
+        let mut spec = self.release["spec"].clone();
+        // Helm fails if it may not create the namespace, even one that exists.
+        if identity.is_team {
+            spec["createNamespace"] = json!(false);
+        }
         self.has_run = true;
         let job = Job {
             operation,
             target,
-            spec: &self.release["spec"],
+            spec: &spec,
             content,
         };
-        let result = config.helm.execute(&job, &config.member, &config.env, stop).await;
+        let result = config.helm.execute(&job, &member, &config.env, stop).await;
         tracing::info!(namespace = config.namespace, release = %target, ?operation, succeeded = result.is_ok(), "helm ran");
         result.map_err(|error| PassError::from_helm(error, reasons::HELM_RELEASE_FAILURE, ""))
     }
@@ -555,11 +571,10 @@ impl Pass<'_> {
             self.unguard_claims(stored).await?;
         }
         self.mark(stored, &self.origin, Some(&inputs)).await?;
+        let member = self.identity(&desired.target.namespace).await?.existing;
         let mut workloads = Vec::new();
         for workload in &stored.workloads {
-            let live = self
-                .controller
-                .read_workload(workload)
+            let live = read_workload(&member, workload)
                 .await
                 .map_err(PassError::Member)?;
             workloads.push((workload.clone(), live));

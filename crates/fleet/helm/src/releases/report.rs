@@ -74,6 +74,14 @@ impl Watches {
     }
 }
 
+pub(super) async fn read_workload(
+    member: &kubeio::Client,
+    it: &Workload,
+) -> Result<Option<Value>, kubeio::Error> {
+    let live = member.get_opt(it.resource, Some(&it.namespace), &it.name).await?;
+    Ok(live.map(workload::project))
+}
+
 impl Controller<'_> {
     pub(super) fn workload_changed(&self, kind: &str, change: &Change) {
         let matches = |it: &Workload| {
@@ -89,15 +97,6 @@ impl Controller<'_> {
                 }
             }
         }
-    }
-
-    pub(super) async fn read_workload(&self, it: &Workload) -> Result<Option<Value>, kubeio::Error> {
-        let live = self
-            .config
-            .member
-            .get_opt(it.resource, Some(&it.namespace), &it.name)
-            .await?;
-        Ok(live.map(workload::project))
     }
 
     /// Boxed because the compiler cannot prove that a future borrowed through a closure is `Send`.
@@ -139,7 +138,7 @@ impl Controller<'_> {
                 };
                 let live = match cached.filter(|it| is_recent(it)) {
                     Some(live) => Some(Value::clone(&live)),
-                    None => self.read_workload(&workload).await?,
+                    None => read_workload(&config.member, &workload).await?,
                 };
                 if !cache.is_ready() {
                     outcome = Outcome::After(POLL_INTERVAL);

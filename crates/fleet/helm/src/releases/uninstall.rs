@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use charts::command::Operation;
 use clock::Env;
+use deployer::team;
 use kubeio::{CancellationToken, Client};
+use runtime::Chain;
 use serde_json::Value;
 
 use crate::process::Error;
@@ -17,6 +19,11 @@ impl Helm {
         Arc::new(move |target| {
             let (helm, cluster, env, stop) = parts.clone();
             Box::pin(async move {
+                let owner = team::of_namespace(&cluster, &target.namespace).await;
+                let cluster = match owner.map_err(|error| Chain(&error).to_string())? {
+                    Some(owner) => team::cleanup_client(&cluster, &owner, &target.namespace),
+                    None => cluster,
+                };
                 let job = Job {
                     operation: Operation::Uninstall,
                     target: &target,

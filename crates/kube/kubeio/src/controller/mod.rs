@@ -76,7 +76,7 @@ pub use metrics::Metrics;
 pub(crate) use metrics::QueueMetrics;
 pub use reconcile::{Action, EventKind, Next, Plan};
 
-use crate::{Cache, Change, Changes, Error, ObjectKey, Outcome, Queue, QueueOptions};
+use crate::{Cache, Change, Changes, Client, Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 
 type OnError<'a, K> = Arc<dyn Fn(&K, &Error) + Send + Sync + 'a>;
 
@@ -304,6 +304,33 @@ pub fn changes<T: PartialEq + Send + Sync + 'static>(informer: &Cache<T>) -> Box
     let state = (informer.subscribe(), informer.clone());
     let next = |mut state: (Changes<T>, Cache<T>)| async move { Some((state.0.next().await, state)) };
     stream::unfold(state, next).boxed()
+}
+
+/// Waits until a cluster-wide informer has synced.
+///
+/// # Errors
+/// If its kind is not served or may not be listed, as with the manifests of an earlier version. The informer keeps
+/// trying.
+pub async fn synced_if_served<T: PartialEq + Send + Sync + 'static>(
+    client: &Client,
+    informer: &Cache<T>,
+) -> Result<(), Error> {
+    let one = ListOptions {
+        limit: 1,
+        ..ListOptions::default()
+    };
+    loop {
+        match client.list(informer.resource(), None, &one).await {
+            Err(error) if error.is_not_found() || error.is_forbidden() => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+        if tokio::time::timeout(Duration::from_secs(5), informer.ready())
+            .await
+            .is_ok()
+        {
+            return Ok(());
+        }
+    }
 }
 
 /// Adds keys and watches to a running controller.

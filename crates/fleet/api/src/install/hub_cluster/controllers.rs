@@ -3,12 +3,11 @@
 use machinery::ApiResource;
 use serde_json::Value;
 
-use super::{APPS, CLUSTERS, PAYLOADS, PROXIES, RBAC_GROUP, READ, WRITE, events};
+use super::{APPS, CLUSTERS, PROXIES, RBAC_GROUP, READ, TOMBOLO, WRITE, events, people};
 use crate::install::{cluster_role, named_rule, reviews, rule};
-use crate::{apps, clusters, kubernetes, mcs, names, payloads, rollouts};
+use crate::{apps, clusters, kubernetes, mcs, names, payloads, rollouts, teams};
 
 const MULTI_CLUSTER: &str = "multicluster.x-k8s.io";
-const ROLLOUTS: &str = "apps.tombolo.io";
 const STATUS: &[&str] = &["get", "list", "watch", "update", "patch"];
 
 /// A controller that `--controllers` can enable.
@@ -132,12 +131,14 @@ fn deployer() -> Registration {
     ];
     let mut rules = vec![
         rule(&[APPS], &statuses, STATUS),
-        rule(&[PAYLOADS], &["payloads"], WRITE),
-        rule(&[ROLLOUTS], &["rollouts"], &["get", "list", "watch", "patch"]),
-        rule(&[ROLLOUTS], &["rollouts/status"], &["patch"]),
+        rule(&[TOMBOLO], &["payloads"], WRITE),
+        rule(&[TOMBOLO], &["rollouts"], &["get", "list", "watch", "patch"]),
+        rule(&[TOMBOLO], &["rollouts/status"], &["patch"]),
     ];
     let managed: Vec<&str> = watches.iter().map(|it| &*it.plural).collect();
     rules.extend(manage(APPS, &managed));
+    rules.extend(team_rules());
+    watches.push(teams::TEAMS);
     watches.extend([payloads::PAYLOADS, rollouts::ROLLOUTS, kubernetes::SECRETS]);
     watches.extend([clusters::MANAGED_CLUSTERS, kubernetes::NAMESPACES]);
     Registration {
@@ -145,6 +146,20 @@ fn deployer() -> Registration {
         watches,
         rules,
     }
+}
+
+fn team_rules() -> Vec<Value> {
+    let policies = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
+    let roles = [people::TEAM_MEMBER, people::TEAM_VIEWER, people::TEAM_SEARCH];
+    vec![
+        rule(&[TOMBOLO], &["teams"], READ),
+        rule(&[TOMBOLO], &["teams/status"], &["patch"]),
+        rule(&["admissionregistration.k8s.io"], &policies, WRITE),
+        // These are granted to a Team's people.
+        named_rule(&[RBAC_GROUP], &["clusterroles"], &roles, &["bind"]),
+        rule(&[PROXIES], &[teams::VIEW], &["get"]),
+        rule(&[PROXIES], &[teams::AS_CALLER], people::PROXY_VERBS),
+    ]
 }
 
 fn service_import() -> Registration {

@@ -38,7 +38,8 @@ impl Pass<'_> {
         stored: &StoredRevision,
         changes: fn(&Value, &Value) -> Option<Value>,
     ) -> Result<(), PassError> {
-        let (member, claims) = (&self.controller.config.member, &PERSISTENT_VOLUME_CLAIMS);
+        let member = self.identity(meta::namespace(&stored.secret)).await?.existing;
+        let claims = &PERSISTENT_VOLUME_CLAIMS;
         for rendered in stored.objects() {
             if meta::kind(&rendered) != claims.kind || meta::api_version(&rendered) != "v1" {
                 continue;

@@ -1,0 +1,338 @@
+//! Plans the objects and the status of one Team. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::teams::{self, Bounds};
+use api::{apps, kubernetes, reasons};
+use distribution::status::Causes;
+use distribution::{Action, Plan};
+use jiff::Timestamp;
+use machinery::json::{list, strings};
+use machinery::{ApiResource, conditions, meta, patch};
+use serde_json::{Value, json};
+
+use super::{policies, rbac, setup};
+
+/// The kinds that are created for a Team on the hub, with its label, and are deleted with it.
+pub(super) const HUB_RESOURCES: [ApiResource; 5] = [
+    kubernetes::ROLE_BINDINGS,
+    kubernetes::CLUSTER_ROLES,
+    kubernetes::CLUSTER_ROLE_BINDINGS,
+    policies::POLICIES,
+    policies::BINDINGS,
+];
+
+/// The inputs of [`plan`].
+pub(super) struct View<'a> {
+    /// `None` if it is deleted.
+    pub(super) team: Option<&'a Value>,
+    /// Those of its `spec.namespaces` that exist.
+    pub(super) namespaces: &'a [Arc<Value>],
+    pub(super) clusters: &'a [Arc<Value>],
+    /// Its objects of [`HUB_RESOURCES`], and its setup Descriptions.
+    pub(super) existing: &'a [Arc<Value>],
+    pub(super) admin_namespaces: Option<&'a [String]>,
+    pub(super) reserved_namespace: &'a str,
+    pub(super) now: Timestamp,
+}
+
+/// Reconciles a Team. One that is invalid loses its permissions like one that is deleted. Its namespaces stay.
+pub(super) fn plan(view: &View<'_>) -> Plan {
+    let mut plan = Plan::default();
+    let Some(team) = view.team else {
+        sync(view, Vec::new(), &mut plan);
+        return plan;
+    };
+    let mut status = json!({"namespaces": null, "clusters": null, "adminNamespaces": view.admin_namespaces});
+    let mut problems = Vec::new();
+    match Bounds::new(team, |_| false) {
+        Err(problem) => {
+            sync(view, Vec::new(), &mut plan);
+            problems.push((
+                reasons::INVALID_SPEC,
+                format!("{problem}; the Team's namespaces are frozen"),
+            ));
+        }
+        Ok(mut bounds) => {
+            for name in strings(&team["spec"]["namespaces"]) {
+                match claim(view, &bounds.team, name) {
+                    Ok(action) => {
+                        plan.actions.extend(action);
+                        bounds.namespaces.insert(name.to_owned());
+                    }
+                    Err(problem) => {
+                        problems.push(("NamespaceConflict", format!("namespace {name:?} {problem}")))
+                    }
+                }
+            }
+            let clusters = view.clusters.iter().map(|it| &**it);
+            let clusters: Vec<&Value> = clusters
+                .filter(|it| bounds.selects(it) && !meta::is_deleting(it))
+                .collect();
+            let mut desired = rbac::objects(team, &bounds, &clusters);
+            if bounds.is_enforced {
+                desired.extend(policies::objects(team, &bounds));
+            } else {
+                problems.push((
+                    "HubChecksSkipped",
+                    format!("it has the annotation {}", teams::SKIP_HUB_CHECKS),
+                ));
+            }
+            let (ready, pending) = set_up(view, &setup::description(team, &bounds), &clusters, &mut desired);
+            if ready < clusters.len() {
+                problems.push(("ClustersNotSetUp", pending.to_text(clusters.len())));
+            }
+            sync(view, desired, &mut plan);
+            status["namespaces"] = json!(bounds.namespaces);
+            status["clusters"] = json!(format!("{ready}/{}", clusters.len()));
+        }
+    }
+    let ready = json!({
+        "type": reasons::READY,
+        "status": if problems.is_empty() { "True" } else { "False" },
+        "reason": problems.first().map_or("SetUp", |(reason, _)| reason),
+        "message": Vec::from_iter(problems.iter().map(|(_, message)| message.as_str())).join("; "),
+        "observedGeneration": meta::generation(team),
+        "lastTransitionTime": conditions::time(view.now),
+    });
+    status["conditions"] = json!(conditions::merge(list(&team["status"]["conditions"]), ready));
+    if !has_fields(&team["status"], &status) {
+        plan.push(Action::patch_status(&teams::TEAMS, team, status));
+    }
+    plan
+}
+
+/// Returns the write that gives a namespace to a Team, if one is needed, or why the Team cannot have it.
+fn claim(view: &View<'_>, team: &str, name: &str) -> Result<Option<Action>, String> {
+    let resource = kubernetes::NAMESPACES;
+    let mut object = rbac::object(&resource, team, "", name, json!({}));
+    let Some(current) = view.namespaces.iter().find(|it| meta::name(it) == name) else {
+        return Ok(Some(Action::Create { resource, object }));
+    };
+    match teams::of(current) {
+        _ if name == view.reserved_namespace => Err("holds the hub's Manifests".to_owned()),
+        _ if meta::is_deleting(current) => Err("is being deleted".to_owned()),
+        Some(owner) if owner == team => Ok(None),
+        Some(owner) => Err(format!(
+            "belongs to Team {owner:?}; remove it there, then run `kubectl label namespace {name} {}-`",
+            teams::LABEL
+        )),
+        None => {
+            meta::set_text(&mut object, "resourceVersion", meta::resource_version(current));
+            Ok(Some(Action::patch(&resource, current, object)))
+        }
+    }
+}
+
+/// Adds a copy of the setup Description for each cluster that supports Teams. Returns how many clusters have applied
+/// it, and why the others have not.
+fn set_up(
+    view: &View<'_>,
+    template: &Value,
+    clusters: &[&Value],
+    desired: &mut Vec<Value>,
+) -> (usize, Causes) {
+    let existing = by_key(view.existing);
+    let (mut ready, mut pending) = (0, Causes::default());
+    for cluster in clusters {
+        if !teams::is_supported(cluster) {
+            pending.add(distribution::team::UNSUPPORTED, meta::name(cluster));
+            continue;
+        }
+        let mut description = template.clone();
+        meta::set_text(&mut description, "namespace", meta::namespace(cluster));
+        let current = existing.get(&key(&description));
+        let current = current.filter(|it| it["spec"] == description["spec"] && !meta::is_deleting(it));
+        match distribution::status::unapplied(current.copied().unwrap_or(&description)) {
+            Some(cause) => pending.add(&cause, meta::name(cluster)),
+            None => ready += 1,
+        }
+        desired.push(description);
+    }
+    (ready, pending)
+}
+
+/// Deletes the existing objects that are not desired, and then applies those that differ.
+fn sync(view: &View<'_>, desired: Vec<Value>, plan: &mut Plan) {
+    let existing = by_key(view.existing);
+    // Deregistration decides what happens to the Descriptions of a cluster that is being deleted.
+    let leaving = view.clusters.iter().filter(|it| meta::is_deleting(it));
+    let leaving: BTreeSet<&str> = leaving.map(|it| meta::namespace(it)).collect();
+    let keys: BTreeSet<_> = desired.iter().map(key).collect();
+    for (key, object) in &existing {
+        let is_generated = meta::name(object).starts_with(rbac::PREFIX);
+        if is_generated
+            && !keys.contains(key)
+            && !meta::is_deleting(object)
+            && !leaving.contains(meta::namespace(object))
+        {
+            plan.push(Action::delete(&resource_of(object), object));
+        }
+    }
+    for object in desired {
+        if !existing
+            .get(&key(&object))
+            .is_some_and(|it| meta::is_deleting(it) || has_fields(it, &object))
+        {
+            plan.push(Action::Apply {
+                resource: resource_of(&object),
+                object,
+            });
+        }
+    }
+}
+
+fn resource_of(object: &Value) -> ApiResource {
+    HUB_RESOURCES
+        .into_iter()
+        .find(|it| it.kind == meta::kind(object))
+        .unwrap_or(apps::DESCRIPTIONS)
+}
+
+fn key(object: &Value) -> [&str; 3] {
+    [meta::kind(object), meta::namespace(object), meta::name(object)]
+}
+
+fn by_key(objects: &[Arc<Value>]) -> BTreeMap<[&str; 3], &Value> {
+    objects.iter().map(|it| (key(it), &**it)).collect()
+}
+
+fn has_fields(current: &Value, fields: &Value) -> bool {
+    let mut patched = current.clone();
+    patch::merge_patch(&mut patched, fields);
+    patched == *current
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A Team with the objects that plans have created for it.
+    struct Hub {
+        team: Option<Value>,
+        objects: Vec<Arc<Value>>,
+    }
+
+    impl Hub {
+        fn new() -> Self {
+            let spec = json!({
+                "namespaces": ["shop", "taken"], "clusterSelector": {"matchLabels": {"team": "shop"}},
+                "members": [{"kind": "User", "name": "dev"}], "viewers": [{"kind": "Group", "name": "support"}],
+            });
+            let taken = rbac::object(&kubernetes::NAMESPACES, "other", "", "taken", json!({}));
+            let mut hub = Self {
+                team: Some(json!({"metadata": {"name": "shop"}, "spec": spec})),
+                objects: vec![Arc::new(taken)],
+            };
+            hub.reconcile();
+            hub
+        }
+
+        fn plan(&self) -> Plan {
+            let clusters = [
+                ("own", "shop", "teams"),
+                ("old", "shop", "demand"),
+                ("foreign", "other", "teams"),
+            ];
+            let clusters = clusters.map(|(name, team, feature)| {
+                Arc::new(json!({
+                    "metadata": {"namespace": name, "name": name, "labels": {"team": team}},
+                    "spec": {"clusterId": name}, "status": {"features": [feature]},
+                }))
+            });
+            let (namespaces, existing): (Vec<_>, Vec<_>) = self
+                .objects
+                .iter()
+                .cloned()
+                .partition(|it| it["kind"] == "Namespace");
+            plan(&View {
+                team: self.team.as_ref(),
+                namespaces: &namespaces,
+                clusters: &clusters,
+                existing: &existing,
+                admin_namespaces: None,
+                reserved_namespace: "reserved",
+                now: Timestamp::UNIX_EPOCH,
+            })
+        }
+
+        fn reconcile(&mut self) {
+            for action in self.plan().actions {
+                match action {
+                    Action::Create { object, .. } | Action::Apply { object, .. } => {
+                        self.objects.retain(|it| key(it) != key(&object));
+                        self.objects.push(Arc::new(object));
+                    }
+                    Action::Delete { resource, target } => {
+                        self.objects
+                            .retain(|it| key(it) != [&*resource.kind, &target.namespace, &target.name]);
+                    }
+                    Action::Patch { patch, .. } => patch::merge_patch(self.team.as_mut().unwrap(), &patch),
+                    Action::Event { .. } => {}
+                }
+            }
+            assert_eq!(self.plan().actions, [], "a second plan writes nothing");
+        }
+
+        fn edit(&mut self, field: &str, value: Value) -> String {
+            self.team.as_mut().unwrap()["spec"][field] = value;
+            self.reconcile();
+            self.objects.iter().map(ToString::to_string).collect()
+        }
+    }
+
+    #[test]
+    fn grants_nothing_in_foreign_namespaces_or_clusters_and_reports_them() {
+        let hub = Hub::new();
+        let namespaces = BTreeSet::from_iter(hub.objects.iter().map(|it| meta::namespace(it)));
+        assert_eq!(namespaces, ["", "own", "shop"].into());
+        let status = &hub.team.unwrap()["status"];
+        assert_eq!(
+            (&status["namespaces"], &status["clusters"]),
+            (&json!(["shop"]), &json!("0/2"))
+        );
+        let message = status["conditions"][0]["message"].as_str().unwrap();
+        assert!(
+            message.contains("\"taken\" belongs to Team \"other\"") && message.contains("--teams` (old)"),
+            "{message}"
+        );
+    }
+
+    /// A rule without `resourceNames` would allow every cluster.
+    #[test]
+    fn a_team_without_clusters_may_reach_none() {
+        let mut hub = Hub::new();
+        assert!(hub.edit("clusterSelector", json!({})).contains(teams::AS_CALLER));
+        assert!(
+            !hub.edit("clusterSelector", json!({"matchLabels": {"a": "b"}}))
+                .contains(teams::AS_CALLER)
+        );
+    }
+
+    #[test]
+    fn removed_people_are_in_no_object() {
+        let objects = Hub::new().edit("members", json!([]));
+        assert!(
+            objects.contains("support") && !objects.contains("dev\""),
+            "{objects}"
+        );
+    }
+
+    #[test]
+    fn a_deleted_or_invalid_team_keeps_only_its_namespaces() {
+        let (mut deleted, mut invalid) = (Hub::new(), Hub::new());
+        deleted.team = None;
+        deleted.reconcile();
+        invalid.edit(
+            "clusterSelector",
+            json!({"matchExpressions": [{"key": "a", "operator": "in"}]}),
+        );
+        for hub in [deleted, invalid] {
+            assert_eq!(
+                Vec::from_iter(hub.objects.iter().map(|it| meta::name(it))),
+                ["taken", "shop"]
+            );
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! The Description that creates a Team's ServiceAccount, namespaces and RoleBindings in a member. Pure.
+
+use api::kubernetes::{NAMESPACES, SERVICE_ACCOUNTS};
+use api::teams::{self, Bounds};
+use api::{annotations, apps, finalizers, secret};
+use machinery::json::items;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::rbac::{PREFIX, binding, identity, object, subject};
+
+/// Returns the Description without its namespace. It is the same for all of the Team's clusters.
+pub(super) fn description(team: &Value, bounds: &Bounds) -> Value {
+    let raw = objects(&team["spec"], bounds)
+        .into_iter()
+        .map(|it| secret::encode(it.to_string()));
+    json!({
+        "apiVersion": apps::DESCRIPTIONS.api_version(),
+        "kind": apps::DESCRIPTIONS.kind,
+        "metadata": {
+            "name": format!("{PREFIX}-{}-setup", bounds.team),
+            "labels": {teams::SETUP_LABEL: bounds.team},
+            "finalizers": [finalizers::APP],
+        },
+        "spec": {"deployer": "Generic", "raw": Vec::from_iter(raw)},
+    })
+}
+
+fn objects(spec: &Value, bounds: &Bounds) -> Vec<Value> {
+    let team = bounds.team.as_str();
+    let role = spec["memberRole"].as_str().unwrap_or("edit");
+    let level = spec["podSecurity"].as_str().unwrap_or("baseline");
+    let [mut members, viewers] = ["members", "viewers"].map(|field| {
+        let people = items(&spec[field]).map(identity);
+        Vec::from_iter(people.map(|(kind, name)| subject(kind, &format!("{}{name}", teams::IDENTITY_PREFIX))))
+    });
+    // The ServiceAccount is in none of the Team's namespaces, whose next owner could otherwise get its tokens.
+    members.push(json!({"kind": "ServiceAccount", "namespace": teams::ACCOUNTS_NAMESPACE, "name": team}));
+    let mut objects = vec![object(
+        &SERVICE_ACCOUNTS,
+        team,
+        teams::ACCOUNTS_NAMESPACE,
+        team,
+        json!({}),
+    )];
+    for name in &bounds.namespaces {
+        let mut namespace = object(&NAMESPACES, team, "", name, json!({}));
+        for mode in ["enforce", "warn"] {
+            meta::set_label(
+                &mut namespace,
+                &format!("pod-security.kubernetes.io/{mode}"),
+                level,
+            );
+        }
+        let cleanup = binding(
+            team,
+            name,
+            "-cleanup",
+            role,
+            &[subject("Group", &teams::cleanup_group(name))],
+        );
+        for mut kept in [namespace, cleanup] {
+            meta::set_annotation(&mut kept, annotations::KEEP, "true");
+            objects.push(kept);
+        }
+        objects.push(binding(team, name, "-members", role, &members));
+        objects.push(binding(team, name, "-viewers", "view", &viewers));
+    }
+    objects
+}

@@ -1,0 +1,28 @@
+//! The identities under which a Team's content is applied, so that the member's RBAC confines it.
+
+use api::{kubernetes, teams};
+use kubeio::{Client, Error};
+
+/// Returns a client that acts as a Team's ServiceAccount.
+pub fn client(member: &Client, team: &str) -> Client {
+    member.impersonating(&teams::account_user(team), &[])
+}
+
+/// Returns a client that acts as a Team's ServiceAccount, and keeps its role in `namespace` after the Team has lost it.
+pub fn cleanup_client(member: &Client, team: &str, namespace: &str) -> Client {
+    member.impersonating(&teams::account_user(team), &[&teams::cleanup_group(namespace)])
+}
+
+/// Returns the Team that a namespace in the member belongs to, or belonged to.
+///
+/// # Errors
+/// If the request fails. A deployer that may not read Namespaces has set up no Team.
+pub async fn of_namespace(member: &Client, namespace: &str) -> Result<Option<String>, Error> {
+    if namespace.is_empty() {
+        return Ok(None);
+    }
+    match member.get_opt(&kubernetes::NAMESPACES, None, namespace).await {
+        Err(error) if error.is_forbidden() => Ok(None),
+        found => Ok(found?.as_ref().and_then(teams::of).map(str::to_owned)),
+    }
+}

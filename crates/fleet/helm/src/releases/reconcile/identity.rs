@@ -1,0 +1,41 @@
+//! Chooses the identity under which a release is managed.
+//!
+//! A Team can edit the release Secrets in its namespaces, and Helm acts on the manifests and hooks that they store. So
+//! every release there is managed with the Team's permissions, whoever delivers it.
+
+use api::teams;
+use charts::spec::Target;
+use deployer::team;
+use kubeio::Client;
+
+use super::{Pass, PassError};
+
+/// The clients for the releases in one namespace.
+pub(super) struct Identity {
+    /// Reads and uninstalls.
+    pub(super) existing: Client,
+    /// Installs, upgrades and rolls back.
+    pub(super) deploying: Client,
+    pub(super) is_team: bool,
+}
+
+impl Pass<'_> {
+    pub(super) async fn identity(&self, namespace: &str) -> Result<Identity, PassError> {
+        let member = &self.controller.config.member;
+        let owner = team::of_namespace(member, namespace)
+            .await
+            .map_err(PassError::Member)?;
+        let author = teams::of(&self.release);
+        let as_author = author.map(|it| team::client(member, it));
+        // A release stays removable after its namespace has gone to another Team.
+        let is_installed = Target::claimed_by(&self.release).is_some_and(|it| it.namespace == namespace);
+        let as_owner = owner
+            .filter(|owner| is_installed || author.is_none_or(|it| it == owner))
+            .map(|it| team::cleanup_client(member, &it, namespace));
+        Ok(Identity {
+            existing: as_owner.as_ref().or(as_author.as_ref()).unwrap_or(member).clone(),
+            deploying: as_author.as_ref().or(as_owner.as_ref()).unwrap_or(member).clone(),
+            is_team: as_author.or(as_owner).is_some(),
+        })
+    }
+}

@@ -1,0 +1,64 @@
+//! Keeps the hub's [`Tenancy`] current.
+
+use api::kubernetes::NAMESPACES;
+use api::teams::{LABEL, TEAMS, Tenancy};
+use kubeio::controller::synced_if_served;
+use kubeio::{Cache, CacheOptions, Changes, Client};
+use runtime::Chain;
+
+pub(crate) struct Teams {
+    pub(crate) tenancy: Tenancy,
+    client: Client,
+    /// The Teams, and their Namespaces.
+    caches: [Cache; 2],
+    changes: [Changes; 2],
+    is_outdated: bool,
+}
+
+impl Teams {
+    pub(crate) fn start(client: &Client) -> Self {
+        let caches = [
+            (TEAMS, CacheOptions::default()),
+            (NAMESPACES, CacheOptions::labels(LABEL)),
+        ]
+        .map(|(resource, options)| Cache::start(client.clone(), resource, options));
+        Self {
+            tenancy: Tenancy::default(),
+            client: client.clone(),
+            changes: caches.each_ref().map(Cache::subscribe),
+            caches,
+            is_outdated: true,
+        }
+    }
+
+    pub(crate) async fn ready(&mut self) {
+        for cache in &self.caches {
+            if let Err(error) = synced_if_served(&self.client, cache).await {
+                tracing::warn!(error = %Chain(&error), "cannot read Teams; apply the output of `tombolo install` again");
+            }
+        }
+    }
+
+    /// Waits until [`Self::refresh`] has something to do.
+    pub(crate) async fn changed(&mut self) {
+        let [teams, namespaces] = &mut self.changes;
+        tokio::select! {
+            biased;
+            _ = teams.next() => {}
+            _ = namespaces.next() => {}
+        }
+        self.is_outdated = true;
+    }
+
+    /// Applies the pending changes, and returns whether the tenancy differs.
+    pub(crate) fn refresh(&mut self) -> bool {
+        while self.changes.iter_mut().any(|it| it.try_next().is_some()) {
+            self.is_outdated = true;
+        }
+        if !std::mem::take(&mut self.is_outdated) {
+            return false;
+        }
+        let [teams, namespaces] = self.caches.each_ref().map(Cache::list);
+        std::mem::replace(&mut self.tenancy, Tenancy::new(&teams, &namespaces)) != self.tenancy
+    }
+}

@@ -1,0 +1,35 @@
+//! Clients that act as another user.
+
+use http::{HeaderMap, HeaderValue};
+
+use crate::{BoxError, Client};
+
+impl Client {
+    /// Returns a client that impersonates a user with these groups. If a name is not a valid header, its requests fail.
+    #[must_use]
+    pub fn impersonating(&self, user: &str, groups: &[&str]) -> Self {
+        let mut pairs = vec![("impersonate-user", user.to_owned())];
+        pairs.extend(groups.iter().map(|it| ("impersonate-group", (*it).to_owned())));
+        self.clone().with_headers(move |headers| {
+            for (name, value) in &pairs {
+                headers.append(*name, HeaderValue::try_from(value)?);
+            }
+            Ok(())
+        })
+    }
+
+    /// Lets `edit` change the headers of each request, or fail it.
+    #[must_use]
+    pub fn with_headers(
+        self,
+        edit: impl Fn(&mut HeaderMap) -> Result<(), BoxError> + Send + Sync + 'static,
+    ) -> Self {
+        let transport =
+            self.transport()
+                .with_middleware(move |mut request, send| match edit(request.headers_mut()) {
+                    Ok(()) => send(request),
+                    Err(error) => Box::pin(std::future::ready(Err(error))),
+                });
+        self.with_transport(transport)
+    }
+}
