@@ -19,13 +19,14 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 6] = [
+pub(crate) const PROGRAMS: [&str; 7] = [
     "agnhost",
     "sample-apiserver",
     "converter",
     "informer",
     "helm3",
     "helm4",
+    "inventory",
 ];
 
 /// What runs on a real node.

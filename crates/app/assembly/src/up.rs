@@ -346,6 +346,7 @@ async fn start_roles(
         .hook(move |text| text.push_str(&metrics.render()));
     let controllers = controllers::Config {
         queue_metrics: queues.clone(),
+        profile_server: hub_plane.url.clone(),
         helm: config.helm.clone(),
         admin_namespaces: config.settings.admin_namespaces.clone(),
         ..controllers::Config::default()

@@ -161,6 +161,10 @@ fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::con
     config.custom_kinds = args.replica_path.iter().cloned().collect();
     config.election = election(&args.role, names::CONTROLLERS, env)?;
     config.settle = args.settle;
+    config
+        .profile_namespace
+        .clone_from(&args.cluster_profile_namespace);
+    config.profile_server.clone_from(&args.cluster_profile_server);
     config.helm = args.helm.on_hub();
     Ok(config)
 }

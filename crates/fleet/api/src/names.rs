@@ -8,6 +8,8 @@ pub const PREFIX: &str = "clusternet-";
 pub const SYSTEM_NAMESPACE: &str = "clusternet-system";
 /// The ConfigMap that Kubernetes publishes in every namespace, with the API server's CA bundle in `ca.crt`.
 pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
+/// The CRD of SIG Multicluster's inventory API, which Tombolo does not install.
+pub const CLUSTER_PROFILE_CRD: &str = "clusterprofiles.multicluster.x-k8s.io";
 /// Default namespace of the Manifests.
 pub const RESERVED_NAMESPACE: &str = "clusternet-reserved";
 /// The Secret in a member with its agent's address and credentials for the hub.

@@ -11,3 +11,9 @@ pub const DEMAND: &str = "sockets/demand";
 /// In `ManagedCluster.status.features`: the agent reads [`DEMAND`] before it deletes anything.
 pub const DEMAND_FEATURE: &str = "demand";
 pub const SOCKETS: ApiResource = ApiResource::cluster(GROUP, VERSION, "sockets", "Socket");
+
+/// Returns the path on the hub below which a member's API server sees the caller's own identity.
+pub fn as_caller_path(cluster_id: &str) -> String {
+    let path = crate::teams::AS_CALLER.replace('/', &format!("/{cluster_id}/"));
+    format!("/apis/{GROUP}/{VERSION}/{path}")
+}

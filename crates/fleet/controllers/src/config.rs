@@ -15,7 +15,7 @@ use kubeio::ElectorConfig;
 pub enum ConfigError {
     #[error(
         "unknown controller \"{0}\"; choose from *, crrapprover, clusterlifecycle, deployer, serviceimport, \
-         clusterdiscovery"
+         clusterdiscovery, clusterprofile"
     )]
     UnknownController(String),
     #[error(transparent)]
@@ -47,6 +47,10 @@ pub struct Config {
     /// The namespace that holds the Manifests and the revisions that Rollouts can roll back to. Default
     /// `clusternet-reserved`.
     pub reserved_namespace: String,
+    /// The namespace of the ClusterProfiles. Default `clusternet-system`.
+    pub profile_namespace: String,
+    /// The hub's URL in the ClusterProfiles. Default `https://kubernetes.default.svc`.
+    pub profile_server: String,
     /// Where Teams exist, the namespaces whose Subscriptions are unconfined. Default: every namespace of no Team.
     pub admin_namespaces: Option<Vec<String>>,
     /// The Helm binary, which verifies charts and installs them in Push mode. Default none.
@@ -71,6 +75,8 @@ impl Default for Config {
             multi_cluster_service: false,
             settle: settle::DEFAULT,
             reserved_namespace: api::names::RESERVED_NAMESPACE.to_owned(),
+            profile_namespace: api::names::SYSTEM_NAMESPACE.to_owned(),
+            profile_server: "https://kubernetes.default.svc".to_owned(),
             helm: helm::Helm::default(),
             election: None,
             admin_namespaces: None,
@@ -193,17 +199,23 @@ mod tests {
 
     #[test]
     fn reads_the_list_of_controllers() {
-        use Controller::{Approver, ClusterDiscovery, Deployer, Lifecycle, ServiceImport};
+        use Controller::{Approver, ClusterDiscovery, ClusterProfile, Deployer, Lifecycle, ServiceImport};
         for (args, expected) in [
             ("", Controller::ALL.to_vec()),
             ("*", Controller::ALL.to_vec()),
             (
                 "* -deployer",
-                vec![Approver, Lifecycle, ServiceImport, ClusterDiscovery],
+                vec![
+                    Approver,
+                    Lifecycle,
+                    ServiceImport,
+                    ClusterDiscovery,
+                    ClusterProfile,
+                ],
             ),
             (
                 "-deployer -clusterdiscovery *",
-                vec![Approver, Lifecycle, ServiceImport],
+                vec![Approver, Lifecycle, ServiceImport, ClusterProfile],
             ),
             ("crrapprover clusterdiscovery", vec![Approver, ClusterDiscovery]),
             ("deployer", vec![Deployer]),

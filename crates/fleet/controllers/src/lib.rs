@@ -9,6 +9,7 @@
 //! | | HelmChart → its status; pull secrets → cluster namespaces |
 //! | | Team → namespaces, RBAC and admission policies; its setup in each cluster ([`teams`]) |
 //! | `clusterdiscovery` | installs the agent in Cluster API clusters ([`discovery`]) |
+//! | `clusterprofile` | ManagedCluster → ClusterProfile, if that CRD is installed |
 //! | `serviceimport` | ServiceImport → Service with the endpoints of all exporting clusters ([`services`]) |
 //!
 //! Decisions are pure functions in `distribution` or in this crate's `plan` modules. The controllers watch, call those
@@ -21,6 +22,7 @@ pub mod fuzz;
 mod helm_charts;
 mod index;
 pub mod lifecycle;
+mod profiles;
 pub mod push;
 pub mod registration;
 mod seal;
@@ -101,8 +103,8 @@ async fn run_term(config: &Config, clients: &Clients, context: Context) {
         () = shared.ready() => {}
     }
     // Unlike `join_all`, this rotates which is polled first, so a busy controller does not starve the others.
-    let [a, b, c, d, e] = Controller::ALL.map(|it| run_controller(it, config, clients, &shared));
-    tokio::join!(a, b, c, d, e);
+    let [a, b, c, d, e, f] = Controller::ALL.map(|it| run_controller(it, config, clients, &shared));
+    tokio::join!(a, b, c, d, e, f);
 }
 
 async fn run_controller(controller: Controller, config: &Config, clients: &Clients, shared: &Arc<Shared>) {
@@ -128,6 +130,7 @@ async fn run_controller(controller: Controller, config: &Config, clients: &Clien
         }
         Controller::ServiceImport if config.imports_services() => services::run(shared, config.workers).await,
         Controller::ServiceImport => services::clean_up(shared, stop).await,
+        Controller::ClusterProfile => profiles::run(shared, config).await,
         Controller::ClusterDiscovery => {
             if let Some(client) = &clients.cluster_api {
                 discovery::run(&shared.context.for_cluster(client.clone())).await;

@@ -6,6 +6,7 @@ mod aggregation;
 mod apply;
 mod charts;
 mod charts_bench;
+mod cluster_access;
 mod commands;
 mod compromised;
 mod console;

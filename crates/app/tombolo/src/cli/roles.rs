@@ -116,6 +116,12 @@ pub(crate) struct ControllersArgs {
     /// its Secret capi-system/clusternet-cluster-api.
     #[arg(long, value_name = "FILE", env = "TOMBOLO_CLUSTER_API_KUBECONFIG")]
     pub(crate) cluster_api_kubeconfig: Option<PathBuf>,
+    /// The namespace of the members' ClusterProfiles, which are published while their CRD is installed.
+    #[arg(long, value_name = "NAME", default_value = "clusternet-system")]
+    pub(crate) cluster_profile_namespace: String,
+    /// The URL at which the consumers of ClusterProfiles reach the hub's API server.
+    #[arg(long, value_name = "URL", default_value = "https://kubernetes.default.svc")]
+    pub(crate) cluster_profile_server: String,
     /// How long edits of a delivered Subscription must pause before they take effect, such as 250ms or 2s; 0 for no
     /// delay. The Subscription's annotation apps.tombolo.io/settle takes precedence.
     #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = api::settle::parse, env = "TOMBOLO_SETTLE")]

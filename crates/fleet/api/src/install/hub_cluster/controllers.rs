@@ -18,6 +18,7 @@ pub enum Controller {
     Deployer,
     ServiceImport,
     ClusterDiscovery,
+    ClusterProfile,
 }
 
 /// A controller's row in the table.
@@ -32,12 +33,13 @@ pub struct Registration {
 }
 
 impl Controller {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Approver,
         Self::Lifecycle,
         Self::Deployer,
         Self::ServiceImport,
         Self::ClusterDiscovery,
+        Self::ClusterProfile,
     ];
 
     pub fn registration(self) -> Registration {
@@ -46,6 +48,7 @@ impl Controller {
             Self::Lifecycle => lifecycle(),
             Self::Deployer => deployer(),
             Self::ServiceImport => service_import(),
+            Self::ClusterProfile => cluster_profile(),
             // It works in the Cluster API management cluster, with that cluster's kubeconfig.
             Self::ClusterDiscovery => Registration {
                 name: "clusterdiscovery",
@@ -160,6 +163,23 @@ fn team_rules() -> Vec<Value> {
         rule(&[PROXIES], &[teams::VIEW], &["get"]),
         rule(&[PROXIES], &[teams::AS_CALLER], people::PROXY_VERBS),
     ]
+}
+
+fn cluster_profile() -> Registration {
+    Registration {
+        name: "clusterprofile",
+        watches: vec![clusters::MANAGED_CLUSTERS, kubernetes::NAMESPACES],
+        rules: vec![
+            named_rule(
+                &["apiextensions.k8s.io"],
+                &["customresourcedefinitions"],
+                &[names::CLUSTER_PROFILE_CRD],
+                READ,
+            ),
+            rule(&[MULTI_CLUSTER], &["clusterprofiles"], WRITE),
+            rule(&[MULTI_CLUSTER], &["clusterprofiles/status"], &["patch"]),
+        ],
+    }
 }
 
 fn service_import() -> Registration {
