@@ -389,7 +389,7 @@ fn a_template_needs_the_permissions_of_its_object_and_no_admission() {
     };
     let up = Up::start(&bench, &[]);
     let admin = up.kubectl();
-    let rules = r#"[{apiGroups: [shadow], resources: ["*"], verbs: ["*"]},
+    let rules = r#"[{apiGroups: [shadow], resources: ["*"], verbs: [get, create]},
         {apiGroups: ["", rbac.authorization.k8s.io], resources: [pods, roles, rolebindings], verbs: [create]}]"#;
     let rbac = "apiVersion: rbac.authorization.k8s.io/v1";
     admin.with_input(

@@ -116,6 +116,10 @@ impl Shadow {
                     .delete_manifest(meta::name(manifest), &request.body, &request.parameters);
             deleted.await.map_err(|error| ctx.translate(error, name))
         };
+        // A scoped endpoint never deletes what another Subscription delivers.
+        if ctx.scope().is_none() {
+            self.authorize_scale_or_delete(ctx, &manifest["template"]).await?;
+        }
         if !ctx.is_endpoint() {
             return delete().await;
         }

@@ -44,14 +44,21 @@ impl Scope {
 
     /// Returns whether the Manifest was written through this scope or is one of its feeds.
     pub(super) fn owns(&self, manifest: &Value) -> bool {
-        self.has_label(manifest) || self.subscription.iter().any(|it| has_feed(it, manifest))
+        self.has_label(manifest)
+            || self
+                .subscription
+                .iter()
+                .any(|it| has_feed(it, &manifest["template"]))
     }
 
     /// A template that has lost its feed is hidden, so that applying it again restores the feed. Those of a deleted
     /// Subscription are shown, so that they can be uninstalled.
     pub(super) fn is_visible(&self, manifest: &Value) -> bool {
         self.has_label(manifest)
-            && (self.subscription.iter().all(|it| has_feed(it, manifest))
+            && (self
+                .subscription
+                .iter()
+                .all(|it| has_feed(it, &manifest["template"]))
                 || is_release_or_apply_set(&manifest["template"])
                 || meta::is_deleting(manifest))
     }
@@ -81,8 +88,8 @@ pub(super) fn is_namespace(resource: &ApiResource) -> bool {
     resource.group.is_empty() && resource.plural == "namespaces"
 }
 
-fn has_feed(subscription: &Value, manifest: &Value) -> bool {
-    let feed = Feed::from_object(&manifest["template"]);
+fn has_feed(subscription: &Value, template: &Value) -> bool {
+    let feed = Feed::from_object(template);
     Feed::all_from_spec(subscription)
         .iter()
         .any(|it| it.is_same(&feed))
@@ -112,16 +119,17 @@ impl Shadow {
         let (template, scope_key) = (&next["template"], &scope.key);
         let reject = |message: &str| Err(ApiError::conflict(group, plural, meta::name(template), message));
         if old.is_none() || scope.needs_feed(template) {
-            let Some(subscription) = &scope.subscription else {
+            // This comes first, so that the response does not reveal whether another's Subscription exists.
+            self.require_feed_permission(ctx.user, scope_key).await?;
+            if scope.subscription.is_none() {
                 return Err(ApiError::bad_request(format!(
                     "subscription {scope_key:?} does not exist or is being deleted; create it with `tombolo kubeconfig \
                      --templates --subscription {scope_key} --to SELECTOR`"
                 )));
-            };
+            }
             if old.is_some_and(meta::is_deleting) {
                 return reject("the template is being deleted");
             }
-            self.require_feed_permission(ctx.user, subscription).await?;
         }
         if let Some(old) = old.filter(|old| content(old) != content(next) && !is_namespace(ctx.resource())) {
             if !scope.owns(old) {
@@ -131,7 +139,7 @@ impl Shadow {
                 ));
             }
             if let Some(other) = self
-                .subscribers(old)
+                .subscribers(&old["template"])
                 .await?
                 .iter()
                 .map(meta::namespaced_name)
@@ -178,12 +186,13 @@ impl Shadow {
                 .is_none_or(|scope| scope.key == meta::namespaced_name(it))
         };
         let (affected, others): (Vec<Value>, _) = self
-            .subscribers(manifest)
+            .subscribers(&manifest["template"])
             .await?
             .into_iter()
             .partition(is_affected);
         for subscription in &affected {
-            self.require_feed_permission(ctx.user, subscription).await?;
+            self.require_feed_permission(ctx.user, &meta::namespaced_name(subscription))
+                .await?;
         }
         Ok((affected, !others.is_empty()))
     }
@@ -201,16 +210,18 @@ impl Shadow {
         .await
     }
 
-    /// Returns the Subscriptions that deliver a Manifest. The read is uncached: a stale result could change or delete a
+    /// Returns the Subscriptions that deliver a template. The read is uncached: a stale result could change or delete a
     /// template that one just added.
-    async fn subscribers(&self, manifest: &Value) -> Result<Vec<Value>, ApiError> {
+    pub(super) async fn subscribers(&self, template: &Value) -> Result<Vec<Value>, ApiError> {
         let mut all = self.client.list_subscriptions().await?;
-        all.retain(|it| !meta::is_deleting(it) && has_feed(it, manifest));
+        all.retain(|it| !meta::is_deleting(it) && has_feed(it, template));
+        self.retain_holders(&mut all, &Feed::from_object(template))
+            .await?;
         Ok(all)
     }
 
-    async fn require_feed_permission(&self, user: &UserInfo, subscription: &Value) -> Result<(), ApiError> {
-        let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
+    async fn require_feed_permission(&self, user: &UserInfo, key: &str) -> Result<(), ApiError> {
+        let (namespace, name) = key.split_once('/').unwrap_or_default();
         let patch = Attributes::resource(
             "patch",
             &SUBSCRIPTIONS.group,

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::apps::{MANIFESTS, SUBSCRIPTIONS};
+use api::kubernetes::NAMESPACES;
+use api::teams::TEAMS;
 use bytes::Bytes;
 use clock::MutexExt as _;
 use extension::delegated::AccessReviewer as _;
 use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ETAG, RETRY_AFTER, VARY, WARNING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use kubeio::{Client, ListOptions, WatchOptions, WatchStream};
+use machinery::names::is_dns1123_label;
 use machinery::{ApiError, ApiResource};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rest::authz::{Attributes, Verdict};
@@ -160,6 +163,23 @@ impl HubClient {
 
     pub(crate) async fn get_path(&self, path: &str) -> Result<Value, ApiError> {
         self.client.get_path(path).await.map_err(extension::to_api_error)
+    }
+
+    pub(crate) async fn get_namespace(&self, name: &str) -> Result<Option<Arc<Value>>, ApiError> {
+        if is_dns1123_label(name).is_err() {
+            return Ok(None);
+        }
+        let found = self.client.get_opt(&NAMESPACES, None, name).await;
+        Ok(found.map_err(extension::to_api_error)?.map(Arc::new))
+    }
+
+    /// Finds none on a hub whose CRDs or RBAC rules predate Teams.
+    pub(crate) async fn get_team(&self, name: &str) -> Result<Option<Arc<Value>>, ApiError> {
+        match self.client.get(&TEAMS, None, name).await {
+            Ok(team) => Ok(Some(Arc::new(team))),
+            Err(error) if error.is_not_found() || error.is_forbidden() => Ok(None),
+            Err(error) => Err(extension::to_api_error(error)),
+        }
     }
 
     pub(crate) async fn get_subscription(

@@ -17,6 +17,7 @@ mod mirrors;
 mod output;
 mod read;
 mod scale;
+mod teams;
 pub(crate) mod template;
 mod validate;
 mod watch;
@@ -24,6 +25,7 @@ mod write;
 
 use std::sync::Arc;
 
+use api::install::people::SKIP_AUTHORIZATION;
 use clock::Env;
 use futures::future::BoxFuture;
 use http::header::USER_AGENT;
@@ -31,6 +33,7 @@ use http::{HeaderMap, Request, Response};
 use jiff::Timestamp;
 use kubeio::Client;
 use machinery::{ApiError, ApiResource, Reason};
+use rest::authz::Attributes;
 use rest::kinds::{self, Kind};
 use rest::negotiate::Accepted;
 use rest::options::{FieldValidation, ListOptions, WriteOptions, WriteVerb};
@@ -128,6 +131,16 @@ impl Context<'_> {
             Route::Endpoint { scope, .. } => scope.as_ref(),
             Route::Shadow => None,
         }
+    }
+
+    fn skip_authorization(&self) -> Attributes {
+        Attributes::resource(
+            SKIP_AUTHORIZATION,
+            GROUP,
+            &self.info.resource,
+            self.namespace(),
+            "",
+        )
     }
 
     fn not_found(&self) -> ApiError {
@@ -240,8 +253,9 @@ impl Shadow {
         user: &UserInfo,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        if !mirror.resource.namespaced && !info.namespace.is_empty() && mirror.resource.plural != "namespaces"
-        {
+        // A permission in a namespace covers no cluster-scoped template but that of the Namespace itself.
+        let is_own_namespace = feeds::is_namespace(&mirror.resource) && info.name == info.namespace;
+        if !mirror.resource.namespaced && !info.namespace.is_empty() && !is_own_namespace {
             return Err(ApiError::not_found(GROUP, &info.resource, &info.name));
         }
         if mirror.resource.namespaced && info.namespace.is_empty() {

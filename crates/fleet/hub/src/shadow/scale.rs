@@ -37,10 +37,12 @@ impl Shadow {
         ctx: &Context<'_>,
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
     ) -> Result<Response<Body>, ApiError> {
+        let manifest = self.manifest(ctx).await?;
+        self.authorize_scale_or_delete(ctx, &manifest["template"]).await?;
         let stored = self
             .change(
                 ctx,
-                self.manifest(ctx).await?,
+                manifest,
                 write::Validation::Skip,
                 write::Tracking::Diff,
                 |object| {

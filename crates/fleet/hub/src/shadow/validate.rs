@@ -1,8 +1,9 @@
 //! Validates a template without changing it and independently of the hub cluster's own objects.
 //!
-//! The caller must be allowed to create the real resource in the reserved namespace. The object is then validated in
-//! this process, so the hub cluster's admission, quotas and allocators play no part. A server-side dry run is used only
-//! where the API server knows more: kinds with no local schema, fields of a newer Kubernetes, and RBAC escalation.
+//! The caller must be allowed to create the real resource in the reserved namespace, unless it holds the verb
+//! `skip-authorization` or a [Team](super::teams) owns the template's namespace. The object is then validated in this
+//! process, so the hub cluster's admission, quotas and allocators play no part. A server-side dry run is used only where
+//! the API server knows more: kinds with no local schema, fields of a newer Kubernetes, and RBAC escalation.
 
 use api::annotations::SKIP_VALIDATING;
 use http::header::WARNING;
@@ -20,7 +21,7 @@ use super::catalog::Source;
 use super::hub_client::{Parameters, Reply};
 use super::{Context, Shadow};
 
-const RBAC: &str = "rbac.authorization.k8s.io";
+pub(super) const RBAC: &str = "rbac.authorization.k8s.io";
 const ROLES: ApiResource = ApiResource::namespaced(RBAC, "v1", "roles", "Role");
 const CLUSTER_ROLES: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
 
@@ -31,12 +32,20 @@ impl Shadow {
     /// Returns the object without unknown fields and nulls, and the warnings for the caller.
     pub(super) async fn validate(&self, ctx: &Context<'_>, object: Value) -> Result<Reply, ApiError> {
         let as_written = |value, warnings| Ok(Reply { value, warnings });
-        if meta::annotation(&object, SKIP_VALIDATING) == Some("true") {
+        let create = self.real_create(ctx);
+        let may_create = self.client.allows(ctx.user, &create).await?;
+        let authorized = if may_create || self.client.allows(ctx.user, &ctx.skip_authorization()).await? {
+            self.check_escalation(ctx, &object).await
+        } else {
+            Err(create.forbidden(ctx.user, ""))
+        };
+        if let Err(error) = authorized {
+            let denied = explain_forbidden(error, ctx.resource(), meta::name(&object));
+            self.authorize_for_team(ctx, &object, denied).await?;
+        }
+        if skips_validation(&object) {
             return as_written(object, Vec::new());
         }
-        self.authorize(ctx, &object)
-            .await
-            .map_err(|error| explain_forbidden(error, ctx.resource(), meta::name(&object)))?;
         let version = meta::gvk(&object).version;
         let kind = self.mirrors.kind(&ctx.mirror, &version).await?;
         match (&ctx.mirror.source, kind) {
@@ -55,11 +64,15 @@ impl Shadow {
                 let local = validate_locally(ctx, &kind, &object);
                 let is_clean = matches!(local, Ok((_, Pruned::Nothing)));
                 // A newer API server accepts fields and values that are unknown here.
-                if !is_clean && self.dry_run(ctx, ctx.resource(), &object, "Strict").await.is_ok() {
+                if !is_clean
+                    && may_create
+                    && self.dry_run(ctx, ctx.resource(), &object, "Strict").await.is_ok()
+                {
                     return as_written(object, Vec::new());
                 }
                 local.map(|(reply, _)| reply)
             }
+            (Source::Discovery, None) if !may_create => as_written(object, Vec::new()),
             (Source::Discovery, None) => {
                 let validation = ctx.query.get("fieldValidation").unwrap_or_default();
                 match self.dry_run(ctx, ctx.resource(), &object, validation).await {
@@ -72,18 +85,32 @@ impl Shadow {
         }
     }
 
-    async fn authorize(&self, ctx: &Context<'_>, object: &Value) -> Result<(), ApiError> {
+    /// Returns the permission to create the real resource on the hub.
+    pub(super) fn real_create(&self, ctx: &Context<'_>) -> Attributes {
         let resource = ctx.resource();
-        let namespace = if resource.namespaced {
+        Attributes::resource(
+            "create",
+            &resource.group,
+            &resource.plural,
+            self.real_namespace(resource),
+            "",
+        )
+    }
+
+    fn real_namespace(&self, resource: &ApiResource) -> &str {
+        if resource.namespaced {
             self.client.reserved()
         } else {
             ""
-        };
-        let create = Attributes::resource("create", &resource.group, &resource.plural, namespace, "");
-        if !self.client.allows(ctx.user, &create).await? {
-            return Err(create.forbidden(ctx.user, ""));
         }
-        if resource.group != RBAC {
+    }
+
+    async fn check_escalation(&self, ctx: &Context<'_>, object: &Value) -> Result<(), ApiError> {
+        let resource = ctx.resource();
+        let namespace = self.real_namespace(resource);
+        if resource.group != RBAC
+            || (skips_validation(object) && self.client.allows(ctx.user, &ctx.skip_authorization()).await?)
+        {
             return Ok(());
         }
         // As in Kubernetes, a caller grants only permissions that it holds, unless it may escalate or bind.
@@ -152,6 +179,10 @@ impl Shadow {
     }
 }
 
+fn skips_validation(object: &Value) -> bool {
+    meta::annotation(object, SKIP_VALIDATING) == Some("true")
+}
+
 enum Pruned {
     Nothing,
     UnknownFields,
@@ -213,8 +244,7 @@ fn explain_forbidden(mut error: ApiError, resource: &ApiResource, name: &str) ->
         return error;
     }
     error.message = format!(
-        "{} (a template needs the permission to create the same object on the hub; the annotation \
-         {SKIP_VALIDATING}=\"true\" skips this check)",
+        "{} (a template needs the permission to create the same object on the hub)",
         error.message
     );
     error.with_details(&resource.group, &resource.plural, name)

@@ -312,7 +312,7 @@ impl Authorizer for ExtraAuthorizer {
 
 #[tokio::test(start_paused = true)]
 async fn impersonated_requests_carry_user_extras() {
-    let fixture = Fixture::start_with(Env::system(), None, Arc::new(ExtraAuthorizer)).await;
+    let fixture = Fixture::start_with(Env::system(), None, |_| Arc::new(ExtraAuthorizer)).await;
     let fixture = fixture.with_subscriptions(&["a"]).await;
     let mut jane = UserInfo::new("jane", &[]);
     jane.extra.insert("oid".into(), vec!["1".into()]);

@@ -7,6 +7,7 @@ mod identities;
 mod plurals;
 mod reads;
 mod subresource_group;
+mod teams;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,13 +44,13 @@ impl Fixture {
     }
 
     async fn start_in(env: Env, group: Option<Arc<dyn GroupHandler>>) -> Self {
-        Self::start_with(env, group, Arc::new(apiserver::authz::AllowAll)).await
+        Self::start_with(env, group, |_| Arc::new(apiserver::authz::AllowAll)).await
     }
 
     async fn start_with(
         env: Env,
         group: Option<Arc<dyn GroupHandler>>,
-        authorizer: Arc<dyn apiserver::authz::Authorizer>,
+        authorizer: fn(&Arc<store::Store>) -> Arc<dyn apiserver::authz::Authorizer>,
     ) -> Self {
         let disk = clock::disk::SimDisk::new(1);
         let store = store::Store::open(
@@ -58,6 +59,7 @@ impl Fixture {
             store::Mode::Inline,
         )
         .expect("an empty disk");
+        let authorizer = authorizer(&store);
         let config = apiserver::Config::new(store, env.clone(), authorizer);
         let server = ApiServer::start(config).await.expect("an empty store");
         if let Some(group) = group {
