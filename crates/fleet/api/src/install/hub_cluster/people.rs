@@ -125,6 +125,19 @@ fn fleet_admin() -> Vec<Value> {
             &["*"],
         ),
         rule(&[""], &["namespaces", "secrets"], WRITE),
+        // Commands use the deployer's credential for whoever may read it.
+        named_rule(&[""], &["users"], &["clusternet"], &["impersonate"]),
+        rule(
+            &["authentication.k8s.io"],
+            &["userextras/clusternet-token"],
+            &["impersonate"],
+        ),
+        named_rule(
+            &[""],
+            &["serviceaccounts/token"],
+            &[crate::names::HUB_PROXY],
+            &["create"],
+        ),
         rule(&["", "events.k8s.io"], &["events"], READ),
     ]
 }
