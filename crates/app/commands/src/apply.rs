@@ -23,6 +23,7 @@ use crate::hold::{self, Hold, PlannedWrites};
 use crate::output::ResultPrinter;
 use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind};
 use crate::subscription::SubscriptionArgs;
+use crate::teams::Confinement;
 use crate::three_way::{Merge, with_last_applied};
 use crate::{Confirm, DryRunMode, Error, Format, Hub, Source};
 
@@ -93,6 +94,9 @@ pub async fn apply(
     let all = read_desired(hub, sources).await?;
     let mut reporter = Reporter::new(hub, &options.write, out);
     let name = options.subscribe.as_ref().map(|it| &it.name);
+    let confinement = Confinement::read(hub, name).await?;
+    let all = confinement.skip_namespaces(all);
+    confinement.check(&all, options.subscribe.as_ref()).await?;
     let subscriptions = applied::subscriptions(hub, name).await?;
     let owner = name.and_then(|it| it.find(&subscriptions));
     let mut plan = ApplyPlan::new(hub, all, options, &subscriptions, owner, &mut reporter.failures).await?;

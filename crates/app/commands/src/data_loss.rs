@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::annotations::KEEP;
 use api::clusters::{self, MANAGED_CLUSTERS};
 use api::feed::Feed;
+use api::teams::Tenancy;
 use kubeio::ListOptions;
 use machinery::json::items;
 use machinery::meta;
@@ -23,6 +24,7 @@ use crate::{Error, Hub};
 const MAX_NAMED_CLUSTERS: usize = 3;
 
 /// All Subscriptions before and after a command.
+#[derive(Clone)]
 pub(crate) struct DataLoss<'a> {
     before: &'a [Value],
     pub(crate) after: Vec<Value>,
@@ -30,6 +32,7 @@ pub(crate) struct DataLoss<'a> {
     removed: Vec<Feed>,
     /// The ManagedClusters whose labels change, with the new labels.
     relabeled: Vec<Value>,
+    tenancy: Tenancy,
 }
 
 impl<'a> DataLoss<'a> {
@@ -39,6 +42,7 @@ impl<'a> DataLoss<'a> {
             after: before.to_vec(),
             removed: Vec::new(),
             relabeled: Vec::new(),
+            tenancy: Tenancy::default(),
         }
     }
 
@@ -83,9 +87,10 @@ impl<'a> DataLoss<'a> {
             .filter_map(|it| LabelSelector::from_value(&it["clusterAffinity"]).ok())
             .collect();
         let is_selected = |it: &&Value| {
-            selectors
-                .iter()
-                .any(|selector| selector.matches(|key| clusters::label(it, key)))
+            !self.is_outside_team(subscription, it)
+                && selectors
+                    .iter()
+                    .any(|selector| selector.matches(|key| clusters::label(it, key)))
         };
         let is_same = |it: &Value| {
             namespaced_name(it) == namespaced_name(subscription) && it["spec"]["subscribers"] == *subscribers
@@ -101,9 +106,20 @@ impl<'a> DataLoss<'a> {
         }
         selected.extend(self.relabeled.iter().filter(is_selected).map(namespaced_name));
         if selected.is_empty() && (is_unchanged || !clusters.is_empty()) {
-            selected.extend(bound(subscription));
+            selected.extend(bound(subscription).filter(|it| !self.leaves_team(subscription, it)));
         }
         selected
+    }
+
+    fn is_outside_team(&self, subscription: &Value, cluster: &Value) -> bool {
+        let owner = self.tenancy.owner(meta::namespace(subscription));
+        owner.bounds().is_some_and(|it| !it.selects(cluster))
+    }
+
+    /// Returns whether new labels take a cluster out of a Subscription's Team. It then keeps only claims and namespaces.
+    fn leaves_team(&self, subscription: &Value, cluster: &str) -> bool {
+        let mut relabeled = self.relabeled.iter();
+        relabeled.any(|it| namespaced_name(it) == cluster && self.is_outside_team(subscription, it))
     }
 
     /// Returns the feeds that hold data, each with the clusters where no Subscription delivers it afterwards.
@@ -121,7 +137,10 @@ impl<'a> DataLoss<'a> {
                 let users: Vec<_> = users.map(|it| &it.1).collect();
                 for cluster in bound(subscription).filter(|it| !users.iter().any(|names| names.contains(it)))
                 {
-                    lost.entry(feed.clone()).or_default().insert(cluster);
+                    let outlives_team = matches!(&*feed.kind, "PersistentVolumeClaim" | "Namespace");
+                    if !(outlives_team && self.leaves_team(subscription, &cluster)) {
+                        lost.entry(feed.clone()).or_default().insert(cluster);
+                    }
                 }
             }
         }
@@ -137,7 +156,11 @@ impl<'a> DataLoss<'a> {
         let options = ListOptions::default();
         let clusters = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
         let (discovery, mut lines) = (hub.discover().await?, Vec::new());
-        for (feed, clusters) in self.lost(&clusters.unwrap_or_default().items) {
+        let losses = Self {
+            tenancy: crate::teams::tenancy(&hub.client).await?,
+            ..self.clone()
+        };
+        for (feed, clusters) in losses.lost(&clusters.unwrap_or_default().items) {
             let template = applied::get(hub, &discovery, &feed).await;
             if template.is_ok_and(|it| it.as_ref().is_some_and(is_kept)) {
                 continue;
@@ -249,5 +272,26 @@ mod tests {
             |target_namespace: &str| object("HelmChart", "x", json!({"targetNamespace": target_namespace}));
         check(&|it| it.write(Some(&chart("a")), &chart("a")), "");
         check(&|it| it.write(Some(&chart("a")), &chart("b")), "HelmChart:ab");
+    }
+
+    #[test]
+    fn a_cluster_that_leaves_a_team_loses_its_applications_but_no_claim() {
+        let spec = json!({"namespaces": ["a"], "clusterSelector": {"matchLabels": {"team": "a"}}});
+        let team = json!({"metadata": {"name": "a"}, "spec": spec});
+        let namespace = json!({"metadata": {"name": "a", "labels": {api::teams::LABEL: "a"}}});
+        let feeds = ["PersistentVolumeClaim", "StatefulSet"].map(|kind| json!({"kind": kind, "name": "db"}));
+        let before = [json!({
+            "metadata": {"namespace": "a", "name": "app"}, "status": {"bindingClusters": ["ns/c"]},
+            "spec": {"feeds": feeds, "subscribers": [{"clusterAffinity": {}}]},
+        })];
+        let losses = DataLoss {
+            tenancy: Tenancy::new(&[team.into()], &[namespace.into()]),
+            relabeled: vec![json!({"metadata": {"namespace": "ns", "name": "c"}})],
+            ..DataLoss::new(&before)
+        };
+        assert_eq!(
+            Vec::from_iter(losses.lost(&[]).into_keys().map(|it| it.kind)),
+            ["StatefulSet"]
+        );
     }
 }

@@ -25,6 +25,7 @@ use crate::error::Failures;
 use crate::hold::{self, Hold, PlannedWrites};
 use crate::output::sanitize;
 use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW};
+use crate::teams::Confinement;
 use crate::{Confirm, Error, Hub, Selection, Source, SubscriptionName, kept_objects};
 
 /// The initial and maximum interval between two polls of terminating objects. The interval doubles each time.
@@ -103,7 +104,8 @@ pub async fn delete(
     };
     let discovery = hub.discover().await?;
     let (mut rejections, mut missing, mut named) = (Failures::default(), Failures::default(), Vec::new());
-    for desired in resolve(&discovery, &hub.scope, objects) {
+    let confinement = Confinement::read(hub, flags.subscription.as_ref()).await?;
+    for desired in confinement.skip_namespaces(resolve(&discovery, &hub.scope, objects)) {
         rejections.record(desired.map(|it| {
             named.push(ObjectRef {
                 name: it.name().to_owned(),

@@ -8,6 +8,7 @@ use similar::{Algorithm, ChangeTag, capture_diff_slices};
 
 use crate::apply::{apply_client_side, comparable_content};
 use crate::desired::read_desired;
+use crate::teams::Confinement;
 use crate::three_way::remove_last_applied;
 use crate::{DryRunMode, Error, Hub, Source};
 
@@ -18,7 +19,8 @@ use crate::{DryRunMode, Error, Hub, Source};
 /// an object.
 pub async fn diff(hub: &Hub, sources: &[Source], out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let mut differs = false;
-    for desired in read_desired(hub, sources).await? {
+    let all = read_desired(hub, sources).await?;
+    for desired in Confinement::read(hub, None).await?.skip_namespaces(all) {
         let desired = desired?;
         let live = desired.live(hub).await?;
         let written = apply_client_side(hub, &desired, live.as_ref(), DryRunMode::Server).await?;

@@ -91,7 +91,10 @@ impl Explanation {
             .map_err(Error::hub("cannot list the clusters"))?;
         let rollout_states = rollout_states(lister, object, &members).await?;
         let invalid = |reason: String| Error::Usage(format!("Subscription {name:?}: {reason}"));
-        let subscription = Subscription::from_value(object).map_err(|error| invalid(error.to_string()))?;
+        let tenancy = crate::teams::tenancy(lister).await?;
+        let subscription = Subscription::from_value(object)
+            .and_then(|it| it.confine(&tenancy))
+            .map_err(|error| invalid(error.to_string()))?;
         let profile = config.profile(&subscription.scheduler_name).ok_or_else(|| {
         invalid(format!(
             "spec.schedulerName {:?} is not a profile of the default scheduler configuration: pass --scheduler-config",

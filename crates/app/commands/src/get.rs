@@ -97,15 +97,17 @@ async fn objects(
         let failed = || Error::hub(format!("cannot get {}", resource.plural));
         if names.is_empty() {
             let options = ListOptions::labels(&flags.selector);
-            let listed = hub
-                .client
-                .list_all(resource, hub.scope.list_namespace(resource), &options)
-                .await;
-            failures.record(
-                listed
-                    .map_err(failed())
-                    .map(|listed| objects.extend(listed.items)),
-            )?;
+            for namespace in hub.list_namespaces(resource).await? {
+                let listed = hub
+                    .client
+                    .list_all(resource, namespace.as_deref(), &options)
+                    .await;
+                failures.record(
+                    listed
+                        .map_err(failed())
+                        .map(|listed| objects.extend(listed.items)),
+                )?;
+            }
         }
         for name in names {
             let object = hub
@@ -178,13 +180,18 @@ async fn get_tables(
     let resource = &query.kind.resource;
     let failed = || Error::hub(format!("cannot get {}", resource.plural));
     let options = ListOptions::labels(&flags.selector);
+    let mut tables = Vec::new();
     if query.names.is_empty() {
-        let namespace = hub.scope.list_namespace(resource);
-        let table = hub.client.table(resource, namespace, None, &options).await;
-        return Ok(vec![table.map(as_table).map_err(failed())]);
+        for namespace in hub.list_namespaces(resource).await? {
+            let table = hub
+                .client
+                .table(resource, namespace.as_deref(), None, &options)
+                .await;
+            tables.push(table.map(as_table).map_err(failed()));
+        }
+        return Ok(tables);
     }
     let namespace = hub.scope.namespace_for(resource, "")?;
-    let mut tables = Vec::new();
     for name in &query.names {
         let table = hub.client.table(resource, namespace, Some(name), &options).await;
         tables.push(table.map(as_table).map_err(failed()));

@@ -12,6 +12,7 @@ use crate::Error;
 use crate::output::sanitize;
 use crate::resolve::ApiDiscovery;
 use crate::scope::{Namespaces, Scope};
+use crate::teams::Views;
 
 /// The flags and environment variables that select the hub.
 #[derive(Debug, Clone, Default)]
@@ -60,6 +61,7 @@ impl HubLocation {
 pub struct Hub {
     /// A client of the hub's API server.
     pub client: Client,
+    pub(crate) views: Arc<Views>,
     pub(crate) scope: Scope,
     pub(crate) endpoint: Endpoint,
     /// The kubeconfig and context of this connection.
@@ -109,8 +111,10 @@ impl Hub {
         let kubeconfig = Kubeconfig::read(&files).map_err(failed())?;
         let (kubeconfig, choice, scoped_to) = crate::kubeconfig::hub_kubeconfig(kubeconfig, &location.choice);
         let target = kubeconfig.resolve(&choice).await.map_err(failed())?;
+        let (views, client) = Views::new(target.client);
         Ok(Self {
-            client: target.client,
+            client,
+            views,
             scope: Scope::new(namespaces, target.namespace),
             endpoint: Endpoint {
                 server: target.server.trim_end_matches('/').to_owned(),

@@ -39,6 +39,7 @@ mod scale;
 mod scope;
 mod status;
 mod subscription;
+mod teams;
 mod text;
 mod three_way;
 mod version;

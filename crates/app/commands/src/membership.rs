@@ -129,7 +129,10 @@ pub async fn remove_cluster(
             .objects(&DESCRIPTIONS, namespace, "")
             .await
             .map_err(failed())?;
-        let to_delete: Vec<String> = descriptions.iter().flat_map(|it| objects_with_data(it)).collect();
+        let applications = descriptions
+            .iter()
+            .filter(|it| api::teams::set_up_by(it).is_none());
+        let to_delete: Vec<String> = applications.flat_map(|it| objects_with_data(it)).collect();
         let heading = format!(
             "Removing cluster {name} deletes these in it, unless they are marked to be kept or existed before \
              (--keep-objects keeps everything):"

@@ -18,11 +18,12 @@ use crate::desired::DesiredObject;
 use crate::resolve::{ObjectRef, SHADOW};
 use crate::{DryRunMode, Error, Hub};
 
-/// `NAME` or `NAMESPACE/NAME` of a Subscription. The namespace defaults to `default`, whatever the templates' is.
+/// `NAME` or `NAMESPACE/NAME` of a Subscription. A bare name is in `default` unless [`Hub::qualify`] moves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscriptionName {
     pub(crate) namespace: String,
     pub(crate) name: String,
+    pub(crate) is_bare: bool,
 }
 
 impl FromStr for SubscriptionName {
@@ -37,6 +38,7 @@ impl FromStr for SubscriptionName {
         Ok(Self {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
+            is_bare: !text.contains('/'),
         })
     }
 }
@@ -70,6 +72,10 @@ impl ClusterSelector {
     /// Returns the selector that matches every cluster.
     pub fn all() -> Self {
         Self(json!({}))
+    }
+
+    pub(crate) fn parsed(&self) -> Option<LabelSelector> {
+        LabelSelector::from_value(&self.0).ok()
     }
 }
 
@@ -192,7 +198,7 @@ impl SubscriptionArgs {
                 ));
             }
         }
-        let Some(Ok(selector)) = self.to.as_ref().map(|to| LabelSelector::from_value(&to.0)) else {
+        let Some(selector) = self.to.as_ref().and_then(ClusterSelector::parsed) else {
             return;
         };
         // A user who may not list clusters may still subscribe.
@@ -241,7 +247,7 @@ impl SubscriptionArgs {
             },
             all => format!("with {} entries in spec.subscribers", all.len()),
         };
-        let SubscriptionName { namespace, name } = &self.name;
+        let SubscriptionName { namespace, name, .. } = &self.name;
         Err(Error::Usage(format!(
             "subscription {:?} already exists {description}: leave out --to and --to-all to use it as it is, or change its \
              selector with `tombolo edit subscription {name} -n {namespace}`, which removes its objects from the \
@@ -267,8 +273,8 @@ impl SubscriptionArgs {
     }
 
     /// Returns the Subscription without a `spec`.
-    fn empty_object(&self) -> DesiredObject {
-        let SubscriptionName { namespace, name } = &self.name;
+    pub(crate) fn empty_object(&self) -> DesiredObject {
+        let SubscriptionName { namespace, name, .. } = &self.name;
         DesiredObject {
             resource: SUBSCRIPTIONS,
             namespace: Some(namespace.clone()),

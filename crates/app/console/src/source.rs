@@ -1,5 +1,6 @@
 //! What pages read: watch caches of the hub and of members, which are started when a page needs them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ pub(crate) type Loaded<T> = Option<Result<T, ApiError>>;
 
 #[derive(Clone)]
 enum Listing {
-    Watched(Cache),
+    /// With the [views](Hub::views_in_use) that it was listed from.
+    Watched(Cache, BTreeSet<String>),
     Polled(Objects),
 }
 
@@ -99,6 +101,7 @@ fn project(mut object: Value) -> Value {
 }
 
 async fn load_listing(
+    hub: Hub,
     client: Client,
     resource: ApiResource,
     options: CacheOptions,
@@ -118,12 +121,13 @@ async fn load_listing(
         ..ListOptions::default()
     };
     client.list(&resource, namespace, &probe).await.map_err(failed)?;
+    let views = hub.views_in_use().await;
     let cache = match last {
-        Some(Listing::Watched(cache)) if cache.is_ready() => cache,
+        Some(Listing::Watched(cache, earlier)) if cache.is_ready() && earlier == views => cache,
         Some(_) | None => Cache::start(client, resource, options),
     };
     cache.ready().await;
-    Ok(Listing::Watched(cache))
+    Ok(Listing::Watched(cache, views))
 }
 
 impl Source {
@@ -149,6 +153,7 @@ impl Source {
             GLOBALIZATIONS,
             LOCALIZATIONS,
             SOCKETS,
+            api::teams::TEAMS,
         ];
         for resource in overview {
             let source = source.clone();
@@ -207,11 +212,17 @@ impl Source {
             CacheOptions { project, ..options },
         );
         let load = |last: Option<Result<Listing, _>>| {
-            with_timeout(load_listing(client, resource, options, last.and_then(Result::ok)))
+            with_timeout(load_listing(
+                self.hub.clone(),
+                client,
+                resource,
+                options,
+                last.and_then(Result::ok),
+            ))
         };
         let listing = self.lists.get(key, server.policy(interval), load).await?;
         Some(listing.map(|listing| match listing {
-            Listing::Watched(cache) => cache.list(),
+            Listing::Watched(cache, _) => cache.list(),
             Listing::Polled(objects) => objects,
         }))
     }

@@ -12,6 +12,7 @@ mod permissions;
 mod pods;
 mod replicas;
 mod subscriptions;
+mod teams;
 #[cfg(test)]
 mod tests;
 
@@ -59,6 +60,11 @@ pub struct Snapshot {
     pub pedia_clusters: Vec<Arc<Value>>,
     pub subscriptions: Vec<Arc<Value>>,
     pub rollouts: Vec<Arc<Value>>,
+    pub teams: Vec<Arc<Value>>,
+    /// The hub's Namespaces that have a Team's label.
+    pub team_namespaces: Vec<Arc<Value>>,
+    /// Whether the user is known not to be an administrator.
+    pub has_limited_role: bool,
     pub globalizations: Vec<Arc<Value>>,
     pub localizations: Vec<Arc<Value>>,
     /// Manifests and HelmCharts; `None` if they were not listed, and then overrides are not checked.
@@ -107,6 +113,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
     hub::check(&snapshot.hub, &mut problems);
     let counts = clusters::check_members(&covered, snapshot.tunnels.as_ref(), &mut problems);
     clusters::check_warnings(&covered, &mut problems);
+    teams::check(snapshot, &mut problems);
     let subscriptions = subscriptions::check_all(snapshot, &members, &mut problems);
     subscriptions::check_rollouts(snapshot, &mut problems);
     replicas::check(snapshot, &members, &mut problems);

@@ -59,12 +59,16 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
     }
 }
 
-pub(crate) async fn kubeconfig(args: KubeconfigArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+pub(crate) async fn kubeconfig(
+    mut args: KubeconfigArgs,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Failure> {
     if let Some(node) = &args.node {
         let location = commands::HubLocation::from(&args.hub);
         return Ok(commands::node_kubeconfig(&location, node, &Env::system(), out).await?);
     }
     let hub = hub(&args.hub).await?;
+    hub.qualify(args.subscription.as_mut()).await?;
     let to = args.to.or(args.to_all.then(commands::ClusterSelector::all));
     let subscribe = args
         .subscription

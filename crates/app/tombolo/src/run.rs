@@ -211,7 +211,10 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
     match command {
         ClientCommand::Apply(args) => {
             let (hub, sources) = files(&args.files).await?;
-            commands::apply(&hub, &sources, &args.options(&sources), out).await?;
+            let mut options = args.options(&sources);
+            hub.qualify(options.subscribe.as_mut().map(|it| &mut it.name))
+                .await?;
+            commands::apply(&hub, &sources, &options, out).await?;
         }
         ClientCommand::Create(args) => create(args, out).await?,
         ClientCommand::Edit(args) => {
@@ -301,7 +304,7 @@ async fn create(mut args: CreateArgs, out: &mut (dyn Write + Send)) -> Result<()
     Ok(commands::create(&hub, &sources, &(&args.write).into(), out).await?)
 }
 
-async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+async fn delete(mut args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let sources = args.tree.sources(&args.filename);
     let selection = if args.targets.is_empty() {
         Selection::default()
@@ -310,6 +313,7 @@ async fn delete(args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Fa
     };
     let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
     let hub = hub.with_selector(args.selection.selector.as_deref())?;
+    hub.qualify(args.subscription.as_mut()).await?;
     let flags = DeleteFlags {
         names_only: args.output.is_some(),
         ignore_not_found: args.ignore_not_found,
@@ -402,7 +406,7 @@ async fn run_in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
 }
 
 async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let options = PlanOptions {
+    let mut options = PlanOptions {
         placement: roles::placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?,
         custom_kinds: args.replica_path,
         now: Some(Env::system().now()),
@@ -421,6 +425,10 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         .map_err(Failure::with_code_2)?
         .with_validation((&args.validate).into());
     let sources = args.tree.sources(&args.filename);
+    diff_exit_code(
+        hub.qualify(options.subscribe.as_mut().map(|it| &mut it.name))
+            .await,
+    )?;
     diff_exit_code(commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await)
 }
 

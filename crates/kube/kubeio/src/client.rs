@@ -6,10 +6,11 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use http::uri::{InvalidUri, Scheme, Uri};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use machinery::{ApiError, ApiResource, meta};
 use serde_json::Value;
@@ -189,6 +190,36 @@ impl Client {
             cache_bytes: Arc::default(),
             jitter_seed: self.jitter_seed,
         }
+    }
+
+    /// Repeats a forbidden GET at the URI that `fallback` returns for it. If that is forbidden too, the first response
+    /// is returned.
+    #[must_use]
+    pub fn with_read_fallback(
+        self,
+        fallback: impl Fn(Uri) -> BoxFuture<'static, Option<Uri>> + Send + Sync + 'static,
+    ) -> Self {
+        let (inner, fallback) = (self.transport(), Arc::new(fallback));
+        let transport = self.transport.with_middleware(move |mut request, send| {
+            if request.method() != Method::GET {
+                return send(request);
+            }
+            let (inner, fallback) = (inner.clone(), Arc::clone(&fallback));
+            Box::pin(async move {
+                let first = inner.send(request.clone()).await?;
+                if first.status() == StatusCode::FORBIDDEN
+                    && let Some(uri) = fallback(request.uri().clone()).await
+                {
+                    *request.uri_mut() = uri;
+                    let second = inner.send(request).await?;
+                    if second.status() != StatusCode::FORBIDDEN {
+                        return Ok(second);
+                    }
+                }
+                Ok(first)
+            })
+        });
+        self.with_transport(transport)
     }
 
     /// Applies read limits, for an untrusted server.

@@ -10,7 +10,7 @@ use crate::key::ObjectKey;
 use crate::watch::{Decoded, WatchEvent};
 
 /// Parses a response, omitting list items that are too deep.
-pub(crate) fn response(bytes: &[u8]) -> serde_json::Result<Value> {
+pub fn response(bytes: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice(bytes).or_else(|error| list(bytes).ok_or(error))
 }
 

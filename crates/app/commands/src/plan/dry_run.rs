@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::entry::{self, Entry};
+use api::teams::Tenancy;
 use api::{annotations, apps, clusters, labels};
 use distribution::deferred::{self, EffectiveOverrides};
 use distribution::overrides::Overrides;
@@ -34,6 +35,7 @@ const UNLIMITED_CAPACITY: u32 = 1 << 30;
 #[derive(Default)]
 pub(super) struct HubObjects {
     pub(super) clusters: Vec<Arc<Value>>,
+    pub(super) tenancy: Tenancy,
     /// Manifests and HelmCharts.
     pub(super) templates: FeedIndex,
     pub(super) globalizations: Vec<Arc<Value>>,
@@ -114,13 +116,18 @@ pub(super) fn simulate(
     let inventory = inventory_after(&after, live, hub_objects, config, &mut notes);
     let mut ranges = Ranges::new();
     if !parsed.deleting {
-        let scheduling = Scheduling {
-            subscription: &parsed,
-            inventory: inventory.as_ref().map(Inventory::from_value),
-            hub_objects,
-            config,
-        };
-        ranges = scheduling.bind(&mut after, &mut notes);
+        match parsed.clone().confine(&hub_objects.tenancy) {
+            Ok(confined) => {
+                let scheduling = Scheduling {
+                    subscription: &confined,
+                    inventory: inventory.as_ref().map(Inventory::from_value),
+                    hub_objects,
+                    config,
+                };
+                ranges = scheduling.bind(&mut after, &mut notes);
+            }
+            Err(reason) => notes.push(format!("It cannot be scheduled: {reason}.")),
+        }
         notes.extend(awaited_change_sets(&after, hub_objects));
     }
     let bases = bases_after(&after, live, hub_objects);
@@ -496,7 +503,6 @@ fn descriptions_after(
             overrides.localizations = &effective.localizations;
         }
         let plan = base::plan(&base::View {
-            tenancy: &api::teams::Tenancy::default(),
             base: object,
             // Show the final state, whichever wave a cluster waits for.
             content: base::Content::Current,
@@ -504,6 +510,7 @@ fn descriptions_after(
             descriptions: &current,
             overrides: &overrides,
             packing: &Packing::default(),
+            tenancy: &hub_objects.tenancy,
         });
         if let Next::Blocked(reason) = plan.next {
             *blocked.entry(reason).or_default() += 1;

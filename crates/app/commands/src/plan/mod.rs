@@ -34,6 +34,7 @@ use crate::desired::{DesiredObject, read_desired};
 use crate::error::Failures;
 use crate::output::print_objects;
 use crate::resolve::{ObjectRef, SHADOW};
+use crate::teams::{self, Confinement};
 use crate::{DryRunMode, Error, Format, Hub, Source, SubscriptionArgs, applied};
 
 /// The operation to plan for the objects in the files.
@@ -71,6 +72,11 @@ pub async fn plan(
 ) -> Result<(), Error> {
     let (mut failures, mut edits) = (Failures::default(), Vec::new());
     let all = last_of_each(read_desired(hub, sources).await?);
+    let confinement = Confinement::read(hub, options.subscribe.as_ref().map(|it| &it.name)).await?;
+    let all = confinement.skip_namespaces(all);
+    if intent == Intent::Apply {
+        confinement.check(&all, options.subscribe.as_ref()).await?;
+    }
     if let Some(subscribe) = &options.subscribe {
         let feeds = subscribe.feeds(all.iter().flatten())?;
         edits.extend(Edit::for_subscription(hub, subscribe, &feeds, intent).await?);
@@ -403,6 +409,7 @@ impl Edits {
     async fn hub_objects(&self, hub: &Hub) -> Result<HubObjects, Error> {
         let mut hub_objects = HubObjects {
             clusters: list(hub, &MANAGED_CLUSTERS, None, "").await?,
+            tenancy: teams::tenancy(&hub.client).await?,
             globalizations: self.apply_to(&GLOBALIZATIONS, list(hub, &GLOBALIZATIONS, None, "").await?),
             subscriptions: self.apply_to(&SUBSCRIPTIONS, list(hub, &SUBSCRIPTIONS, None, "").await?),
             ..HubObjects::default()

@@ -236,6 +236,15 @@ pub async fn read_snapshot(
         }
     }
     read_overrides(&mut reader, &mut snapshot).await?;
+    (snapshot.teams, snapshot.team_namespaces) = crate::teams::list(lister).await?;
+    snapshot.has_limited_role =
+        !(snapshot.teams.is_empty() && reader.skipped.is_empty()) && hub.has_limited_role().await;
+    if snapshot.has_limited_role {
+        let admin_only = [PEDIA_CLUSTERS, REGISTRATION_REQUESTS];
+        reader
+            .skipped
+            .retain(|note| !admin_only.iter().any(|it| note.starts_with(&*it.plural)));
+    }
     snapshot.skipped = reader.skipped;
     Ok(snapshot)
 }

@@ -43,7 +43,12 @@ pub(super) async fn load(
             .map_or(missing, |error| api_error(error)));
     };
     let tunnels = commands::tunnels(source).await.ok();
-    let mut sections = vec![Section::new("Connection", [connection(cluster, tunnels.as_ref())]).half()];
+    let mut facts = connection(cluster, tunnels.as_ref());
+    // A limited role cannot list PediaClusters.
+    if cluster.pedia_cluster.is_some() || !source.hub.has_limited_role().await {
+        facts.extend(search(cluster));
+    }
+    let mut sections = vec![Section::new("Connection", [Block::Facts(facts)]).half()];
     let (status, mut edge) = (cluster.status(tunnels.as_ref()).note(""), Vec::new());
     if let Some(member) = cluster.member() {
         let descriptions = source
@@ -125,9 +130,9 @@ fn search(cluster: Cluster<'_>) -> Vec<(&'static str, Cell)> {
     }
 }
 
-fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Block {
+fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Vec<(&'static str, Cell)> {
     let status = &cluster.object["status"];
-    let mut facts = match cluster.member() {
+    match cluster.member() {
         None => vec![
             ("API server", text(&status["apiserver"]).into()),
             ("Kubernetes", text(&status["version"]).into()),
@@ -166,9 +171,7 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Block
             ];
             not_ready.into_iter().chain(facts).collect()
         }
-    };
-    facts.extend(search(cluster));
-    Block::Facts(facts)
+    }
 }
 
 fn capacity(cluster: Cluster<'_>) -> Block {

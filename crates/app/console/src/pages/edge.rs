@@ -68,6 +68,10 @@ pub(super) async fn sections(
         )];
     }
     if let Some(Err(error)) = &pools {
+        if error.code == 403 && source.hub.has_limited_role().await {
+            let note = Block::text("Your role does not include node pools, gateways and devices.");
+            return vec![Section::new("Node pools", [note])];
+        }
         return vec![Section::new("Node pools", failure_blocks(error, cluster))];
     }
     let nodes = source

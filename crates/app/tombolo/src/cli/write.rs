@@ -148,7 +148,7 @@ pub(crate) struct ApplyArgs {
     #[command(flatten)]
     pub(crate) files: FileArgs,
     /// Also create or update this Subscription, with a feed for every template in the files. Its other fields are
-    /// kept. Its namespace defaults to `default`.
+    /// kept. Its namespace defaults to the current one if that is a Team's, and otherwise to `default`.
     #[arg(long, value_name = "[NAMESPACE/]NAME", conflicts_with = "selector")]
     subscription: Option<SubscriptionName>,
     /// Deliver to the clusters that match this label selector, such as `env=prod,region in (eu,us)` [default: the
