@@ -2,7 +2,7 @@
 //!
 //! The kubeconfig of a member cluster has the same form as Clusternet's. It holds the hub's CA and two tokens that
 //! expire after an hour: one for the ServiceAccount that may only use the cluster proxy, and one for the member's own
-//! ServiceAccount.
+//! ServiceAccount. A user who may not read the deployer's Secret gets one with the user's own credential instead.
 
 use std::io::Write;
 
@@ -49,8 +49,13 @@ pub async fn templates_kubeconfig(
     let name = subscription.map_or("templates".to_owned(), |(namespace, name)| {
         format!("templates/{namespace}/{name}")
     });
+    print_with_path(hub, &path, &name, out)
+}
+
+/// Prints the user's own kubeconfig with `path` appended to the server's URL.
+fn print_with_path(hub: &Hub, path: &str, name: &str, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let (kubeconfig, overrides) = &hub.source;
-    let document = kubeconfig.with_server_path(overrides, &path, &name);
+    let document = kubeconfig.with_server_path(overrides, path, name);
     let document = document.map_err(Error::hub("cannot copy the kubeconfig"))?;
     Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
 }
@@ -84,6 +89,21 @@ pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) 
     let found = find(hub, cluster).await?;
     let id = api::clusters::id(&found);
     let namespace = meta::namespace(&found);
+    let secret = match hub
+        .client
+        .get(&SECRETS, Some(namespace), CHILD_DEPLOYER_SECRET)
+        .await
+    {
+        Err(error) if error.is_forbidden() => return caller_kubeconfig(hub, cluster, id, out).await,
+        Err(error) if error.is_not_found() => {
+            return Err(Error::hub(format!(
+                "cluster {cluster:?} has not published a credential yet"
+            ))(error));
+        }
+        secret => secret.map_err(Error::hub(format!(
+            "cannot read the credential of cluster {cluster:?}"
+        )))?,
+    };
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
         "spec": {"expirationSeconds": TOKEN_LIFETIME_SECS},
@@ -101,13 +121,6 @@ pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) 
         .map_err(Error::hub(format!(
             "cannot create a token for the hub's ServiceAccount {HUB_PROXY:?}"
         )))?;
-    let secret = hub
-        .client
-        .get(&SECRETS, Some(namespace), CHILD_DEPLOYER_SECRET)
-        .await
-        .map_err(Error::hub(format!(
-            "cluster {cluster:?} has not published a credential yet"
-        )))?;
     let stored_token = secret["data"]["token"]
         .as_str()
         .and_then(|token| STANDARD.decode(token).ok());
@@ -119,6 +132,21 @@ pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) 
     let document = document(hub, cluster, &proxy, &response_token(&proxy_token)?, &member);
     write!(out, "{}", codec::yaml::to_string(&document))?;
     Ok(())
+}
+
+async fn caller_kubeconfig(
+    hub: &Hub,
+    cluster: &str,
+    id: &str,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let path = api::proxies::as_caller_path(id);
+    // kubectl would fail in discovery, where it does not show the hub's message.
+    let reached = hub.client.get_path(&format!("{path}/version")).await;
+    reached.map_err(Error::hub(format!(
+        "cannot reach cluster {cluster:?} with your own identity"
+    )))?;
+    print_with_path(hub, &path, cluster, out)
 }
 
 fn response_token(response: &Value) -> Result<String, Error> {

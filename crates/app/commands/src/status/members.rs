@@ -32,15 +32,27 @@ pub(super) async fn inspect(hub: &Hub, probe: &Probe) -> Result<Option<FailingPo
     }
 }
 
-/// Returns a client for the member with this cluster namespace and cluster ID.
+/// Returns a client for the member with this cluster namespace and cluster ID. It acts as the deployer if the user may
+/// read that credential, and otherwise as the user.
 ///
 /// # Errors
-/// Returns an [`Error`] if the user cannot read the member's credential.
+/// Returns an [`Error`] if the member's credential is missing or the hub fails.
 pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Client, Error> {
     let secret = hub
         .client
         .get(&SECRETS, Some(namespace), CHILD_DEPLOYER_SECRET)
         .await;
+    let bounds = Bounds {
+        response_bytes: MAX_RESPONSE_BYTES,
+        ..Bounds::default()
+    };
+    if secret.as_ref().is_err_and(kubeio::Error::is_forbidden) {
+        let path = api::proxies::as_caller_path(id);
+        return Ok(hub
+            .client
+            .with_prefix(&path, HeaderMap::new())
+            .with_bounds(bounds));
+    }
     let secret = secret.map_err(Error::hub("cannot read its credential"))?;
     let token = api::secret::text(&secret, "token").and_then(|it| HeaderValue::from_str(it.trim()).ok());
     let mut token =
@@ -50,10 +62,6 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
     headers.insert("impersonate-user", HeaderValue::from_static("clusternet"));
     headers.insert("impersonate-extra-clusternet-token", token);
     let proxy = format!("{}/proxy/direct", api::proxies::SOCKETS.path(None, Some(id)));
-    let bounds = Bounds {
-        response_bytes: MAX_RESPONSE_BYTES,
-        ..Bounds::default()
-    };
     Ok(hub.client.with_prefix(&proxy, headers).with_bounds(bounds))
 }
 

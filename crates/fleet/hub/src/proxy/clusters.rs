@@ -1,4 +1,4 @@
-//! The proxy's view of clusters: their ManagedClusters and their API servers' CAs.
+//! The proxy's view of clusters: their ManagedClusters and their agents' published credentials.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,6 +11,7 @@ use api::names::CHILD_DEPLOYER_SECRET;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clock::MutexExt as _;
+use http::HeaderValue;
 use kubeio::{Cache, CacheOptions, Client};
 use machinery::{ApiError, Reason, meta};
 use serde_json::{Value, json};
@@ -18,20 +19,27 @@ use tokio::time::Instant;
 
 use crate::respond;
 
-const CA_TTL: Duration = Duration::from_secs(30);
+const SECRET_TTL: Duration = Duration::from_secs(30);
 
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-const MAX_CAS: usize = 4_096;
+const MAX_SECRETS: usize = 4_096;
 
-/// CA bundles by namespace, with the time each was fetched.
-type CaCache = BTreeMap<String, (Instant, Arc<[u8]>)>;
+/// What a cluster's agent published for its API server.
+#[derive(Clone)]
+pub(crate) struct Published {
+    /// A PEM bundle.
+    pub(crate) ca: Arc<[u8]>,
+    /// The deployer's bearer token.
+    pub(crate) authorization: Option<HeaderValue>,
+}
 
 pub(crate) struct Clusters {
     client: Client,
     cache: Cache,
     namespaces: Cache,
-    cas: Mutex<CaCache>,
+    /// By namespace, with the time each was fetched.
+    secrets: Mutex<BTreeMap<String, (Instant, Published)>>,
 }
 
 impl Clusters {
@@ -48,7 +56,7 @@ impl Clusters {
             cache: Cache::start(client.clone(), MANAGED_CLUSTERS, options),
             namespaces: Cache::start(client.clone(), NAMESPACES, namespace_options),
             client,
-            cas: Mutex::default(),
+            secrets: Mutex::default(),
         }
     }
 
@@ -65,13 +73,12 @@ impl Clusters {
         }))
     }
 
-    /// Returns the PEM CA bundle that a cluster's agent published for its API server.
-    pub(crate) async fn ca(&self, cluster: &Value) -> Result<Arc<[u8]>, ApiError> {
+    pub(crate) async fn published(&self, cluster: &Value) -> Result<Published, ApiError> {
         let namespace = cluster["metadata"]["namespace"].as_str().unwrap_or_default();
-        if let Some((fetched_at, ca)) = self.cas.locked().get(namespace)
-            && fetched_at.elapsed() < CA_TTL
+        if let Some((fetched_at, published)) = self.secrets.locked().get(namespace)
+            && fetched_at.elapsed() < SECRET_TTL
         {
-            return Ok(Arc::clone(ca));
+            return Ok(published.clone());
         }
         let name = cluster["metadata"]["name"].as_str().unwrap_or_default();
         let secret = self
@@ -88,13 +95,20 @@ impl Clusters {
                  so its API server cannot be verified"
             ))
         })?;
-        let ca: Arc<[u8]> = ca.into();
-        let mut cas = self.cas.locked();
-        if cas.len() >= MAX_CAS {
-            cas.clear();
+        let token = secret.and_then(|secret| api::secret::text(&secret, "token"));
+        let mut authorization =
+            token.and_then(|it| HeaderValue::try_from(format!("Bearer {}", it.trim())).ok());
+        authorization.iter_mut().for_each(|it| it.set_sensitive(true));
+        let published = Published {
+            ca: ca.into(),
+            authorization,
+        };
+        let mut secrets = self.secrets.locked();
+        if secrets.len() >= MAX_SECRETS {
+            secrets.clear();
         }
-        cas.insert(namespace.to_owned(), (Instant::now(), Arc::clone(&ca)));
-        Ok(ca)
+        secrets.insert(namespace.to_owned(), (Instant::now(), published.clone()));
+        Ok(published)
     }
 }
 
@@ -133,7 +147,7 @@ fn project(cluster: Value) -> Value {
             "uid": cluster["metadata"]["uid"], "resourceVersion": cluster["metadata"]["resourceVersion"],
         },
         "spec": {"clusterId": cluster["spec"]["clusterId"]},
-        "status": {"apiserverURL": cluster["status"]["apiserverURL"]},
+        "status": {"apiserverURL": cluster["status"]["apiserverURL"], "features": cluster["status"]["features"]},
     })
 }
 

@@ -4,17 +4,21 @@
 //! - `sockets/{id}/proxy/direct/…`, `…/proxy/http/{host[:port]}/…` and `…/proxy/https/{host[:port]}/…` forward a
 //!   request into the cluster. It authenticates with the member credential in the caller's impersonation extras
 //!   ([`credentials`]). The caller's own credential is never forwarded.
+//! - `sockets/{id}/as-caller/…` forwards a request to the cluster's API server as the caller ([`as_caller`]).
 //! - `GET sockets/{id}/payloads/{digest}?description=NAME` returns a payload that one of the cluster's Descriptions
 //!   references.
 //! - `GET sockets/{id}/demand` returns the objects that Subscriptions require in the cluster ([`deployer::demand`]).
 //! - `templates/{name}/proxy/…` is the [templates endpoint](crate::shadow::endpoint_path).
+//! - `teams/{name}/proxy/…` is a [Team's view](team_view) of the hub.
 
+mod as_caller;
 mod clusters;
 mod credentials;
 mod forward;
 mod payloads;
 mod pool;
 mod target;
+pub mod team_view;
 mod tls;
 
 use std::collections::BTreeSet;
@@ -50,6 +54,7 @@ pub struct Proxy {
     peers: OnceLock<Peers>,
     client: Client,
     clusters: Clusters,
+    cluster_labels: team_view::ClusterLabels,
     demand: demand::Reader,
     pool: Arc<Pool>,
     shadow: Arc<Shadow>,
@@ -69,6 +74,7 @@ impl Proxy {
             registry,
             peers: OnceLock::new(),
             clusters: Clusters::start(client.clone()),
+            cluster_labels: team_view::ClusterLabels::default(),
             demand: demand::Reader::new(client.clone()),
             client,
             pool: Arc::new(Pool::default()),
@@ -90,6 +96,9 @@ impl Proxy {
         user: UserInfo,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
+        if *info.resource == *api::teams::TEAMS.plural {
+            return Box::pin(self.team_view(&info, user, request)).await;
+        }
         if info.resource == ENDPOINT {
             return Box::pin(self.shadow.endpoint(&info, &user, request)).await;
         }
@@ -109,6 +118,9 @@ impl Proxy {
         if !self.config.socket_connection {
             let text = "tunnels are disabled on this hub (feature gate SocketConnection)";
             return Err(ApiError::new(Reason::ServiceUnavailable, text));
+        }
+        if info.qualified_resource() == api::teams::AS_CALLER {
+            return self.forward_as_caller(&info, &user, request).await;
         }
         if *info.resource != *api::proxies::SOCKETS.plural {
             return Err(ApiError::not_found(
@@ -219,6 +231,14 @@ impl Proxy {
         })
     }
 
+    fn transport(&self) -> forward::Transport<'_> {
+        forward::Transport {
+            registry: &self.registry,
+            peers: self.peers.get(),
+            pool: &self.pool,
+        }
+    }
+
     async fn forward(
         &self,
         id: &str,
@@ -226,11 +246,7 @@ impl Proxy {
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let target = Target::parse(request.uri())?;
-        let transport = forward::Transport {
-            registry: &self.registry,
-            peers: self.peers.get(),
-            pool: &self.pool,
-        };
+        let transport = self.transport();
         if !self.registry.is_connected(id) && transport.peers.is_none() {
             return Err(not_connected(id));
         }
@@ -238,7 +254,7 @@ impl Proxy {
         let cluster = self.clusters.find(id).await?;
         let destination = target.resolve(id, cluster.as_deref())?;
         let ca = match (&cluster, destination.tls) {
-            (Some(cluster), true) => Some(self.clusters.ca(cluster).await?),
+            (Some(cluster), true) => Some(self.clusters.published(cluster).await?.ca),
             (None, true) => {
                 return Err(ApiError::not_found(
                     "clusters.clusternet.io",
@@ -302,6 +318,10 @@ impl GroupHandler for StartingProxy {
                     "verbs": ["create", "delete", "get", "patch", "update"],
                 },
                 {
+                    "name": api::teams::AS_CALLER, "singularName": "", "namespaced": false, "kind": "Socket",
+                    "verbs": api::install::people::PROXY_VERBS,
+                },
+                {
                     "name": api::proxies::PAYLOADS, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],
                 },
@@ -329,6 +349,10 @@ impl GroupHandler for Proxy {
 
     fn discovery(&self) -> Value {
         StartingProxy.discovery()
+    }
+
+    fn is_long_running(&self, info: &RequestInfo, _: &rest::query::Query) -> bool {
+        info.qualified_resource() == api::teams::AS_CALLER
     }
 
     fn handle(

@@ -221,6 +221,10 @@ struct Fixture {
 }
 
 async fn fixture() -> Fixture {
+    fixture_with_features(&[])
+}
+
+fn fixture_with_features(features: &[&str]) -> Fixture {
     let trusted = tls("10.0.0.1");
     let servers = Servers {
         trusted: trusted.config,
@@ -238,14 +242,14 @@ async fn fixture() -> Fixture {
     api.put(json!({
         "apiVersion": "clusters.clusternet.io/v1beta1", "kind": "ManagedCluster",
         "metadata": {"name": "edge-7", "namespace": "clusternet-x", "resourceVersion": "1"},
-        "spec": {"clusterId": ID}, "status": {"apiserverURL": "https://10.0.0.1:6443"},
+        "spec": {"clusterId": ID}, "status": {"apiserverURL": "https://10.0.0.1:6443", "features": features},
     }));
     use base64::Engine;
     let ca = base64::engine::general_purpose::STANDARD.encode(&servers.ca);
     api.put(json!({
         "apiVersion": "v1", "kind": "Secret",
         "metadata": {"name": "child-cluster-deployer", "namespace": "clusternet-x", "resourceVersion": "2"},
-        "data": {"ca.crt": ca},
+        "data": {"ca.crt": ca, "token": base64::engine::general_purpose::STANDARD.encode("deployer")},
     }));
     let hub = Hub::new(
         api.client(),
@@ -317,6 +321,53 @@ async fn forwards_only_the_member_credential() {
         2,
         "connections are reused"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn as_caller_forwards_only_the_prefixed_identity() {
+    let fixture = fixture_with_features(&[api::teams::FEATURE]).with_agent().await;
+    let headers = [
+        ("x-extra", "clusternet-token=other"),
+        ("x-extra", "clusternet-impersonate-group=system:masters"),
+        ("authorization", "Bearer hub"),
+        ("cookie", "session=hub"),
+        ("connection", "impersonate-user"),
+        ("impersonate-user", "admin"),
+        ("impersonate-group", "system:masters"),
+        ("impersonate-uid", "0"),
+        ("impersonate-extra-scopes", "all"),
+        ("x-remote-user", "admin"),
+        (
+            "sec-websocket-protocol",
+            "base64url.bearer.authorization.k8s.io.aHVi, v5.channel.k8s.io",
+        ),
+    ];
+    let expected = json!([
+        "authorization: Bearer deployer",
+        "host: 10.0.0.1:6443",
+        "impersonate-group: tombolo:hub:system:authenticated",
+        "impersonate-user: tombolo:hub:jane",
+        "sec-websocket-protocol: v5.channel.k8s.io"
+    ]);
+    let root = api::proxies::as_caller_path(ID);
+    for path in ["/api/v1/pods?a=b%20c", "/proxy/http/web/x"] {
+        let (_, echo) = call(&fixture.hub, "GET", &format!("{root}{path}"), &headers, "").await;
+        assert_eq!(
+            (&echo["uri"], &echo["headers"]),
+            (&json!(path), &expected),
+            "{echo}"
+        );
+    }
+    let (status, _) = call(&fixture.hub, "GET", &format!("{root}/%2e%2e/x"), &[], "").await;
+    assert_eq!(status, StatusCode::NOT_FOUND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn as_caller_needs_a_cluster_that_joined_with_teams() {
+    let fixture = fixture().await.with_agent().await;
+    let (_, error) = call(&fixture.hub, "GET", &api::proxies::as_caller_path(ID), &[], "").await;
+    assert!(error.to_string().contains("join --teams"), "{error}");
+    assert_eq!(fixture.servers.dials.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test(start_paused = true)]
