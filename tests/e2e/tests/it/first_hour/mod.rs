@@ -5,6 +5,7 @@ mod examples;
 mod guide;
 mod platforms;
 mod readme;
+mod teams;
 mod terminal;
 
 use e2e::{ControlPlane, RealNode, Site};
