@@ -94,6 +94,11 @@ fn a_member_works_alone() {
     check(terminal, delete, &["deleted"], &[]);
     terminal.until(&format!("! {}", page("/applications/store/web")), &["404"]);
 
+    check_viewers(terminal, page);
+}
+
+/// Makes the member a viewer of the other Team, and then of the fleet.
+fn check_viewers(terminal: &mut Terminal, page: impl Fn(&str) -> String) {
     let viewer =
         r#"{"spec":{"viewers":[{"kind":"ServiceAccount","namespace":"default","name":"store-developer"}]}}"#;
     for grant in [
