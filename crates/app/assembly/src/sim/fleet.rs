@@ -91,7 +91,10 @@ fn skew(random: &mut SplitMix) -> SignedDuration {
 
 /// Returns a member's initial objects: the agent's manifests, and foreign objects.
 fn member_objects() -> Vec<Value> {
-    let mut objects = api::install::member(&api::install::MemberOptions::default());
+    let mut objects = api::install::member(&api::install::MemberOptions {
+        team_roles: Some(Vec::new()),
+        ..Default::default()
+    });
     let metadata = |name: &str| json!({"name": name, "namespace": FOREIGN_NAMESPACE});
     let labels = json!({"app": "theirs"});
     objects.push(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": FOREIGN_NAMESPACE}}));

@@ -85,12 +85,12 @@ impl Feed {
     }
 }
 
-fn in_namespace(mut object: Value, namespace: &str) -> Value {
+pub(super) fn in_namespace(mut object: Value, namespace: &str) -> Value {
     object["metadata"]["namespace"] = json!(namespace);
     object
 }
 
-fn hub_object(kind: &str, namespace: &str, name: &str, spec: &Value) -> Value {
+pub(super) fn hub_object(kind: &str, namespace: &str, name: &str, spec: &Value) -> Value {
     let metadata = json!({"namespace": namespace, "name": name});
     json!({"apiVersion": apps::SUBSCRIPTIONS.api_version(), "kind": kind, "metadata": metadata, "spec": spec})
 }

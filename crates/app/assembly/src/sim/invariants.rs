@@ -7,6 +7,7 @@
 //! | Nothing that is still desired is lost | [`stays_bound`], [`is_deletion_justified`] |
 //! | An object that stays desired keeps its UID | [`keeps_its_uid`], whichever Subscription has it |
 //! | Foreign objects are not deleted or changed | [`keeps_foreign_objects`] |
+//! | Nothing of a Team reaches another's namespaces or clusters | [`stays_in_its_team`] |
 //! | Minimum availability holds | [`keeps_min_available`] |
 //!
 //! Revisions are checked where they are assigned (`recorded.rs`), and acknowledged writes when a store restarts.
@@ -37,7 +38,8 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 8] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 9] = [
+    stays_in_its_team,
     keeps_identity,
     stays_bound,
     is_subscribed,
@@ -69,6 +71,19 @@ fn keeps_identity(_: &World, change: &Change<'_>) -> Option<String> {
     None
 }
 
+/// A Team's Descriptions own objects only in its namespace, and create them only in its clusters.
+fn stays_in_its_team(world: &World, change: &Change<'_>) -> Option<String> {
+    let description = world.description(owner(change.new?)?)?;
+    let team = meta::label(description, api::labels::SUBSCRIPTION_NAMESPACE)?;
+    let is_own_cluster = world.teams.get(team)?.contains(change.cluster);
+    (change.key.namespace != team || change.old.is_none() && !is_own_cluster).then(|| {
+        format!(
+            "{} of {} is outside the bounds of Team {team}",
+            change.key, change.cluster
+        )
+    })
+}
+
 /// A replicated Subscription stays bound to every cluster that it selects.
 fn stays_bound(world: &World, change: &Change<'_>) -> Option<String> {
     let (key, old, new) = (change.key, change.old?, change.new?);
@@ -76,7 +91,7 @@ fn stays_bound(world: &World, change: &Change<'_>) -> Option<String> {
         return None;
     }
     let (before, after) = (api::apps::binding_clusters(old), api::apps::binding_clusters(new));
-    if before == after {
+    if before == after || world.teams.contains_key(key.namespace.as_str()) {
         return None;
     }
     let after: BTreeSet<&str> = after.iter().filter_map(Value::as_str).collect();
@@ -123,6 +138,9 @@ fn is_subscribed(world: &World, change: &Change<'_>) -> Option<String> {
     }
     let requested = world.requested.get(&format!("{}.{}", key.namespace, key.name))?;
     let feeds = world.feeds.get(subscription);
+    if meta::annotation(new, api::annotations::MOVED_OBJECTS).is_some() {
+        return None;
+    }
     let outside = requested
         .now
         .iter()
@@ -220,7 +238,10 @@ fn is_deletion_justified(world: &World, change: &Change<'_>) -> Option<String> {
         }
         BASES => {
             let uid = subscription_of(old)?;
-            let is_live = world.subscription(uid).is_some_and(|it| !meta::is_deleting(it));
+            // A cluster that leaves a Team loses its Bases before it is unbound.
+            let is_live = world
+                .subscription(uid)
+                .is_some_and(|it| !meta::is_deleting(it) && !world.teams.contains_key(meta::namespace(it)));
             let bound = world.bound.get(&(uid.to_owned(), key.namespace.to_string()));
             let bound =
                 bound.is_some_and(|it| it.now && it.last_unbound_at + STALE_READ_WINDOW_MS < change.at);

@@ -9,7 +9,8 @@
 //! acknowledged write may be lost, and no component may write without need.
 //!
 //! Every fourth seed runs another scenario instead, in which manifests and Helm releases change owners (`handover.rs`).
-//! [`run_paired_edits`] runs a third, with edits that belong together. The entry points are [`run`],
+//! Every sixteenth runs that of two Teams (`teams.rs`).
+//! [`run_paired_edits`] runs another, with edits that belong together. The entry points are [`run`],
 //! [`run_with_progress`], [`run_paired_edits`] and [`run_seeds`].
 
 mod cluster;
@@ -22,6 +23,7 @@ mod link;
 mod paired_edits;
 mod recorded;
 mod scenario;
+mod teams;
 mod trace;
 mod transport;
 mod world;
@@ -226,6 +228,9 @@ fn main_scenario<'a>(
 ) -> futures::future::LocalBoxFuture<'a, Result<(), String>> {
     if config.seed % 4 == 3 && config.clusters == DEFAULT_CLUSTERS {
         return Box::pin(handover::run_scenario(config, trace));
+    }
+    if config.seed % 16 == 10 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
+        return Box::pin(teams::run_scenario(config, trace));
     }
     Box::pin(scenario::run_scenario(config, trace))
 }

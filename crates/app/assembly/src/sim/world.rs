@@ -176,6 +176,8 @@ pub(crate) struct World {
     pub(crate) bound: BTreeMap<(String, String), Bound>,
     /// The cluster that each cluster namespace belongs to.
     pub(crate) cluster_names: BTreeMap<String, String>,
+    /// The clusters that each Team may write to. A Team's only namespace has its name.
+    pub(crate) teams: BTreeMap<String, BTreeSet<String>>,
     /// The availability of each Deployment.
     pub(crate) availability: BTreeMap<Key, Availability>,
     /// The objects in members that have been desired continuously since the last convergence.

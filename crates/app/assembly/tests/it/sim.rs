@@ -34,6 +34,17 @@ fn edits_that_are_made_together_take_effect_together() {
 }
 
 #[test]
+fn nothing_of_a_team_reaches_anothers_namespaces_or_clusters() {
+    let report = run_ok(SimConfig::new(10));
+    assert!(
+        report
+            .trace
+            .iter()
+            .any(|line| line.contains("apps.tombolo.io/teams"))
+    );
+}
+
+#[test]
 fn a_desired_object_keeps_its_uid_when_it_changes_owner() {
     let report = run_ok(SimConfig::new(11));
     assert!(
