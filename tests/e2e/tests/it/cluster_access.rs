@@ -128,7 +128,7 @@ fn a_cluster_inventory_client_lists_pods_through_the_tunnel() {
     });
     admin.run("delete managedclusters --all -A --wait=false");
     wait_for("the profile is deleted", PATIENCE, || {
-        let left = admin.try_run("get clusterprofiles -A -o name")?;
+        let left = admin.try_run("get clusterprofiles.multicluster.x-k8s.io -A -o name")?;
         left.is_empty().then_some(()).ok_or(left)
     });
 }
