@@ -404,3 +404,48 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn moving_an_object_is_refused_in_a_teams_namespace_and_a_warning_elsewhere() {
+    for (has_team, field) in [
+        (true, "name"),
+        (true, "namespace"),
+        (false, "name"),
+        (false, "namespace"),
+    ] {
+        let mut world = World::default();
+        if has_team {
+            world.put(
+                &teams::TEAMS,
+                json!({"metadata": {"name": "t"}, "spec": {"namespaces": ["foo"], "clusterSelector": {}}}),
+            );
+            world.put(
+                &api::kubernetes::NAMESPACES,
+                json!({"metadata": {"name": "foo", "labels": {teams::LABEL: "t"}}}),
+            );
+        }
+        add_manifest(&mut world, "Service", "web");
+        set_base(&mut world, &[feed("Service", "web")]);
+        let patch = json!({"type": "MergePatch", "value": format!("metadata: {{{field}: other}}")});
+        let spec = json!({"feed": feed("Service", "web"), "overrides": [patch]});
+        world.put(
+            &apps::LOCALIZATIONS,
+            json!({"metadata": {"namespace": NAMESPACE, "name": "move"}, "spec": spec}),
+        );
+        world.apply(&reconcile(&world));
+        let descriptions = world.list(&apps::DESCRIPTIONS);
+        assert_eq!(descriptions.is_empty(), has_team);
+        let message = match descriptions.first() {
+            Some(description) => meta::annotation(description, annotations::MOVED_OBJECTS),
+            None => meta::annotation(
+                world.get(&apps::BASES, NAMESPACE, BASE).unwrap(),
+                annotations::BLOCKED,
+            ),
+        };
+        assert!(
+            message
+                .unwrap()
+                .starts_with("an override turns Service foo/web into")
+        );
+    }
+}

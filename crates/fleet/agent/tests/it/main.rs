@@ -15,3 +15,4 @@ mod member;
 mod orphans;
 mod ownership;
 mod registering;
+mod teams;
