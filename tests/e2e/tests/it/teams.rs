@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use e2e::helm::{Charts, object};
-use e2e::{Bench, Fleet, Kubectl, Make, Part, Settings, contains, tombolo, wait_for};
+use e2e::{Bench, Fleet, Kubectl, Make, Part, Process, Settings, contains, free_ports, tombolo, wait_for};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -19,6 +19,7 @@ fn two_teams_share_a_hub() {
     let hub = Hub::start(&bench);
     hub.each_team_delivers();
     hub.permissions_hold();
+    hub.search_shows_own_objects();
     hub.the_hub_refuses();
     hub.overrides_stay_in_bounds();
     hub.the_members_refuse_alone();
@@ -39,7 +40,7 @@ impl Hub {
         charts.publish("tenant", "1.0.0", None);
         let settings = Settings {
             prefix: "teams-",
-            gates: "",
+            gates: "AppPusher=true",
             mode: "Pull",
             install: &[],
         };
@@ -107,7 +108,9 @@ impl Hub {
     /// Runs `tombolo` as a user, with `objects` as its `-f` if there are any. Either result has all of its output.
     fn ours(&self, user: &str, line: &str, objects: &[Value]) -> Result<String, String> {
         let mut command = tombolo(&self.fleet.bench, &Vec::from_iter(line.split(' ')));
-        command.arg("--kubeconfig").arg(self.kubeconfig(user));
+        command
+            .env("KUBECONFIG", self.kubeconfig(user))
+            .env("TOMBOLO_KUBECTL", self.fleet.bench.realkube.join("bin/kubectl"));
         if !objects.is_empty() {
             let file = self.fleet.folder.path().join("objects.yaml");
             std::fs::write(
@@ -212,8 +215,16 @@ impl Hub {
         self.enter("a", "child-1");
         self.enter("viewer", "child-1");
         for (user, line, expected) in [
-            ("a", "get secrets.shadow db", "db"),
-            ("a", "get secrets.shadow db -n team-b", "Forbidden"),
+            (
+                "a",
+                "get --raw /apis/shadow/v1alpha1/namespaces/team-a/secrets/db",
+                "password",
+            ),
+            (
+                "a",
+                "get --raw /apis/shadow/v1alpha1/namespaces/team-b/secrets/db",
+                "Forbidden",
+            ),
             ("a", "get subscriptions -n team-b", "Forbidden"),
             ("a", "get manifests -n clusternet-reserved", "Forbidden"),
             ("a", "get secrets -n clusternet-reserved", "Forbidden"),
@@ -224,8 +235,16 @@ impl Hub {
             ),
             ("a", "label namespace team-a apps.tombolo.io/team-", "Forbidden"),
             ("a", "label team a x=y", "Forbidden"),
-            ("viewer", "get deployments.shadow -o name", "/web"),
-            ("viewer", "get secrets.shadow", "Forbidden"),
+            (
+                "viewer",
+                "get --raw /apis/shadow/v1alpha1/namespaces/team-a/deployments",
+                "containers",
+            ),
+            (
+                "viewer",
+                "get --raw /apis/shadow/v1alpha1/namespaces/team-a/secrets",
+                "Forbidden",
+            ),
             ("viewer", "delete subscription app", "Forbidden"),
             ("auditor", "get subscriptions -A -o name", "/app"),
             ("auditor", "get manifests -A", "Forbidden"),
@@ -255,6 +274,8 @@ impl Hub {
         for (line, objects, expected) in [
             ("status", vec![], "team-a"),
             ("explain app", vec![], "child-2"),
+            // The request gets as far as the simulated kubelet, which has no logs.
+            ("logs --cluster child-1 deployment/web -n team-a", vec![], "logs"),
             (
                 "plan --subscription app",
                 application("a")[..2].to_vec(),
@@ -267,6 +288,45 @@ impl Hub {
                 "{line}: {text}"
             );
         }
+    }
+
+    fn search_shows_own_objects(&self) {
+        let (fleet, port) = (&self.fleet, free_ports().to_string());
+        let folder = fleet.folder.path();
+        let line =
+            format!("install --components=search --search-external-name=localhost --search-port={port}");
+        let manifests = tombolo(&fleet.bench, &Vec::from_iter(line.split(' ')))
+            .output()
+            .unwrap()
+            .stdout;
+        self.admin
+            .with_input("apply --server-side -f -", &String::from_utf8(manifests).unwrap());
+        let mut command = tombolo(
+            &fleet.bench,
+            &["search", "--bind-address=127.0.0.1", "--secure-port", &port],
+        );
+        command
+            .arg("--data-dir")
+            .arg(folder.join("search"))
+            .arg("--kubeconfig");
+        command.arg(
+            fleet
+                .parent
+                .service_account_kubeconfig("clusterpedia-system", "tombolo-search", folder),
+        );
+        let _search = Process::start("search", &mut command, folder);
+        for (user, own, other) in [("b", "team-b", "team-a"), ("a", "team-a", "team-b")] {
+            let found = wait_for("both clusters are searched", LIMIT, || {
+                let found = self.ours(user, "find kind:deployment", &[])?;
+                if found.matches(own).count() >= 2 {
+                    Ok(found)
+                } else {
+                    Err(found)
+                }
+            });
+            assert!(!found.contains(other), "{found}");
+        }
+        self.admin.run("delete apiservice v1beta1.clusterpedia.io");
     }
 
     fn the_hub_refuses(&self) {
@@ -371,13 +431,14 @@ impl Hub {
             &["spec.targetNamespace \"team-b\"", OUTSIDE],
         );
         // The other Team's feed does not keep this one from deleting its Secret.
-        self.ours(
-            "b",
-            "apply --subscription app --prune --yes",
-            &application("b")[1..],
-        )
-        .unwrap();
-        shows(&self.admin, "-n team-b get secrets.shadow db", &["NotFound"]);
+        self.ours("b", "apply --subscription app --yes", &application("b")[1..])
+            .unwrap();
+        self.ours("b", "delete secret db", &[]).unwrap();
+        shows(
+            &self.admin,
+            "get --raw /apis/shadow/v1alpha1/namespaces/team-b/secrets/db",
+            &["NotFound"],
+        );
         for member in &self.members {
             shows(member, "-n team-b get secret db", &["NotFound"]);
         }
