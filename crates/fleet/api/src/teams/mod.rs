@@ -26,7 +26,8 @@ pub const ACCOUNTS_NAMESPACE: &str = "tombolo-teams";
 /// The prefix that the hub's users and groups have in a member.
 pub const IDENTITY_PREFIX: &str = "tombolo:hub:";
 /// The subresource in `proxies.clusternet.io` that forwards a request to a member under the caller's own identity.
-pub const AS_CALLER: &str = "sockets/as-caller";
+/// kube-apiserver ends streams after a minute, unless the subresource is named `proxy`.
+pub const AS_CALLER: &str = "members/proxy";
 /// The subresource in `proxies.clusternet.io` that serves a Team's part of the hub's objects, read-only.
 pub const VIEW: &str = "teams/proxy";
 

@@ -4,7 +4,7 @@
 //! - `sockets/{id}/proxy/direct/…`, `…/proxy/http/{host[:port]}/…` and `…/proxy/https/{host[:port]}/…` forward a
 //!   request into the cluster. It authenticates with the member credential in the caller's impersonation extras
 //!   ([`credentials`]). The caller's own credential is never forwarded.
-//! - `sockets/{id}/as-caller/…` forwards a request to the cluster's API server as the caller ([`as_caller`]).
+//! - `members/{id}/proxy/…` forwards a request to the cluster's API server as the caller ([`as_caller`]).
 //! - `GET sockets/{id}/payloads/{digest}?description=NAME` returns a payload that one of the cluster's Descriptions
 //!   references.
 //! - `GET sockets/{id}/demand` returns the objects that Subscriptions require in the cluster ([`deployer::demand`]).
@@ -317,8 +317,9 @@ impl GroupHandler for StartingProxy {
                     "name": "sockets/proxy", "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["create", "delete", "get", "patch", "update"],
                 },
+                {"name": "members", "singularName": "member", "namespaced": false, "kind": "Member", "verbs": []},
                 {
-                    "name": api::teams::AS_CALLER, "singularName": "", "namespaced": false, "kind": "Socket",
+                    "name": api::teams::AS_CALLER, "singularName": "", "namespaced": false, "kind": "Member",
                     "verbs": api::install::people::PROXY_VERBS,
                 },
                 {
@@ -349,10 +350,6 @@ impl GroupHandler for Proxy {
 
     fn discovery(&self) -> Value {
         StartingProxy.discovery()
-    }
-
-    fn is_long_running(&self, info: &RequestInfo, _: &rest::query::Query) -> bool {
-        info.qualified_resource() == api::teams::AS_CALLER
     }
 
     fn handle(
