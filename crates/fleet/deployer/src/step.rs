@@ -67,10 +67,22 @@ pub(crate) fn step(
                 Step::Write
             }
         }
-        Some(other) if exists(&other) && (is_current || matches_template()) => Step::Share,
+        Some(other)
+            if exists(&other)
+                && (is_current || matches_template() || matches_team_namespace(desired, view)) =>
+        {
+            Step::Share
+        }
         Some(other) if exists(&other) => Step::Conflict(other),
         Some(_) | None => Step::Write,
     }
+}
+
+/// Whether a Team's namespace matches a template, apart from the label that says which component created each.
+fn matches_team_namespace(desired: &Desired, view: &Value) -> bool {
+    let mut desired = desired.clone();
+    meta::ensure_labels(&mut desired.object).remove(api::labels::CREATED_BY);
+    api::teams::of(view).is_some() && drift::differences(&desired, view).is_empty()
 }
 
 /// Whether a template differs from the one that a live object was last applied from, by whichever agent.

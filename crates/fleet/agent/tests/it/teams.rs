@@ -41,7 +41,8 @@ fn team_namespace() -> Value {
 #[tokio::test(start_paused = true)]
 async fn a_team_takes_over_a_delivered_namespace_with_its_labels() {
     let (fixture, agent) = Fixture::joined().await;
-    let delivered = labelled(namespace("shop"), "injection");
+    let mut delivered = labelled(namespace("shop"), "injection");
+    meta::set_label(&mut delivered, labels::CREATED_BY, labels::CREATED_BY_HUB);
     fixture.deliver("app", std::slice::from_ref(&delivered)).await;
     set_up(&fixture, &[team_namespace()]).await;
     fixture
