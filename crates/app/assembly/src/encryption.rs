@@ -87,12 +87,13 @@ fn parse(text: &str) -> Result<Encryption, String> {
 
 /// Returns our resources that can contain Secrets, overrides of them, chart values or tokens. They are encrypted like
 /// Secrets.
-fn secret_bearing_resources() -> [Resource; 7] {
+fn secret_bearing_resources() -> [Resource; 8] {
     [
         apps::MANIFESTS,
         apps::DESCRIPTIONS,
         apps::LOCALIZATIONS,
         apps::GLOBALIZATIONS,
+        api::overrides::OVERRIDES,
         apps::HELM_CHARTS,
         apps::HELM_RELEASES,
         clusters::REGISTRATION_REQUESTS,

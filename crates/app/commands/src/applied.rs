@@ -6,6 +6,7 @@
 use api::annotations::APPLIED_OBJECTS;
 use api::apps::{self, GLOBALIZATIONS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
 use api::feed::Feed;
+use api::overrides::{OVERRIDES, belongs_to};
 use api::rollouts::ROLLOUTS;
 use kubeio::ListOptions;
 use machinery::meta::namespaced_name;
@@ -23,7 +24,13 @@ fn is_kind(feed: &Feed, resource: &ApiResource) -> bool {
 }
 
 pub(crate) fn is_override(feed: &Feed) -> bool {
-    is_kind(feed, &GLOBALIZATIONS) || is_kind(feed, &LOCALIZATIONS)
+    override_resource(feed).is_some()
+}
+
+fn override_resource(feed: &Feed) -> Option<ApiResource> {
+    [GLOBALIZATIONS, OVERRIDES, LOCALIZATIONS]
+        .into_iter()
+        .find(|it| is_kind(feed, it))
 }
 
 pub(crate) fn is_subscription(feed: &Feed) -> bool {
@@ -101,9 +108,12 @@ pub(crate) fn find_user<'a>(mut all: impl Iterator<Item = &'a Value>, feed: &Fee
 /// Returns the Subscription in `all` whose feed an override targets, and which therefore depends on the override's
 /// values.
 pub(crate) fn find_override_user<'a>(
-    all: impl Iterator<Item = &'a Value>,
+    mut all: impl Iterator<Item = &'a Value>,
     live: &Value,
 ) -> Option<&'a Value> {
+    if api::overrides::is_override(live) {
+        return all.find(|it| belongs_to(live, it));
+    }
     find_user(all, &Feed::from_value(&live["spec"]["feed"])).filter(|_| is_override(&feed_of(live)))
 }
 
@@ -128,12 +138,9 @@ pub(crate) async fn exclusive_overrides(
         let others = all
             .iter()
             .filter(|it| namespaced_name(it) != namespaced_name(subscription));
-        if find_user(others.clone(), feed).is_none() {
-            let resource = if is_kind(feed, &GLOBALIZATIONS) {
-                GLOBALIZATIONS
-            } else {
-                LOCALIZATIONS
-            };
+        if find_user(others.clone(), feed).is_none()
+            && let Some(resource) = override_resource(feed)
+        {
             let object = to_ref(resource, feed);
             let Some(live) = read(hub, &object).await? else {
                 continue;

@@ -7,14 +7,16 @@ use api::annotations::{CHANGE_SET, FROZEN_BY};
 use api::apps::SUBSCRIPTIONS;
 use api::change_set;
 use api::feed::Feed;
+use api::overrides::OVERRIDES;
+use distribution::overrides::scoped;
 use kubeio::{Client, Patch};
 use machinery::meta;
 use machinery::meta::namespaced_name;
 use machinery::patch::merge_diff;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::applied;
-use crate::dangling::KnownFeeds;
+use crate::dangling::{self, KnownFeeds};
 use crate::data_loss::DataLoss;
 use crate::desired::{DesiredObject, read_desired, reject_null_selectors};
 use crate::error::Failures;
@@ -210,7 +212,14 @@ impl ApplyPlan {
                 .collect(),
             is_application: options.subscribe.is_some(),
         };
+        let named = plan.subscription.as_ref().map(|it| &it.object);
         for step in &plan.steps {
+            failures.record(dangling::check_target(
+                hub,
+                &step.dry_run_result.object,
+                named,
+                &after,
+            ))?;
             failures.record(
                 feeds
                     .check(hub, step.live.as_ref(), &step.dry_run_result.object)
@@ -564,10 +573,14 @@ pub(crate) fn comparable_content(object: &Value) -> Value {
     object
 }
 
-/// Validates what the hub cannot: selectors, and an object whose CRD is only dry-run in the same command. Returns the
-/// dry-run mode to use for the write.
+/// Validates what the hub cannot: selectors, Overrides, and an object whose CRD is only dry-run in the same command.
+/// Returns the dry-run mode to use for the write.
 fn effective_dry_run(hub: &Hub, desired: &DesiredObject, dry_run: DryRunMode) -> Result<DryRunMode, Error> {
     reject_null_selectors(&desired.object)?;
+    if desired.resource == OVERRIDES {
+        scoped::validate(&desired.object)
+            .map_err(|problem| Error::Failed(format!("{}: {problem}", Feed::from_object(&desired.object))))?;
+    }
     if dry_run == DryRunMode::Server && desired.crd.is_some() {
         desired.validate_locally(hub)?;
         return Ok(DryRunMode::Client);
@@ -601,6 +614,25 @@ pub(crate) async fn patch(
     dry_run: DryRunMode,
 ) -> Result<Value, kubeio::Error> {
     let (resource, namespace, name) = (&desired.resource, desired.namespace.as_deref(), desired.name());
+    // A null in an Override removes a field in the members, and a merge patch cannot store one.
+    let (patch_type, body) = if *resource == OVERRIDES && patch_type == Patch::Merge {
+        let mut merged = client.get(resource, namespace, name).await?;
+        machinery::patch::merge_patch(&mut merged, body);
+        for field in ["patch", "values"] {
+            if let Some(content) = desired.object["spec"].get(field) {
+                merged["spec"][field] = content.clone();
+            }
+        }
+        (
+            Patch::Json,
+            &json!(
+                ["metadata", "spec"]
+                    .map(|it| json!({"op": "replace", "path": format!("/{it}"), "value": merged[it]}))
+            ),
+        )
+    } else {
+        (patch_type, body)
+    };
     match dry_run {
         DryRunMode::No => {
             client

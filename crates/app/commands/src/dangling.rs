@@ -2,10 +2,45 @@
 //! values.
 
 use api::feed::Feed;
+use api::overrides::{self, belongs_to, is_override};
+use distribution::overrides::scoped;
+use machinery::meta;
 use serde_json::Value;
 
 use crate::applied::{self, contains_feed};
 use crate::{Error, Hub};
+
+/// Checks that an Override changes a feed of its Subscription, which must be `owner` with `--subscription`. Without it,
+/// the Override may precede its Subscription. Other kinds pass.
+pub(crate) fn check_target(
+    hub: &Hub,
+    object: &Value,
+    owner: Option<&Value>,
+    subscriptions: &[Value],
+) -> Result<(), Error> {
+    if !is_override(object) {
+        return Ok(());
+    }
+    let title = Feed::from_object(object);
+    let named = format!(
+        "{title}: spec.subscription names {}/{}",
+        title.namespace,
+        overrides::subscription(object)
+    );
+    match owner.or(subscriptions.iter().find(|it| belongs_to(object, it))) {
+        Some(it) if belongs_to(object, it) => scoped::check(object, &Feed::all_from_spec(it))
+            .map(drop)
+            .map_err(|problem| Error::Failed(format!("{title}: {problem}"))),
+        Some(it) => Err(Error::Failed(format!(
+            "{named}, but --subscription is {}",
+            meta::namespaced_name(it)
+        ))),
+        None => {
+            hub.warn(&format!("{named}, which was not found"));
+            Ok(())
+        }
+    }
+}
 
 /// The feeds that the overrides of an apply may name.
 pub(crate) struct KnownFeeds {
@@ -24,7 +59,7 @@ impl KnownFeeds {
     pub(crate) async fn check(&self, hub: &Hub, live: Option<&Value>, object: &Value) -> Result<(), Error> {
         let feed_of = |it: &Value| Feed::from_value(&it["spec"]["feed"]);
         let (policy, feed) = (Feed::from_object(object), feed_of(object));
-        if !applied::is_override(&policy) || contains_feed(&self.known, &feed) {
+        if !applied::is_override(&policy) || is_override(object) || contains_feed(&self.known, &feed) {
             return Ok(());
         }
         let exists = match applied::locate(&hub.discover().await?, &feed) {

@@ -77,7 +77,8 @@ impl PlannedWrites<'_> {
             .collect();
         let concerns = |it: &Value| match applied::feed_of(it) {
             feed if applied::is_override(&feed) => {
-                contains_feed(&feeds, &Feed::from_value(&it["spec"]["feed"]))
+                api::overrides::belongs_to(it, subscription)
+                    || contains_feed(&feeds, &Feed::from_value(&it["spec"]["feed"]))
             }
             feed if applied::is_rollout(&feed) => {
                 feed.namespace == meta::namespace(subscription)

@@ -297,7 +297,7 @@ fn refusal(bounds: &Bounds, desired: &DesiredObject) -> Option<String> {
         feed.to_string()
     } else if desired.resource == HELM_CHARTS && !bounds.namespaces.contains(target) {
         format!("{feed}: spec.targetNamespace {target:?}")
-    } else if applied::is_override(&feed) && !bounds.contains(&overridden) {
+    } else if applied::is_override(&feed) && spec["feed"].is_object() && !bounds.contains(&overridden) {
         format!("{feed}: spec.feed {overridden}")
     } else {
         return None;

@@ -154,6 +154,7 @@ impl Source {
             LOCALIZATIONS,
             SOCKETS,
             api::teams::TEAMS,
+            api::overrides::OVERRIDES,
         ];
         for resource in overview {
             let source = source.clone();

@@ -66,6 +66,7 @@ pub struct Snapshot {
     /// Whether the user is known not to be an administrator.
     pub has_limited_role: bool,
     pub globalizations: Vec<Arc<Value>>,
+    pub overrides: Vec<Arc<Value>>,
     pub localizations: Vec<Arc<Value>>,
     /// Manifests and HelmCharts; `None` if they were not listed, and then overrides are not checked.
     pub templates: Option<FeedIndex>,

@@ -29,9 +29,32 @@ pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
         check_unmatched(snapshot, templates, problems);
     }
     problems.extend(misplaced_localizations(snapshot));
+    problems.extend(without_subscription(snapshot));
     for subscription in snapshot.subscriptions.iter().filter(|it| !meta::is_deleting(it)) {
         problems.extend(waiting_problems(subscription));
     }
+}
+
+fn without_subscription(snapshot: &Snapshot) -> Option<Problem> {
+    let is_unused = |it: &&Arc<Value>| {
+        !snapshot
+            .subscriptions
+            .iter()
+            .any(|owner| api::overrides::belongs_to(it, owner))
+    };
+    let names = Vec::from_iter(
+        snapshot
+            .overrides
+            .iter()
+            .filter(is_unused)
+            .map(|it| qualified_name(it)),
+    );
+    let phrase = (
+        "has no Subscription in its namespace",
+        "have no Subscription in their namespace",
+    );
+    (snapshot.scope == Scope::Fleet && !names.is_empty())
+        .then(|| warning("OverrideUnmatched", "Override", names, phrase))
 }
 
 /// A Localization applies only in the cluster whose namespace it is in.

@@ -8,7 +8,7 @@ use crate::limits::MAX_CALL_DEPTH;
 use crate::runtime::{Fault, Runtime};
 use crate::text::{self, Buffer};
 use crate::value::Value;
-use crate::{Inputs, Located, NO_VALUE, format};
+use crate::{Inputs, Located, NO_VALUE, format, strict};
 
 type Result<T> = std::result::Result<T, Located>;
 
@@ -49,21 +49,55 @@ struct Executor<'a> {
     variables: Vec<(Variable, Value)>,
     depth: usize,
     output: Buffer,
+    is_strict: bool,
+    /// Whether the last action printed a number or a boolean.
+    printed_scalar: bool,
 }
 
 pub(crate) fn render(templates: &Templates, data: &serde_json::Value, inputs: Inputs<'_>) -> Result<String> {
-    let (runtime, data) = Runtime::new(data, inputs).at(0)?;
+    execute(templates, data, Some(inputs)).map(|(output, _)| output)
+}
+
+pub(crate) fn evaluate_strictly(
+    templates: &Templates,
+    data: &serde_json::Value,
+) -> Result<serde_json::Value> {
+    let (output, printed_scalar) = execute(templates, data, None)?;
+    let is_one_action = matches!(
+        templates.get(&b""[..]).map(Vec::as_slice),
+        Some([Node {
+            kind: NodeKind::Action(_),
+            ..
+        }])
+    );
+    let scalar = (is_one_action && printed_scalar).then(|| serde_json::from_str(&output).ok());
+    Ok(scalar.flatten().unwrap_or(output.into()))
+}
+
+/// Returns the output and [`Executor::printed_scalar`]. Without inputs the execution is [`strict`].
+fn execute(
+    templates: &Templates,
+    data: &serde_json::Value,
+    inputs: Option<Inputs<'_>>,
+) -> Result<(String, bool)> {
+    let fixed = Inputs {
+        now: jiff::Timestamp::UNIX_EPOCH,
+        random: &|bytes| bytes.fill(0),
+    };
+    let (runtime, data) = Runtime::new(data, inputs.unwrap_or(fixed)).at(0)?;
     let mut executor = Executor {
         templates,
         runtime: &runtime,
         variables: Vec::new(),
         depth: 0,
         output: Buffer::default(),
+        is_strict: inputs.is_none(),
+        printed_scalar: false,
     };
     executor.template(b"", nil_as_missing(data), 0)?;
     let output = text::lossy(executor.output.bytes());
     text::check_length(output.len()).at(0)?;
-    Ok(output)
+    Ok((output, executor.printed_scalar))
 }
 
 fn nil_as_missing(value: Value) -> Value {
@@ -139,8 +173,13 @@ impl Executor<'_> {
     fn action(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<()> {
         match self.pipeline(pipeline, dot)? {
             _ if !pipeline.variables.is_empty() => Ok(()),
+            Value::Missing if self.is_strict => Err("the expression has no value".into()),
             Value::Missing => self.output.push(NO_VALUE),
-            value => format::write(self.runtime, &mut self.output, &value),
+            value => {
+                self.printed_scalar =
+                    value.integer().is_some() || matches!(value, Value::Bool(_) | Value::Float(_));
+                format::write(self.runtime, &mut self.output, &value)
+            }
         }
         .at(pipeline.offset)
     }
@@ -314,7 +353,10 @@ impl Executor<'_> {
             Value::Dict(_) if arguments.len() > 0 => {
                 format!(".{name} is a key, and only a function can take arguments")
             }
-            Value::Dict(dict) => return Ok(dict.get(name.as_bytes()).unwrap_or(Value::Missing)),
+            Value::Dict(dict) => match dict.get(name.as_bytes()) {
+                None if self.is_strict => strict::missing_key(name.as_bytes()),
+                found => return Ok(found.unwrap_or(Value::Missing)),
+            },
             Value::Nil => format!("cannot read .{name} of null"),
             _ => format!("cannot read .{name} of {}", receiver.type_name()),
         };
@@ -360,6 +402,9 @@ impl Executor<'_> {
                     .check_argument(self.runtime, arguments.written.len(), value)
                     .at(offset)?,
             );
+        }
+        if self.is_strict {
+            strict::check_call(function.name, &values).at(offset)?;
         }
         function.call(&Call::new(self.runtime, &values)).at(offset)
     }

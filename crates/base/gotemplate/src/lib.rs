@@ -52,6 +52,7 @@ pub mod limits;
 mod number;
 mod parse;
 mod runtime;
+mod strict;
 mod text;
 mod value;
 
@@ -103,6 +104,15 @@ impl Template {
     /// Where Go's execution fails, when a disabled function is called, and at one of the [`limits`].
     pub fn render(&self, data: &serde_json::Value, inputs: Inputs<'_>) -> Result<String, Error> {
         exec::render(&self.templates, data, inputs).map_err(|error| error.locate(&self.source))
+    }
+
+    /// Renders the template without time or randomness, and with a missing key as an error, also in `index`. The result
+    /// is a string, unless the template is a single action whose value is a number or a boolean.
+    ///
+    /// # Errors
+    /// As [`Template::render`], and for those cases.
+    pub fn evaluate_strictly(&self, data: &serde_json::Value) -> Result<serde_json::Value, Error> {
+        exec::evaluate_strictly(&self.templates, data).map_err(|error| error.locate(&self.source))
     }
 
     /// Renders the template and deletes every `<no value>` from the output, as Clusterpedia and Helm do.

@@ -22,6 +22,7 @@ pub mod labels;
 pub mod mcs;
 pub mod names;
 mod object;
+pub mod overrides;
 pub mod payloads;
 pub mod proxies;
 pub mod reasons;
@@ -57,6 +58,7 @@ pub fn generate_crds() -> Vec<Value> {
         payloads::CRD_SPECS,
         rollouts::CRD_SPECS,
         teams::CRD_SPECS,
+        overrides::CRD_SPECS,
     ]
     .into_iter()
     .flatten()

@@ -66,7 +66,7 @@ impl Shared {
     pub(crate) async fn ready(&self) {
         for cache in self.caches.values() {
             let resource = cache.resource();
-            if [rollouts::ROLLOUTS, teams::TEAMS].contains(resource) {
+            if [rollouts::ROLLOUTS, teams::TEAMS, api::overrides::OVERRIDES].contains(resource) {
                 if let Err(error) = synced_if_served(&self.client, cache).await {
                     tracing::warn!(
                         kind = %resource.kind,

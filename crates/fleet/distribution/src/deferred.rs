@@ -204,8 +204,11 @@ struct Resolver<'a> {
 
 impl Resolver<'_> {
     fn is_immediate(&self, policy: &Value) -> bool {
-        policy["spec"]["overridePolicy"] == "ApplyNow"
-            || (self.view.is_versioned && meta::namespace(policy).is_empty())
+        policy["spec"]["overridePolicy"] == "ApplyNow" || self.cannot_wait(policy)
+    }
+
+    fn cannot_wait(&self, policy: &Value) -> bool {
+        api::overrides::is_override(policy) || (self.view.is_versioned && meta::namespace(policy).is_empty())
     }
 
     fn selects_cluster(&self, policy: &Value) -> bool {
@@ -292,7 +295,7 @@ impl Resolver<'_> {
     }
 
     fn pin(&self, policy: &Value) -> Pin {
-        if self.view.is_versioned && meta::namespace(policy).is_empty() {
+        if self.cannot_wait(policy) {
             return Pin::default();
         }
         let piece = Some(version::digest(

@@ -1,14 +1,17 @@
-//! Renders a template for a cluster: applies Globalizations, then Localizations, then strips hub-only fields.
+//! Renders a template for a cluster: applies Globalizations, Overrides and Localizations, then strips hub-only fields.
 //!
 //! Within each kind, a higher priority is applied later and so wins; ties are ordered by age, then by name. Every
 //! Localization is applied after every Globalization, so a Localization of priority 1 overrides a Globalization of
 //! priority 900.
+
+pub mod scoped;
 
 use std::fmt;
 use std::sync::Arc;
 
 use api::annotations::CHANGE_SET;
 use api::apps::HelmChartSpec;
+use api::overrides::is_override;
 use api::{chart_version, clusters};
 use machinery::meta;
 use machinery::patch::{self, PatchError};
@@ -27,6 +30,7 @@ const OPERATIONS_LIMIT: usize = 10_000;
 /// The inputs for overriding one cluster's templates.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Overrides<'a> {
+    /// The Globalizations, and the Subscription's [resolved](scoped::resolve) Overrides.
     pub globalizations: &'a [Arc<Value>],
     /// The Localizations in the cluster namespace.
     pub localizations: &'a [Arc<Value>],
@@ -38,11 +42,12 @@ pub struct Overrides<'a> {
 
 /// Why overrides cannot be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{policy}: override \"{name}\": {problem}")]
+#[error("{policy}: {}{problem}", name.as_ref().map(|it| format!("override \"{it}\": ")).unwrap_or_default())]
 pub struct OverrideError {
     /// The Globalization or Localization.
     pub policy: String,
-    pub name: String,
+    /// The name of the entry in `spec.overrides`, if the problem is in one.
+    pub name: Option<String>,
     pub problem: Problem,
 }
 
@@ -123,6 +128,7 @@ pub fn manifest(
 ) -> Result<Value, OverrideError> {
     let mut document = manifest["template"].clone();
     for policy in policies(overrides, feed)? {
+        apply_scoped(&mut document, policy, overrides)?;
         let mut ineffective = Vec::new();
         for item in items(policy) {
             if let Some(value) = parse_value(policy, item)? {
@@ -154,6 +160,7 @@ pub fn chart(
 ) -> Result<(String, Value), OverrideError> {
     let (mut values, mut changes, mut last) = (Value::Null, Value::Null, None);
     for policy in policies(overrides, feed)? {
+        apply_scoped(&mut values, policy, overrides)?;
         for item in items(policy) {
             let Some(value) = parse_value(policy, item)? else {
                 continue;
@@ -222,6 +229,19 @@ pub fn chart(
         values.to_string()
     };
     Ok((values, chart))
+}
+
+/// Applies a policy if it is an Override, which has no `spec.overrides`.
+fn apply_scoped(
+    document: &mut Value,
+    policy: &Value,
+    overrides: &Overrides<'_>,
+) -> Result<(), OverrideError> {
+    if !is_override(policy) {
+        return Ok(());
+    }
+    scoped::apply(document, policy, overrides.clusters)
+        .map_err(|problem| error(policy, &Value::Null, Problem::Patch(problem)))
 }
 
 /// Returns a message for each field of a HelmChart override that has no effect.
@@ -312,6 +332,7 @@ pub(crate) fn sorted<'a>(policies: &'a [Arc<Value>], feed: &Feed) -> Vec<&'a Arc
     policies.sort_by_key(|policy| {
         let priority = policy["spec"]["priority"].as_i64().unwrap_or(DEFAULT_PRIORITY);
         (
+            is_override(policy),
             priority,
             meta::creation_timestamp(policy),
             meta::namespace(policy),
@@ -348,7 +369,9 @@ pub(crate) fn display_name(policy: &Value) -> String {
 fn error(policy: &Value, item: &Value, problem: Problem) -> OverrideError {
     OverrideError {
         policy: display_name(policy),
-        name: item["name"].as_str().unwrap_or_default().to_owned(),
+        name: item
+            .is_object()
+            .then(|| item["name"].as_str().unwrap_or_default().to_owned()),
         problem,
     }
 }

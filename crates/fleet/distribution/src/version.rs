@@ -1,7 +1,7 @@
 //! Versions: snapshots of the content that a Subscription delivers, and their storage.
 //!
-//! A version consists of the Subscription's ordered feeds, their templates and their Globalizations. Its name is a hash
-//! of these, so equal content is always the same version. Everything else takes effect immediately: the target
+//! A version consists of the Subscription's ordered feeds, their templates and their Globalizations and Overrides.
+//! Its name is a hash of these, so equal content is always the same version. Everything else takes effect immediately: the target
 //! clusters, their replica shares, and Localizations.
 //!
 //! Versions are stored in Secrets, like Helm releases, because the content may be secret. Each piece (a template, a
@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
+use api::overrides::{OVERRIDES, is_override};
 use api::{annotations, apps, kubernetes, labels, rollouts, secret};
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -111,8 +112,14 @@ impl Version {
             if let Some(spec) = spec.as_object_mut() {
                 spec.remove("overridePolicy");
             }
+            let resource = if is_override(policy) {
+                OVERRIDES
+            } else {
+                apps::GLOBALIZATIONS
+            };
             let content = json!({
-                "apiVersion": apps::GLOBALIZATIONS.api_version(), "kind": apps::GLOBALIZATIONS.kind,
+                "apiVersion": resource.api_version(),
+                "kind": resource.kind,
                 "metadata": {"name": meta::name(policy)}, "spec": spec,
             });
             // A feed may be listed twice.
@@ -202,14 +209,9 @@ impl Version {
         let index = self.index.to_value();
         let pieces = templates
             .map(|((feed, content), name)| ("template", format!("the template of {feed}"), content, name))
-            .chain(globalizations.map(|(it, name)| {
-                (
-                    "globalization",
-                    format!("Globalization {}", meta::name(it)),
-                    &**it,
-                    name,
-                )
-            }))
+            .chain(
+                globalizations.map(|(it, name)| ("globalization", overrides::display_name(it), &**it, name)),
+            )
             .chain([("index", "the list of feeds".to_owned(), &index, &self.name)]);
         let (mut seen, mut secrets) = (BTreeSet::new(), Vec::new());
         for (piece, piece_name, content, name) in pieces {
@@ -319,7 +321,7 @@ fn with_order(mut globalizations: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
 /// Removes the synthetic creation timestamp.
 fn without_order(content: &Value) -> Value {
     let mut content = content.clone();
-    if meta::kind(&content) == apps::GLOBALIZATIONS.kind {
+    if meta::kind(&content) == apps::GLOBALIZATIONS.kind || is_override(&content) {
         meta::ensure_metadata(&mut content).remove("creationTimestamp");
     }
     content

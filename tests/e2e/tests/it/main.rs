@@ -21,6 +21,7 @@ mod identities;
 mod killed;
 mod membership;
 mod mixed;
+mod overrides;
 mod pools;
 mod programs;
 mod real_kubernetes;

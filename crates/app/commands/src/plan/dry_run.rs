@@ -8,7 +8,7 @@ use api::entry::{self, Entry};
 use api::teams::Tenancy;
 use api::{annotations, apps, clusters, labels};
 use distribution::deferred::{self, EffectiveOverrides};
-use distribution::overrides::Overrides;
+use distribution::overrides::{Overrides, scoped};
 use distribution::pack::Packing;
 use distribution::replicas::{CustomKind, CustomKinds};
 use distribution::{
@@ -39,6 +39,7 @@ pub(super) struct HubObjects {
     /// Manifests and HelmCharts.
     pub(super) templates: FeedIndex,
     pub(super) globalizations: Vec<Arc<Value>>,
+    pub(super) overrides: Vec<Arc<Value>>,
     /// Localizations by namespace.
     pub(super) localizations: BTreeMap<String, Vec<Arc<Value>>>,
     /// The feeds that may have a template.
@@ -169,8 +170,11 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<String> {
             .values()
             .flatten()
             .chain(&hub_objects.globalizations)
+            .chain(&hub_objects.overrides)
     };
-    let own_policies = policies().filter(|it| super::uses(&feeds, &[Feed::from_value(&it["spec"]["feed"])]));
+    let own_policies = policies().filter(|it| {
+        api::overrides::belongs_to(it, after) || super::uses(&feeds, &[Feed::from_value(&it["spec"]["feed"])])
+    });
     let own_templates = feeds.iter().filter_map(|feed| hub_objects.templates.get(feed));
     let related: Vec<Arc<Value>> = own_templates.chain(own_policies).cloned().collect();
     let objects_in_set = |set: &str| {
@@ -483,6 +487,11 @@ fn descriptions_after(
         let key = (meta::namespace(description), base);
         by_base.entry(key).or_default().push(Arc::clone(description));
     }
+    let globalizations = [
+        &hub_objects.globalizations[..],
+        &scoped::resolve(after, &hub_objects.overrides),
+    ]
+    .concat();
     for object in bases {
         let namespace = meta::namespace(object);
         let current = by_base
@@ -491,7 +500,7 @@ fn descriptions_after(
         let division = division::for_cluster(Some(after), inventory, namespace);
         let none = Vec::new();
         let mut overrides = Overrides {
-            globalizations: &hub_objects.globalizations,
+            globalizations: &globalizations,
             localizations: hub_objects.localizations.get(namespace).unwrap_or(&none),
             clusters: members.get(namespace).unwrap_or(&none),
             division: Some(&division),

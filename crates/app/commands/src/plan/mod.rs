@@ -18,6 +18,7 @@ use api::apps::{
     SUBSCRIPTIONS,
 };
 use api::clusters::MANAGED_CLUSTERS;
+use api::overrides::{OVERRIDES, belongs_to};
 use api::{annotations, finalizers, kubernetes, labels, names};
 use distribution::protection::{self, InUse};
 use distribution::replicas::CustomKind;
@@ -137,6 +138,7 @@ impl Edit {
     /// Returns `None` if the object would not change.
     async fn new(hub: &Hub, desired: &DesiredObject, intent: Intent) -> Result<Option<Self>, Error> {
         let known = [
+            OVERRIDES,
             SUBSCRIPTIONS,
             GLOBALIZATIONS,
             LOCALIZATIONS,
@@ -146,8 +148,8 @@ impl Edit {
         let DesiredObject { resource, object, .. } = desired;
         if resource.group != SHADOW && !known.contains(resource) {
             return Err(Error::Usage(format!(
-                "{}: cannot plan a {}: plan takes Subscriptions, Globalizations, Localizations, HelmCharts and \
-                 templates",
+                "{}: cannot plan a {}: plan takes Subscriptions, Overrides, Globalizations, Localizations, \
+                 HelmCharts and templates",
                 desired.title(),
                 meta::kind(object)
             )));
@@ -263,7 +265,11 @@ impl Edit {
     }
 
     fn is_override(&self) -> bool {
-        self.resource == GLOBALIZATIONS || self.resource == LOCALIZATIONS
+        [GLOBALIZATIONS, OVERRIDES, LOCALIZATIONS].contains(&self.resource)
+    }
+
+    fn is_override_of(&self, subscription: &Value) -> bool {
+        self.states().any(|it| belongs_to(it, subscription))
     }
 
     fn is_template(&self) -> bool {
@@ -375,14 +381,19 @@ impl Edits {
                 continue;
             }
             let feeds = Feed::all_from_spec(&subscription);
-            let uses = |(_, changed): &(&Edit, Vec<Feed>)| uses(&feeds, changed);
+            let uses = |(edit, changed): &(&Edit, Vec<Feed>)| {
+                uses(&feeds, changed) || edit.is_override_of(&subscription)
+            };
             if !meta::is_deleting(&subscription) && changes.iter().any(uses) {
                 affected.push(Value::clone(&subscription));
             }
         }
         let mut is_new_and_unused = false;
         for (edit, changed) in &changes {
-            if !affected.iter().any(|it| uses(&Feed::all_from_spec(it), changed)) {
+            if !affected
+                .iter()
+                .any(|it| uses(&Feed::all_from_spec(it), changed) || edit.is_override_of(it))
+            {
                 notes.push(format!("No Subscription uses {}.", edit.title));
                 is_new_and_unused |= edit.is_template() && edit.before.is_none();
             }
@@ -392,7 +403,9 @@ impl Edits {
         }
         let waits = |edit: &&Edit| {
             let mut states = edit.states();
-            edit.is_override() && states.all(|it| it["spec"]["overridePolicy"] != "ApplyNow")
+            edit.is_override()
+                && edit.resource != OVERRIDES
+                && states.all(|it| it["spec"]["overridePolicy"] != "ApplyNow")
         };
         let waiting: Vec<&str> = self.0.iter().filter(waits).map(|it| &*it.title).collect();
         // Overrides that are applied with a Subscription take effect with it.
@@ -407,7 +420,16 @@ impl Edits {
 
     /// Reads the hub's objects and applies the edits to them.
     async fn hub_objects(&self, hub: &Hub) -> Result<HubObjects, Error> {
+        let overrides = match list(hub, &OVERRIDES, None, "").await {
+            Err(Error::Hub { source, .. }) if source.is_not_found() => Vec::new(),
+            Err(Error::Hub { source, .. }) if source.is_forbidden() => {
+                hub.warn("the plan ignores the hub's Overrides, which you may not list");
+                Vec::new()
+            }
+            listed => listed?,
+        };
         let mut hub_objects = HubObjects {
+            overrides: self.apply_to(&OVERRIDES, overrides),
             clusters: list(hub, &MANAGED_CLUSTERS, None, "").await?,
             tenancy: teams::tenancy(&hub.client).await?,
             globalizations: self.apply_to(&GLOBALIZATIONS, list(hub, &GLOBALIZATIONS, None, "").await?),

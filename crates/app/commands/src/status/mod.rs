@@ -265,7 +265,11 @@ async fn read_overrides(reader: &mut Reader<'_>, snapshot: &mut Snapshot) -> Res
     snapshot.globalizations = reader.all(&GLOBALIZATIONS).await?;
     snapshot.localizations = reader.all(&LOCALIZATIONS).await?;
     snapshot.localizations.retain(|it| !division::is_generated(it));
-    if snapshot.globalizations.is_empty() && snapshot.localizations.is_empty() {
+    snapshot.overrides = reader.all(&api::overrides::OVERRIDES).await?;
+    if snapshot.globalizations.is_empty()
+        && snapshot.overrides.is_empty()
+        && snapshot.localizations.is_empty()
+    {
         return Ok(());
     }
     let (Some(manifests), Some(charts)) = (

@@ -1,4 +1,4 @@
-//! What each Globalization and Localization changes in an application's objects. Pure.
+//! What each Override, Globalization and Localization changes in an application's objects. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api::apps::{GLOBALIZATIONS, LOCALIZATIONS};
 use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
-use distribution::overrides::{self, Applied, OverrideError, Overrides};
+use distribution::overrides::{self, Applied, OverrideError, Overrides, scoped};
 use machinery::meta;
 use overview::{Snapshot, examples};
 use serde_json::{Value, json};
@@ -96,8 +96,12 @@ pub(super) fn blocks(
     location: &Location,
 ) -> Vec<Block> {
     let mut feeds = Feed::all_from_spec(subscription);
-    let targets: Vec<Feed> = snapshot
-        .globalizations
+    let globalizations = [
+        &snapshot.globalizations[..],
+        &scoped::resolve(subscription, &snapshot.overrides),
+    ]
+    .concat();
+    let targets: Vec<Feed> = globalizations
         .iter()
         .chain(&snapshot.localizations)
         .map(|it| Feed::from_value(&it["spec"]["feed"]))
@@ -110,14 +114,14 @@ pub(super) fn blocks(
             .or_default()
             .push(policy.clone());
     }
-    // By the policy's namespace and name.
+    // By the policy's namespace, and its kind and name.
     let mut entries: BTreeMap<(String, String), AppliedOverride<'_>> = BTreeMap::new();
     for (feed, cluster) in feeds
         .iter()
         .flat_map(|feed| clusters.iter().map(move |it| (feed, it)))
     {
         let all = Overrides {
-            globalizations: &snapshot.globalizations,
+            globalizations: &globalizations,
             localizations: local.get(meta::namespace(cluster.object)).map_or(&[], |it| it),
             clusters: std::slice::from_ref(cluster.object),
             division: None,
@@ -129,33 +133,34 @@ pub(super) fn blocks(
                 stack: policies[..=index].iter().copied().cloned().collect(),
                 clusters: Vec::new(),
             };
-            let key = (meta::namespace(policy).to_owned(), meta::name(policy).to_owned());
+            let key = (
+                meta::namespace(policy).to_owned(),
+                format!("{} {}", meta::kind(policy), meta::name(policy)),
+            );
             entries.entry(key).or_insert_with(first).clusters.push(*cluster);
         }
     }
-    let is_hidden = [GLOBALIZATIONS, LOCALIZATIONS, MANAGED_CLUSTERS]
-        .iter()
-        .any(|it| is_hidden(snapshot, it));
+    let is_hidden = [
+        api::overrides::OVERRIDES,
+        GLOBALIZATIONS,
+        LOCALIZATIONS,
+        MANAGED_CLUSTERS,
+    ]
+    .iter()
+    .any(|it| is_hidden(snapshot, it));
     let hidden = is_hidden.then(|| {
         Block::text(
-            "To see all overrides, you need to list Globalizations, Localizations and ManagedClusters.",
+            "To see all overrides, you need to list Overrides, Globalizations, Localizations and ManagedClusters.",
         )
     });
     if entries.is_empty() {
-        return vec![
-            hidden.unwrap_or_else(|| Block::text("No Globalization or Localization changes these objects.")),
-        ];
+        return vec![hidden.unwrap_or_else(|| Block::text("No override changes these objects."))];
     }
     let mut entries: Vec<_> = entries.into_iter().collect();
     // In the order in which they are applied, so a later one wins.
     entries.sort_by_key(|((namespace, _), it)| (it.feed, !namespace.is_empty(), it.stack.len()));
     let (shown, pager) = location.paginate("overrides", &entries, PER_PAGE);
-    let rows = shown.iter().map(|((namespace, name), it)| {
-        let kind = if namespace.is_empty() {
-            "Globalization"
-        } else {
-            "Localization"
-        };
+    let rows = shown.iter().map(|((_, title), it)| {
         let clusters = match it.clusters[..] {
             [one] => link(one.name(), href::cluster(one.object)).into(),
             _ => examples(
@@ -168,7 +173,7 @@ pub(super) fn blocks(
         };
         let template = snapshot.templates.as_ref().and_then(|all| all.get(it.feed));
         [
-            format!("{kind} {name}").into(),
+            title.clone().into(),
             it.feed.to_string().into(),
             clusters,
             changes(it, template.map(|it| &**it)),

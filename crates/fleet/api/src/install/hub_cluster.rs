@@ -208,7 +208,7 @@ fn hub() -> Vec<Value> {
                     &["helmcharts", "helmreleases", "localizations", "globalizations"],
                     READ,
                 ),
-                rule(&[TOMBOLO], &["teams", "rollouts"], READ),
+                rule(&[TOMBOLO], &["teams", "rollouts", "overrides"], READ),
                 rule(&[CLUSTERS], &["managedclusters"], READ),
                 // Serves a member the payloads that its Descriptions reference.
                 rule(&[TOMBOLO], &["payloads"], &["get"]),

@@ -59,6 +59,7 @@ impl Deployer {
             .on_change(cache(apps::HELM_RELEASES), |it| self.on_release(it))
             .on_change(cache(apps::GLOBALIZATIONS), |it| self.on_policy(it))
             .on_change(cache(apps::LOCALIZATIONS), |it| self.on_policy(it))
+            .on_change(cache(api::overrides::OVERRIDES), |it| self.on_override(it))
             .on_change(cache(apps::FEED_INVENTORIES), |it| self.on_inventory(it))
             .on_change(cache(clusters::MANAGED_CLUSTERS), |it| self.on_cluster(it))
             .on_change(cache(kubernetes::NAMESPACES), |it| self.on_namespace(it))
@@ -344,6 +345,27 @@ impl Deployer {
         }
     }
 
+    fn on_override(&self, change: &Change) {
+        self.handle_change_sets(change);
+        if !changed(change, &["/spec", DELETION]) {
+            return;
+        }
+        for state in change.states() {
+            let key = ObjectKey::new(&*change.key.namespace, api::overrides::subscription(state));
+            let Some(subscription) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key) else {
+                continue;
+            };
+            self.settle.edited(&subscription);
+            let bases = self
+                .indexes()
+                .bases
+                .keys(&[IndexKey::Uid(meta::uid(&subscription).to_owned())]);
+            self.mark_outdated(bases);
+            self.enqueue_batched(&subscription, Job::Status);
+            self.enqueue_rollouts([key]);
+        }
+    }
+
     /// Queues Bases whose Descriptions do not show an edit yet.
     fn mark_outdated(&self, bases: BTreeSet<ObjectKey>) {
         for key in bases {
@@ -356,7 +378,12 @@ impl Deployer {
         // Globalizations select clusters by label, and rendering depends on the features that the agent reports.
         let render_inputs = |it: &Value| {
             let (labels, status) = (it["metadata"]["labels"].clone(), &it["status"]);
-            let capabilities = [&status["features"], &status["encryptionKey"]].map(Value::clone);
+            let capabilities = [
+                &status["features"],
+                &status["encryptionKey"],
+                &status["k8sVersion"],
+            ]
+            .map(Value::clone);
             let has_reported = !status["lastObservedTime"].is_null();
             (
                 labels,

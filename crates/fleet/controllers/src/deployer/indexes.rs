@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::overrides::{self, OVERRIDES};
 use api::{annotations, apps, entry, kubernetes, labels, payloads, rollouts};
 use distribution::moves::ReplicaCounts;
 use distribution::{Feed, FeedIndex};
@@ -29,7 +30,9 @@ pub(crate) struct Indexes {
     pub(crate) globalizations: Index,
     /// One index for each kind that can be in a change set. Members of a set are indexed by the set, and overrides also
     /// by their feed.
-    change_sets: [Index; 5],
+    change_sets: [Index; 6],
+    /// By their Subscription.
+    overrides: Index,
     /// By their Subscription.
     pub(crate) rollouts: Index,
     /// By their Subscription.
@@ -58,8 +61,12 @@ impl Indexes {
                 &apps::HELM_CHARTS,
                 &apps::LOCALIZATIONS,
                 &apps::GLOBALIZATIONS,
+                &OVERRIDES,
             ]
             .map(|kind| Index::new(shared.cache(kind), change_set_keys)),
+            overrides: Index::new(shared.cache(&OVERRIDES), |it| {
+                vec![subscription_key(meta::namespace(it), overrides::subscription(it))]
+            }),
             rollouts: Index::new(shared.cache(&rollouts::ROLLOUTS), rollout_keys),
             revisions: Index::new(shared.cache(&kubernetes::SECRETS), revision_keys),
             payloads: Index::new(shared.cache(&payloads::PAYLOADS), payload_keys),
@@ -101,7 +108,7 @@ impl Indexes {
     /// The Localizations and Globalizations of a feed that are part of a change set.
     pub(crate) fn policies_in_sets(&self, feed: &Feed) -> Vec<Arc<Value>> {
         let key = feed_key(feed);
-        let [_, _, _, localizations, globalizations] = &self.change_sets;
+        let [_, _, _, localizations, globalizations, _] = &self.change_sets;
         [localizations.find(&key), globalizations.find(&key)].concat()
     }
 
@@ -114,6 +121,13 @@ impl Indexes {
         let mut counts = self.descriptions.find(&uid);
         counts.retain(|it| namespaces.contains(meta::namespace(it.description())));
         counts
+    }
+
+    pub(crate) fn overrides_of(&self, subscription: &Value) -> Vec<Arc<Value>> {
+        self.overrides.find(&subscription_key(
+            meta::namespace(subscription),
+            meta::name(subscription),
+        ))
     }
 
     /// Returns whether a Subscription has Rollouts or stored revisions.

@@ -10,7 +10,7 @@ use distribution::base::{self, Content};
 use distribution::deferred::{self, EffectiveOverrides};
 use distribution::division::Division;
 use distribution::moves::MoveContext;
-use distribution::overrides::Overrides;
+use distribution::overrides::{Overrides, scoped};
 use distribution::pack::Packing;
 use distribution::rollout::{self, Assignment};
 use distribution::version::Version;
@@ -102,6 +102,12 @@ impl Deployer {
         if !self.shared.cache(&rollouts::ROLLOUTS).has_synced() {
             return Outcome::Done;
         }
+        let mut globalizations = self.shared.cache(&apps::GLOBALIZATIONS).list();
+        globalizations.extend(
+            subscription
+                .iter()
+                .flat_map(|it| scoped::resolve(it, &self.indexes().overrides_of(it))),
+        );
         let plan = rollout::plan(&rollout::View {
             subscription: subscription.as_deref(),
             rollouts: &rollouts,
@@ -113,7 +119,7 @@ impl Deployer {
                     .get(Some(namespace), name)
             },
             template: &|feed| lookup(&templates, feed),
-            globalizations: &self.shared.cache(&apps::GLOBALIZATIONS).list(),
+            globalizations: &globalizations,
             changed_feeds: &|base, version| {
                 let Some(subscription) = subscription.as_deref() else {
                     return BTreeSet::new();
@@ -149,6 +155,7 @@ impl Deployer {
                 let indexes = self.indexes();
                 keys.iter()
                     .flat_map(|it| indexes.globalizations.find(it))
+                    .chain(scoped::resolve(subscription, &indexes.overrides_of(subscription)))
                     .collect()
             },
             |it| it.globalizations().to_vec(),

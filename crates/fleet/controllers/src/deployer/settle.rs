@@ -4,8 +4,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::apps;
 use api::change_set::{completed, count};
+use api::{apps, overrides};
 use clock::MutexExt as _;
 use clock::settle::{Settling, Window};
 use distribution::Feed;
@@ -128,7 +128,7 @@ impl Deployer {
     /// Returns the state of the change sets that affect a Subscription.
     pub(super) fn change_set_state(&self, subscription: &Value) -> ChangeSetState {
         let mut indexes = self.indexes();
-        let mut related = Vec::new();
+        let mut related = indexes.overrides_of(subscription);
         for feed in Feed::all_from_spec(subscription) {
             related.extend(indexes.templates().get(&feed).cloned());
             related.extend(indexes.policies_in_sets(&feed));
@@ -182,6 +182,13 @@ impl Deployer {
         for object in affected {
             if meta::kind(&object) == apps::SUBSCRIPTIONS.kind {
                 keys.insert(ObjectKey::from_object(&object));
+                continue;
+            }
+            if overrides::is_override(&object) {
+                keys.insert(ObjectKey::new(
+                    meta::namespace(&object),
+                    overrides::subscription(&object),
+                ));
                 continue;
             }
             let feed =

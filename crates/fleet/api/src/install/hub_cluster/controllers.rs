@@ -135,13 +135,14 @@ fn deployer() -> Registration {
     let mut rules = vec![
         rule(&[APPS], &statuses, STATUS),
         rule(&[TOMBOLO], &["payloads"], WRITE),
+        rule(&[TOMBOLO], &["overrides"], READ),
         rule(&[TOMBOLO], &["rollouts"], &["get", "list", "watch", "patch"]),
         rule(&[TOMBOLO], &["rollouts/status"], &["patch"]),
     ];
     let managed: Vec<&str> = watches.iter().map(|it| &*it.plural).collect();
     rules.extend(manage(APPS, &managed));
     rules.extend(team_rules());
-    watches.push(teams::TEAMS);
+    watches.extend([teams::TEAMS, crate::overrides::OVERRIDES]);
     watches.extend([payloads::PAYLOADS, rollouts::ROLLOUTS, kubernetes::SECRETS]);
     watches.extend([clusters::MANAGED_CLUSTERS, kubernetes::NAMESPACES]);
     Registration {

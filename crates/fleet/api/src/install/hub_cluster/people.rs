@@ -80,7 +80,7 @@ fn read_applications() -> Vec<Value> {
 fn team_member() -> Vec<Value> {
     let write = vec![
         rule(&[APPS], &["subscriptions", "helmcharts"], WRITE),
-        rule(&[TOMBOLO], &["rollouts"], WRITE),
+        rule(&[TOMBOLO], &["rollouts", "overrides"], WRITE),
         rule(&[SHADOW], &["*"], WRITE),
         // The history for `rollout undo`, and the pull secrets of charts.
         rule(&[""], &["secrets"], WRITE),

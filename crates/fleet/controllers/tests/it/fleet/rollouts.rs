@@ -381,3 +381,53 @@ async fn a_restart_releases_neither_half_a_change_set_nor_a_paused_version() {
     await_and_report(&fleet, &canary, "two", "Success").await;
     fleet.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_override_goes_out_in_waves_and_is_rolled_back_and_a_restart_writes_nothing() {
+    let mut fleet = Fleet::start().await;
+    let (canary, edge) = (fleet.join("canary").await, fleet.join("edge").await);
+    fleet.heartbeat(&canary, "canary").await;
+    fleet.heartbeat(&edge, "edge").await;
+    fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
+    let overrides = &api::overrides::OVERRIDES;
+    let object = |text: &str| {
+        json!({"metadata": {"name": "text"}, "spec": {
+            "subscription": "app", "target": {"kind": "ConfigMap", "name": "settings"},
+            "template": true, "patch": {"data": {"text": text}},
+        }})
+    };
+    let rollout = json!({"metadata": {"name": "careful"}, "spec": {"subscription": "app", "progressDeadline": "30s",
+        "waves": [{"name": "canary", "clusterSelector": {"matchLabels": {labels::CLUSTER_NAME: "canary"}}}],
+    }});
+    for (resource, object) in [
+        (overrides, object("{{ .cluster.name }}")),
+        (&rollouts::ROLLOUTS, rollout),
+    ] {
+        fleet.create(resource, Some("default"), &object).await;
+    }
+    fleet.subscribe(&[]).await;
+    let bound = json!({"status": {"bindingClusters": [format!("{canary}/canary"), format!("{edge}/edge")]}});
+    fleet
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &bound)
+        .await;
+    await_and_report(&fleet, &canary, "canary", "Success").await;
+    await_and_report(&fleet, &edge, "edge", "Success").await;
+    await_phase(&fleet, "Complete").await;
+
+    fleet.idle().await;
+    let before = fleet.resource_versions().await;
+    fleet.stop().await;
+    fleet.run();
+    fleet.idle().await;
+    assert_eq!(fleet.resource_versions().await, before);
+
+    fleet
+        .patch(overrides, "default", "text", None, &object("broken"))
+        .await;
+    await_and_report(&fleet, &canary, "broken", "Failure").await;
+    assert_eq!(text(&fleet.await_one(&apps::DESCRIPTIONS, &edge).await), "edge");
+    fleet.stop().await;
+    fleet.env.advance(31);
+    fleet.run();
+    await_and_report(&fleet, &canary, "canary", "Success").await;
+}

@@ -10,6 +10,7 @@ use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
 use api::kubernetes::NAMESPACES;
 use api::labels::{CONFIG_NAME, CONFIG_NAMESPACE, SUBSCRIPTION_NAMESPACE};
+use api::overrides::OVERRIDES;
 use api::proxies::SOCKETS;
 use api::rollouts::ROLLOUTS;
 use api::teams::{self, TEAMS};
@@ -20,8 +21,9 @@ use rest::RequestInfo;
 use serde_json::{Value, json};
 
 /// The resources that are stored in a Team's own namespaces.
-static IN_NAMESPACES: [ApiResource; 4] = [SUBSCRIPTIONS, ROLLOUTS, HELM_CHARTS, FEED_INVENTORIES];
-static WITH_SECRETS: [ApiResource; 5] = [
+static IN_NAMESPACES: [ApiResource; 5] = [OVERRIDES, SUBSCRIPTIONS, ROLLOUTS, HELM_CHARTS, FEED_INVENTORIES];
+static WITH_SECRETS: [ApiResource; 6] = [
+    OVERRIDES,
     MANIFESTS,
     DESCRIPTIONS,
     HELM_RELEASES,
@@ -168,6 +170,11 @@ fn redact(resource: &ApiResource, object: &mut Value) {
     for (section, field) in [("spec", "overrides"), ("spec", "chartRaw"), ("status", "notes")] {
         if let Some(Value::Object(fields)) = object.get_mut(section) {
             fields.remove(field);
+        }
+    }
+    for field in ["/spec/patch", "/spec/values"] {
+        if let Some(content) = object.pointer_mut(field) {
+            *content = json!({});
         }
     }
     // Status aggregation counts the entries.

@@ -1,0 +1,401 @@
+//! The kind Override, which is scoped to one Subscription.
+//!
+//! [`resolve`] gives each one the `feed` and `clusterAffinity` of a Globalization. From there on it travels in the list
+//! of Globalizations, so it is ordered, selected and stored in a Rollout's versions by the same code.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::clusters;
+use api::overrides::{OVERRIDES, belongs_to};
+use gotemplate::Template;
+use machinery::json::text;
+use machinery::resource::split_api_version;
+use machinery::selector::LabelSelector;
+use machinery::{builtin, meta, patch};
+use serde_json::{Value, json};
+
+use crate::defaults;
+use crate::feed::Feed;
+
+/// Returns a Subscription's Overrides in the form that rendering takes. An invalid one becomes an error on the first
+/// feed, because delivering a chart without its values is worse than keeping the last content.
+pub fn resolve(subscription: &Value, all: &[Arc<Value>]) -> Vec<Arc<Value>> {
+    let resolve_one = |object: &Arc<Value>| {
+        let (spec, feeds) = (&object["spec"], Feed::all_from_spec(subscription));
+        let mut resolved = match check(object, &feeds) {
+            Ok(feed) => {
+                json!({"feed": feed.to_value(), "patch": spec["patch"], "values": spec["values"], "template": spec["template"] == true})
+            }
+            Err(problem) => json!({"feed": feeds.first()?.to_value(), "problem": problem}),
+        };
+        resolved["priority"] = spec["priority"].clone();
+        if LabelSelector::from_value(&spec["clusterSelector"]).is_ok() {
+            resolved["clusterAffinity"] = spec["clusterSelector"].clone();
+        }
+        let (api_version, metadata) = (OVERRIDES.api_version(), json!({"name": meta::name(object)}));
+        Some(Arc::new(
+            json!({"apiVersion": api_version, "kind": OVERRIDES.kind, "metadata": metadata, "spec": resolved}),
+        ))
+    };
+    let own = all
+        .iter()
+        .filter(|it| belongs_to(it, subscription) && !meta::is_deleting(it));
+    own.filter_map(resolve_one).collect()
+}
+
+/// Checks the parts of an Override that depend on no other object.
+///
+/// # Errors
+/// A message that starts with the invalid field.
+pub fn validate(object: &Value) -> Result<(), String> {
+    let spec = &object["spec"];
+    LabelSelector::from_value(&spec["clusterSelector"])
+        .map_err(|problem| format!("spec.clusterSelector: {problem}"))?;
+    match (&spec["patch"], &spec["values"]) {
+        (Value::Null, Value::Object(_)) | (Value::Object(_), Value::Null) => {}
+        (operations @ Value::Array(_), Value::Null) => {
+            super::check_operations(operations).map_err(|problem| format!("spec.patch: {problem}"))?;
+        }
+        (Value::String(_), _) => {
+            return Err(
+                "spec.patch: must be an object or a list, not a string; remove the `|` after it".to_owned(),
+            );
+        }
+        _ => return Err("spec: needs either patch (an object or a list) or values (an object)".to_owned()),
+    }
+    expand(spec, &|_| Ok(Value::Null)).map(drop)
+}
+
+/// Validates an Override, and returns which of its Subscription's feeds it changes.
+///
+/// # Errors
+/// A message that starts with the invalid field.
+pub fn check<'a>(object: &Value, feeds: &'a [Feed]) -> Result<&'a Feed, String> {
+    validate(object)?;
+    let (target, has_values) = (&object["spec"]["target"], !object["spec"]["values"].is_null());
+    let matches = |feed: &&Feed| {
+        let fields = [
+            ("group", split_api_version(&feed.api_version).0),
+            ("kind", &feed.kind),
+            ("namespace", &feed.namespace),
+            ("name", &feed.name),
+        ];
+        if target.is_null() {
+            return has_values && feed.is_chart();
+        }
+        fields
+            .iter()
+            .all(|(field, value)| target[field].is_null() || target[field] == *value)
+    };
+    let found = Vec::from_iter(feeds.iter().filter(matches));
+    let named = Feed::from_value(target);
+    match found
+        .first()
+        .filter(|first| found.iter().all(|it| it.is_same(first)))
+    {
+        Some(feed) if feed.is_chart() == has_values => Ok(feed),
+        Some(feed) if has_values => Err(format!("spec.values: {feed} is not a HelmChart; use spec.patch")),
+        Some(feed) => Err(format!("spec.patch: {feed} takes only spec.values")),
+        None if target.is_null() => Err(
+            "spec.target: is required, except for the values of a Subscription's only HelmChart".to_owned(),
+        ),
+        None if found.is_empty() => Err(format!(
+            "spec.target: {named} is not a feed of Subscription {:?}",
+            api::overrides::subscription(object)
+        )),
+        None => Err(format!(
+            "spec.target: {named} matches {} feeds; add its namespace or group",
+            found.len()
+        )),
+    }
+}
+
+/// Applies a resolved Override to an object, or to a chart's values.
+pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Value>]) -> Result<(), String> {
+    let spec = &resolved["spec"];
+    if let Some(problem) = spec["problem"].as_str() {
+        return Err(problem.to_owned());
+    }
+    let data = clusters.first().map_or(json!({}), |it| template_data(it));
+    let content = expand(spec, &|template| template.evaluate_strictly(&data))?;
+    if spec["patch"].is_null() {
+        merge_values(document, content);
+        return Ok(());
+    }
+    let patched = if content.is_array() {
+        strategy::json_patch_with_defaults(document, &content, || defaults::defaulted(document))
+    } else if let Some(schema) = builtin::schema(&meta::gvk(document)) {
+        patch::strategic_merge(document, &content, schema)
+    } else {
+        let mut merged = document.clone();
+        patch::merge_patch(&mut merged, &content);
+        Ok(merged)
+    };
+    let patched = patched.map_err(|problem| format!("spec.patch: {problem}"))?;
+    let [before, after] = [&*document, &patched].map(Feed::from_object);
+    if !before.is_same(&after) {
+        return Err(format!("spec.patch: may not turn {before} into {after}"));
+    }
+    *document = patched;
+    Ok(())
+}
+
+/// Merges as Helm merges several values files. A null stays, so that it also removes the chart's default.
+fn merge_values(merged: &mut Value, values: Value) {
+    match (merged, values) {
+        (Value::Object(merged), Value::Object(values)) => {
+            for (key, value) in values {
+                merge_values(merged.entry(key).or_insert(Value::Null), value);
+            }
+        }
+        (merged, values) => *merged = values,
+    }
+}
+
+fn template_data(cluster: &Value) -> Value {
+    let written = meta::labels(cluster)
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| (key.as_str(), text(value)));
+    let mut labels = BTreeMap::from_iter(written);
+    for (key, value) in clusters::identity_labels(cluster) {
+        labels.insert(key, value);
+    }
+    let mut data = json!({"name": meta::name(cluster), "id": clusters::id(cluster), "labels": labels});
+    if let Some(version) = cluster["status"]["k8sVersion"]
+        .as_str()
+        .filter(|it| !it.is_empty())
+    {
+        data["kubernetesVersion"] = json!(version);
+    }
+    json!({"cluster": data})
+}
+
+type Evaluate<'a> = &'a dyn Fn(&Template) -> Result<Value, gotemplate::Error>;
+
+/// Returns the patch or the values, with each template replaced by its result.
+fn expand(spec: &Value, evaluate: Evaluate<'_>) -> Result<Value, String> {
+    let field = if spec["patch"].is_null() {
+        "values"
+    } else {
+        "patch"
+    };
+    let mut content = spec[field].clone();
+    if spec["template"] == true {
+        expand_strings(&mut content, evaluate).map_err(|problem| format!("spec.{field}{problem}"))?;
+    }
+    Ok(content)
+}
+
+/// An error starts with the path below `value`.
+fn expand_strings(value: &mut Value, evaluate: Evaluate<'_>) -> Result<(), String> {
+    match value {
+        Value::String(source) if source.contains("{{") => {
+            *value = Template::parse(source)
+                .and_then(|it| evaluate(&it))
+                .map_err(|error| format!(": {error}"))?;
+        }
+        Value::Array(items) => {
+            for (index, item) in items.iter_mut().enumerate() {
+                expand_strings(item, evaluate).map_err(|problem| format!("[{index}]{problem}"))?;
+            }
+        }
+        Value::Object(fields) => {
+            for (key, field) in fields {
+                if key.contains("{{") {
+                    return Err(format!(": the key {key:?} cannot be a template"));
+                }
+                expand_strings(field, evaluate).map_err(|problem| format!(".{key}{problem}"))?;
+            }
+        }
+        Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::overrides::{self, Applied, Overrides};
+    use crate::version::Version;
+
+    fn yaml(text: &str) -> Value {
+        codec::yaml::parse_one(text).unwrap()
+    }
+
+    fn subscription() -> Value {
+        yaml(
+            "{metadata: {namespace: shop, name: web}, spec: {feeds: [{apiVersion: v1, kind: Pod, namespace: shop, name: p}, \
+             {apiVersion: apps.clusternet.io/v1alpha1, kind: HelmChart, namespace: shop, name: c}]}}",
+        )
+    }
+
+    fn resolved(specs: &[&str]) -> Vec<Arc<Value>> {
+        let object = |(index, spec)| {
+            let head = "apiVersion: apps.tombolo.io/v1alpha1\nkind: Override";
+            Arc::new(yaml(&format!(
+                "{head}\nmetadata: {{namespace: shop, name: o{index}}}\nspec: {{subscription: web, {spec}}}"
+            )))
+        };
+        resolve(
+            &subscription(),
+            &Vec::from_iter(specs.iter().enumerate().map(object)),
+        )
+    }
+
+    /// Returns the Pod's spec and the chart's values, or the error.
+    fn render(globalizations: &[Arc<Value>], localizations: &[Arc<Value>]) -> String {
+        let cluster =
+            yaml("{metadata: {name: one, labels: {size: '3', a.io/zone: z}}, status: {k8sVersion: v1.34.0}}");
+        let all = Overrides {
+            globalizations,
+            localizations,
+            clusters: &[Arc::new(cluster)],
+            division: None,
+        };
+        let pod = yaml(
+            "template: {apiVersion: v1, kind: Pod, metadata: {namespace: shop, name: p}, spec: {containers: [{name: a}, {name: b}]}}",
+        );
+        let (feeds, applied) = (Feed::all_from_spec(&subscription()), &mut Applied::default());
+        let rendered = overrides::manifest(&all, &feeds[0], &pod, applied).and_then(|pod| {
+            Ok(format!(
+                "{} {}",
+                pod["spec"],
+                overrides::chart(&all, &feeds[1], &json!({"spec": {}}), applied)?.0
+            ))
+        });
+        rendered.unwrap_or_else(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_patch_applies_or_is_an_error() {
+        for (patch, expected) in [
+            (
+                "{spec: {containers: [{name: b, image: i}]}}",
+                r#"[{"name":"a"},{"image":"i","name":"b"}]"#,
+            ),
+            (
+                "{spec: {containers: [{name: b, $patch: delete}]}}",
+                r#"[{"name":"a"}]"#,
+            ),
+            ("[{op: remove, path: /spec/containers/0}]", r#"[{"name":"b"}]"#),
+            ("{spec: {hostname: '{{ literal }}'}}", "{{ literal }}"),
+            (
+                "[{op: replace, path: /spec/typo/x, value: 1}]",
+                "Override o0: spec.patch: ",
+            ),
+            ("[{op: delete, path: /spec}]", "unsupported op \"delete\""),
+            ("{metadata: {name: q}}", "may not turn Pod shop/p into Pod shop/q"),
+            ("{metadata: {namespace: kube-system}}", "may not turn"),
+            ("[{op: replace, path: /kind, value: Secret}]", "may not turn"),
+            ("'spec: {}'", "not a string"),
+        ] {
+            let rendered = render(
+                &resolved(&[&format!("target: {{kind: Pod, name: p}}, patch: {patch}")]),
+                &[],
+            );
+            assert!(rendered.contains(expected), "{patch}: {rendered}");
+        }
+    }
+
+    #[test]
+    fn templates_are_strict_and_stable_and_add_no_structure() {
+        for (template, expected) in [
+            (
+                r#"{{ .cluster.name }}.{{ index .cluster.labels "a.io/zone" }}"#,
+                r#""v":"one.z""#,
+            ),
+            ("{{ .cluster.labels.size }}", r#""v":"3""#),
+            ("{{ .cluster.labels.size | int }}", r#""v":3"#),
+            ("x{{ .cluster.labels.size | int }}", r#""v":"x3""#),
+            (
+                r#"{{ semverCompare ">=1.30" .cluster.kubernetesVersion }}"#,
+                r#""v":true"#,
+            ),
+            (r#"{{ dict "a" 1 | toJson }}"#, r#""v":"{\"a\":1}""#),
+            (
+                r#"{{ get .cluster.labels "region" | default "eu" }}"#,
+                r#""v":"eu""#,
+            ),
+            (
+                "{{ .cluster.labels.region }}",
+                r#"spec.values.v: line 1, column 4: the key "region" is missing"#,
+            ),
+            (
+                r#"{{ index .cluster "labels" "a.io/region" }}"#,
+                r#"the key "a.io/region" is missing"#,
+            ),
+            ("{{ .cluster.name | int }}", "is not a number"),
+            ("{{ now }}", "time or randomness"),
+            (r#"{{ date "2006" "" }}"#, "time or randomness"),
+            ("{{ randAlpha 5 }}", "time or randomness"),
+            ("{{ uuidv4 }}", "time or randomness"),
+            ("{{ .cluster.name", "spec.values.v: line 1, column"),
+        ] {
+            let rendered = render(
+                &resolved(&[&format!("template: true, values: {{v: '{template}'}}")]),
+                &[],
+            );
+            assert!(rendered.contains(expected), "{template}: {rendered}");
+        }
+    }
+
+    #[test]
+    fn an_override_without_its_feed_is_an_error_in_the_clusters_that_it_selects() {
+        for (spec, expected) in [
+            (
+                "target: {kind: HelmChart, name: typo}, values: {}",
+                "HelmChart typo is not a feed",
+            ),
+            ("target: {kind: Pod, name: p}, values: {}", "is not a HelmChart"),
+            ("patch: {}", "spec.target: is required"),
+            ("patch: {}, values: {}", "needs either"),
+            (
+                "values: {}, clusterSelector: {matchExpressions: [{key: a, operator: in}]}",
+                "spec.clusterSelector",
+            ),
+            (
+                "patch: {}, clusterSelector: {matchLabels: {size: '4'}}",
+                "containers",
+            ),
+        ] {
+            let rendered = render(&resolved(&[spec]), &[]);
+            assert!(rendered.contains(expected), "{spec}: {rendered}");
+        }
+    }
+
+    #[test]
+    fn overrides_apply_between_globalizations_and_localizations_also_from_a_stored_version() {
+        let subscription = subscription();
+        let policy = |kind: &str, priority: u32, values: &str| {
+            let overrides = json!([{"type": "Helm", "value": values}]);
+            let spec = json!({"feed": subscription["spec"]["feeds"][1], "priority": priority, "overrides": overrides});
+            Arc::new(json!({"kind": kind, "spec": spec}))
+        };
+        let mut global = resolved(&[
+            "priority: 600, values: {d: 4, e: 4}",
+            "values: {b: 2, c: 2}",
+            "values: {c: 3, d: 3, f: null}",
+        ]);
+        global.push(policy("Globalization", 999, "{a: 1, b: 1, f: 1}"));
+        let template = |_: &Feed| Some(Arc::new(json!({"spec": {"version": "1.0.0"}})));
+        let version = Version::current(&subscription, &template, &global).unwrap();
+        let secrets = version.secrets("reserved", &subscription, &|_| false).unwrap();
+        let secret = |name: &str| {
+            secrets
+                .iter()
+                .find(|it| meta::name(it) == name)
+                .cloned()
+                .map(Arc::new)
+        };
+        let stored = Version::load(version.name(), &subscription, &secret).unwrap();
+        for global in [&global, stored.globalizations()] {
+            let rendered = render(global, &[policy("Localization", 1, "e: 5")]);
+            assert!(
+                rendered.ends_with(r#"{"a":1,"b":2,"c":3,"d":4,"e":5,"f":null}"#),
+                "{rendered}"
+            );
+        }
+    }
+}
