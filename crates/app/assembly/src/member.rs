@@ -69,7 +69,7 @@ pub async fn start_member(
     let rbac = move || {
         member(&MemberOptions {
             allow_all,
-            team_roles: Some(Vec::new()),
+            team_roles: Some(vec!["admin".to_owned()]),
             ..MemberOptions::default()
         })
     };

@@ -230,7 +230,7 @@ impl<'a> Confinement<'a> {
                 return true;
             };
             self.hub.warn(&format!(
-                "{} is skipped: Team {:?} provides it",
+                "{} is skipped: Team {:?} provides it, and it stays in the clusters",
                 desired.title(),
                 bounds.team
             ));

@@ -17,7 +17,7 @@ use distribution::base::base_name;
 use futures::future::BoxFuture;
 use kubeio::ObjectKey;
 use machinery::meta;
-use placement::{Cluster, Strategy, Subscription, model, taints};
+use placement::{Cluster, Strategy, Subscriber, Subscription, model, taints};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -55,6 +55,9 @@ pub(crate) struct Entry {
     pub(crate) selective: bool,
     /// Whether it is annotated `keep`.
     pub(crate) keep: bool,
+    /// Its Team, if the member is not one of that Team's clusters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) excluded_by: Option<String>,
     pub(crate) base: Option<Base>,
     /// The Subscription's objects and releases as feeds. Empty if the placement is `No`.
     pub(crate) objects: Vec<Value>,
@@ -91,6 +94,19 @@ impl Demand {
         all.find(|it| it.base.as_ref().is_some_and(|it| it.name == base))
     }
 
+    /// Returns the Team that keeps a Description's Subscription out of the member. Without a Base, only the name tells
+    /// which Subscription that is.
+    pub(crate) fn excluding_team(&self, description: &str) -> Option<String> {
+        if let Some(owner) = self.owner(description) {
+            return owner.excluded_by.clone();
+        }
+        let (name, _) = base_name(description)?.rsplit_once('-')?;
+        self.subscriptions
+            .iter()
+            .filter(|it| it.name == name)
+            .find_map(|it| it.excluded_by.clone())
+    }
+
     /// Whether a Description's Subscription no longer selects the member, so that another may take its objects over.
     pub fn yields(&self, description: &str) -> bool {
         self.owner(description).is_some_and(|it| !it.selects)
@@ -114,6 +130,8 @@ struct SubscriptionInfo {
     bound: BTreeSet<String>,
     /// `None` if the scheduler cannot parse the Subscription.
     parsed: Option<Subscription>,
+    /// Its subscribers before its Team narrowed them.
+    subscribers: Vec<Subscriber>,
 }
 
 impl Snapshot {
@@ -129,9 +147,9 @@ impl Snapshot {
         };
         let mut interner = placement::KeyInterner::default();
         let info = |object: &Value| {
-            let parsed = Subscription::from_value_interned(object, &mut interner)
-                .and_then(|it| it.confine(&tenancy))
-                .ok();
+            let parsed = Subscription::from_value_interned(object, &mut interner);
+            let subscribers = parsed.iter().flat_map(|it| it.subscribers.clone()).collect();
+            let parsed = parsed.and_then(|it| it.confine(&tenancy)).ok();
             let bound = api::apps::bound_namespaces(object).map(str::to_owned);
             SubscriptionInfo {
                 uid: meta::uid(object).to_owned(),
@@ -154,6 +172,7 @@ impl Snapshot {
                 },
                 deleting: meta::is_deleting(object),
                 bound: bound.collect(),
+                subscribers,
                 parsed,
             }
         };
@@ -177,12 +196,18 @@ impl Snapshot {
                 let mut subscribers = it.subscribers.iter();
                 subscribers.any(|it| model::selects(&it.affinity, &cluster.labels))
             });
-            let placement = match is_outside(&self.tenancy.owner(&info.entry.namespace)) {
-                Some(true) => Placement::No,
-                Some(false) | None => info.placement(cluster, selects),
-            };
-            (placement != Placement::No || base.is_some()).then(|| {
+            let owner = self.tenancy.owner(&info.entry.namespace);
+            let excluded_by = owner.team().filter(|_| is_outside(&owner) == Some(true));
+            let placement = excluded_by.map_or_else(|| info.placement(cluster, selects), |_| Placement::No);
+            // A member that was offline has lost its Base, and may still run the Subscription.
+            let may_run = excluded_by.is_some()
+                && info
+                    .subscribers
+                    .iter()
+                    .any(|it| model::selects(&it.affinity, &cluster.labels));
+            (placement != Placement::No || base.is_some() || may_run).then(|| {
                 let mut entry = info.entry.clone();
+                entry.excluded_by = excluded_by.map(|it| it.team.clone());
                 (entry.placement, entry.selects) = (placement, selects);
                 entry.base = base.map(|it| Base {
                     name: meta::name(it).to_owned(),

@@ -116,6 +116,8 @@ pub struct Needs {
     pub(crate) keep: Option<KeepReason>,
     /// The namespaces that Teams currently have in the member.
     pub(crate) team_namespaces: Vec<String>,
+    /// The Team whose bounds cause this removal. It may never have been set up in the member.
+    pub(crate) excluded_by: Option<String>,
 }
 
 impl Needs {
@@ -161,9 +163,14 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
         .iter()
         .find(|(demanded, _)| demanded.is_same_object(&id));
     let is_kept = needs.kept.iter().any(|it| it.is_same_object(&id));
+    let team = needs
+        .excluded_by
+        .clone()
+        .filter(|_| deletes_claims(live) || id.is("", "Namespace"));
     let protected = is_kept
         .then_some(KeepReason::Annotated)
-        .or_else(|| protection(live));
+        .or_else(|| protection(live))
+        .or(team.map(KeepReason::TeamData));
     if let Some(reason) = needs.keep.clone().or(protected.filter(|_| demanded_by.is_none())) {
         return Disposal::Release(reason);
     }

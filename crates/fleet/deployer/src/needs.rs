@@ -36,6 +36,7 @@ pub(crate) struct HubState<'a> {
 pub(crate) fn collect(state: &HubState<'_>) -> Needs {
     let mut needs = Needs {
         team_namespaces: state.demand.team_namespaces.clone(),
+        excluded_by: state.demand.excluding_team(&state.owner.name),
         ..Needs::default()
     };
     let subscription = state.demand.owner(&state.owner.name);

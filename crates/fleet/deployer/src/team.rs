@@ -2,6 +2,8 @@
 
 use api::{kubernetes, teams};
 use kubeio::{Client, Error};
+use machinery::meta;
+use serde_json::Value;
 
 /// Returns a client that acts as a Team's ServiceAccount.
 pub fn client(member: &Client, team: &str) -> Client {
@@ -11,6 +13,28 @@ pub fn client(member: &Client, team: &str) -> Client {
 /// Returns a client that acts as a Team's ServiceAccount, and keeps its role in `namespace` after the Team has lost it.
 pub fn cleanup_client(member: &Client, team: &str, namespace: &str) -> Client {
     member.impersonating(&teams::account_user(team), &[&teams::cleanup_group(namespace)])
+}
+
+/// Keeps the default Pod Security level of a Team's Namespace from weakening the one that it has in the member.
+pub(crate) async fn keep_pod_security(member: &Client, object: &mut Value) -> Result<(), Error> {
+    if meta::kind(object) != "Namespace"
+        || meta::annotation(object, teams::DEFAULT_POD_SECURITY) != Some("true")
+    {
+        return Ok(());
+    }
+    let live = member
+        .get_opt(&kubernetes::NAMESPACES, None, meta::name(object))
+        .await?
+        .unwrap_or_default();
+    for key in [
+        "pod-security.kubernetes.io/enforce",
+        "pod-security.kubernetes.io/warn",
+    ] {
+        if meta::label(&live, key) == Some("restricted") {
+            meta::set_label(object, key, "restricted");
+        }
+    }
+    Ok(())
 }
 
 /// Returns the Team that a namespace in the member belongs to, or belonged to.

@@ -23,7 +23,7 @@ use placement::{
 };
 use serde_json::{Value, json};
 
-use super::compare::{ClusterChange, Comparison, Ranges};
+use super::compare::{ChangeKind, ClusterChange, Comparison, Ranges};
 use crate::Error;
 
 /// The UID of an object that does not exist yet.
@@ -145,13 +145,27 @@ pub(super) fn simulate(
     {
         notes.push("A Rollout delivers this in waves; the plan shows the final state.".to_owned());
     }
-    let clusters = Comparison {
+    let mut clusters = Comparison {
         before: &parsed,
         after: &after,
         divided: divided(&after, inventory.as_ref()),
         ranges,
     }
     .cluster_changes(&live.bases, &live.descriptions, &live.unedited, &descriptions)?;
+    // A Team's namespaces outlive the applications that deliver them too.
+    let is_provided = |it: &Feed| {
+        it.kind == "Namespace"
+            && hub_objects
+                .tenancy
+                .owner(&parsed.namespace)
+                .team()
+                .is_some_and(|team| team.contains(it))
+    };
+    for cluster in &mut clusters {
+        cluster
+            .objects
+            .retain(|it| it.kind != ChangeKind::Removed || !is_provided(&it.object));
+    }
     Ok(SubscriptionPlan {
         namespace: parsed.namespace.clone(),
         name: parsed.name.clone(),

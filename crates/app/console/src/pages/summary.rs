@@ -45,6 +45,9 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
         link: link(title, href.to_owned()),
         status: match all {
             0 if is_hidden(snapshot, resource) => Health::Neutral.status("No access"),
+            0 if snapshot.has_limited_role && *resource == PEDIA_CLUSTERS => {
+                Health::Neutral.status("Not shown")
+            }
             0 => Health::Neutral.status("None"),
             _ => bad
                 .ok_or(good == all)

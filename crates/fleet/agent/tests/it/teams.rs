@@ -101,6 +101,36 @@ async fn a_teams_bindings_are_replaced_and_revoked_although_objects_are_kept() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_default_pod_security_level_never_weakens_a_namespace() {
+    const KEY: &str = "pod-security.kubernetes.io/enforce";
+    let enforcing = |object, level: &str| with(object, json!({"metadata": {"labels": {KEY: level}}}));
+    for (existing, is_default, expected) in [
+        ("restricted", "true", "restricted"),
+        ("privileged", "true", "baseline"),
+        ("restricted", "false", "baseline"),
+    ] {
+        let (fixture, agent) = Fixture::joined().await;
+        let live = fixture
+            .create_as("kubectl", &enforcing(namespace("shop"), existing))
+            .await;
+        set_up(
+            &fixture,
+            &[annotated(
+                enforcing(team_namespace(), "baseline"),
+                teams::DEFAULT_POD_SECURITY,
+                is_default,
+            )],
+        )
+        .await;
+        assert_eq!(
+            meta::label(&fixture.live(&live).await.unwrap(), KEY),
+            Some(expected)
+        );
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_forged_owner_in_a_teams_namespace_stalls_no_deletion() {
     let (fixture, agent) = Fixture::joined().await;
     set_up(&fixture, &[team_namespace()]).await;

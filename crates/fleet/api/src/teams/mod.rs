@@ -19,6 +19,8 @@ pub const LABEL: &str = "apps.tombolo.io/team";
 pub const SETUP_LABEL: &str = "apps.tombolo.io/team-setup";
 /// On a Team: `true` disables the hub's checks, to verify that the members' RBAC confines the Team by itself.
 pub const SKIP_HUB_CHECKS: &str = "apps.tombolo.io/unsafe-skip-hub-checks";
+/// On a Team's Namespace in a member: `true` if its Pod Security level is the default, which a stricter one overrules.
+pub const DEFAULT_POD_SECURITY: &str = "apps.tombolo.io/default-pod-security";
 /// In `ManagedCluster.status.features`: the cluster was joined with `--teams`, and its agent supports that.
 pub const FEATURE: &str = "teams";
 /// The namespace in a member with the Teams' ServiceAccounts. Only `join --teams` creates it.

@@ -131,7 +131,11 @@ impl Tenancy {
             .iter()
             .filter_map(|it| Some((meta::name(it), super::of(it)?)));
         let labelled: BTreeMap<&str, &str> = labelled.collect();
-        let mut tenancy = Self::default();
+        let admin_namespaces = teams.iter().find_map(|it| it["status"].get("adminNamespaces"));
+        let mut tenancy = Self {
+            admin_namespaces: admin_namespaces.map(|it| strings(it).collect()),
+            ..Self::default()
+        };
         for team in teams.iter().filter(|it| !meta::is_deleting(it)) {
             let name = meta::name(team);
             let owner = match Bounds::new(team, |it| labelled.get(it) == Some(&name)) {
@@ -141,25 +145,34 @@ impl Tenancy {
             for namespace in strings(&team["spec"]["namespaces"]) {
                 let owner = match labelled.get(namespace.as_str()) {
                     Some(label) if *label != name => continue,
+                    None if tenancy.admin_namespaces.iter().any(|it| it.contains(&namespace)) => continue,
                     None if owner.team().is_some() => Owner::Frozen(format!(
-                        "namespace {namespace:?} is being set up for Team {name:?}"
+                        "namespace {namespace:?} is being set up for Team {name:?}; see its status"
                     )),
                     Some(_) | None => owner.clone(),
                 };
                 tenancy.owners.insert(namespace, (name.to_owned(), owner));
             }
-            if let Some(listed) = team["status"].get("adminNamespaces") {
-                tenancy.admin_namespaces = Some(strings(listed).collect());
-            }
         }
         for (namespace, team) in labelled {
             tenancy.owners.entry(namespace.to_owned()).or_insert_with(|| {
                 let reason = format!(
-                    "namespace {namespace:?} left Team {team:?} and is frozen; an administrator releases it with \
-                     `kubectl label namespace {namespace} {LABEL}-`"
+                    "namespace {namespace:?} left Team {team:?} and is frozen; list it in that Team to resume it. \
+                     `kubectl label namespace {namespace} {LABEL}-` passes it to another Team that lists it; without \
+                     one, its Subscriptions could then deliver to every cluster"
                 );
                 (team.to_owned(), Owner::Frozen(reason))
             });
+        }
+        // Deleting a namespace deletes its Subscriptions, and frozen ones keep their claims.
+        for name in namespaces
+            .iter()
+            .filter(|it| meta::is_deleting(it))
+            .map(|it| meta::name(it))
+        {
+            if let Some((_, owner)) = tenancy.owners.get_mut(name) {
+                *owner = Owner::Frozen(format!("namespace {name:?} is being deleted"));
+            }
         }
         tenancy
     }
@@ -296,12 +309,20 @@ mod tests {
 
     #[test]
     fn admin_namespaces_freeze_the_other_namespaces_of_no_team() {
-        let tenancy = tenancy(json!({"adminNamespaces": ["platform", "a1", "g"]}));
+        let tenancy = tenancy(json!({"adminNamespaces": ["platform", "new", "a1", "g"]}));
+        assert_eq!(tenancy.owner("new"), Owner::Admin, "a Team lists it");
         assert_eq!(tenancy.owner("platform"), Owner::Admin);
         assert!(tenancy.owner("a1").team().is_some());
         for namespace in ["default", "g"] {
             assert!(matches!(tenancy.owner(namespace), Owner::Frozen(_)));
         }
+    }
+
+    #[test]
+    fn a_namespace_that_is_being_deleted_is_frozen() {
+        let namespace = json!({"metadata": {"name": "a1", "labels": {LABEL: "a"}, "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+        let tenancy = Tenancy::new(&[Arc::new(team("a", &["a1"], json!({})))], &[Arc::new(namespace)]);
+        assert!(matches!(tenancy.owner("a1"), Owner::Frozen(_)));
     }
 
     #[test]

@@ -58,9 +58,10 @@ pub struct TeamSpec {
     pub viewers: Vec<Subject>,
     /// The ClusterRole that the Team has in its namespaces in each cluster. Defaults to `edit`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("minLength" = 1))]
+    #[schemars(extend("pattern" = "^[^/%]+$"))]
     pub member_role: Option<String>,
-    /// The Pod Security level that the Team's namespaces enforce in each cluster. Defaults to `baseline`.
+    /// The Pod Security level that the Team's namespaces enforce in each cluster. Defaults to `baseline`, or to
+    /// `restricted` where a namespace already has that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["privileged", "baseline", "restricted"]))]
     pub pod_security: Option<String>,

@@ -98,6 +98,7 @@ async fn reconcile(
     Ok(plan::plan(&plan::View {
         team: team.as_deref(),
         namespaces: &namespaces,
+        subscriptions: &|namespace| shared.cache(&apps::SUBSCRIPTIONS).list_namespace(namespace),
         clusters: &shared.cache(&clusters::MANAGED_CLUSTERS).list(),
         existing: &Vec::from_iter(indexes.iter().flat_map(|it| it.find(&name))),
         admin_namespaces: config.admin_namespaces.as_deref(),

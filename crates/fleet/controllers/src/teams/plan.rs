@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::teams::{self, Bounds};
 use api::{apps, kubernetes, reasons};
 use distribution::status::Causes;
-use distribution::{Action, Plan};
+use distribution::{Action, Next, Plan};
 use jiff::Timestamp;
 use machinery::json::{list, strings};
 use machinery::{ApiResource, conditions, meta, patch};
@@ -23,12 +24,17 @@ pub(super) const HUB_RESOURCES: [ApiResource; 5] = [
     policies::BINDINGS,
 ];
 
+/// How often a namespace that cannot be claimed is checked, since it is not watched without its label.
+const CONFLICT_POLL: Duration = Duration::from_secs(5);
+
 /// The inputs of [`plan`].
 pub(super) struct View<'a> {
     /// `None` if it is deleted.
     pub(super) team: Option<&'a Value>,
     /// Those of its `spec.namespaces` that exist.
     pub(super) namespaces: &'a [Arc<Value>],
+    /// Lists the Subscriptions in a namespace.
+    pub(super) subscriptions: &'a dyn Fn(&str) -> Vec<Arc<Value>>,
     pub(super) clusters: &'a [Arc<Value>],
     /// Its objects of [`HUB_RESOURCES`], and its setup Descriptions.
     pub(super) existing: &'a [Arc<Value>],
@@ -56,7 +62,7 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
         }
         Ok(mut bounds) => {
             for name in strings(&team["spec"]["namespaces"]) {
-                match claim(view, &bounds.team, name) {
+                match claim(view, &bounds, name) {
                     Ok(action) => {
                         plan.actions.extend(action);
                         bounds.namespaces.insert(name.to_owned());
@@ -65,6 +71,9 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
                         problems.push(("NamespaceConflict", format!("namespace {name:?} {problem}")))
                     }
                 }
+            }
+            if !problems.is_empty() {
+                plan.next = Next::RequeueAfter(CONFLICT_POLL);
             }
             let clusters = view.clusters.iter().map(|it| &**it);
             let clusters: Vec<&Value> = clusters
@@ -81,6 +90,11 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
             }
             let (ready, pending) = set_up(view, &setup::description(team, &bounds), &clusters, &mut desired);
             if ready < clusters.len() {
+                let role = team["spec"]["memberRole"]
+                    .as_str()
+                    .filter(|it| !["edit", "view"].contains(it));
+                let hint = role.map(|it| format!("spec.memberRole: a cluster needs the ClusterRole {it:?} and `tombolo join --teams --team-role {it}`"));
+                problems.extend(hint.map(|it| ("ClustersNotSetUp", it)));
                 problems.push(("ClustersNotSetUp", pending.to_text(clusters.len())));
             }
             sync(view, desired, &mut plan);
@@ -104,9 +118,15 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
 }
 
 /// Returns the write that gives a namespace to a Team, if one is needed, or why the Team cannot have it.
-fn claim(view: &View<'_>, team: &str, name: &str) -> Result<Option<Action>, String> {
-    let resource = kubernetes::NAMESPACES;
+fn claim(view: &View<'_>, bounds: &Bounds, name: &str) -> Result<Option<Action>, String> {
+    let (team, resource) = (bounds.team.as_str(), kubernetes::NAMESPACES);
     let mut object = rbac::object(&resource, team, "", name, json!({}));
+    if view
+        .admin_namespaces
+        .is_some_and(|all| all.iter().any(|it| it == name))
+    {
+        return Err("is one of the controllers' --admin-namespaces".to_owned());
+    }
     let Some(current) = view.namespaces.iter().find(|it| meta::name(it) == name) else {
         return Ok(Some(Action::Create { resource, object }));
     };
@@ -115,14 +135,35 @@ fn claim(view: &View<'_>, team: &str, name: &str) -> Result<Option<Action>, Stri
         _ if meta::is_deleting(current) => Err("is being deleted".to_owned()),
         Some(owner) if owner == team => Ok(None),
         Some(owner) => Err(format!(
-            "belongs to Team {owner:?}; remove it there, then run `kubectl label namespace {name} {}-`",
+            "belongs to Team {owner:?}; once that Team is gone or does not list it, run `kubectl label namespace {name} {}-`",
             teams::LABEL
         )),
         None => {
+            check_bindings(view, bounds, name)?;
             meta::set_text(&mut object, "resourceVersion", meta::resource_version(current));
             Ok(Some(Action::patch(&resource, current, object)))
         }
     }
+}
+
+/// Refuses to take over a namespace whose applications would be removed from a cluster, as by a mistyped selector.
+fn check_bindings(view: &View<'_>, bounds: &Bounds, namespace: &str) -> Result<(), String> {
+    for subscription in (view.subscriptions)(namespace) {
+        let bound = BTreeSet::from_iter(apps::bound_namespaces(&subscription));
+        if let Some(cluster) = view
+            .clusters
+            .iter()
+            .find(|it| bound.contains(meta::namespace(it)) && !bounds.selects(it))
+        {
+            return Err(format!(
+                "is frozen, because its Subscription {:?} runs in cluster {:?}, which the Team does not select; select \
+                 that cluster until the Team is ready, or delete the Subscription",
+                meta::name(&subscription),
+                meta::name(cluster)
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Adds a copy of the setup Description for each cluster that supports Teams. Returns how many clusters have applied
@@ -249,6 +290,11 @@ mod tests {
             plan(&View {
                 team: self.team.as_ref(),
                 namespaces: &namespaces,
+                subscriptions: &|_| {
+                    vec![Arc::new(
+                        json!({"status": {"bindingClusters": ["foreign/foreign"]}}),
+                    )]
+                },
                 clusters: &clusters,
                 existing: &existing,
                 admin_namespaces: None,
@@ -311,12 +357,39 @@ mod tests {
     }
 
     #[test]
+    fn a_namespace_is_not_taken_over_while_it_runs_in_other_clusters() {
+        let mut hub = Hub::new();
+        hub.objects.push(Arc::new(
+            json!({"kind": "Namespace", "metadata": {"name": "busy"}}),
+        ));
+        hub.edit("namespaces", json!(["busy"]));
+        let team = hub.team.as_mut().unwrap();
+        assert_eq!(team["status"]["namespaces"], json!([]));
+        team["spec"]["clusterSelector"] = json!({});
+        assert!(matches!(&hub.plan().actions[0], Action::Patch { target, .. } if target.name == "busy"));
+    }
+
+    #[test]
     fn removed_people_are_in_no_object() {
         let objects = Hub::new().edit("members", json!([]));
         assert!(
             objects.contains("support") && !objects.contains("dev\""),
             "{objects}"
         );
+    }
+
+    #[test]
+    fn the_binding_of_an_earlier_member_role_is_pruned() {
+        let names = ["edit", "typo"].map(|role| {
+            let mut hub = Hub::new();
+            hub.edit("memberRole", json!(role));
+            let entries = hub.objects.iter().flat_map(|it| api::entry::entries(it));
+            entries
+                .map(|it| it.feed().name)
+                .find(|it| it.contains("members"))
+                .unwrap()
+        });
+        assert_ne!(names[0], names[1]);
     }
 
     #[test]

@@ -52,6 +52,11 @@ fn objects(spec: &Value, bounds: &Bounds) -> Vec<Value> {
                 level,
             );
         }
+        meta::set_annotation(
+            &mut namespace,
+            teams::DEFAULT_POD_SECURITY,
+            &spec["podSecurity"].is_null().to_string(),
+        );
         let cleanup = binding(
             team,
             name,
@@ -63,7 +68,8 @@ fn objects(spec: &Value, bounds: &Bounds) -> Vec<Value> {
             meta::set_annotation(&mut kept, annotations::KEEP, "true");
             objects.push(kept);
         }
-        objects.push(binding(team, name, "-members", role, &members));
+        // With the role in its name, the old binding is revoked even if the member refuses the new one.
+        objects.push(binding(team, name, &format!("-members:{role}"), role, &members));
         objects.push(binding(team, name, "-viewers", "view", &viewers));
     }
     objects

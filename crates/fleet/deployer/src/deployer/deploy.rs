@@ -17,7 +17,7 @@ use crate::drift::Record;
 use crate::order::Stage;
 use crate::outcome::{self, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, DesiredEntry, ObjectId};
-use crate::{fields, finished};
+use crate::{fields, finished, team};
 
 /// The number of a Description's objects that are applied concurrently.
 const CONCURRENCY: usize = 8;
@@ -46,7 +46,7 @@ impl Deployer {
         }
         let (entries, mut problems) = plan::entries(description);
         let desired_ids = plan::ids(&entries);
-        let desired_objects = self.resolve_entries(key, entries, &mut problems).await;
+        let desired_objects = self.resolve_entries(key, entries, &mut problems).await?;
         for problem in &problems {
             self.warn(description, reasons::FAILED_MARSHALING_RESOURCE, problem);
         }
@@ -131,12 +131,15 @@ impl Deployer {
         key: &ObjectKey,
         entries: Vec<DesiredEntry>,
         problems: &mut Vec<Problem>,
-    ) -> Vec<Desired> {
+    ) -> Result<Vec<Desired>, kubeio::Error> {
         let mut desired_objects = Vec::new();
         for DesiredEntry { id, entry } in entries {
             match self.config.contents.object(key, entry).await {
-                Ok(object) => match fields::malformed_ignore(&object) {
-                    None => desired_objects.push(Desired::new(object, key)),
+                Ok(mut object) => match fields::malformed_ignore(&object) {
+                    None => {
+                        team::keep_pod_security(&self.config.member, &mut object).await?;
+                        desired_objects.push(Desired::new(object, key));
+                    }
                     Some(pointer) => {
                         let annotation = annotations::IGNORE_FIELDS;
                         let message = format!(
@@ -148,7 +151,7 @@ impl Deployer {
                 Err(error) => problems.push(Problem::Unavailable { id, cause: error }),
             }
         }
-        desired_objects
+        Ok(desired_objects)
     }
 
     /// Lists new objects in the status before they are first applied, so that they can be found after any failure.

@@ -47,6 +47,7 @@ struct Hub {
     base: Value,
     descriptions: Vec<Value>,
     releases: Vec<Value>,
+    tenancy: teams::Tenancy,
 }
 
 impl Hub {
@@ -61,6 +62,7 @@ impl Hub {
                 &deleting(),
             )],
             releases: Vec::new(),
+            tenancy: teams::Tenancy::default(),
         }
     }
 
@@ -68,7 +70,7 @@ impl Hub {
         let chart =
             json!({"metadata": {"namespace": "default", "name": "db"}, "spec": {"targetNamespace": "shop"}});
         let cluster = Cluster::from_value(&self.cluster).unwrap();
-        let demand = Snapshot::new(&self.subscriptions, &[chart], api::teams::Tenancy::default())
+        let demand = Snapshot::new(&self.subscriptions, &[chart], self.tenancy.clone())
             .demand(&cluster, std::slice::from_ref(&self.base));
         serde_json::from_value(json!(demand)).unwrap()
     }
@@ -97,6 +99,36 @@ impl Hub {
 
     fn decide(&self, live: &Value) -> &'static str {
         self.decide_for(OWNER, live)
+    }
+}
+
+/// The member's namespaces have no Team's label if the application is older than its Team.
+#[test]
+fn a_team_that_excludes_the_member_deletes_no_data_there() {
+    let retention = json!({"spec": {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}});
+    let data = [
+        pvc(),
+        created("Namespace", "", "shop"),
+        merged(created("StatefulSet", "shop", "db"), &retention),
+    ];
+    for (env, has_base, expected) in [
+        ("x", true, "release"),
+        ("x", false, "release"),
+        ("b", true, "delete"),
+    ] {
+        let mut hub = Hub::new(&[subscription("a", "b", &deleting())]);
+        let team = json!({"metadata": {"name": "t"}, "spec": {"namespaces": ["default"], "clusterSelector": {"matchLabels": {"env": env}}}});
+        let namespace = json!({"metadata": {"name": "default", "labels": {teams::LABEL: "t"}}});
+        hub.tenancy = teams::Tenancy::new(&[Arc::new(team)], &[Arc::new(namespace)]);
+        if !has_base {
+            hub.base = Value::Null;
+        }
+        assert_eq!(
+            data.each_ref().map(|it| hub.decide(it)),
+            [expected; 3],
+            "{env} {has_base}"
+        );
+        assert_eq!(hub.decide(&created("Secret", "shop", "db")), "delete");
     }
 }
 
