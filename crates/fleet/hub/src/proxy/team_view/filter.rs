@@ -211,6 +211,7 @@ mod tests {
         let mut object = match &*resource.kind {
             "Manifest" => json!({"template": {"kind": "Secret", "data": {"p": "hunter2"}}}),
             "Description" => json!({"spec": {"raw": ["hunter2"], "chartRaw": ["hunter2"]}}),
+            "Override" => json!({"spec": {"patch": ["hunter2"], "values": {"p": "hunter2"}}}),
             "HelmRelease" => {
                 json!({"spec": {"targetNamespace": "a", "overrides": "hunter2"}, "status": {"notes": "hunter2"}})
             }
