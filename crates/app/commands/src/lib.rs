@@ -4,6 +4,7 @@
 
 mod applied;
 mod apply;
+mod chart;
 mod clusters;
 mod confirm;
 mod dangling;
@@ -45,6 +46,7 @@ mod three_way;
 mod version;
 
 pub use apply::{ApplyOptions, Prune, Tracking, WriteOptions, apply, create};
+pub use chart::ChartOptions;
 pub use clusters::{ClusterListOptions, clusters, label_clusters, tunnels};
 pub use confirm::Confirm;
 pub use delete::{Cascade, DeleteFlags, DryRunMode, delete};
@@ -71,7 +73,7 @@ pub use metadata::{ExistingValues, MetadataChanges, MetadataField, edit_metadata
 pub use node_kubeconfig::node_kubeconfig;
 pub use objects::{Source, read};
 pub use output::Format;
-pub use plan::{Intent, PlanOptions, changed_fields, plan};
+pub use plan::{Intent, PlanOptions, changed_fields, plan, render};
 pub use resolve::{SelectBy, Selection, Target};
 pub use rollout::{Follow, RolloutOperation, rollout_action, rollout_history, rollout_status};
 pub use scale::scale;

@@ -50,6 +50,15 @@ pub(crate) fn generate(kubectl: &str, args: &KubectlArgs) -> Result<Vec<u8>, Err
         .args(flags)
         .arg("--output=json")
         .args(container);
+    stdout(kubectl, &mut command)
+}
+
+/// Builds the kustomization in `dir`.
+pub(crate) fn kustomize(kubectl: &str, dir: &std::path::Path) -> Result<Vec<u8>, Error> {
+    stdout(kubectl, Command::new(kubectl).args(["kustomize", "--"]).arg(dir))
+}
+
+fn stdout(kubectl: &str, command: &mut Command) -> Result<Vec<u8>, Error> {
     let output = command.output().map_err(|source| spawn_error(kubectl, &source))?;
     if output.status.success() {
         return Ok(output.stdout);

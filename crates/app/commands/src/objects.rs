@@ -22,6 +22,10 @@ pub enum Source {
         kubectl: String,
         args: KubectlArgs,
     },
+    /// The output of `kubectl kustomize` (`-k`).
+    Kustomization { kubectl: String, dir: PathBuf },
+    /// Objects that were built from flags.
+    Objects(Vec<Value>),
 }
 
 impl From<&str> for Source {
@@ -72,6 +76,11 @@ fn read_with(sources: &[Source], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Erro
                 let bytes = crate::member::generate(kubectl, args)?;
                 objects.extend(parse("kubectl's output", &bytes, warn)?);
             }
+            Source::Kustomization { kubectl, dir } => {
+                let bytes = crate::member::kustomize(kubectl, dir)?;
+                objects.extend(parse(&dir.display().to_string(), &bytes, warn)?);
+            }
+            Source::Objects(built) => objects.extend_from_slice(built),
             Source::Stdin => {
                 let (name, mut bytes) = ("standard input", Vec::new());
                 let read = std::io::stdin().read_to_end(&mut bytes);
@@ -133,8 +142,7 @@ pub(crate) fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec
             let api_version = object["apiVersion"].as_str();
             if api_version.map_or(is_kustomization, |it| it.starts_with("kustomize.config.k8s.io/")) {
                 return Err(failed(
-                    "this is a kustomization; pipe `kubectl kustomize DIR` into `-f -`, or use `kubectl apply -k DIR` \
-                     with `tombolo kubeconfig --templates`"
+                    "this is a kustomization; use `tombolo apply -k DIR`, or pipe `kubectl kustomize DIR` into `-f -`"
                         .into(),
                 ));
             }

@@ -159,6 +159,7 @@ fn on_write_error(command: &ClientCommand) -> OnWriteError {
         | ClientCommand::Version(_)
         | ClientCommand::Completion(_)
         | ClientCommand::Explain(_)
+        | ClientCommand::Render(_)
         | ClientCommand::Kubeconfig(_)
         | ClientCommand::Install(_)
         | ClientCommand::Find(_)
@@ -210,10 +211,12 @@ fn warn(text: &str) {
 async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     match command {
         ClientCommand::Apply(args) => {
-            let (hub, sources) = files(&args.files).await?;
+            let (mut hub, mut sources) = files(&args.files).await?;
             let mut options = args.options(&sources);
             hub.qualify(options.subscribe.as_mut().map(|it| &mut it.name))
                 .await?;
+            let subscription = options.subscribe.as_ref().map(|it| &it.name);
+            sources.extend(args.source.sources(&mut hub, subscription).await?);
             commands::apply(&hub, &sources, &options, out).await?;
         }
         ClientCommand::Create(args) => create(args, out).await?,
@@ -256,6 +259,10 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
             .map_err(commands::Error::from)?,
         ClientCommand::Explain(args) => explain(args, out).await?,
         ClientCommand::Plan(args) => plan(args, out).await?,
+        ClientCommand::Render(args) => {
+            let hub = hub_in(&args.hub, &args.namespace).await?;
+            commands::render(&hub, &args.name, &args.cluster, out).await?;
+        }
         ClientCommand::Rollout(args) => rollout(args, out).await?,
         ClientCommand::Kubeconfig(args) => products::kubeconfig(args, out).await?,
         ClientCommand::Find(args) => products::find(args, out).await?,
@@ -420,16 +427,19 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
     } else {
         Intent::Apply
     };
-    let hub = hub_in(&args.hub, &args.namespace)
+    let mut hub = hub_in(&args.hub, &args.namespace)
         .await
         .map_err(Failure::with_code_2)?
         .with_validation((&args.validate).into());
-    let sources = args.tree.sources(&args.filename);
-    diff_exit_code(
+    let plan = async {
         hub.qualify(options.subscribe.as_mut().map(|it| &mut it.name))
-            .await,
-    )?;
-    diff_exit_code(commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await)
+            .await?;
+        let mut sources = args.tree.sources(&args.filename);
+        let subscription = options.subscribe.as_ref().map(|it| &it.name);
+        sources.extend(args.source.sources(&mut hub, subscription).await?);
+        commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await
+    };
+    diff_exit_code(plan.await)
 }
 
 /// Maps a result to the exit codes of `kubectl diff`: 1 for differences, and above 1 for a failure.

@@ -76,6 +76,11 @@ fn each_cluster_gets_its_own_value() {
     up.ours(&["clusters", "label", "member-2", "region=us"]);
     has("member-2", r#"{"debug":"on","host":"member-2.us.example.com"}"#);
 
+    contains(
+        &run("render app --cluster member-2", ""),
+        &["kind: ConfigMap", "host: member-2.us.example.com"],
+    );
+
     // A merge patch of the Override would drop this null.
     let edited = application(&format!("{HOST}, debug: null"));
     contains(&run("plan", &edited), &["data.debug"]);
@@ -87,10 +92,87 @@ fn each_cluster_gets_its_own_value() {
 
     up.ours(&["clusters", "label", "member-1", "region-"]);
     lacks_region("member-1");
+    contains(
+        &run("render app --cluster member-1", ""),
+        &["member-1.eu", "the latest edit is not rendered"],
+    );
     has("member-1", first);
     contains(
         &run("apply", SETTINGS),
         &["Override default/host is not in the files"],
     );
     has("member-1", r#"{"debug":"on"}"#);
+}
+
+#[test]
+fn applies_a_chart_and_a_kustomization() {
+    let Some(bench) = Bench::find("applies_a_chart_and_a_kustomization") else {
+        return;
+    };
+    let charts = e2e::helm::Charts::start(&bench, "helm3");
+    charts.publish("web", "1.0.0", None);
+    charts.publish("web", "1.1.0", None);
+    let up = Up::start(
+        &bench,
+        &["--members", "1", "--without", "search,pools", &charts.flag()],
+    );
+    let write = |name: &str, text: &str| std::fs::write(up.folder.path().join(name), text).unwrap();
+    let run = |line: &str| {
+        let mut command = e2e::tombolo(&bench, &Vec::from_iter(line.split(' ')));
+        command
+            .env("TOMBOLO_KUBECTL", bench.realkube.join("bin/kubectl"))
+            .current_dir(up.folder.path());
+        let output = command.arg("--data-dir").arg(up.data()).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let rendered = |name: &str, expected: &str| {
+        wait_for(expected, LIMIT, || {
+            let text = run(&format!("render {name} --cluster member-1"));
+            if text.contains(expected) {
+                Ok(text)
+            } else {
+                Err(text)
+            }
+        })
+    };
+
+    write("a.yaml", "\u{feff}greeting: first\r\nreplicas: 2\r\n");
+    write("b.yaml", "greeting: last");
+    write("empty.yaml", "# nothing\n");
+    write("list.yaml", "- a\n");
+    let chart = format!("--chart {}/web --subscription web --to-all --version", charts.url);
+    contains(
+        &run(&format!("apply {chart} 1.0.0 --values list.yaml")),
+        &["list.yaml: values must be a map"],
+    );
+    let applied = run(&format!(
+        "apply {chart} 1.0.0 -n shop --values a.yaml --values b.yaml --values empty.yaml"
+    ));
+    contains(&applied, &["web created"]);
+    let member = up.member("member-1");
+    let greeting = wait_for("the release", LIMIT, || {
+        member.try_run("-n shop get configmap web -o jsonpath={.data.greeting}")
+    });
+    assert_eq!(greeting, "last");
+    contains(&run(&format!("apply {chart} 1.1.0")), &["pass -n shop"]);
+    contains(&run(&format!("plan {chart} 1.1.0 -n shop")), &["spec.version"]);
+    run(&format!("apply {chart} 1.1.0 -n shop"));
+    contains(&rendered("web", "1.1.0"), &["greeting: last", "replicas: 2"]);
+    contains(
+        &run(&format!("apply {chart} 1.0.0 -n shop --values empty.yaml")),
+        &["configured"],
+    );
+    assert!(!rendered("web", "1.0.0").contains("greeting"));
+
+    write("large", &"0123456789\n".repeat(10_000));
+    write(
+        "kustomization.yaml",
+        "secretGenerator: [{name: s, literals: [password=x]}]\nconfigMapGenerator: [{name: c, files: [large]}]\n",
+    );
+    contains(
+        &run("apply -k . --subscription files --to-all"),
+        &["files created"],
+    );
+    let text = rendered("files", "0123456789");
+    assert!(text.contains("(masked)") && !text.contains("password"));
 }

@@ -100,7 +100,7 @@ type Objects = BTreeMap<(String, Feed), Content>;
 
 /// What is known of an object.
 #[derive(Debug, Clone, PartialEq)]
-enum Content {
+pub(super) enum Content {
     /// The complete object.
     Full(Value),
     /// The object's identity and the digest of its JSON.
@@ -110,7 +110,7 @@ enum Content {
 }
 
 impl Content {
-    fn feed(&self) -> Feed {
+    pub(super) fn feed(&self) -> Feed {
         match self {
             Self::Full(object) => Feed::from_object(object),
             Self::Digest(reference) => reference.object.clone(),
@@ -119,7 +119,7 @@ impl Content {
     }
 
     /// Returns `None` for an encrypted object, which only its recipient can read.
-    fn digest(&self) -> Option<Digest> {
+    pub(super) fn digest(&self) -> Option<Digest> {
         match self {
             Self::Full(object) => Some(Digest::from_bytes(object.to_string().as_bytes())),
             Self::Digest(reference) => Some(reference.digest.clone()),
@@ -305,7 +305,7 @@ fn by_namespace(descriptions: &[Arc<Value>]) -> Result<BTreeMap<String, Objects>
 }
 
 /// Decodes the objects of a Description. A chart gets its values in the field `values`.
-fn decode(description: &Value) -> Result<Vec<Content>, Error> {
+pub(super) fn decode(description: &Value) -> Result<Vec<Content>, Error> {
     let list = |field: &str| -> Result<Vec<Value>, Error> {
         let texts = description["spec"][field].as_array().into_iter().flatten();
         texts

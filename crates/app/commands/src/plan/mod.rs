@@ -6,9 +6,11 @@
 mod compare;
 mod dry_run;
 pub(crate) mod fields;
+mod render;
 mod report;
 
 pub use self::fields::changed_fields;
+pub use self::render::render;
 
 use std::io::Write;
 use std::sync::Arc;

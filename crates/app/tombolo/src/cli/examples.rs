@@ -87,6 +87,7 @@ tombolo clusters remove edge-7 --keep-objects"),
     ("clusters uncordon", "tombolo clusters uncordon edge-7"),
     ("explain", "# Show why a Subscription is, or is not, scheduled to each cluster
 tombolo explain web"),
+    ("render", "tombolo render web --cluster edge-7"),
     ("plan", "# Preview `tombolo apply` with the same arguments
 tombolo plan -f app.yaml --subscription web --to env=prod
 # Preview the deletion of an override

@@ -8,7 +8,7 @@ use commands::{ClusterSelector, Format, HubLocation, HubUrl, Namespaces, SelectB
 use kubeio::ConfigOverrides;
 
 use super::SummaryArgs;
-use super::write::{PrintArgs, RecursiveArgs, ValidateArgs};
+use super::write::{PrintArgs, RecursiveArgs, SourceArgs, ValidateArgs};
 
 /// The flags that select the hub.
 #[derive(Debug, Args)]
@@ -271,6 +271,19 @@ pub(crate) struct ExplainArgs {
     pub(crate) hub: HubArgs,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct RenderArgs {
+    /// The Subscription: NAME, NAMESPACE/NAME or subscription/NAME.
+    pub(crate) name: String,
+    /// The member cluster: its name, NAMESPACE/NAME or id.
+    #[arg(long)]
+    pub(crate) cluster: String,
+    #[command(flatten)]
+    pub(crate) namespace: NamespaceArgs,
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+}
+
 /// The action of the `rollout` command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RolloutAction {
@@ -315,6 +328,7 @@ pub(crate) struct RolloutArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_args = SourceArgs::relax_filename)]
 pub(crate) struct PlanArgs {
     /// A file, a directory, or - for standard input; may be repeated. It holds the changed templates, Subscriptions,
     /// Globalizations, Localizations or HelmCharts.
@@ -322,6 +336,8 @@ pub(crate) struct PlanArgs {
     pub(crate) filename: Vec<String>,
     #[command(flatten)]
     pub(crate) tree: RecursiveArgs,
+    #[command(flatten)]
+    pub(crate) source: SourceArgs,
     /// Preview deleting the objects instead of applying them.
     #[arg(long)]
     pub(crate) delete: bool,

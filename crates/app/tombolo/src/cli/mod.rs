@@ -158,6 +158,8 @@ pub(crate) enum ClientCommand {
     ///
     /// Nothing is written. Exit code: 0 if nothing would change, 1 if something would, 2 on failure.
     Plan(PlanArgs),
+    /// Print the objects that a Subscription delivers to one cluster, with overrides applied.
+    Render(fleet::RenderArgs),
     /// Roll back a Subscription, or follow, pause, resume and retry its Rollout.
     Rollout(RolloutArgs),
     /// Print a kubeconfig for a member cluster, for templates (--templates), for search (--search) or for a node (--node).

@@ -1,11 +1,12 @@
 //! The flags of `apply`, `create`, `delete` and the other commands that write objects.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Parser, ValueEnum};
 use commands::{
-    ApplyOptions, Cascade, ClusterSelector, Confirm, DryRunMode, Format, Prune, Source, SubscriptionArgs,
-    SubscriptionName, WriteOptions,
+    ApplyOptions, Cascade, ChartOptions, ClusterSelector, Confirm, DryRunMode, Format, Prune, Source,
+    SubscriptionArgs, SubscriptionName, WriteOptions,
 };
 use jiff::SignedDuration;
 use kubeio::FieldValidation;
@@ -91,7 +92,12 @@ impl RecursiveArgs {
     pub(crate) fn sources(&self, names: &[String]) -> Vec<Source> {
         let source = |name: &String| match Source::from(name.as_str()) {
             Source::Path(path) if self.recursive => Source::Tree(path),
-            other @ (Source::Path(_) | Source::Tree(_) | Source::Stdin | Source::Generated { .. }) => other,
+            other @ (Source::Path(_)
+            | Source::Tree(_)
+            | Source::Stdin
+            | Source::Generated { .. }
+            | Source::Kustomization { .. }
+            | Source::Objects(_)) => other,
         };
         names.iter().map(source).collect()
     }
@@ -144,9 +150,63 @@ impl From<CascadeArg> for Cascade {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct SourceArgs {
+    /// A directory with a kustomization, which kubectl builds.
+    #[arg(short, long, value_name = "DIR")]
+    kustomize: Option<PathBuf>,
+    /// A Helm chart, such as `oci://example.com/charts/web`. Its release is named after the Subscription.
+    #[arg(long, value_name = "REPOSITORY/NAME", requires_all = ["subscription", "chart_version"])]
+    chart: Option<String>,
+    /// The chart's version.
+    #[arg(long = "version", value_name = "VERSION", requires = "chart")]
+    chart_version: Option<String>,
+    /// A values file for the chart. Can be repeated; the last one wins [default: the current values].
+    #[arg(long, value_name = "FILE", requires = "chart")]
+    values: Vec<PathBuf>,
+    #[command(flatten)]
+    kubectl: KubectlArgs,
+}
+
+impl SourceArgs {
+    /// Returns the sources besides those of `-f`.
+    pub(crate) async fn sources(
+        self,
+        hub: &mut commands::Hub,
+        subscription: Option<&SubscriptionName>,
+    ) -> Result<Vec<Source>, commands::Error> {
+        let kubectl = self.kubectl.kubectl;
+        let mut sources = Vec::from_iter(self.kustomize.map(|dir| Source::Kustomization { kubectl, dir }));
+        if let (Some(reference), Some(version), Some(subscription)) =
+            (self.chart, self.chart_version, subscription)
+        {
+            let chart = ChartOptions {
+                reference,
+                version,
+                values: self.values,
+            };
+            sources.push(chart.source(hub, subscription).await?);
+        }
+        Ok(sources)
+    }
+
+    /// Makes `-f` optional if another source is given.
+    pub(crate) fn relax_filename(arg: clap::Arg) -> clap::Arg {
+        if arg.get_id() == "filename" {
+            arg.required(false)
+                .required_unless_present_any(["kustomize", "chart"])
+        } else {
+            arg
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(mut_args = SourceArgs::relax_filename)]
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
     pub(crate) files: FileArgs,
+    #[command(flatten)]
+    pub(crate) source: SourceArgs,
     /// Also create or update this Subscription, with a feed for every template in the files. Its other fields are
     /// kept. Its namespace defaults to the current one if that is a Team's, and otherwise to `default`.
     #[arg(long, value_name = "[NAMESPACE/]NAME", conflicts_with = "selector")]

@@ -142,7 +142,7 @@ pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Valu
 }
 
 /// Merges as Helm merges several values files. A null stays, so that it also removes the chart's default.
-fn merge_values(merged: &mut Value, values: Value) {
+pub fn merge_values(merged: &mut Value, values: Value) {
     match (merged, values) {
         (Value::Object(merged), Value::Object(values)) => {
             for (key, value) in values {

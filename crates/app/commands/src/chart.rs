@@ -1,0 +1,125 @@
+//! Builds the HelmChart and the Override of `apply --chart`.
+
+use std::path::PathBuf;
+
+use api::apps::HELM_CHARTS;
+use api::overrides::OVERRIDES;
+use distribution::overrides::scoped::merge_values;
+use machinery::ApiResource;
+use serde_json::{Value, json};
+
+use crate::objects::read_error;
+use crate::resolve::ObjectRef;
+use crate::scope::{Namespaces, Scope};
+use crate::{Error, Hub, Source, SubscriptionName, applied, text};
+
+/// A chart that is named on the command line.
+#[derive(Debug, Clone)]
+pub struct ChartOptions {
+    /// The repository's URL, followed by `/` and the chart's name.
+    pub reference: String,
+    pub version: String,
+    /// Values files, of which a later one wins. Without any, the values stay, as with `helm upgrade`.
+    pub values: Vec<PathBuf>,
+}
+
+impl ChartOptions {
+    /// Returns the objects, which have the Subscription's name and namespace. The release goes to the command's namespace.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] for an invalid reference or file, and if an existing release would move.
+    pub async fn source(&self, hub: &mut Hub, subscription: &SubscriptionName) -> Result<Source, Error> {
+        let (repo, chart) = split_reference(&self.reference).ok_or_else(|| {
+            Error::Usage("--chart: expected a repository's URL and a name, such as https://charts.example.com/web or oci://example.com/charts/web".to_owned())
+        })?;
+        let target = hub
+            .scope
+            .list_namespace(&HELM_CHARTS)
+            .unwrap_or("default")
+            .to_owned();
+        // `--namespace` becomes a default, because it would reject these objects if the Subscription is elsewhere.
+        hub.scope = Scope::new(Namespaces::FromContext, target.clone());
+        let live = async |resource| {
+            applied::read(
+                hub,
+                &ObjectRef {
+                    resource,
+                    ..subscription.object_ref()
+                },
+            )
+            .await
+        };
+        let object = |resource: ApiResource, spec: Value| {
+            let metadata = json!({"namespace": subscription.namespace, "name": subscription.name});
+            json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": metadata, "spec": spec})
+        };
+
+        if let Some(current) = live(HELM_CHARTS).await?.unwrap_or_default()["spec"]["targetNamespace"]
+            .as_str()
+            .filter(|it| *it != target)
+        {
+            return Err(Error::Usage(format!(
+                "HelmChart {subscription} is installed in namespace {current:?}, and moving it to {target:?} would uninstall it; pass -n {current}"
+            )));
+        }
+        let spec = json!({"repo": repo, "chart": chart, "version": self.version, "targetNamespace": target});
+        let overriding = if self.values.is_empty() {
+            live(OVERRIDES).await?.map(|mut it| it["spec"].take())
+        } else {
+            let target = json!({"kind": HELM_CHARTS.kind, "name": subscription.name});
+            Some(
+                json!({"subscription": subscription.name, "target": target, "values": self.read_values(hub)?}),
+            )
+        };
+        let overriding = overriding.map(|spec| object(OVERRIDES, spec));
+        Ok(Source::Objects(
+            overriding
+                .into_iter()
+                .chain([object(HELM_CHARTS, spec)])
+                .collect(),
+        ))
+    }
+
+    fn read_values(&self, hub: &Hub) -> Result<Value, Error> {
+        let mut merged = json!({});
+        for file in &self.values {
+            let (bytes, path) = (std::fs::read(file).map_err(read_error(file))?, file.display());
+            let invalid = |problem: String| Error::Parse {
+                path: path.to_string(),
+                problem,
+            };
+            let documents = text::documents(&bytes, &mut |warning| hub.warn(&format!("{path}: {warning}")));
+            for document in documents.map_err(invalid)?.into_iter().filter(|it| !it.is_null()) {
+                if !document.is_object() {
+                    return Err(invalid(
+                        "values must be a map, such as \"replicas: 2\"".to_owned(),
+                    ));
+                }
+                merge_values(&mut merged, document);
+            }
+        }
+        Ok(merged)
+    }
+}
+
+fn split_reference(reference: &str) -> Option<(&str, &str)> {
+    let (repo, chart) = reference.trim_end_matches('/').rsplit_once('/')?;
+    (repo.contains("://") && !chart.contains([':', '@']) && !chart.ends_with(".tgz")).then_some((repo, chart))
+}
+
+#[test]
+fn a_reference_is_a_repository_and_a_name() {
+    assert_eq!(
+        split_reference("oci://host:5000/a/web/"),
+        Some(("oci://host:5000/a", "web"))
+    );
+    for invalid in [
+        "web",
+        "stable/web",
+        "https://host",
+        "https://host/web-1.0.0.tgz",
+        "oci://host/web:1.0.0",
+    ] {
+        assert_eq!(split_reference(invalid), None, "{invalid}");
+    }
+}
