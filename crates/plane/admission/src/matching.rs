@@ -58,6 +58,11 @@ impl Matcher {
                 .is_none_or(|rules| rules.iter().any(|rule| covers(rule, request)))
     }
 
+    /// Returns whether [`Self::may_match`] is the same for both, for every request.
+    pub fn has_same_rules(&self, other: &Self) -> bool {
+        self.rules == other.rules
+    }
+
     /// The index of the endpoint at which it matches a request, if it does.
     ///
     /// # Errors
@@ -69,6 +74,11 @@ impl Matcher {
         facts: &Facts,
     ) -> Result<Option<usize>, Stop> {
         let request = &attributes.request;
+        // This is cheaper than the rules. Its error counts only if everything else matches.
+        let selects_namespace = self.selects_namespace(request, object, facts);
+        if matches!(selects_namespace, Ok(false)) {
+            return Ok(None);
+        }
         let endpoint = self
             .rules
             .as_ref()
@@ -77,7 +87,7 @@ impl Matcher {
             && self.may_match(request)
             && self.endpoint(&self.excluded, attributes).is_none()
             && (selects(&self.objects, object) || selects(&self.objects, request.old))
-            && self.selects_namespace(request, object, facts)?;
+            && selects_namespace?;
         Ok(endpoint.filter(|_| matches))
     }
 

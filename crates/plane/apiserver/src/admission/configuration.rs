@@ -41,6 +41,35 @@ pub(super) struct Configuration {
     validating: Compiled<Vec<WebhookClient>>,
     policies: Compiled<Policy>,
     bindings: Compiled<Binding>,
+    /// Grouped by their rules, so that hundreds of policies that differ in a selector cost other requests one check.
+    bound: Vec<Vec<BoundPolicy>>,
+}
+
+type BoundPolicy = (Arc<Policy>, Vec<Arc<Binding>>);
+
+fn bind(policies: &Compiled<Policy>, bindings: &Compiled<Binding>) -> Vec<Vec<BoundPolicy>> {
+    let mut by_policy: BTreeMap<&str, Vec<Arc<Binding>>> = BTreeMap::new();
+    for binding in bindings.values() {
+        by_policy
+            .entry(&binding.policy)
+            .or_default()
+            .push(Arc::clone(binding));
+    }
+    let mut groups: Vec<Vec<BoundPolicy>> = Vec::new();
+    for policy in policies.values() {
+        let Some(bindings) = by_policy.remove(policy.name.as_str()) else {
+            continue;
+        };
+        let bound = (Arc::clone(policy), bindings);
+        match groups
+            .iter_mut()
+            .find(|it| it[0].0.matcher.has_same_rules(&policy.matcher))
+        {
+            Some(group) => group.push(bound),
+            None => groups.push(vec![bound]),
+        }
+    }
+    groups
 }
 
 impl Configuration {
@@ -53,29 +82,24 @@ impl Configuration {
     }
 
     /// The policies that are bound and may match a request, each with its bindings.
-    pub(super) fn policies(&self, request: &Request<'_>) -> Vec<(&Policy, Vec<&Binding>)> {
-        let bindings = self.bindings.values().map(Arc::as_ref);
-        let policies = self.policies.values().map(Arc::as_ref);
+    pub(super) fn policies(&self, request: &Request<'_>) -> Vec<&BoundPolicy> {
+        let mut policies = Vec::from_iter(self.groups(request).flatten());
+        policies.sort_by_key(|(policy, _)| &policy.name);
         policies
-            .filter(|policy| !Policy::is_exempt(request) && policy.matcher.may_match(request))
-            .map(|policy| {
-                (
-                    policy,
-                    Vec::from_iter(bindings.clone().filter(|binding| binding.policy == policy.name)),
-                )
-            })
-            .filter(|(_, bindings)| !bindings.is_empty())
-            .collect()
+    }
+
+    fn groups(&self, request: &Request<'_>) -> impl Iterator<Item = &Vec<BoundPolicy>> {
+        self.bound
+            .iter()
+            .filter(move |group| !Policy::is_exempt(request) && group[0].0.matcher.may_match(request))
     }
 
     fn may_match(&self, request: &Request<'_>) -> bool {
         let hooks = self.mutating.values().chain(self.validating.values());
-        let hooks = hooks
-            .flat_map(|hooks| hooks.iter())
-            .map(|hook| &hook.webhook.matcher);
         hooks
-            .chain(self.policies.values().map(|policy| &policy.matcher))
-            .any(|matcher| matcher.may_match(request))
+            .flat_map(|hooks| hooks.iter())
+            .any(|hook| hook.webhook.matcher.may_match(request))
+            || self.groups(request).next().is_some()
     }
 }
 
@@ -130,12 +154,15 @@ impl ConfigurationCache {
                 .map(WebhookClient::new)
                 .collect()
         };
+        let policies = compile(source, POLICIES, &old.policies, Policy::new).await?;
+        let bindings = compile(source, BINDINGS, &old.bindings, Binding::new).await?;
         let new = Arc::new(Configuration {
             writes: Some(writes),
             mutating: compile(source, MUTATING, &old.mutating, hooks).await?,
             validating: compile(source, VALIDATING, &old.validating, hooks).await?,
-            policies: compile(source, POLICIES, &old.policies, Policy::new).await?,
-            bindings: compile(source, BINDINGS, &old.bindings, Binding::new).await?,
+            bound: bind(&policies, &bindings),
+            policies,
+            bindings,
         });
         *self.current.write_locked() = new.clone();
         Ok(new)

@@ -160,6 +160,7 @@ impl<'a, 'c> Dynamic<'a, 'c> {
             let Some(at) = self.match_endpoint(&policy.matcher, object, &mut reviews).await? else {
                 continue;
             };
+            let bindings = Vec::from_iter(bindings.iter().map(AsRef::as_ref));
             let evaluation = self
                 .evaluator
                 .evaluate(|facts| policy.evaluate(&bindings, &self.attributes, &reviews[&at], facts))
