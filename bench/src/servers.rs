@@ -145,6 +145,7 @@ impl Server {
     pub(crate) async fn up(scratch: &Path, up: Up) -> anyhow::Result<Self> {
         let without = match up {
             Up::WithScheduler => "controllers",
+            Up::Fleet => "search,pools",
             Up::WithoutScheduler => "scheduler,controllers",
         };
         let start = Instant::now();
@@ -200,6 +201,8 @@ impl Server {
 pub(crate) enum Up {
     WithScheduler,
     WithoutScheduler,
+    /// The scheduler and the controllers.
+    Fleet,
 }
 
 /// Starts `up` in a folder of its own.

@@ -9,6 +9,7 @@ mod binding;
 mod data;
 mod placing;
 mod table;
+mod teams;
 
 use std::path::{Path, PathBuf};
 
@@ -27,16 +28,26 @@ enum Part {
     Real,
     /// Clusternet's on a Kubernetes hub.
     Clusternet,
+    /// Scheduling and rendering with and without Teams.
+    Teams,
 }
 
 impl Part {
-    const ALL: [Self; 4] = [Self::Placement, Self::Embedded, Self::Real, Self::Clusternet];
+    const ALL: [Self; 5] = [
+        Self::Placement,
+        Self::Embedded,
+        Self::Real,
+        Self::Clusternet,
+        Self::Teams,
+    ];
 
     fn parse(name: &str) -> anyhow::Result<Self> {
         let found = Self::ALL
             .into_iter()
             .find(|part| format!("{part:?}").eq_ignore_ascii_case(name));
-        found.with_context(|| format!("unknown part \"{name}\": placement, embedded, real or clusternet"))
+        found.with_context(|| {
+            format!("unknown part \"{name}\": placement, embedded, real, clusternet or teams")
+        })
     }
 }
 
@@ -56,6 +67,11 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
         match part {
             Part::Placement => placing::run(&mut table)?,
             Part::Embedded => embedded(scratch, &mut table).await.context("the embedded hub")?,
+            Part::Teams => crate::page::write(
+                "fleet teams",
+                "Medians of three runs",
+                &teams::run(scratch).await?,
+            )?,
             Part::Real => {
                 let program = servers::tombolo()?;
                 let arguments = ["scheduler", "--leader-elect=false", "--secure-port=0"].map(str::to_owned);
@@ -92,6 +108,9 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
                 table.add(Figure::PeakMb, Kind::Kubernetes, found.peak_mb);
             }
         }
+    }
+    if names == ["teams"] {
+        return Ok(());
     }
     let table = table.print();
     if names.is_empty() && clusternet.is_some() {
