@@ -2,7 +2,7 @@
 //!
 //! A Team's Subscriptions are applied as its ServiceAccount, so each member's RBAC stands in for the checks on the hub.
 //! That does not hold for a template that an unconfined Subscription delivers. Reads are uncached, as in
-//! [`feeds`](super::feeds).
+//! [`feeds`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
