@@ -69,6 +69,8 @@ pub enum Operand {
     Null,
     /// The [`crate::number`] in a text.
     ToNumber(Box<Operand>),
+    /// The [`crate::sort_text`] of a text.
+    SortText(Box<Operand>),
     /// A text with its ASCII letters in lower case.
     Lower(Box<Operand>),
     /// A text with its ASCII letters in upper case.
@@ -115,6 +117,7 @@ impl Operand {
             | Self::Field(_)
             | Self::Text(_)
             | Self::Null
+            | Self::SortText(_)
             | Self::Lower(_)
             | Self::Upper(_) => Type::Text,
         }

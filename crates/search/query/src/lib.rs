@@ -33,7 +33,7 @@ pub use filter::{Clause, Condition, Filter, Pattern, Test, number, text_of, with
 pub use find::{Attribute, Hop, find_query, needs_cluster_labels};
 pub use history::{Period, duration_micros, remove_noise};
 pub use image::{ImagePattern, Images, images, normalized_image};
-pub use order::Order;
+pub use order::{Order, sort_text};
 pub use page::{Key, Position};
 pub use parameters::Context;
 pub use path::{FieldPath, Step, select};

@@ -48,15 +48,34 @@ pub(crate) fn parse(entries: &[(&str, bool)]) -> Result<Vec<Order>, String> {
             )
         })?;
         // Numbers sort by value and before other text.
-        if matches!(by, Operand::Field(_) | Operand::Column(Column::ResourceVersion)) {
-            order.push(Order {
-                by: Operand::ToNumber(Box::new(by.clone())),
-                descending,
-            });
-        }
-        order.push(Order { by, descending });
+        let keys = if matches!(by, Operand::Field(_) | Operand::Column(Column::ResourceVersion)) {
+            vec![
+                Operand::ToNumber(Box::new(by.clone())),
+                Operand::SortText(Box::new(by)),
+            ]
+        } else if let Operand::ToNumber(text) = &by {
+            vec![by.clone(), Operand::SortText(text.clone())]
+        } else {
+            vec![by]
+        };
+        order.extend(keys.into_iter().map(|by| Order { by, descending }));
     }
     Ok(order)
+}
+
+/// Returns a text as it is, or an integer of 16 to 30 digits in a form that sorts bytewise among those of its sign.
+/// This orders the integers that round to the same 64-bit float.
+pub fn sort_text(text: &str) -> String {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    if !(16..=30).contains(&digits.len()) || !digits.bytes().all(|it| it.is_ascii_digit()) {
+        return text.to_owned();
+    }
+    let padded = format!("{digits:0>30}");
+    if digits == text {
+        padded
+    } else {
+        padded.bytes().map(|it| char::from(b'9' - it + b'0')).collect()
+    }
 }
 
 fn operand(field: &str) -> Option<Operand> {

@@ -86,6 +86,7 @@ impl<'a> Candidate<'a> {
             Operand::Time(micros) => Scalar::Time(*micros),
             Operand::Null => return None,
             Operand::ToNumber(text) => Scalar::Number(query::number(&self.text(text)?)?),
+            Operand::SortText(text) => Scalar::Text(query::sort_text(&self.text(text)?)),
             Operand::Lower(text) => Scalar::Text(self.text(text)?.to_ascii_lowercase()),
             Operand::Upper(text) => Scalar::Text(self.text(text)?.to_ascii_uppercase()),
             Operand::Length(text) => Scalar::Number(self.text(text)?.chars().count() as f64),
@@ -128,9 +129,11 @@ pub(super) fn reads_object(operand: &Operand) -> bool {
         Operand::Column(column) => *column == Column::Object,
         Operand::Field(_) => true,
         Operand::Text(_) | Operand::Number(_) | Operand::Time(_) | Operand::Null => false,
-        Operand::ToNumber(it) | Operand::Lower(it) | Operand::Upper(it) | Operand::Length(it) => {
-            reads_object(it)
-        }
+        Operand::ToNumber(it)
+        | Operand::SortText(it)
+        | Operand::Lower(it)
+        | Operand::Upper(it)
+        | Operand::Length(it) => reads_object(it),
         Operand::Coalesce(all) => all.iter().any(reads_object),
     }
 }

@@ -56,6 +56,19 @@ impl Builder<'_> {
                 let text = self.operand(text);
                 self.number(&text)
             }
+            Operand::SortText(text) => {
+                let text = self.operand(text);
+                match self.dialect {
+                    Dialect::Sqlite => self.callback(Callback::SortText, &text),
+                    // `OFFSET 0` keeps the planner from evaluating the text once for each use.
+                    Dialect::Postgres => format!(
+                        "((SELECT CASE WHEN t ~ '^[0-9]{{16,30}}$' THEN lpad(t, 30, '0') WHEN t ~ '^-[0-9]{{16,30}}$' \
+                         THEN translate(lpad(substr(t, 2), 30, '0'), '0123456789', '9876543210') ELSE t END \
+                         FROM (SELECT {text} AS t OFFSET 0) AS operand){bytewise})"
+                    ),
+                    Dialect::Mysql => unreachable!("{IN_RUST}"),
+                }
+            }
             Operand::Lower(text) => format!("lower({})", self.operand(text)),
             Operand::Upper(text) => format!("upper({})", self.operand(text)),
             Operand::Length(text) => format!("length({})", self.operand(text)),

@@ -108,6 +108,8 @@ pub(crate) enum Callback {
     FieldValues(Vec<Hop>),
     /// The number in a text.
     Number,
+    /// [`query::sort_text`] of a text.
+    SortText,
     /// Whether a cluster, a type and a namespace are granted.
     Granted(Grants),
 }

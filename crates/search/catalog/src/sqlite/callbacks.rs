@@ -45,6 +45,7 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
             .and_then(|(value, rest)| field_text(rest, &value))
             .into(),
         Callback::FieldValues(hops) => field_values(argument.as_str()?, hops).into(),
+        Callback::SortText => text()?.map(query::sort_text).into(),
         Callback::Number => text()?.and_then(query::number).into(),
         Callback::Granted(grants) => is_granted(
             grants,

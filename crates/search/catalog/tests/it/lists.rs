@@ -265,6 +265,39 @@ pub(crate) async fn orders(catalog: &dyn Catalog) {
         )],
     )
     .await;
+
+    // Neighbours round to the same float, and the names are in the opposite order.
+    let large = 10_i64.pow(17);
+    let sizes = [
+        i64::MIN,
+        i64::MIN + 1,
+        -large - 1,
+        -large,
+        1 - large,
+        7,
+        large - 1,
+        large,
+        i64::MAX - 1,
+        i64::MAX,
+    ];
+    let objects = sizes
+        .iter()
+        .rev()
+        .zip('a'..)
+        .map(|(size, name)| put(&object("ns", &name.to_string(), json!({"spec": {"size": size}}))));
+    catalog.write(batch("large", "pods", objects)).await.unwrap();
+    let cases = [
+        ("clusters=large&orderby=spec.size", "j i h g f e d c b a"),
+        (
+            "clusters=large&orderby=spec.size desc,name desc",
+            "a b c d e f g h i j",
+        ),
+        (
+            "clusters=large&orderby=(object->'spec'->>'size')::int",
+            "j i h g f e d c b a",
+        ),
+    ];
+    check(catalog, pods, &cases).await;
 }
 
 pub(crate) async fn searches_owners(catalog: &dyn Catalog) {
