@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::install::{HubClusterOptions, roles};
+use api::install::{HubClusterOptions, admission, roles};
 use api::kubernetes as k8s;
 use api::names;
 use apiserver::controllers::DISK_FULL_RETRY;
@@ -25,6 +25,8 @@ fn manifest_resources() -> BTreeMap<&'static str, ApiResource> {
         ("ClusterRole", k8s::CLUSTER_ROLES),
         ("ClusterRoleBinding", k8s::CLUSTER_ROLE_BINDINGS),
         ("Role", k8s::ROLES),
+        ("ValidatingAdmissionPolicy", admission::POLICIES),
+        ("ValidatingAdmissionPolicyBinding", admission::BINDINGS),
         ("RoleBinding", k8s::ROLE_BINDINGS),
         ("CustomResourceDefinition", k8s::CUSTOM_RESOURCE_DEFINITIONS),
     ]
@@ -35,6 +37,7 @@ fn manifest_resources() -> BTreeMap<&'static str, ApiResource> {
 pub(crate) fn manifests() -> Vec<Value> {
     let mut objects = api::crds();
     objects.extend(roles(&HubClusterOptions::default()));
+    objects.extend(admission::policies());
     objects
 }
 

@@ -300,10 +300,15 @@ impl BuiltinControllers {
     }
 }
 
-/// Enforces the members' [`limits`]. A member may change only those labels of its ManagedCluster that have these
-/// prefixes.
-pub(crate) fn member_guard(label_prefixes: Vec<String>) -> apiserver::Guard {
-    Arc::new(move |user, kind, old, new| limits::denial(&label_prefixes, user, kind, old, new))
+/// Enforces the members' [`limits`], and stands in for the hub's webhook. A member may change only those labels of its
+/// ManagedCluster that have these prefixes.
+pub(crate) fn write_guard(label_prefixes: Vec<String>) -> apiserver::Guard {
+    Arc::new(move |user, kind, old, new| {
+        let denial = limits::denial(&label_prefixes, user, kind, old, new).filter(|_| !old.is_null());
+        denial
+            .map(str::to_owned)
+            .or_else(|| hub::validate(old, new).err())
+    })
 }
 
 /// Starts an API server over a store, with this control plane's keys.
@@ -335,7 +340,7 @@ pub(crate) async fn start_api_server(
         authenticator: Some(Arc::new(authenticator)),
         pods,
         describe: Some(api::descriptions::describe),
-        guard: Some(member_guard(settings.member_label_prefixes.clone())),
+        guard: Some(write_guard(settings.member_label_prefixes.clone())),
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(authorizer))
     };
     Ok(ApiServer::start(config).await?)

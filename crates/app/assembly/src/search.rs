@@ -264,6 +264,7 @@ pub async fn serve_search(
         service: NAME.to_owned(),
         secret: format!("{NAME}-serving"),
         labels: json!({"app": NAME}),
+        webhook: None,
         api_services: Vec::from_iter(has_api.then(|| API_SERVICE.to_owned())),
         names: Vec::new(),
     };

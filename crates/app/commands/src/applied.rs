@@ -13,7 +13,7 @@ use machinery::meta::namespaced_name;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind};
+use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW, for_object};
 use crate::{Error, Hub, SubscriptionName};
 
 /// The maximum size of the list: half of the limit on an object's annotations.
@@ -168,7 +168,14 @@ fn to_ref(resource: ApiResource, feed: &Feed) -> ObjectRef {
 
 /// Returns the resource and name under which the hub stores an object.
 pub(crate) fn locate(discovery: &ApiDiscovery, feed: &Feed) -> Result<ObjectRef, Error> {
-    Ok(to_ref(by_kind(discovery, &meta::gvk(&feed.to_value()))?, feed))
+    Ok(to_ref(
+        for_object(
+            discovery,
+            &meta::gvk(&feed.to_value()),
+            !feed.namespace.is_empty(),
+        )?,
+        feed,
+    ))
 }
 
 pub(crate) async fn read(hub: &Hub, object: &ObjectRef) -> Result<Option<Value>, Error> {

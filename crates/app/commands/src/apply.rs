@@ -8,7 +8,7 @@ use api::apps::SUBSCRIPTIONS;
 use api::change_set;
 use api::feed::Feed;
 use api::overrides::OVERRIDES;
-use distribution::overrides::scoped;
+
 use kubeio::{Client, Patch};
 use machinery::meta;
 use machinery::meta::namespaced_name;
@@ -213,6 +213,9 @@ impl ApplyPlan {
             is_application: options.subscribe.is_some(),
         };
         let named = plan.subscription.as_ref().map(|it| &it.object);
+        let written = Vec::from_iter(plan.steps.iter().map(|it| &it.dry_run_result.object).chain(named));
+        failures.record(dangling::check_dependencies(hub, &written, &after))?;
+        dangling::warn_of_values_sources(hub, &written).await;
         for step in &plan.steps {
             failures.record(dangling::check_target(
                 hub,
@@ -573,13 +576,14 @@ pub(crate) fn comparable_content(object: &Value) -> Value {
     object
 }
 
-/// Validates what the hub cannot: selectors, Overrides, and an object whose CRD is only dry-run in the same command.
+/// Validates what the hub may not: selectors, Overrides, and an object whose CRD is only dry-run in the same command.
 /// Returns the dry-run mode to use for the write.
 fn effective_dry_run(hub: &Hub, desired: &DesiredObject, dry_run: DryRunMode) -> Result<DryRunMode, Error> {
     reject_null_selectors(&desired.object)?;
-    if desired.resource == OVERRIDES {
-        scoped::validate(&desired.object)
-            .map_err(|problem| Error::Failed(format!("{}: {problem}", Feed::from_object(&desired.object))))?;
+    let invalid = |problem| Error::Failed(format!("{}: {problem}", Feed::from_object(&desired.object)));
+    hub::validate(&Value::Null, &desired.object).map_err(invalid)?;
+    if desired.resource == api::apps::HELM_CHARTS {
+        deployer::DriftPolicy::of(&desired.object).map_err(invalid)?;
     }
     if dry_run == DryRunMode::Server && desired.crd.is_some() {
         desired.validate_locally(hub)?;

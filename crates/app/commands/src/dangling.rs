@@ -1,9 +1,14 @@
-//! Detects overrides that have no effect because of their `spec.feed`. With a typo there, a chart runs without its
-//! values.
+//! Checks the references between the objects of an apply. With a typo in one, a chart runs without its values or waits
+//! forever.
+
+use std::sync::Arc;
 
 use api::feed::Feed;
 use api::overrides::{self, belongs_to, is_override};
+use api::teams::Tenancy;
+use distribution::dependencies::{Graph, Problem};
 use distribution::overrides::scoped;
+use distribution::overrides::values_from::{self, Lookup, Source};
 use machinery::meta;
 use serde_json::Value;
 
@@ -38,6 +43,62 @@ pub(crate) fn check_target(
         None => {
             hub.warn(&format!("{named}, which was not found"));
             Ok(())
+        }
+    }
+}
+
+/// Refuses a cycle or an invalid name among the dependencies of the `written` Subscriptions. A dependency may be
+/// created later.
+pub(crate) fn check_dependencies(hub: &Hub, written: &[&Value], all: &[Value]) -> Result<(), Error> {
+    let get = |namespace: &str, name: &str| {
+        all.iter()
+            .find(|it| meta::namespace(it) == namespace && meta::name(it) == name)
+            .cloned()
+            .map(Arc::new)
+    };
+    let graph = Graph {
+        get: &get,
+        tenancy: &Tenancy::default(),
+    };
+    for object in written {
+        let title = Feed::from_object(object);
+        match graph.dependencies(object) {
+            _ if !applied::is_subscription(&title) => {
+                if meta::annotation(object, api::annotations::DEPENDS_ON).is_some() {
+                    hub.warn(&format!("{title}: only a Subscription can have dependencies"));
+                }
+            }
+            Err(Problem::Missing(name)) => hub.warn(&format!(
+                "{title} depends on Subscription {name}, which does not exist or is not visible to you"
+            )),
+            Err(problem) => return Err(Error::Failed(format!("{title}: {problem}"))),
+            Ok(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Reads a source of values, or skips it if the user may not.
+pub(crate) async fn look_up(hub: &Hub, source: &Source<'_>) -> Lookup {
+    let found = hub
+        .client
+        .get_opt(&source.resource, Some(source.namespace), source.name)
+        .await;
+    found.map_or(Lookup::Skipped, |it| {
+        it.map(Arc::new).map_or(Lookup::Missing, Lookup::Found)
+    })
+}
+
+/// Warns of the `valuesFrom` that delivery will wait for.
+pub(crate) async fn warn_of_values_sources(hub: &Hub, written: &[&Value]) {
+    for object in written {
+        if !is_override(object) {
+            continue;
+        }
+        for source in values_from::sources(object).unwrap_or_default() {
+            if let Err(problem) = source.resolve(look_up(hub, &source).await) {
+                hub.warn(&format!("{}: {problem}", Feed::from_object(object)));
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use kubeio::FieldValidation;
 use machinery::{ApiError, ApiResource, Gvk, meta};
 use serde_json::{Value, json};
 
-use crate::resolve::{ApiDiscovery, SHADOW, by_kind};
+use crate::resolve::{ApiDiscovery, SHADOW, by_kind, for_object};
 use crate::scope::Scope;
 use crate::{Error, Hub, Source};
 
@@ -45,7 +45,19 @@ impl DesiredObject {
             .find_map(|crd| Some((defined_by(crd, &gvk)?, crd)));
         let resource = match (by_kind(discovery, &gvk), &defined) {
             (Err(_), Some((resource, _))) => resource.clone(),
-            (served, _) => served?,
+            (Ok(served), Some((resource, _))) => ApiResource {
+                namespaced: resource.namespaced,
+                ..served
+            },
+            // With its group's CRDs in the files, an unknown kind or version is a typo.
+            (Err(error), None) if crds.iter().any(|it| it["spec"]["group"] == gvk.group) => {
+                return Err(error);
+            }
+            (_, None) => {
+                let has_namespace = !meta::namespace(&object).is_empty()
+                    || scope.is_explicit() && !gvk.kind.starts_with("Cluster");
+                for_object(discovery, &gvk, has_namespace)?
+            }
         };
         if meta::name(&object).is_empty() {
             return Err(Error::Usage(format!(

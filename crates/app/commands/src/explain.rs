@@ -152,6 +152,11 @@ impl Explanation {
         self.rollout_states.get(namespace)?.wave.as_deref()
     }
 
+    /// Why the cluster with this namespace lacks the newest content.
+    pub fn waiting(&self, namespace: &str) -> Option<&str> {
+        self.rollout_states.get(namespace)?.waiting.as_deref()
+    }
+
     /// The version of the cluster with this namespace, under a Rollout.
     pub fn version(&self, namespace: &str) -> Option<&str> {
         self.rollout_states.get(namespace)?.version.as_deref()
@@ -168,12 +173,14 @@ fn fail_over(subscription: &Value) -> FailOver {
     }
 }
 
-/// A cluster's version and wave under a Rollout.
+/// A cluster's version and wave under a Rollout, and what it is waiting for.
 #[derive(Debug, Default)]
 struct RolloutState {
     /// The short form of its version.
     version: Option<String>,
     wave: Option<String>,
+    /// Why it lacks the newest content.
+    waiting: Option<String>,
 }
 
 /// Returns the rollout state of each cluster, by cluster namespace.
@@ -212,7 +219,36 @@ async fn rollout_states(
     for (cluster_namespace, wave) in rollout::waves(&rollouts, subscription, &bases, &member) {
         rollout_states.entry(cluster_namespace).or_default().wave = Some(wave);
     }
+    for base in &bases {
+        let wave = rollout_states
+            .get(meta::namespace(base))
+            .and_then(|it| it.wave.as_deref());
+        if let Some(waiting) = waiting(base, wave, rollout::active(&rollouts).map(|it| &**it)) {
+            rollout_states
+                .entry(meta::namespace(base).to_owned())
+                .or_default()
+                .waiting = Some(waiting);
+        }
+    }
     Ok(rollout_states)
+}
+
+/// Returns why a Base's cluster lacks the newest content.
+fn waiting(base: &Value, wave: Option<&str>, rollout: Option<&Value>) -> Option<String> {
+    if let Some(cause) = [annotations::WAITING_FOR, annotations::BLOCKED]
+        .iter()
+        .find_map(|it| meta::annotation(base, it))
+    {
+        return Some(cause.to_owned());
+    }
+    let rollout = rollout.filter(|it| {
+        it["status"]["targetVersion"].as_str() != meta::annotation(base, annotations::VERSION)
+    })?;
+    match rollout["status"]["phase"].as_str()? {
+        "Progressing" => Some(format!("waiting for its turn in wave {}", wave?)),
+        "Paused" => Some("waiting for the Rollout to be resumed".to_owned()),
+        _ => None,
+    }
 }
 
 /// Gets the Subscription that `NAME`, `NAMESPACE/NAME` or `subscription/NAME` names.
@@ -268,13 +304,18 @@ fn print_text(
         return Ok(());
     }
     let mut header = vec!["CLUSTER", "BOUND", "VERDICT", "SCORE", "REPLICAS"];
+    let has_rollout = rollout_states
+        .values()
+        .any(|it| it.version.is_some() || it.wave.is_some());
+    let has_waiting = rollout_states.values().any(|it| it.waiting.is_some());
     let has_capacity = rows.iter().any(|row| !row.capacity.is_empty());
     if has_capacity {
         header.push("CAPACITY");
     }
-    if !rollout_states.is_empty() {
+    if has_rollout {
         header.extend(["VERSION", "WAVE"]);
     }
+    header.extend(has_waiting.then_some("DELIVERY"));
     let header: Vec<String> = header.into_iter().map(ToOwned::to_owned).collect();
     let cells: Vec<Vec<String>> = rows
         .iter()
@@ -290,12 +331,18 @@ fn print_text(
             if has_capacity {
                 cells.push(format_counts(&row.capacity));
             }
-            if !rollout_states.is_empty() {
+            if has_rollout {
                 let state = rollout_states.get(&row.cluster.namespace);
                 let text = |field: fn(&RolloutState) -> &Option<String>| {
                     state.and_then(|it| field(it).as_deref()).unwrap_or("-")
                 };
                 cells.extend([text(|it| &it.version), text(|it| &it.wave)].map(str::to_owned));
+            }
+            if has_waiting {
+                let waiting = rollout_states
+                    .get(&row.cluster.namespace)
+                    .and_then(|it| it.waiting.as_deref());
+                cells.push(waiting.unwrap_or("-").to_owned());
             }
             cells
         })
@@ -409,6 +456,11 @@ fn content_problems(object: &Value) -> Vec<String> {
             message(reasons::OVERRIDES_DROPPED, "True"),
         ),
         ("Warnings", message(reasons::WARNINGS, "True")),
+        ("Drifted", message(reasons::DRIFTED, "True")),
+        (
+            "Invalid dependencies",
+            message(reasons::INVALID_DEPENDENCIES, "True"),
+        ),
     ];
     let lines = lines
         .into_iter()
@@ -436,6 +488,7 @@ fn document(
                 "verdict": row.verdict, "why": row.message, "remedy": row.remedy, "scores": scores, "total": row.total,
                 "replicas": replicas(subscription, &row.cluster), "room": row.capacity,
                 "version": state.and_then(|it| it.version.as_ref()), "wave": state.and_then(|it| it.wave.as_ref()),
+                "waiting": state.and_then(|it| it.waiting.as_ref()),
             })
         })
         .collect();
@@ -539,6 +592,7 @@ mod tests {
              \nns/y: it has no a\n  to change that: label it\n\n"
         );
         let state = RolloutState {
+            waiting: None,
             version: Some("0d9e42c7".to_owned()),
             wave: Some("canary".to_owned()),
         };

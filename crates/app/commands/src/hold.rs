@@ -100,7 +100,12 @@ impl PlannedWrites<'_> {
         let is_waiting =
             change_set::from_object(subscription).is_some() && change_set::is_frozen(subscription);
         let is_exempt = is_waiting || self.exempt.contains(&namespaced_name(subscription));
-        if !is_exempt && (self.count_changes(subscription) > 1 || self.changes_overrides_of(subscription)) {
+        // A dependent must not start before the other writes, which may be for its dependencies.
+        let has_order = self.changes.len() > 1 && distribution::dependencies::has_any(subscription);
+        if !is_exempt
+            && (self.count_changes(subscription) > usize::from(!has_order)
+                || self.changes_overrides_of(subscription))
+        {
             Decision::Hold
         } else {
             Decision::Skip

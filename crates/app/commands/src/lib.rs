@@ -40,6 +40,7 @@ mod scale;
 mod scope;
 mod status;
 mod subscription;
+mod sync;
 mod teams;
 mod text;
 mod three_way;
@@ -75,10 +76,13 @@ pub use objects::{Source, read};
 pub use output::Format;
 pub use plan::{Intent, PlanOptions, changed_fields, plan, render};
 pub use resolve::{SelectBy, Selection, Target};
-pub use rollout::{Follow, RolloutOperation, rollout_action, rollout_history, rollout_status};
+pub use rollout::{
+    Follow, RolloutOperation, rollout_action, rollout_approve, rollout_history, rollout_status,
+};
 pub use scale::scale;
 pub use scope::Namespaces;
 pub use status::{Causes, StatusOptions, UnavailableItems, member_client, read_snapshot, status};
 pub use subscription::{ClusterSelector, SubscriptionArgs, SubscriptionName};
+pub use sync::sync;
 pub use text::decode_text;
 pub use version::version;

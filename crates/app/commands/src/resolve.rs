@@ -344,6 +344,39 @@ pub(crate) fn by_kind(discovery: &ApiDiscovery, kind: &Gvk) -> Result<ApiResourc
     found.ok_or_else(|| unknown_type_error(discovery, kind.to_string(), discovery.all().find(is_match)))
 }
 
+/// Like [`by_kind`], and also for a custom kind whose CRD the hub lacks. Its scope is then assumed from `has_namespace`.
+pub(crate) fn for_object(
+    discovery: &ApiDiscovery,
+    kind: &Gvk,
+    has_namespace: bool,
+) -> Result<ApiResource, Error> {
+    match (
+        by_kind(discovery, kind),
+        hub::shadow::assumed_resource(kind, has_namespace),
+    ) {
+        (Ok(found), _) => {
+            let is_unknown = discovery.shadow_entry(&found).is_some_and(|it| {
+                machinery::json::items(&it["categories"]).any(|it| it == hub::shadow::UNKNOWN_CATEGORY)
+            });
+            Ok(ApiResource {
+                namespaced: if is_unknown {
+                    has_namespace
+                } else {
+                    found.namespaced
+                },
+                ..found
+            })
+        }
+        (Err(Error::UnknownType(_)), Some(it)) => Ok(ApiResource {
+            plural: format!("{}.{}", it.plural, it.group).into(),
+            group: SHADOW.into(),
+            version: hub::shadow::VERSION.into(),
+            ..it
+        }),
+        (Err(error), _) => Err(error),
+    }
+}
+
 /// A reference to one object on the hub.
 pub(crate) struct ObjectRef {
     pub(crate) resource: ApiResource,

@@ -1,9 +1,9 @@
-//! The `rollout` command: shows the progress of a Rollout, and pauses, resumes, undoes or retries it.
+//! The `rollout` command: shows the progress of a Rollout, and approves, pauses, resumes, undoes or retries it.
 
 use std::io::Write;
 use std::sync::Arc;
 
-use api::annotations::{RETRY, UNDO};
+use api::annotations::{APPROVE, RETRY, UNDO};
 use api::apps::SUBSCRIPTIONS;
 use api::feed::Feed;
 use api::kubernetes::SECRETS;
@@ -104,6 +104,50 @@ pub async fn rollout_action(
         out,
         "rollout.apps.tombolo.io/{} {verb}",
         meta::name(&rollout)
+    )?)
+}
+
+/// Approves a Rollout's target version for the wave that is waiting. `version` is a prefix of the expected version.
+///
+/// # Errors
+/// Returns an [`Error`] if no wave is waiting, the target is another version, or the user may not approve.
+pub async fn rollout_approve(
+    hub: &Hub,
+    name: &str,
+    version: Option<&str>,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let rollout = find(hub, name).await?.rollout()?;
+    let (name, target) = (meta::name(&rollout), text(&rollout["status"], "targetVersion"));
+    let short = distribution::rollout::short_version(target);
+    if let Some(other) = version.filter(|it| it.len() < short.len() || !target.starts_with(it)) {
+        return Err(Error::Failed(format!(
+            "Rollout {name} is at version {short}, not {other:?}; nothing was approved"
+        )));
+    }
+    let wave = api::rollouts::unapproved_wave(&rollout).ok_or_else(|| {
+        Error::Missing(format!(
+            "Rollout {name}: no wave is waiting for approval ({})",
+            summary(&rollout)
+        ))
+    })?;
+    let patch = json!({"metadata": {"annotations": {APPROVE: format!("{target}/{wave}")}}});
+    let patched = hub
+        .client
+        .patch(
+            &ROLLOUTS,
+            Some(meta::namespace(&rollout)),
+            name,
+            None,
+            Patch::Merge,
+            &patch,
+        )
+        .await;
+    patched.map_err(Error::hub(format!("cannot approve Rollout {name}")))?;
+    Ok(writeln!(
+        out,
+        "rollout.apps.tombolo.io/{name} approved: version {short} for wave {}",
+        sanitize(wave)
     )?)
 }
 
@@ -364,6 +408,9 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
             row.extend(numbers.map(|field| wave[field].as_i64().unwrap_or(0).to_string()));
             let state = match (&wave["startedAt"], &wave["completedAt"]) {
                 (_, Value::String(_)) => "Complete",
+                _ if api::rollouts::unapproved_wave(rollout) == wave["name"].as_str() => {
+                    reasons::WAITING_FOR_APPROVAL
+                }
                 (Value::String(_), _) => "Progressing",
                 (_, _) if is_complete => "Complete",
                 (_, _) => "Pending",

@@ -60,6 +60,11 @@ impl Scope {
         }
     }
 
+    /// Whether the command or its context names a namespace.
+    pub(crate) fn is_explicit(&self) -> bool {
+        matches!(self.flag, Namespaces::Explicit(_)) || self.context_namespace != "default"
+    }
+
     pub(crate) fn context_namespace(&self) -> &str {
         &self.context_namespace
     }

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use api::annotations::DEPENDS_ON;
 use api::apps::{HELM_CHARTS, SUBSCRIPTIONS};
 use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
@@ -126,6 +127,8 @@ pub struct SubscriptionArgs {
     pub name: SubscriptionName,
     /// The target clusters; `None` keeps the subscribers of an existing Subscription.
     pub to: Option<ClusterSelector>,
+    /// The Subscriptions that it depends on; `None` keeps those of an existing Subscription.
+    pub depends_on: Option<Vec<String>>,
 }
 
 impl SubscriptionArgs {
@@ -295,6 +298,15 @@ impl SubscriptionArgs {
     ) -> Result<WriteResult, Error> {
         let mut desired = self.empty_object();
         desired.object["spec"] = self.spec(live.as_ref(), feeds)?;
+        let current = live.as_ref().and_then(|it| meta::annotation(it, DEPENDS_ON));
+        let depends_on = self
+            .depends_on
+            .as_ref()
+            .map(|it| it.join(","))
+            .filter(|it| it != current.unwrap_or_default());
+        if let Some(listed) = &depends_on {
+            meta::set_annotation(&mut desired.object, DEPENDS_ON, listed);
+        }
         self.warn_about_mistakes(hub, live.as_ref(), &desired.object)
             .await;
         let failed = Error::hub(format!(
@@ -308,13 +320,16 @@ impl SubscriptionArgs {
                 action: "created",
             });
         };
-        if object["spec"] == desired.object["spec"] {
+        if object["spec"] == desired.object["spec"] && depends_on.is_none() {
             return Ok(WriteResult {
                 object,
                 action: "unchanged",
             });
         }
-        let change = json!({"spec": merge_diff(&object["spec"], &desired.object["spec"])});
+        let mut change = json!({"spec": merge_diff(&object["spec"], &desired.object["spec"])});
+        if let Some(listed) = depends_on {
+            change["metadata"]["annotations"][DEPENDS_ON] = json!(Some(listed).filter(|it| !it.is_empty()));
+        }
         if dry_run == DryRunMode::Client {
             merge_patch(&mut object, &change);
             meta::ensure_metadata(&mut object).remove("managedFields");
@@ -400,7 +415,12 @@ mod tests {
         ] {
             let name = "shop/web".parse().unwrap();
             let live = json!({"spec": {"subscribers": subscribers}});
-            let outcome = SubscriptionArgs { name, to }.require_same_selector(&live);
+            let outcome = SubscriptionArgs {
+                name,
+                to,
+                depends_on: None,
+            }
+            .require_same_selector(&live);
             let error = outcome.err().map(|it| it.to_string());
             assert_eq!(error.is_some(), expected.is_some(), "{live}: {error:?}");
             if let Some((error, expected)) = error.zip(expected) {
@@ -431,6 +451,7 @@ mod tests {
         let spec = |to: Option<&str>, subscribers: Option<Value>| {
             let subscribe = SubscriptionArgs {
                 name: "web".parse().unwrap(),
+                depends_on: None,
                 to: to.map(|to| to.parse().unwrap()),
             };
             let live =

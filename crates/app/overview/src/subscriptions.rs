@@ -318,11 +318,21 @@ fn warnings(subscription: &Value) -> impl Iterator<Item = Problem> {
     let warnings = [
         (reasons::WARNINGS, "was accepted with warnings"),
         (reasons::FAIL_OVER, "is affected by fail-over"),
+        (reasons::DRIFTED, "has drifted from its charts"),
+        (
+            reasons::INVALID_DEPENDENCIES,
+            "has dependencies that cannot be met",
+        ),
     ];
     warnings.into_iter().filter_map(|(kind, phrase)| {
         let condition = condition(subscription, kind);
-        (condition["status"] == "True")
-            .then(|| condition_problem(Severity::Warning, kind, subscription, phrase, condition))
+        (condition["status"] == "True").then(|| {
+            let mut problem = condition_problem(Severity::Warning, kind, subscription, phrase, condition);
+            if kind == reasons::DRIFTED {
+                problem.hint("Repair", format!("tombolo sync {}", cli_args(subscription)));
+            }
+            problem
+        })
     })
 }
 
@@ -345,6 +355,15 @@ fn rollout_problem(rollout: &Value) -> Option<Problem> {
         (reasons::INVALID_ROLLOUT, _) => (Error, reasons::INVALID_ROLLOUT, "is invalid"),
         (reasons::ANOTHER_ROLLOUT, _) => (Warning, reasons::ANOTHER_ROLLOUT, "has no effect"),
         (reasons::SUBSCRIPTION_NOT_FOUND, _) => (Warning, reasons::SUBSCRIPTION_NOT_FOUND, "has no effect"),
+        (reasons::WAITING_FOR_APPROVAL, _) => {
+            (Warning, reasons::WAITING_FOR_APPROVAL, "is waiting for approval")
+        }
+        (reasons::WAITING_FOR_WINDOW, _) => (Warning, reasons::WAITING_FOR_WINDOW, "is waiting for a window"),
+        (reasons::WAITING_FOR_DEPENDENCY, _) => (
+            Warning,
+            reasons::WAITING_FOR_DEPENDENCY,
+            "is waiting for a dependency",
+        ),
         (_, Some(Phase::Failed)) => (Error, reasons::ROLLOUT_FAILED, "failed"),
         (_, Some(Phase::RollingBack)) => (Error, reasons::ROLLING_BACK, "is rolling back"),
         (_, Some(Phase::RolledBack)) => (
@@ -375,6 +394,10 @@ fn rollout_problem(rollout: &Value) -> Option<Problem> {
     }
     match reason {
         reasons::ROLLOUT_FAILED | reasons::ROLLED_BACK => problem.hint("Retry", command("retry")),
+        reasons::WAITING_FOR_APPROVAL => {
+            let version = distribution::rollout::short_version(text(&rollout["status"]["targetVersion"]));
+            problem.hint("Approve", format!("{} --version {version}", command("approve")));
+        }
         reasons::ROLLOUT_PAUSED => problem.hint("Resume", command("resume")),
         _ => {}
     }

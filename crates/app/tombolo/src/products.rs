@@ -70,9 +70,11 @@ pub(crate) async fn kubeconfig(
     let hub = hub(&args.hub).await?;
     hub.qualify(args.subscription.as_mut()).await?;
     let to = args.to.or(args.to_all.then(commands::ClusterSelector::all));
-    let subscribe = args
-        .subscription
-        .map(|name| commands::SubscriptionArgs { name, to });
+    let subscribe = args.subscription.map(|name| commands::SubscriptionArgs {
+        name,
+        to,
+        depends_on: None,
+    });
     Ok(match args.cluster.as_deref() {
         _ if args.templates => commands::templates_kubeconfig(&hub, subscribe.as_ref(), out).await,
         Some(cluster) if !args.search => commands::kubeconfig(&hub, cluster, out).await,

@@ -184,6 +184,7 @@ fn on_write_error(command: &ClientCommand) -> OnWriteError {
         | ClientCommand::Logs(_)
         | ClientCommand::PortForward(_)
         | ClientCommand::Rollout(_)
+        | ClientCommand::Sync(_)
         | ClientCommand::Clusters(_)
         | ClientCommand::Leave(_)
         | ClientCommand::Import(_)
@@ -262,6 +263,10 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
         ClientCommand::Render(args) => {
             let hub = hub_in(&args.hub, &args.namespace).await?;
             commands::render(&hub, &args.name, &args.cluster, out).await?;
+        }
+        ClientCommand::Sync(args) => {
+            let hub = hub_in(&args.hub, &args.namespace).await?;
+            commands::sync(&hub, &args.name, Env::system().now(), out).await?;
         }
         ClientCommand::Rollout(args) => rollout(args, out).await?,
         ClientCommand::Kubeconfig(args) => products::kubeconfig(args, out).await?,
@@ -352,6 +357,11 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
             "--to-revision is only for `rollout undo`"
         )));
     }
+    if args.approved_version.is_some() && args.action != RolloutAction::Approve {
+        return Err(Failure::usage(anyhow::anyhow!(
+            "--version is only for `rollout approve`"
+        )));
+    }
     let prints = matches!(args.action, RolloutAction::Status | RolloutAction::History);
     if args.output.output != commands::Format::Table && !prints {
         warn("--output has no effect: only `rollout status` and `rollout history` take it");
@@ -369,6 +379,11 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
                 )
             };
             return Ok(tokio::time::timeout(limit, status).await.map_err(timed_out)??);
+        }
+        RolloutAction::Approve => {
+            return Ok(
+                commands::rollout_approve(&hub, &args.name, args.approved_version.as_deref(), out).await?,
+            );
         }
         RolloutAction::Pause => RolloutOperation::Pause,
         RolloutAction::Resume => RolloutOperation::Resume,
@@ -419,6 +434,7 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         now: Some(Env::system().now()),
         subscribe: args.subscription.map(|name| commands::SubscriptionArgs {
             name,
+            depends_on: args.depends_on,
             to: args.to.or(args.to_all.then(commands::ClusterSelector::all)),
         }),
     };

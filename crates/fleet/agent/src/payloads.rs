@@ -76,6 +76,8 @@ fn served(resources: &Value) -> Vec<&'static str> {
     let features = [
         (proxies::PAYLOADS, entry::PAYLOAD_REFERENCES),
         (proxies::DEMAND, proxies::DEMAND_FEATURE),
+        // This needs no route of its own, only a Tombolo hub.
+        (proxies::DEMAND, api::chart_values::FEATURE),
         (api::teams::AS_CALLER, api::teams::FEATURE),
     ];
     features

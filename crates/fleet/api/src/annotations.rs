@@ -122,3 +122,17 @@ pub const PULL_SECRET_GENERATION: &str = "apps.tombolo.io/release-generation";
 pub const PULL_SECRET_ERROR: &str = "apps.tombolo.io/pull-secret-error";
 /// On a Subscription: a new value makes its pending `ApplyLater` overrides take effect.
 pub const OVERRIDES_REVISION: &str = "apps.tombolo.io/overrides-revision";
+/// On a Subscription: the comma-separated Subscriptions, as `NAME` or `NAMESPACE/NAME`, that must be available in a
+/// cluster before it gets new content.
+pub const DEPENDS_ON: &str = "apps.tombolo.io/depends-on";
+/// On a Rollout: the `VERSION/WAVE` to approve. It is removed when the status records the approval.
+pub const APPROVE: &str = "apps.tombolo.io/approve";
+/// On a Base, set by a Rollout: the approval, window or dependency that its cluster is waiting for.
+pub const WAITING_FOR: &str = "apps.tombolo.io/waiting-for";
+/// On a HelmChart: what to do about drift of its release's objects: `report` (the default), `repair` or `ignore`.
+pub const DRIFT: &str = "apps.tombolo.io/drift";
+/// On a Subscription: a new value repairs drift and retries failures once. It is copied to the Descriptions and
+/// HelmReleases.
+pub const SYNC: &str = "apps.tombolo.io/sync";
+/// On a Manifest: its template was stored without a CRD, so the plural and the scope of its kind are assumed.
+pub const UNKNOWN_KIND: &str = "apps.tombolo.io/unknown-kind";

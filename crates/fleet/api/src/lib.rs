@@ -7,6 +7,7 @@
 pub mod annotations;
 pub mod apps;
 pub mod change_set;
+pub mod chart_values;
 pub mod chart_version;
 pub mod clusters;
 mod crd_spec;

@@ -53,7 +53,7 @@ crd::kind! {
     }
 }
 
-/// What an Override changes, and where. It has either `patch` or `values`.
+/// What an Override changes, and where. It has either `patch`, or `values` and `valuesFrom`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OverrideSpec {
@@ -84,6 +84,31 @@ pub struct OverrideSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crd::schema::any_object")]
     pub values: Option<Value>,
+    /// Values files for a HelmChart, from the Override's namespace on the hub. A later one wins, and `values` over all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("maxItems" = 32))]
+    pub values_from: Vec<ValuesSource>,
+}
+
+/// A values file. It has either `secretKeyRef` or `configMapKeyRef`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ValuesSource {
+    /// A key of a Secret. The values are encrypted for each cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_key_ref: Option<KeyReference>,
+    /// A key of a ConfigMap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config_map_key_ref: Option<KeyReference>,
+}
+
+/// A key of a Secret or ConfigMap.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct KeyReference {
+    /// Name of the object.
+    pub name: String,
+    /// The key whose value is a YAML document.
+    pub key: String,
 }
 
 /// Identifies one of a Subscription's feeds.

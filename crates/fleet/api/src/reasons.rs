@@ -14,6 +14,10 @@ pub const SHORTENED: &str = "Shortened";
 /// Condition type of a Description and its Subscription: the member accepted the objects with warnings. A Tombolo
 /// extension.
 pub const WARNINGS: &str = "Warnings";
+/// Condition of a Description and its Subscription: objects of a Helm release differ from its manifest.
+pub const DRIFTED: &str = "Drifted";
+/// Condition of a Subscription: its dependencies form a cycle, or one does not exist or is not bound to its clusters.
+pub const INVALID_DEPENDENCIES: &str = "InvalidDependencies";
 /// Condition type and event (warning) of a Subscription: a JSON patch was dropped for a missing path. A Tombolo
 /// extension.
 pub const OVERRIDES_DROPPED: &str = "OverridesDropped";
@@ -204,6 +208,14 @@ pub const ROLLING_BACK: &str = "RollingBack";
 pub const ROLLED_BACK: &str = "RolledBack";
 /// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`: the new content cannot be rolled out yet.
 pub const ROLLOUT_BLOCKED: &str = "RolloutBlocked";
+/// Event (normal) of a Rollout.
+pub const WAVE_APPROVED: &str = "WaveApproved";
+/// Reason of [`PROGRESSING`].
+pub const WAITING_FOR_APPROVAL: &str = "WaitingForApproval";
+/// Reason of [`PROGRESSING`].
+pub const WAITING_FOR_WINDOW: &str = "WaitingForWindow";
+/// Reason of [`PROGRESSING`].
+pub const WAITING_FOR_DEPENDENCY: &str = "WaitingForDependency";
 /// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`.
 pub const INVALID_ROLLOUT: &str = "InvalidRollout";
 /// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`: an older Rollout targets the same

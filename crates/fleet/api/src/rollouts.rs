@@ -32,6 +32,19 @@ pub fn phase(rollout: &Value) -> Option<RolloutPhase> {
     RolloutPhase::parse(rollout["status"]["phase"].as_str()?)
 }
 
+/// Returns the name of a Rollout's current wave if that needs an approval.
+pub fn unapproved_wave(rollout: &Value) -> Option<&str> {
+    let status = &rollout["status"];
+    let index = usize::try_from(status["currentWave"].as_u64()?)
+        .ok()?
+        .checked_sub(1)?;
+    let is_due = matches!(phase(rollout)?, RolloutPhase::Progressing | RolloutPhase::Paused)
+        && status["targetVersion"] != status["stableVersion"]
+        && rollout["spec"]["waves"][index]["approval"] == true
+        && status["waves"][index]["approvedAt"].is_null();
+    status["waves"][index]["name"].as_str().filter(|_| is_due)
+}
+
 pub(crate) const CRD_SPECS: &[CrdSpec] = &[CrdSpec {
     resource: ROLLOUTS,
     short_names: &["ro"],
@@ -94,6 +107,25 @@ pub struct RolloutSpec {
     /// While true, no further clusters are updated and failures are not evaluated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
+    /// If set, a cluster starts an update only inside one of these windows. A rollback does not wait.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("maxItems" = 32))]
+    pub windows: Vec<Window>,
+}
+
+/// A recurring period in which clusters may start an update.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Window {
+    /// When the window opens, in cron format, such as `0 22 * * 1-5`.
+    #[schemars(extend("maxLength" = 256))]
+    pub schedule: String,
+    /// How long it stays open, such as `4h`.
+    #[schemars(extend("pattern" = DURATION_PATTERN))]
+    pub duration: String,
+    /// The time zone of the schedule, such as `Europe/Berlin`. Defaults to UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
 }
 
 /// A group of clusters that is updated before the next one starts.
@@ -118,6 +150,13 @@ pub struct Wave {
     /// If true, the rollout goes on when the selector matches no cluster, or none of the wave's clusters is available.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub optional: Option<bool>,
+    /// If true, each version waits for `tombolo rollout approve` before this wave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval: Option<bool>,
+    /// Replaces the Rollout's windows for this wave.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("maxItems" = 32))]
+    pub windows: Vec<Window>,
 }
 
 /// What happens when too many clusters have failed.
@@ -237,6 +276,9 @@ pub struct WaveStatus {
     /// Number of clusters that are not ready. The wave waits for them until the progress deadline; those that have the
     /// target version then fail, and the others are updated when they return.
     pub unreachable: i32,
+    /// When the target version was approved for this wave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approved_at: Option<Time>,
     /// When the wave started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,

@@ -9,6 +9,7 @@ mod manifest;
 pub mod markers;
 pub mod output;
 pub mod plan;
+pub mod redact;
 pub mod spec;
 pub mod status;
 pub mod stored;

@@ -1,6 +1,7 @@
 //! Builds the status of a HelmRelease, and of the Description that aggregates its releases.
 
 use api::apps::{self, DescriptionPhase};
+use api::chart_values::SealedValues;
 use api::{reasons, secret};
 use jiff::Timestamp;
 use machinery::json::list;
@@ -72,7 +73,10 @@ pub fn release(
         State::Running(Operation::Upgrade | Operation::Rollback(_)) => UPGRADING,
         State::Running(Operation::Uninstall) => ("uninstalling", "Uninstalling"),
         State::Deployed => {
-            status["notes"] = json!(Some(truncate(&info.notes)).filter(|notes| !notes.is_empty()));
+            // Notes often print credentials.
+            let is_public = SealedValues::read(&release["spec"]["overrides"]).is_none();
+            status["notes"] =
+                json!(Some(truncate(&info.notes)).filter(|notes| is_public && !notes.is_empty()));
             ("deployed", info.description.as_str())
         }
         State::Failed(failure) => {
@@ -100,11 +104,12 @@ pub fn is_current(description: &Value, index: usize, release: &Value) -> bool {
         let [actual, expected] = [release, &chart].map(|it| it["spec"][field].as_str().unwrap_or_default());
         actual == expected
     };
+    let values = |raw: &Value| spec::values(raw).map_err(|_| SealedValues::read(raw));
     !meta::is_deleting(release)
         && ["repo", "chart", "version", "targetNamespace"]
             .into_iter()
             .all(is_same)
-        && spec::values(&description["spec"]["raw"][index]) == spec::values(&release["spec"]["overrides"])
+        && values(&description["spec"]["raw"][index]) == values(&release["spec"]["overrides"])
 }
 
 /// One release of a Description.
@@ -117,6 +122,8 @@ pub struct Entry {
     pub state: State,
     /// [`Workload::report`](crate::workload::Workload::report) of each workload, if it is deployed.
     pub workloads: Vec<Value>,
+    /// How its objects differ from its manifest.
+    pub drift: Vec<String>,
 }
 
 /// Returns the merge patch for a Description's status, or `None` if it is up to date. The worst release decides the
@@ -138,12 +145,10 @@ pub fn description(description: &Value, entries: &[Entry], now: Timestamp) -> Op
         State::Waiting(_) => (DescriptionPhase::Pending, "Unknown", "Applying"),
         State::Deployed => (DescriptionPhase::Success, "True", reasons::APPLIED),
     };
-    let mut texts: Vec<String> = sorted.iter().filter_map(|entry| text(entry)).collect();
-    if texts.len() > MAX_QUOTED_ERRORS {
-        let more = texts.drain(MAX_QUOTED_ERRORS..).count();
-        texts.push(format!("and {more} more"));
-    }
-    let (message, generation) = (texts.join("; "), meta::generation(description));
+    let (message, generation) = (
+        quote(sorted.iter().filter_map(|entry| text(entry)).collect()),
+        meta::generation(description),
+    );
     let condition = json!({
         "type": reasons::APPLIED, "status": applied, "reason": reason, "message": message,
         "observedGeneration": generation, "lastTransitionTime": conditions::time(now),
@@ -168,8 +173,37 @@ pub fn description(description: &Value, entries: &[Entry], now: Timestamp) -> Op
         return None;
     }
     status["observedGeneration"] = json!(generation);
-    status["conditions"] = json!(conditions::merge(list(&old["conditions"]), condition));
+    let mut all = conditions::merge(list(&old["conditions"]), condition);
+    let drift = quote(
+        entries
+            .iter()
+            .flat_map(|entry| {
+                entry
+                    .drift
+                    .iter()
+                    .map(|it| format!("{}: {}", entry.title, truncate(it)))
+            })
+            .collect(),
+    );
+    if drift.is_empty() {
+        all.retain(|it| it["type"] != reasons::DRIFTED);
+    } else {
+        let drifted = json!({
+            "type": reasons::DRIFTED, "status": "True", "reason": "ReleaseChanged", "message": drift,
+            "observedGeneration": generation, "lastTransitionTime": conditions::time(now),
+        });
+        all = conditions::merge(&all, drifted);
+    }
+    status["conditions"] = json!(all);
     changes(old, status)
+}
+
+fn quote(mut texts: Vec<String>) -> String {
+    if texts.len() > MAX_QUOTED_ERRORS {
+        let more = texts.drain(MAX_QUOTED_ERRORS..).count();
+        texts.push(format!("and {more} more"));
+    }
+    texts.join("; ")
 }
 
 fn text(Entry { title, state, .. }: &Entry) -> Option<String> {
@@ -274,6 +308,7 @@ mod tests {
                 title: index.to_string(),
                 state: state.clone(),
                 workloads: Vec::new(),
+                drift: Vec::new(),
             };
             let entries: Vec<Entry> = states.iter().enumerate().map(entry).collect();
             let patch = description(&object, &entries, Timestamp::UNIX_EPOCH).unwrap();

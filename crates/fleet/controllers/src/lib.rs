@@ -22,6 +22,7 @@ pub mod fuzz;
 mod helm_charts;
 mod index;
 pub mod lifecycle;
+mod object_watches;
 mod profiles;
 pub mod push;
 pub mod registration;

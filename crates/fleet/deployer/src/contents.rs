@@ -99,11 +99,19 @@ impl Contents {
         match entry {
             Entry::Object(object) => Ok(object),
             Entry::Reference(reference) => self.payload(description, &reference).await,
-            Entry::Sealed(sealed) => {
-                let bytes = self.keys.open(&sealed).map_err(ContentError::Sealed)?;
-                parse(&bytes, &sealed.object)
-            }
+            Entry::Sealed(sealed) => self.open(&sealed),
         }
+    }
+
+    /// Decrypts an entry.
+    ///
+    /// # Errors
+    /// See [`ContentError`].
+    pub fn open(&self, sealed: &api::entry::Sealed) -> Result<Value, ContentError> {
+        parse(
+            &self.keys.open(sealed).map_err(ContentError::Sealed)?,
+            &sealed.object,
+        )
     }
 
     async fn payload(&self, description: &ObjectKey, reference: &Reference) -> Result<Value, ContentError> {

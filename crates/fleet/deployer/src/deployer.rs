@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::{apps, finalizers, teams};
+use api::{annotations, apps, finalizers, teams};
 use charts::spec::Target;
 use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
@@ -92,7 +92,7 @@ type Records = BTreeMap<ObjectKey, BTreeMap<ObjectId, Record>>;
 pub struct Deployer {
     config: DeployerConfig,
     descriptions: Cache,
-    applier: Applier,
+    pub(crate) applier: Applier,
     recorder: Recorder,
     queue: Queue<ObjectKey>,
     /// The last result recorded as an event for each Description, to avoid duplicate events.
@@ -149,6 +149,11 @@ impl Deployer {
         self.descriptions.clone()
     }
 
+    /// Returns the resolver of sealed entries, which the Helm deployer shares.
+    pub fn contents(&self) -> &Contents {
+        &self.config.contents
+    }
+
     /// Runs until `shutdown`, then finishes the reconciles in progress.
     pub async fn run(&self, shutdown: CancellationToken) {
         Controller::for_queue(&self.queue, self.config.workers)
@@ -182,7 +187,13 @@ impl Deployer {
                 self.queue.add(ObjectKey::from_object(description));
             }
         }
-        if plan::needs_reconcile(old, new) {
+        let [before, after] = [old, new].map(|it| meta::annotation(it?, annotations::SYNC));
+        if before != after
+            && let Some(records) = self.records().get_mut(&change.key)
+        {
+            records.values_mut().for_each(Record::forget_conflict);
+        }
+        if before != after || plan::needs_reconcile(old, new) {
             self.queue.add(change.key.clone());
         } else if let Some(delay) = new.and_then(|new| self.delay_if_overwritten(&change.key, new)) {
             self.queue.add_after(change.key.clone(), delay);

@@ -147,7 +147,7 @@ pub(crate) fn describe_conflict(desired: &Desired, before: Option<&Value>, after
     })
 }
 
-fn format_paths(mut paths: Vec<String>) -> String {
+pub(crate) fn format_paths(mut paths: Vec<String>) -> String {
     paths.truncate(5);
     if paths.is_empty() {
         "fields of the template".to_owned()
@@ -266,6 +266,11 @@ impl Record {
         }
         let warnings: Vec<String> = self.dropped_field_warnings().cloned().collect();
         (!warnings.is_empty()).then_some(Problem::FieldsDropped { id, warnings })
+    }
+
+    /// Lets the next repair go ahead at once.
+    pub(crate) fn forget_conflict(&mut self) {
+        self.conflict = None;
     }
 
     /// Cancels the pending repair of an object that is in sync again.

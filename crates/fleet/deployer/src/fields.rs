@@ -38,12 +38,7 @@ pub(crate) fn malformed_ignore(object: &Value) -> Option<String> {
 /// Copies the live values of the fields that must not change into a configuration.
 pub(crate) fn carry_over(object: &mut Value, live: &Value) {
     let pointers: Vec<String> = ignored(object).map(str::to_owned).collect();
-    for pointer in pointers.iter().filter_map(|pointer| pointer.strip_prefix('/')) {
-        let steps = pointer
-            .split('/')
-            .map(|it| it.replace("~1", "/").replace("~0", "~"));
-        copy(object, live, &steps.collect::<Vec<_>>());
-    }
+    copy_all(object, live, &pointers);
     if !ObjectId::from_object(object).is_built_in() {
         return;
     }
@@ -61,6 +56,16 @@ pub(crate) fn carry_over(object: &mut Value, live: &Value) {
         {
             set(object, parents, last, value.clone());
         }
+    }
+}
+
+/// Copies the live values at these JSON pointers into a configuration.
+pub(crate) fn copy_all(object: &mut Value, live: &Value, pointers: &[String]) {
+    for pointer in pointers.iter().filter_map(|pointer| pointer.strip_prefix('/')) {
+        let steps = pointer
+            .split('/')
+            .map(|it| it.replace("~1", "/").replace("~0", "~"));
+        copy(object, live, &steps.collect::<Vec<_>>());
     }
 }
 

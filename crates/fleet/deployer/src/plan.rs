@@ -66,6 +66,11 @@ impl ObjectId {
         builtin::resources().iter().any(|it| it.group == self.kind.group)
     }
 
+    /// Whether it has a namespace just if its kind is namespaced. The hub cannot know that of a kind without a CRD.
+    pub(crate) fn has_scope_of(&self, resource: &machinery::ApiResource) -> bool {
+        self.is_built_in() || resource.namespaced != self.key.namespace.is_empty()
+    }
+
     /// Returns whether both IDs name the same object, ignoring the API version.
     pub fn is_same_object(&self, other: &Self) -> bool {
         self.kind.group == other.kind.group && self.kind.kind == other.kind.kind && self.key == other.key

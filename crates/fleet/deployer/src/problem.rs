@@ -21,6 +21,8 @@ pub enum Problem {
     Unavailable { id: ObjectId, cause: ContentError },
     /// The member does not serve the kind.
     NoSuchKind(ObjectId),
+    /// The object has a namespace and its kind is cluster-scoped, or the reverse.
+    WrongScope(ObjectId),
     /// The deployer lacks an RBAC permission in the member.
     Forbidden {
         id: ObjectId,
@@ -136,7 +138,7 @@ impl Problem {
             Self::FieldsDropped { .. } => "FieldsDropped",
             Self::Immutable { .. } => "Immutable",
             Self::NoNamespace(_) => "NoNamespace",
-            Self::Rejected { .. } => "Refused",
+            Self::WrongScope(_) | Self::Rejected { .. } => "Refused",
             Self::Unreachable { .. } => "Unreachable",
             Self::DeletionPending { .. } => "Removing",
             Self::NoDeployer(_) => "NoWay",
@@ -149,11 +151,20 @@ fn is_rbac_denial(message: &str) -> bool {
     message.contains(" cannot ") && message.contains(" resource ")
 }
 
+fn scope_remedy(id: &ObjectId) -> &'static str {
+    if id.key.namespace.is_empty() {
+        "its kind is namespaced; set metadata.namespace in the template"
+    } else {
+        "its kind is cluster-scoped; apply the template without a namespace"
+    }
+}
+
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Undecodable { index, cause } => write!(f, "spec.raw[{index}] is not an object: {cause}"),
             Self::Unavailable { id, cause } => write!(f, "{id}: {cause}"),
+            Self::WrongScope(id) => write!(f, "{id}: {}", scope_remedy(id)),
             Self::NoSuchKind(id) => write!(
                 f,
                 "{id}: the cluster does not serve the kind {} in {}",

@@ -160,6 +160,8 @@ impl Removal<'_> {
                     .dispose_release(id, discovery)
                     .await
                     .unwrap_or_else(RemovalResult::Failed),
+                // It was never applied, and a request for it could reach its namesake of the right scope.
+                Some(resource) if !id.has_scope_of(resource) => RemovalResult::Absent,
                 Some(resource) => self
                     .dispose(id, resource, discovery)
                     .await

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::chart_values::SealedValues;
 use api::entry::{self, Entry};
 use api::teams::{self, Tenancy};
 use api::{annotations, apps, finalizers, payloads, reasons, stateful};
@@ -17,7 +18,7 @@ use crate::feed::{self, Feed};
 use crate::kept;
 use crate::labels as names;
 use crate::min_available;
-use crate::overrides::{self, Applied, OverrideError, Overrides};
+use crate::overrides::{self, Applied, OverrideError, Overrides, values_from};
 use crate::pack::{self, Item, PackError, Packing, TooLarge};
 use crate::release;
 use crate::team;
@@ -42,6 +43,8 @@ pub enum Content<'a> {
     Version(&'a Version),
     /// The existing Descriptions, unchanged for now, with a human-readable reason.
     Held(String),
+    /// The same while another Subscription must go first. The status reports this reason, and a deletion waits too.
+    Waiting(String),
 }
 
 /// The inputs of [`plan`].
@@ -121,6 +124,7 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
             annotations::VERSION,
             annotations::WAITING_SINCE,
             annotations::LAST_HEARTBEAT,
+            annotations::WAITING_FOR,
         ] {
             if meta::annotation(base, key).is_some() {
                 patch["metadata"]["annotations"][key] = Value::Null;
@@ -177,6 +181,7 @@ fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Res
             };
             render_and_sync(&view, templates, withheld, plan)
         }
+        Content::Waiting(message) => Err(message.clone()),
         Content::Held(message) => {
             plan.next = Next::Blocked(message.clone());
             Ok(())
@@ -186,6 +191,22 @@ fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Res
         plan.next = Next::Blocked(message.clone());
     }
     result
+}
+
+/// Passes a `tombolo sync` on to a Subscription's Descriptions. It changes no content, so it never waits.
+pub fn plan_sync(subscription: &Value, descriptions: &[Arc<Value>]) -> Plan {
+    let (request, mut plan) = (meta::annotation(subscription, annotations::SYNC), Plan::default());
+    for description in descriptions
+        .iter()
+        .filter(|it| meta::annotation(it, annotations::SYNC) != request)
+    {
+        plan.push(Action::patch(
+            &apps::DESCRIPTIONS,
+            description,
+            json!({"metadata": {"annotations": {annotations::SYNC: request}}}),
+        ));
+    }
+    plan
 }
 
 /// Truncates a message so that it fits in an annotation.
@@ -201,7 +222,23 @@ fn truncate(mut message: String) -> String {
 fn plan_deletion(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     if !view.descriptions.is_empty() {
-        for description in view.descriptions.iter().filter(|it| !meta::is_deleting(it)) {
+        let waiting = if let Content::Waiting(message) = &view.content {
+            Some(message.as_str())
+        } else {
+            None
+        };
+        if meta::annotation(view.base, annotations::BLOCKED) != waiting {
+            plan.push(Action::patch(
+                &apps::BASES,
+                view.base,
+                json!({"metadata": {"annotations": {annotations::BLOCKED: waiting}}}),
+            ));
+        }
+        for description in view
+            .descriptions
+            .iter()
+            .filter(|it| waiting.is_none() && !meta::is_deleting(it))
+        {
             delete_description(view, description, &mut plan);
         }
         plan.next = Next::Blocked(format!(
@@ -419,15 +456,13 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
     if !charts.is_empty() {
         let (mut names, mut raw, mut chart_raw) = (Vec::new(), Vec::new(), Vec::new());
         let mut applied = Applied::default();
-        for (feed, chart) in charts {
+        for (feed, template) in charts {
             names.push(json!({"namespace": feed.namespace, "name": feed.name}));
-            let (values, chart) = overrides::chart(view.overrides, feed, chart, &mut applied)?;
+            let (values, chart) = overrides::chart(view.overrides, feed, template, &mut applied)?;
             if let Some(bounds) = owner.bounds() {
                 team::check_chart(bounds, feed, &chart).map_err(RenderError::Team)?;
             }
-            // The CRD's format `byte` rejects an empty string, so empty values are one space, as in Clusternet.
-            let values = if values.is_empty() { " " } else { values.as_str() };
-            raw.push(json!(BASE64.encode(values)));
+            raw.push(encode_values(view, feed, template, &values)?);
             chart_raw.push(encode(&chart));
         }
         let spec = json!({"charts": names, "raw": raw, "chartRaw": chart_raw});
@@ -483,6 +518,48 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
         }
     }
     Ok(rendered)
+}
+
+/// Returns a chart's element of `spec.raw`, which is encrypted if any of its values come from a Secret.
+fn encode_values(view: &View<'_>, feed: &Feed, template: &Value, values: &str) -> Result<Value, RenderError> {
+    let policies = overrides::policies(view.overrides, feed)?;
+    let sources = Vec::from_iter(policies.iter().flat_map(|it| values_from::secret_sources(it)));
+    if sources.is_empty() {
+        if values.starts_with('[') {
+            return Err(RenderError::ReservedKind(feed.clone()));
+        }
+        // The CRD's format `byte` rejects an empty string, so empty values are one space, as in Clusternet.
+        return Ok(json!(BASE64.encode(if values.is_empty() { " " } else { values })));
+    }
+    let globalizations = &Vec::from_iter(
+        view.overrides
+            .globalizations
+            .iter()
+            .map(values_from::without_secrets),
+    );
+    let (public, _) = overrides::chart(
+        &Overrides {
+            globalizations,
+            ..*view.overrides
+        },
+        feed,
+        template,
+        &mut Applied::default(),
+    )?;
+    let [public, values] = [&public, values].map(|it| serde_json::from_str::<Value>(it).unwrap_or_default());
+    let current = view
+        .descriptions
+        .iter()
+        .find(|it| apps::is_helm(it))
+        .map(|it| &**it);
+    let cluster = view.overrides.clusters.first().map(|it| &**it);
+    let sealed = pack::seal_values(feed, &values, cluster, current, view.packing)?;
+    Ok(SealedValues {
+        public,
+        sources,
+        sealed,
+    }
+    .to_raw())
 }
 
 fn encode(object: &Value) -> Value {

@@ -109,6 +109,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             subscription: &sub,
             descriptions: &(context.all)(),
             bases: &bases,
+            dependency_problem: None,
             is_outdated: &|_| false,
             cluster: &|_, _| clusters.first().cloned(),
             template: &|feed| feeds.get(feed).cloned(),

@@ -14,6 +14,7 @@ pub mod change_set;
 pub mod chart;
 mod defaults;
 pub mod deferred;
+pub mod dependencies;
 pub mod description;
 pub mod division;
 pub mod feed;

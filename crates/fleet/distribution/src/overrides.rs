@@ -5,6 +5,7 @@
 //! priority 900.
 
 pub mod scoped;
+pub mod values_from;
 
 use std::fmt;
 use std::sync::Arc;

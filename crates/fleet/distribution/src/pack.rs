@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use api::chart_values::{self, SealedValues};
 use api::entry::{self, Digest, Entry, Reference, Sealed};
 use api::{apps, payloads, secret};
 use machinery::json::items;
@@ -141,17 +142,14 @@ fn sealed(
     object: &Value,
     text: &str,
     key: &str,
-    current: Option<&Value>,
+    current: &[Value],
     seal: &dyn Seal,
 ) -> Result<Value, PackError> {
     let feed = Feed::from_object(object);
-    let existing = current
-        .into_iter()
-        .flat_map(entry::raw)
-        .find(|raw| match Entry::read(raw) {
-            Ok(Entry::Sealed(sealed)) => sealed.object == feed && seal.matches(&sealed, key, text.as_bytes()),
-            Ok(Entry::Object(_) | Entry::Reference(_)) | Err(_) => false,
-        });
+    let existing = current.iter().find(|raw| match Entry::read(raw) {
+        Ok(Entry::Sealed(sealed)) => sealed.object == feed && seal.matches(&sealed, key, text.as_bytes()),
+        Ok(Entry::Object(_) | Entry::Reference(_)) | Err(_) => false,
+    });
     if let Some(existing) = existing {
         return Ok(existing.clone());
     }
@@ -159,6 +157,37 @@ fn sealed(
         Ok(sealed) => Ok(Entry::Sealed(sealed).to_raw()),
         Err(reason) => Err(PackError { object: feed, reason }),
     }
+}
+
+/// Encrypts a chart's values for a cluster. `current` is the existing Description.
+pub(crate) fn seal_values(
+    chart: &Feed,
+    values: &Value,
+    cluster: Option<&Value>,
+    current: Option<&Value>,
+    packing: &Packing<'_>,
+) -> Result<Value, PackError> {
+    let Some(seal) = packing.seal else {
+        return Ok(Value::Null);
+    };
+    let refuse = |reason: &str| PackError {
+        object: chart.clone(),
+        reason: reason.to_owned(),
+    };
+    let is_supported = cluster.is_some_and(|it| {
+        sync::deployer_of(it) == sync::Deployer::Hub
+            || items(&it["status"]["features"]).any(|it| it == chart_values::FEATURE)
+    });
+    let key = recipient(cluster, seal).map_err(refuse)?.filter(|_| is_supported);
+    let key = key.ok_or_else(|| refuse("its agent does not support values from a Secret; upgrade it"))?;
+    let metadata = json!({"namespace": chart.namespace, "name": chart.name});
+    let object =
+        json!({"apiVersion": chart.api_version, "kind": chart.kind, "metadata": metadata, "values": values});
+    let current = current
+        .into_iter()
+        .flat_map(entry::raw)
+        .filter_map(|it| Some(SealedValues::read(it)?.sealed));
+    sealed(&object, &object.to_string(), &key, &Vec::from_iter(current), seal)
 }
 
 /// Packs objects for a cluster. `current` is the existing Description.
@@ -179,7 +208,7 @@ pub(crate) fn pack(
         let inline = || json!(secret::encode(&text));
         raw.push(match &recipient {
             Some((seal, key)) if is_secret(object) => match key {
-                Ok(Some(key)) => sealed(object, &text, key, current, *seal)?,
+                Ok(Some(key)) => sealed(object, &text, key, current.map_or(&[], entry::raw), *seal)?,
                 Ok(None) => inline(),
                 Err(reason) => {
                     let (object, reason) = (Feed::from_object(object), (*reason).to_owned());

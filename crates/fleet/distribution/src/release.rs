@@ -12,6 +12,9 @@ use sha2::{Digest as _, Sha256};
 use crate::action::{Action, Next, Plan, update_patch};
 use crate::labels as names;
 
+/// The annotations that a HelmRelease takes from its HelmChart.
+const CHART_ANNOTATIONS: [&str; 3] = [annotations::KEEP, annotations::DRIFT, annotations::IGNORE_FIELDS];
+
 /// The inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub struct View<'a> {
@@ -116,9 +119,11 @@ fn update(description: &Value, current: &Value, desired: &Value, plan: &mut Plan
         spec.as_object_mut().and_then(|spec| spec.remove("releaseName"));
     }
     let mut patch = update_patch(current, desired, &spec);
-    let keep = meta::annotation(desired, annotations::KEEP);
-    if meta::annotation(current, annotations::KEEP) != keep {
-        patch.get_or_insert_default()["metadata"]["annotations"] = json!({annotations::KEEP: keep});
+    for key in CHART_ANNOTATIONS.into_iter().chain([annotations::SYNC]) {
+        let value = meta::annotation(desired, key);
+        if meta::annotation(current, key) != value {
+            patch.get_or_insert_default()["metadata"]["annotations"][key] = json!(value);
+        }
     }
     if let Some(patch) = patch {
         plan.push(Action::patch(&apps::HELM_RELEASES, current, patch));
@@ -227,8 +232,14 @@ fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) ->
         },
         "spec": spec,
     });
-    if let Some(keep) = meta::annotation(object, annotations::KEEP) {
-        meta::set_annotation(&mut release, annotations::KEEP, keep);
+    for (source, key) in CHART_ANNOTATIONS
+        .map(|key| (object, key))
+        .into_iter()
+        .chain([(description, annotations::SYNC)])
+    {
+        if let Some(value) = meta::annotation(source, key) {
+            meta::set_annotation(&mut release, key, value);
+        }
     }
     release
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use api::{annotations, apps, change_set, reasons};
 use jiff::Timestamp;
-use machinery::json::items;
+use machinery::json::{items, text};
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
 
@@ -36,7 +36,13 @@ use crate::moves::{self, ReplicaCounts};
 const MAX_OBJECT_BYTES: usize = 1_400_000;
 
 /// The conditions that are present only while they are `True`.
-const NOTICES: [&str; 3] = [reasons::SHORTENED, reasons::OVERRIDES_DROPPED, reasons::WARNINGS];
+const NOTICES: [&str; 5] = [
+    reasons::DRIFTED,
+    reasons::INVALID_DEPENDENCIES,
+    reasons::SHORTENED,
+    reasons::OVERRIDES_DROPPED,
+    reasons::WARNINGS,
+];
 
 /// The inputs of [`plan`].
 #[derive(Clone, Copy)]
@@ -54,6 +60,8 @@ pub struct View<'a> {
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
     /// The Subscription's generation that the Descriptions belong to; see [`observed_generation`].
     pub generation: Option<i64>,
+    /// See [`crate::dependencies::Graph::problem`].
+    pub dependency_problem: Option<&'a str>,
     /// The transition time for conditions that change.
     pub now: Timestamp,
 }
@@ -77,7 +85,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         ));
     }
     let aggregate = Aggregate::new(view);
-    let conditions = json!(aggregate.conditions_for(status, view.generation, view.now));
+    let conditions = json!(aggregate.conditions_for(view));
     let mut patch = Map::new();
     for (field, value) in [
         ("aggregatedStatuses", aggregate.aggregated),
@@ -142,6 +150,7 @@ pub fn feed_states(
         subscription,
         descriptions: &[],
         bases: &[],
+        dependency_problem: None,
         is_outdated: &|_| false,
         cluster: &|_, _| None,
         template: &|_| None,
@@ -252,9 +261,10 @@ impl<'a> Member<'a> {
             let is_outdated = report.is_outdated || bases.iter().any(|base| (view.is_outdated)(base));
             is_outdated.then(|| report::OUTDATED.to_owned())
         };
-        let blocked = bases
-            .iter()
-            .find_map(|base| meta::annotation(base, annotations::BLOCKED));
+        let blocked = bases.iter().find_map(|base| {
+            let gate = meta::annotation(base, annotations::WAITING_FOR).filter(|_| descriptions.is_empty());
+            meta::annotation(base, annotations::BLOCKED).or(gate)
+        });
         let unapplied = blocked.or(stale.as_deref()).or(report.unapplied.as_deref());
         Self {
             unapplied: unapplied.map(str::to_owned),
@@ -290,6 +300,7 @@ struct Aggregate {
     unavailable: Causes,
     dropped: Causes,
     warnings: Causes,
+    drift: Causes,
 }
 
 impl Aggregate {
@@ -380,13 +391,21 @@ impl Aggregate {
             for warning in &member.report.warnings {
                 self.warnings.add(warning, name);
             }
+            for counts in &member.counts {
+                if let Some(drift) =
+                    health::with_status(&counts.description()["status"], reasons::DRIFTED, "True")
+                {
+                    self.drift.add(text(&drift["message"]), name);
+                }
+            }
             members.push(member);
         }
         members
     }
 
     /// Returns the Subscription's conditions, with this controller's updated and all others unchanged.
-    fn conditions_for(&self, status: &Value, generation: Option<i64>, now: Timestamp) -> Vec<Value> {
+    fn conditions_for(&self, view: &View<'_>) -> Vec<Value> {
+        let (status, generation, now) = (&view.subscription["status"], view.generation, view.now);
         let (applied, available) = (
             ("NotApplied", "have everything applied"),
             ("NotAvailable", "have everything available"),
@@ -413,6 +432,14 @@ impl Aggregate {
         own.extend(
             self.warnings
                 .notice(reasons::WARNINGS, "ServerWarnings", self.bound, now),
+        );
+        own.extend(
+            self.drift
+                .notice(reasons::DRIFTED, "ReleaseChanged", self.bound, now),
+        );
+        own.extend(
+            view.dependency_problem
+                .map(|it| causes::condition(reasons::INVALID_DEPENDENCIES, "True", "Unsatisfiable", it, now)),
         );
         let is_cleared = |kind: &Value| {
             NOTICES.iter().any(|notice| kind == notice) && own.iter().all(|it| it["type"] != *kind)

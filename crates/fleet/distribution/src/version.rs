@@ -100,6 +100,14 @@ impl Version {
                 (blocker, _) => problems.extend(blocker.map(|it| it.note)),
             }
         }
+        // An Override that cannot be resolved would fail each cluster only at the progress deadline.
+        problems.extend(globalizations.iter().filter_map(|it| {
+            Some(format!(
+                "{}: {}",
+                overrides::display_name(it),
+                it["spec"]["problem"].as_str()?
+            ))
+        }));
         if !problems.is_empty() {
             return Err(problems.join("; "));
         }

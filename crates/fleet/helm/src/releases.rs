@@ -15,7 +15,7 @@ use charts::spec::Target;
 use charts::status::State;
 use charts::workload::Workload;
 use clock::{Backoff, Env, MutexExt as _};
-use deployer::Deployer;
+use deployer::{Deployer, ReleaseDrift};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kubeio::{
@@ -153,6 +153,7 @@ struct Record {
     /// The workloads of a deployed release, each with its live state right after the Helm run.
     workloads: Vec<(Workload, Option<Value>)>,
     retry: Option<Retry>,
+    drift: ReleaseDrift,
 }
 
 /// When a HelmRelease that failed is tried again.

@@ -15,6 +15,7 @@ pub mod proxy;
 mod respond;
 mod serve;
 pub mod shadow;
+mod webhook;
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub use crate::proxy::StartingProxy;
 pub use config::{Config, ConfigError};
 pub use error::Error;
 pub use serve::{PeerConfig, ServeConfig, serve};
+pub use webhook::validate;
 
 use crate::peers::Peers;
 use crate::proxy::Proxy;

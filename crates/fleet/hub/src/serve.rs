@@ -23,6 +23,7 @@ use tokio::net::TcpListener;
 use tunnel::{BoxIo, Connector, TlsConnector};
 
 use crate::peers::{PeerHandler, PeerLeases, Peers};
+use crate::webhook::WithWebhook;
 use crate::{Config, Error, Hub};
 
 /// The Secret that holds the serving CA.
@@ -66,6 +67,7 @@ pub async fn serve(
         service: HUB.to_owned(),
         secret: SERVING_SECRET.to_owned(),
         labels: json!({api::labels::CREATED_BY: api::labels::CREATED_BY_HUB}),
+        webhook: Some(api::install::admission::WEBHOOK.to_owned()),
         api_services: API_SERVICES.map(str::to_owned).to_vec(),
         names: config.names.into_iter().chain(advertised).collect(),
     };
@@ -116,7 +118,7 @@ pub async fn serve(
     let serving = listen::serve(
         listener,
         server_config(certificate, &[])?,
-        delegated.clone(),
+        Arc::new(WithWebhook(delegated.clone())),
         config.limits,
         shutdown.clone(),
     );

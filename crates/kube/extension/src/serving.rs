@@ -27,6 +27,12 @@ const RESYNCS_PER_CERTIFICATE: u32 = 30 * 24 * 60;
 
 const API_SERVICES: ApiResource =
     ApiResource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
+const WEBHOOKS: ApiResource = ApiResource::cluster(
+    "admissionregistration.k8s.io",
+    "v1",
+    "validatingwebhookconfigurations",
+    "ValidatingWebhookConfiguration",
+);
 const CONFIG_MAPS: ApiResource = ApiResource::namespaced("", "v1", "configmaps", "ConfigMap");
 const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
 
@@ -54,6 +60,8 @@ pub struct Registration {
     pub labels: Value,
     /// The APIServices that get the CA. One that is not installed is left alone.
     pub api_services: Vec<String>,
+    /// The same for a ValidatingWebhookConfiguration with one webhook.
+    pub webhook: Option<String>,
     /// Host names and addresses for the certificate, besides those of the Service.
     pub names: Vec<String>,
 }
@@ -233,6 +241,21 @@ impl Serving {
                 .await?;
             tracing::info!(name, "the APIService trusts the serving CA");
         }
+        let Some(name) = &self.registration.webhook else {
+            return Ok(());
+        };
+        match self.client.get(&WEBHOOKS, None, name).await {
+            Ok(it) if it["webhooks"][0]["clientConfig"]["caBundle"] != bundle.as_str() => {
+                let patch =
+                    json!([{"op": "add", "path": "/webhooks/0/clientConfig/caBundle", "value": bundle}]);
+                self.client
+                    .patch(&WEBHOOKS, None, name, None, Patch::Json, &patch)
+                    .await?;
+            }
+            // The manifests of an earlier release have neither the webhook nor the permission.
+            Err(error) if !error.is_not_found() && !error.is_forbidden() => return Err(error.into()),
+            Ok(_) | Err(_) => {}
+        }
         Ok(())
     }
 
@@ -278,6 +301,7 @@ mod tests {
             secret: "serving".to_owned(),
             labels: json!({}),
             api_services: Vec::new(),
+            webhook: None,
             names: vec!["10.0.0.1".to_owned()],
         }
     }

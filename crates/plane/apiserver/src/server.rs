@@ -61,9 +61,9 @@ pub struct Config {
     pub guard: Option<Guard>,
 }
 
-/// Why a user (by name) may not make the second object of the first, both of a kind given as `GROUP/PLURAL` (core: just
-/// `PLURAL`); `None` if he may.
-pub type Guard = Arc<dyn Fn(&str, &str, &Value, &Value) -> Option<&'static str> + Send + Sync>;
+/// Takes a user name, a kind as `GROUP/PLURAL` (core: `PLURAL`), the old object (null for a create) and the new one.
+/// Returns why the write is refused, if it is.
+pub type Guard = Arc<dyn Fn(&str, &str, &Value, &Value) -> Option<String> + Send + Sync>;
 
 /// Adds descriptions to schemas, which it is given by their names in OpenAPI.
 pub type Describe = fn(&mut serde_json::Map<String, Value>);

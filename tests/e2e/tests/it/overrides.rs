@@ -67,6 +67,7 @@ fn each_cluster_gets_its_own_value() {
         contains(&run("apply", &text), &["Override default/host", expected]);
     }
     assert_eq!(up.kubectl().run("get subscriptions,overrides -o name"), "");
+    check_admission(&up.kubectl());
 
     up.ours(&["clusters", "label", "member-1", "region=eu"]);
     contains(&run("apply", &application(HOST)), &["host created"]);
@@ -175,4 +176,75 @@ fn applies_a_chart_and_a_kustomization() {
     );
     let text = rendered("files", "0123456789");
     assert!(text.contains("(masked)") && !text.contains("password"));
+}
+
+/// Checks the admission of Overrides and Rollouts with kubectl, on either kind of hub.
+pub(crate) fn check_admission(admin: &e2e::Kubectl) {
+    admin.run("create namespace gates");
+    admin.run("-n gates create role writer --verb=get,create,patch,delete --resource=rollouts,overrides");
+    admin.run("-n gates create rolebinding writer --role=writer --user=writer");
+    admin.run("-n gates create rolebinding approver --clusterrole=tombolo:approver --user=approver");
+    let object = |kind: &str, spec: &str| {
+        format!(
+            "apiVersion: apps.tombolo.io/v1alpha1\nkind: {kind}\nmetadata: {{name: web}}\nspec: {{subscription: web, {spec}}}"
+        )
+    };
+    let gated = object("Rollout", "waves: [{count: 1, approval: true}]");
+    wait_for("the role", LIMIT, || {
+        admin.try_with_input("-n gates --as=writer apply -f -", &gated)
+    });
+    let approve = "annotate rollout web apps.tombolo.io/approve=1/wave-1";
+    for (line, input, expected) in [
+        (
+            "apply -f -",
+            object("Override", "template: true, values: {a: '{{ nope }}'}"),
+            "spec.values.a: line 1, column 4",
+        ),
+        (
+            "apply -f -",
+            object("Override", "patch: [{op: put}]"),
+            "unsupported op",
+        ),
+        (
+            "apply -f -",
+            object("Override", "valuesFrom: [{secretKeyRef: {name: a, key: b}}]"),
+            "permission to get secrets",
+        ),
+        (
+            "apply -f -",
+            object("Rollout", "windows: [{schedule: daily, duration: 1h}]")
+                .replace("name: web", "name: other"),
+            "spec.windows[0].schedule",
+        ),
+        (
+            "apply -f -",
+            object("Rollout", "waves: [{count: 1}]"),
+            "the verb `approve`",
+        ),
+        (
+            "apply -f -",
+            gated.replace("[{", "[{count: 100%}, {"),
+            "the verb `approve`",
+        ),
+        (
+            "apply -f -",
+            gated.replace("subscription: web", "subscription: other"),
+            "the verb `approve`",
+        ),
+        ("delete rollout web", String::new(), "the verb `approve`"),
+        (approve, String::new(), "approving needs"),
+    ] {
+        let refusal = wait_for(expected, LIMIT, || {
+            let result =
+                admin.try_with_input(&format!("-n gates --as=writer {line} --dry-run=server"), &input);
+            result.map_or_else(Ok, Err)
+        });
+        contains(&refusal, &[expected]);
+    }
+    admin.run(&format!("-n gates --as=approver {approve}"));
+    admin.with_input(
+        "-n gates --as=writer apply -f -",
+        &gated.replace("waves:", "paused: true, waves:"),
+    );
+    admin.run("delete namespace gates --timeout=2m");
 }

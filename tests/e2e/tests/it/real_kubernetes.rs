@@ -54,6 +54,7 @@ fn one_subscription_reaches_two_real_clusters_and_comes_back() {
     fleet.suite().run();
     distribute(&fleet, &admin);
     outlive_a_namespace(&fleet, &admin);
+    crate::overrides::check_admission(&admin);
     distribute_what_is_large_and_secret(&fleet, &admin);
     read_metrics(&fleet, &admin);
     reach_through_the_hub(&fleet);

@@ -33,7 +33,7 @@ use super::recorded::{AcknowledgedWrites, RecordingStore};
 use super::trace::Trace;
 use super::transport::{Endpoint, Identity, KillSwitch, ServerProcess, Transport};
 use crate::ensure;
-use crate::plane::member_guard;
+use crate::plane::write_guard;
 
 /// The placeholder CA of a simulated cluster. Nothing verifies it.
 pub(crate) const CA_PEM: &str = "-----BEGIN CERTIFICATE-----\nc2ltdWxhdGVk\n-----END CERTIFICATE-----\n";
@@ -222,7 +222,7 @@ impl Cluster {
         let server = ApiServer::start(apiserver::Config {
             authenticator: Some(Arc::new(authenticator)),
             pods: Some(Arc::new(SimulatedPods)),
-            guard: Some(member_guard(vec![api::labels::NODE_PREFIX.to_owned()])),
+            guard: Some(write_guard(vec![api::labels::NODE_PREFIX.to_owned()])),
             ..apiserver::Config::new(
                 source.clone(),
                 self.env.clone(),

@@ -341,7 +341,15 @@ pub(super) fn decode(description: &Value) -> Result<Vec<Content>, Error> {
             .map_err(|error| Error::Missing(format!("cannot compare {}: {error}", title(description))));
     }
     let mut charts = list("chartRaw")?;
-    for (chart, values) in charts.iter_mut().zip(list("raw")?) {
+    for ((chart, mut values), raw) in charts
+        .iter_mut()
+        .zip(list("raw")?)
+        .zip(api::entry::raw(description))
+    {
+        if let Some(sealed) = api::chart_values::SealedValues::read(raw) {
+            values = sealed.public;
+            chart["valuesFrom"] = sealed.sources.iter().map(|it| format!("{it} (masked)")).collect();
+        }
         if !values.is_null() {
             chart["values"] = values;
         }

@@ -8,6 +8,7 @@ use api::entry::{self, Entry};
 use api::teams::Tenancy;
 use api::{annotations, apps, clusters, labels};
 use distribution::deferred::{self, EffectiveOverrides};
+use distribution::overrides::values_from::{Lookup, Source};
 use distribution::overrides::{Overrides, scoped};
 use distribution::pack::Packing;
 use distribution::replicas::{CustomKind, CustomKinds};
@@ -40,12 +41,18 @@ pub(super) struct HubObjects {
     pub(super) templates: FeedIndex,
     pub(super) globalizations: Vec<Arc<Value>>,
     pub(super) overrides: Vec<Arc<Value>>,
+    /// The objects that the Overrides take values from, by plural, namespace and name.
+    pub(super) values_sources: BTreeMap<[String; 3], Lookup>,
     /// Localizations by namespace.
     pub(super) localizations: BTreeMap<String, Vec<Arc<Value>>>,
     /// The feeds that may have a template.
     pub(super) feeds: BTreeSet<Feed>,
     /// All Subscriptions, since any may be part of a change set or record a completed one.
     pub(super) subscriptions: Vec<Arc<Value>>,
+}
+
+pub(super) fn source_key(source: &Source<'_>) -> [String; 3] {
+    [&source.resource.plural, source.namespace, source.name].map(str::to_owned)
 }
 
 /// The live objects that belong to the Subscription.
@@ -130,6 +137,10 @@ pub(super) fn simulate(
             Err(reason) => notes.push(format!("It cannot be scheduled: {reason}.")),
         }
         notes.extend(awaited_change_sets(&after, hub_objects));
+        notes.extend(
+            meta::annotation(&after, annotations::DEPENDS_ON)
+                .map(|it| format!("In each cluster, new content waits for {it}.")),
+        );
     }
     let bases = bases_after(&after, live, hub_objects);
     let (descriptions, blocked) = descriptions_after(&after, inventory.as_ref(), live, &bases, hub_objects);
@@ -503,7 +514,13 @@ fn descriptions_after(
     }
     let globalizations = [
         &hub_objects.globalizations[..],
-        &scoped::resolve(after, &hub_objects.overrides),
+        &scoped::resolve(after, &hub_objects.overrides, &|it| {
+            hub_objects
+                .values_sources
+                .get(&source_key(it))
+                .cloned()
+                .unwrap_or(Lookup::Skipped)
+        }),
     ]
     .concat();
     for object in bases {

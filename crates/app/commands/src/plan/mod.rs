@@ -22,6 +22,7 @@ use api::apps::{
 use api::clusters::MANAGED_CLUSTERS;
 use api::overrides::{OVERRIDES, belongs_to};
 use api::{annotations, finalizers, kubernetes, labels, names};
+use distribution::overrides::values_from;
 use distribution::protection::{self, InUse};
 use distribution::replicas::CustomKind;
 use distribution::{Feed, FeedIndex, Next, deferred};
@@ -148,6 +149,10 @@ impl Edit {
             MANIFESTS,
         ];
         let DesiredObject { resource, object, .. } = desired;
+        // A Rollout changes when content arrives, and a plan shows the final state.
+        if *resource == api::rollouts::ROLLOUTS {
+            return Ok(None);
+        }
         if resource.group != SHADOW && !known.contains(resource) {
             return Err(Error::Usage(format!(
                 "{}: cannot plan a {}: plan takes Subscriptions, Overrides, Globalizations, Localizations, \
@@ -438,6 +443,14 @@ impl Edits {
             subscriptions: self.apply_to(&SUBSCRIPTIONS, list(hub, &SUBSCRIPTIONS, None, "").await?),
             ..HubObjects::default()
         };
+        for object in &hub_objects.overrides {
+            for source in values_from::sources(object).unwrap_or_default() {
+                hub_objects.values_sources.insert(
+                    dry_run::source_key(&source),
+                    crate::dangling::look_up(hub, &source).await,
+                );
+            }
+        }
         for localization in self.apply_to(&LOCALIZATIONS, list(hub, &LOCALIZATIONS, None, "").await?) {
             let in_namespace = hub_objects
                 .localizations

@@ -162,10 +162,11 @@ fn placement(explanation: &Explanation, clusters: &[Cluster<'_>], location: &Loc
             if share == "-" { "".into() } else { share.into() },
             explanation.wave(namespace).unwrap_or_default().into(),
             explanation.version(namespace).unwrap_or_default().into(),
+            explanation.waiting(namespace).unwrap_or_default().into(),
         ]
     });
     let head = [
-        "Cluster", "Verdict", "Why", "Score", "Replicas", "Wave", "Version",
+        "Cluster", "Verdict", "Why", "Score", "Replicas", "Wave", "Version", "Delivery",
     ]
     .map(str::to_owned);
     let table =

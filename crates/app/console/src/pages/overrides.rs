@@ -98,7 +98,9 @@ pub(super) fn blocks(
     let mut feeds = Feed::all_from_spec(subscription);
     let globalizations = [
         &snapshot.globalizations[..],
-        &scoped::resolve(subscription, &snapshot.overrides),
+        &scoped::resolve(subscription, &snapshot.overrides, &|_| {
+            overrides::values_from::Lookup::Skipped
+        }),
     ]
     .concat();
     let targets: Vec<Feed> = globalizations

@@ -87,6 +87,7 @@ tombolo clusters remove edge-7 --keep-objects"),
     ("clusters uncordon", "tombolo clusters uncordon edge-7"),
     ("explain", "# Show why a Subscription is, or is not, scheduled to each cluster
 tombolo explain web"),
+    ("sync", "tombolo sync web"),
     ("render", "tombolo render web --cluster edge-7"),
     ("plan", "# Preview `tombolo apply` with the same arguments
 tombolo plan -f app.yaml --subscription web --to env=prod
@@ -98,7 +99,9 @@ tombolo rollout undo web
 tombolo rollout history web
 tombolo rollout undo web --to-revision 3
 # Follow a Rollout through its waves
-tombolo rollout status shop -w"),
+tombolo rollout status shop -w
+# Approve the version that `rollout status` showed
+tombolo rollout approve shop --version 5f1c09ab"),
     ("kubeconfig", "# Use kubectl on a member cluster, through the hub
 tombolo kubeconfig edge-7 > edge-7.kubeconfig
 # Use kubectl or Helm to deliver to the clusters labeled env=prod

@@ -272,6 +272,16 @@ pub(crate) struct ExplainArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct SyncArgs {
+    /// The Subscription: NAME, NAMESPACE/NAME or subscription/NAME.
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) namespace: NamespaceArgs,
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct RenderArgs {
     /// The Subscription: NAME, NAMESPACE/NAME or subscription/NAME.
     pub(crate) name: String,
@@ -299,6 +309,8 @@ pub(crate) enum RolloutAction {
     History,
     /// Retry a Rollout's failed version.
     Retry,
+    /// Let the wave that is waiting for approval start.
+    Approve,
 }
 
 #[derive(Debug, Args)]
@@ -311,6 +323,9 @@ pub(crate) struct RolloutArgs {
     /// With undo, for a Subscription that has no Rollout: the revision to restore [default: the previous one].
     #[arg(long, value_name = "N")]
     pub(crate) to_revision: Option<u64>,
+    /// With approve: fail unless this is the version that is waiting.
+    #[arg(long = "version", value_name = "VERSION")]
+    pub(crate) approved_version: Option<String>,
     #[command(flatten)]
     pub(crate) yes: super::write::YesArgs,
     /// With status: print changes until the Rollout is complete, rolled back or failed.
@@ -355,6 +370,14 @@ pub(crate) struct PlanArgs {
     /// The Subscription would select every cluster.
     #[arg(long, requires = "subscription", conflicts_with_all = ["to", "delete"])]
     pub(crate) to_all: bool,
+    /// The Subscriptions that it would depend on.
+    #[arg(
+        long,
+        value_name = "[NAMESPACE/]NAME",
+        value_delimiter = ',',
+        requires = "subscription"
+    )]
+    pub(crate) depends_on: Option<Vec<String>>,
     /// The scheduler's configuration file, if it runs with one.
     #[arg(long, value_name = "FILE")]
     pub(crate) scheduler_config: Option<PathBuf>,

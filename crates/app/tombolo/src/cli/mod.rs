@@ -160,7 +160,9 @@ pub(crate) enum ClientCommand {
     Plan(PlanArgs),
     /// Print the objects that a Subscription delivers to one cluster, with overrides applied.
     Render(fleet::RenderArgs),
-    /// Roll back a Subscription, or follow, pause, resume and retry its Rollout.
+    /// Repair a Subscription's drift and retry its failures now.
+    Sync(fleet::SyncArgs),
+    /// Roll back a Subscription, or follow, approve, pause, resume and retry its Rollout.
     Rollout(RolloutArgs),
     /// Print a kubeconfig for a member cluster, for templates (--templates), for search (--search) or for a node (--node).
     Kubeconfig(KubeconfigArgs),

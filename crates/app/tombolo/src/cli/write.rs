@@ -218,6 +218,15 @@ pub(crate) struct ApplyArgs {
     /// Deliver to all clusters.
     #[arg(long, requires = "subscription", conflicts_with = "to")]
     to_all: bool,
+    /// In each cluster, deliver only after these Subscriptions are available. An empty value removes all [default: the
+    /// Subscription's current dependencies].
+    #[arg(
+        long,
+        value_name = "[NAMESPACE/]NAME",
+        value_delimiter = ',',
+        requires = "subscription"
+    )]
+    depends_on: Option<Vec<String>>,
     /// Remove the Subscription's templates and overrides that are not in the files from its clusters. With
     /// --prune=false, the files only add to it [default: true].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", requires = "subscription")]
@@ -260,6 +269,7 @@ impl ApplyArgs {
     fn subscribe(&self) -> Option<SubscriptionArgs> {
         Some(SubscriptionArgs {
             name: self.subscription.clone()?,
+            depends_on: self.depends_on.clone(),
             to: self.to.clone().or(self.to_all.then(ClusterSelector::all)),
         })
     }

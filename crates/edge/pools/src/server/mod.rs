@@ -126,6 +126,7 @@ impl Server {
             secret: CA_SECRET.to_owned(),
             labels: json!({"app": edge_api::SERVICE_ACCOUNT}),
             api_services: Vec::new(),
+            webhook: None,
             names: Vec::new(),
         };
         issue(

@@ -6,8 +6,8 @@ pub mod people;
 use serde_json::{Value, json};
 
 use super::{
-    account_subject, add_probes, binding, cluster_binding, cluster_role, group_subject, limits, named_rule,
-    namespace, reviews, role, rule, service_account,
+    account_subject, add_probes, admission, binding, cluster_binding, cluster_role, group_subject, limits,
+    named_rule, namespace, reviews, role, rule, service_account,
 };
 use crate::labels::NODE_PREFIX;
 use crate::names::{
@@ -71,6 +71,8 @@ pub fn hub_cluster(options: &HubClusterOptions) -> Vec<Value> {
     let mut objects = crate::crds();
     objects.extend(roles(options));
     objects.extend(limits::policy(&options.member_label_prefixes));
+    objects.extend(admission::policies());
+    objects.push(admission::webhook(options.hub_port));
     objects.extend(hub_service(options));
     if let Some(image) = &options.image {
         objects.extend(deployments(image, options));
@@ -225,6 +227,12 @@ fn hub() -> Vec<Value> {
                     &["apiregistration.k8s.io"],
                     &["apiservices"],
                     &["v1alpha1.proxies.clusternet.io", "v1alpha1.shadow"],
+                    &["get", "patch"],
+                ),
+                named_rule(
+                    &["admissionregistration.k8s.io"],
+                    &["validatingwebhookconfigurations"],
+                    &[admission::WEBHOOK],
                     &["get", "patch"],
                 ),
                 events(),

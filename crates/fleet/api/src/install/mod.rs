@@ -1,6 +1,7 @@
 //! Installation manifests: [`hub_cluster()`] for the hub, and [`member()`] and [`agent()`] for a member cluster. By
 //! default they grant no wildcard and bind nobody to cluster-admin.
 
+pub mod admission;
 mod agent;
 mod hub_cluster;
 pub mod limits;

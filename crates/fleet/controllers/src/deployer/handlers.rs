@@ -81,6 +81,7 @@ impl Deployer {
             (Some(old), None) => {
                 self.settle.forget(old);
                 self.waits.take(meta::uid(old));
+                self.values_sources.retain(&Job::Values(change.key.clone()), &[]);
             }
             (Some(_) | None, Some(_)) | (None, None) => {}
         }
@@ -106,9 +107,16 @@ impl Deployer {
         if is_edit || changed(change, &BINDING) {
             self.enqueue_bases(change.object());
         }
-        if differs(change, |it| {
-            meta::annotation(it, annotations::MIN_AVAILABLE).map(str::to_owned)
-        }) {
+        if annotated(change, &[annotations::DEPENDS_ON, annotations::KEEP])
+            || changed(change, &[DELETION, "/metadata/uid"])
+        {
+            self.on_order_change(change);
+        } else if changed(change, &BINDING) {
+            for dependent in self.all_dependents(change.object()) {
+                self.enqueue_batched(&dependent, Job::Status);
+            }
+        }
+        if annotated(change, &[annotations::MIN_AVAILABLE, annotations::SYNC]) {
             self.queue.add(Job::Subscription(change.key.clone()));
             self.enqueue_bases(change.object());
         }
@@ -136,6 +144,7 @@ impl Deployer {
             (metadata, it["spec"].clone())
         };
         if differs(change, view) {
+            self.wake_waiting(change.object());
             self.queue.add(Job::Base(change.key.clone()));
             self.enqueue_subscription(change.object(), Job::Subscription);
             self.enqueue_rollouts_of(change.object());
@@ -165,6 +174,7 @@ impl Deployer {
     }
 
     fn on_description(&self, change: &Change) {
+        self.wake_waiting(change.object());
         let needs_reconcile = |it: &Value| meta::is_deleting(it) || apps::is_helm(it);
         let is_changed = changed(change, &["/metadata", "/spec"]);
         if is_changed && change.new.as_deref().is_some_and(needs_reconcile) {
@@ -355,6 +365,9 @@ impl Deployer {
             let Some(subscription) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key) else {
                 continue;
             };
+            if state["spec"]["valuesFrom"].is_array() {
+                self.queue.add(Job::Values(key.clone()));
+            }
             self.settle.edited(&subscription);
             let bases = self
                 .indexes()
@@ -434,6 +447,7 @@ impl Deployer {
         if differs(change, |it| (readiness(it), clusters::is_fenced(it))) {
             let bases = self.shared.cache(&apps::BASES);
             let owners = bases.list_namespace(&change.key.namespace);
+            owners.iter().for_each(|it| self.wake_waiting(it));
             self.enqueue_waiting(
                 owners
                     .iter()
@@ -518,8 +532,8 @@ impl Deployer {
 
     fn on_rollout(&self, change: &Change) {
         let view = |it: &Value| {
-            let view =
-                [annotations::RETRY, annotations::UNDO].map(|key| it["metadata"]["annotations"][key].clone());
+            let view = [annotations::RETRY, annotations::UNDO, annotations::APPROVE]
+                .map(|key| it["metadata"]["annotations"][key].clone());
             (it["spec"].clone(), is_deleting(it), view, it["status"].clone())
         };
         if !differs(change, view) {
@@ -663,6 +677,12 @@ fn changed(change: &Change, fields: &[&str]) -> bool {
             .any(|field| old.pointer(field) != new.pointer(field)),
         (None, _) | (_, None) => true,
     }
+}
+
+/// Returns whether any of these annotations changed.
+fn annotated(change: &Change, keys: &[&str]) -> bool {
+    keys.iter()
+        .any(|key| differs(change, |it| meta::annotation(it, key).map(str::to_owned)))
 }
 
 /// Returns whether `view` differs between the old and the new object.

@@ -16,7 +16,7 @@ use crate::shared::Shared;
 
 /// The indexes that planning needs.
 pub(crate) struct Indexes {
-    /// By UID, bound namespace, feed and completed change set.
+    /// By UID, bound namespace, feed, dependency and completed change set.
     pub(crate) subscriptions: Index,
     /// By their own UID, their Subscription's UID and feed.
     pub(crate) bases: Index,
@@ -184,6 +184,9 @@ fn label_keys<'a>(object: &'a Value, keys: &'a [&str]) -> impl Iterator<Item = I
 fn subscription_keys(object: &Value) -> Vec<IndexKey> {
     let mut keys = vec![IndexKey::Uid(meta::uid(object).to_owned())];
     keys.extend(api::change_set::completed(object).map(|set| IndexKey::ChangeSet(set.to_owned())));
+    keys.extend(
+        distribution::dependencies::direct(object).map(|(namespace, name)| subscription_key(namespace, name)),
+    );
     keys.extend(apps::bound_namespaces(object).map(|it| IndexKey::Namespace(it.to_owned())));
     keys.extend(feed_keys(object));
     keys

@@ -3,6 +3,7 @@
 //! [`handlers`] map the changes of all caches to jobs, and workers reconcile those ([`reconcile`]). Plans are
 //! level-triggered, so it does not matter which changes, or how many, queued a job.
 
+mod dependencies;
 mod handlers;
 mod indexes;
 mod reconcile;
@@ -10,6 +11,7 @@ mod rendering;
 mod rollout;
 mod settle;
 mod tenancy;
+mod values;
 mod waits;
 
 use std::collections::BTreeMap;
@@ -31,6 +33,7 @@ use crate::deployer::indexes::Indexes;
 use crate::deployer::rendering::Rendering;
 use crate::deployer::settle::Settle;
 use crate::deployer::waits::Waits;
+use crate::object_watches::ObjectWatches;
 use crate::seal::Sealer;
 use crate::shared::Shared;
 
@@ -57,6 +60,8 @@ pub(crate) enum Job {
     Policy(ObjectKey),
     /// The Rollouts of the Subscription with this key. They share one job, so they are never reconciled concurrently.
     Rollout(ObjectKey),
+    /// The Secrets and ConfigMaps that a Subscription's Overrides take values from.
+    Values(ObjectKey),
 }
 
 pub(crate) struct Deployer {
@@ -70,6 +75,9 @@ pub(crate) struct Deployer {
     in_use: InUse,
     settle: Settle,
     waits: Waits,
+    /// The jobs that wait for another Subscription in one cluster.
+    dependency_waits: Waits,
+    values_sources: ObjectWatches<Job>,
     rendering: Rendering,
     tenancy: Mutex<Arc<Tenancy>>,
     reserved_namespace: String,
@@ -96,11 +104,14 @@ pub(crate) async fn run(
         base: Duration::from_millis(20),
         max: Duration::from_secs(30),
     };
+    let queue = shared.context.queue("deployer", options);
     let deployer = Deployer {
         shared: Arc::clone(shared),
         sealer: Arc::clone(sealer),
         indexes: Mutex::new(Indexes::new(shared)),
-        queue: shared.context.queue("deployer", options),
+        values_sources: ObjectWatches::new(queue.clone()),
+        queue,
+        dependency_waits: Waits::default(),
         feed_inventory: config.feed_inventory,
         custom_kinds: config.custom_kinds.clone(),
         in_use: config.in_use,

@@ -39,6 +39,7 @@ impl Deployer {
             Job::Chart(key) => self.protect(&apps::HELM_CHARTS, &key).await,
             Job::Policy(key) => self.sync_policy(&key).await,
             Job::Rollout(key) => self.sync_rollout(&key).await,
+            Job::Values(key) => self.sync_values(key).await,
         }
     }
 
@@ -158,6 +159,11 @@ impl Deployer {
         if !exists {
             return None;
         }
+        // The Base stays live, so that binding the cluster again cancels the removal.
+        let job = Job::Subscription(ObjectKey::from_object(subscription));
+        if let Some(reason) = self.remaining_dependent(subscription, cluster_namespace, &job) {
+            return Some(reason);
+        }
         // A scheduler that ignores change sets has already moved the Subscription, but the new cluster has nothing
         // yet.
         if let Some(incomplete) = change_sets.incomplete.first() {
@@ -178,17 +184,49 @@ impl Deployer {
         held.first().map(ToString::to_string)
     }
 
+    fn subscription_of(&self, base: &Value) -> Option<Arc<Value>> {
+        let uid = meta::label(base, labels::SUBSCRIPTION_UID)?;
+        self.indexes()
+            .subscriptions
+            .find(&IndexKey::Uid(uid.to_owned()))
+            .pop()
+    }
+
     async fn sync_base(&self, key: &ObjectKey) -> Outcome {
+        let live = self
+            .shared
+            .cache(&apps::BASES)
+            .get_key(key)
+            .filter(|it| !meta::is_deleting(it));
+        if let Some(base) = &live
+            && let Some(subscription) = self.subscription_of(base)
+        {
+            self.load_values(&subscription).await;
+            // Reverting an edit makes a dependency current without any write.
+            self.wake_waiting(base);
+            let plan = base::plan_sync(&subscription, &self.descriptions_of(base));
+            if plan.has_writes()
+                && self
+                    .execute(base, reasons::FAILED_SYNCING_DESCRIPTION, plan)
+                    .await
+                    == Outcome::Retry
+            {
+                return Outcome::Retry;
+            }
+        }
+        self.render_base(key).await
+    }
+
+    async fn render_base(&self, key: &ObjectKey) -> Outcome {
         self.rendering.begin(key);
         let Some(object) = self.shared.cache(&apps::BASES).get_key(key) else {
             self.rendering.forget(key);
             return Outcome::Done;
         };
-        let owner = meta::label(&object, labels::SUBSCRIPTION_UID);
+
         let descriptions = self.descriptions_of(&object);
         let templates = self.indexes().templates_of(&Feed::all_from_spec(&object));
-        let by_owner = owner.map(|uid| IndexKey::Uid(uid.to_owned()));
-        let subscription = by_owner.and_then(|it| self.indexes().subscriptions.find(&it).pop());
+        let subscription = self.subscription_of(&object);
         let inventory = subscription.as_deref().and_then(|it| self.inventory_of(it));
         if let Some(subscription) = subscription.as_deref().filter(|_| !meta::is_deleting(&object))
             && let Some(outcome) = self.hold_outcome(&BaseInputs {
@@ -201,7 +239,7 @@ impl Deployer {
             return outcome;
         }
         // A Base without a Subscription, such as a hand-made one, is not divided.
-        let division = match owner {
+        let division = match meta::label(&object, labels::SUBSCRIPTION_UID) {
             Some(_) => division::for_cluster(subscription.as_deref(), inventory.as_deref(), &key.namespace),
             None => Division::Undivided,
         };
@@ -233,13 +271,18 @@ impl Deployer {
             },
         };
         let clusters = self.clusters_of(&key.namespace);
+        let waiting = subscription.as_deref().and_then(|it| {
+            self.order_hold(&object, it, || {
+                !self.changed_feeds(&object, it, &rendered, &effective).is_empty()
+            })
+        });
         let payloads = self.shared.cache(&payloads::PAYLOADS);
         let is_stored = |name: &str| payloads.get(Some(payloads::NAMESPACE), name).is_some();
         let mut plan = base::plan_without(
             &base::View {
                 tenancy: &self.tenancy(),
                 base: &object,
-                content: source.content(),
+                content: waiting.map_or_else(|| source.content(), base::Content::Waiting),
                 template: &|feed| lookup(&templates, feed),
                 descriptions: &descriptions,
                 overrides: &Overrides {
@@ -330,12 +373,7 @@ impl Deployer {
         releases.retain(|it| meta::namespace(it) == key.namespace);
         let clusters = self.clusters_of(&key.namespace);
         let remaining = self.remaining_stateful_feed(&object);
-        let subscription = meta::label(&object, labels::SUBSCRIPTION_UID).and_then(|uid| {
-            self.indexes()
-                .subscriptions
-                .find(&IndexKey::Uid(uid.to_owned()))
-                .pop()
-        });
+        let subscription = self.subscription_of(&object);
         let namespace = self
             .shared
             .cache(&kubernetes::NAMESPACES)
@@ -407,6 +445,7 @@ impl Deployer {
             subscription: &object,
             descriptions: &counts,
             bases: &bases,
+            dependency_problem: self.with_graph(|it| it.problem(&object)).as_deref(),
             is_outdated: &|base| self.rendering.is_outdated(&ObjectKey::from_object(base)),
             cluster: &|namespace, name| {
                 self.shared

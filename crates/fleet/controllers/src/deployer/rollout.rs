@@ -10,18 +10,18 @@ use distribution::base::{self, Content};
 use distribution::deferred::{self, EffectiveOverrides};
 use distribution::division::Division;
 use distribution::moves::MoveContext;
-use distribution::overrides::{Overrides, scoped};
+use distribution::overrides::Overrides;
 use distribution::pack::Packing;
 use distribution::rollout::{self, Assignment};
 use distribution::version::Version;
-use distribution::{Feed, undivided};
+use distribution::{Feed, dependencies, undivided};
 use kubeio::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::Deployer;
 use super::indexes::{feed_key, subscription_key};
 use super::reconcile::lookup;
+use super::{Deployer, Job};
 use crate::index::IndexKey;
 
 /// The number of versions cached in memory.
@@ -68,6 +68,15 @@ impl BaseSource {
 
 impl Deployer {
     pub(super) async fn sync_rollout(&self, key: &ObjectKey) -> Outcome {
+        if let Some(subscription) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key) {
+            self.load_values(&subscription).await;
+            // An edit of a dependency may be about to follow.
+            if dependencies::has_any(&subscription)
+                && let Some(remaining) = self.settle.remaining(&subscription)
+            {
+                return Outcome::After(remaining);
+            }
+        }
         let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key);
         // An incomplete change set is not a version, and no Description is rewritten until it is complete.
         if subscription
@@ -102,12 +111,10 @@ impl Deployer {
         if !self.shared.cache(&rollouts::ROLLOUTS).has_synced() {
             return Outcome::Done;
         }
-        let mut globalizations = self.shared.cache(&apps::GLOBALIZATIONS).list();
-        globalizations.extend(
-            subscription
-                .iter()
-                .flat_map(|it| scoped::resolve(it, &self.indexes().overrides_of(it))),
-        );
+        let globalizations = subscription
+            .as_deref()
+            .map(|it| self.versioned_overrides(it))
+            .unwrap_or_default();
         let plan = rollout::plan(&rollout::View {
             subscription: subscription.as_deref(),
             rollouts: &rollouts,
@@ -128,6 +135,9 @@ impl Deployer {
                 let effective = self.effective_overrides(base, subscription, &rendered, Some(version));
                 self.changed_feeds(base, subscription, &rendered, &effective)
             },
+            unmet_dependency: &|namespace| {
+                self.unmet_dependency(subscription.as_deref()?, namespace, &Job::Rollout(key.clone()))
+            },
             revisions: &revisions,
             reserved_namespace: &self.reserved_namespace,
             now: self.shared.env.now(),
@@ -138,6 +148,15 @@ impl Deployer {
         );
         self.execute(&event_object, reasons::FAILED_ROLLING_OUT, plan)
             .await
+    }
+
+    /// Returns the overrides that can be part of a Subscription's version.
+    pub(super) fn versioned_overrides(&self, subscription: &Value) -> Vec<Arc<Value>> {
+        [
+            self.shared.cache(&apps::GLOBALIZATIONS).list(),
+            self.resolved_overrides(subscription),
+        ]
+        .concat()
     }
 
     /// Returns the overrides to render a Base with, given the templates to render and their version.
@@ -152,10 +171,11 @@ impl Deployer {
         let globalizations = version.map_or_else(
             || {
                 let keys: BTreeSet<IndexKey> = rendered.iter().map(|(feed, _)| feed_key(feed)).collect();
+                let own = self.resolved_overrides(subscription);
                 let indexes = self.indexes();
                 keys.iter()
                     .flat_map(|it| indexes.globalizations.find(it))
-                    .chain(scoped::resolve(subscription, &indexes.overrides_of(subscription)))
+                    .chain(own)
                     .collect()
             },
             |it| it.globalizations().to_vec(),
@@ -190,7 +210,7 @@ impl Deployer {
 
     /// Returns the feeds that would change in a cluster if its Base were rendered from these templates and overrides,
     /// with its current replicas.
-    fn changed_feeds(
+    pub(super) fn changed_feeds(
         &self,
         base: &Value,
         subscription: &Value,

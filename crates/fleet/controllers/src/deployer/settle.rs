@@ -58,6 +58,11 @@ impl Settle {
         self.edits().edited(uid, window, self.now());
     }
 
+    /// Returns how long a Subscription's edits still have to settle.
+    pub(super) fn remaining(&self, subscription: &Value) -> Option<Duration> {
+        self.edits().left(&meta::uid(subscription).to_owned(), self.now())
+    }
+
     /// Forgets a deleted Subscription.
     pub(super) fn forget(&self, subscription: &Value) {
         self.edits().forget(&meta::uid(subscription).to_owned());
@@ -118,7 +123,7 @@ impl Deployer {
         if let Some((unsettled, remaining)) = scheduler_wait {
             return hold(unsettled.message(), Outcome::After(remaining));
         }
-        let remaining = self.settle.edits().left(&uid.to_owned(), now)?;
+        let remaining = self.settle.remaining(subscription)?;
         if has_descriptions() {
             return hold("waiting for edits to settle", Outcome::After(remaining));
         }

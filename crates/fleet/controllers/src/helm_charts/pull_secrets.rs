@@ -1,48 +1,28 @@
 //! Copies each HelmRelease's pull secret into its namespace, because a member can only read Secrets in its cluster
 //! namespace.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::{annotations, apps, kubernetes, names, reasons};
 use charts::spec::{self, PULL_SECRET_KEYS};
-use clock::MutexExt as _;
 use distribution::release::pull_secret_name;
 use kubeio::controller::Controller;
-use kubeio::{Cache, CacheOptions, DeleteOptions, ObjectKey, Outcome, Patch, Queue, QueueOptions};
+use kubeio::{DeleteOptions, ObjectKey, Outcome, Patch, QueueOptions};
 use machinery::meta::{self, OwnerReference};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 
+use crate::object_watches::ObjectWatches;
 use crate::shared::Shared;
 
 /// The interval for rewriting an unchanged copy, in case it was deleted.
 const RESYNC: Duration = Duration::from_mins(30);
-/// How long to wait for the initial list of a Secret's watch.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 const WORKERS: usize = 4;
 
-/// A watch of each pull secret that is in use, which queues its dependents when it changes.
-pub(super) struct SecretWatches {
-    queue: Queue<ObjectKey>,
-    secrets: Mutex<BTreeMap<ObjectKey, Watch>>,
-}
-
-struct Watch {
-    cache: Cache,
-    dependents: Arc<Mutex<BTreeSet<ObjectKey>>>,
-    /// Aborts the task that queues the dependents.
-    _task: JoinSet<()>,
-}
+pub(super) type SecretWatches = ObjectWatches<ObjectKey>;
 
 impl SecretWatches {
-    pub(super) fn new(queue: Queue<ObjectKey>) -> Self {
-        let secrets = Mutex::default();
-        Self { queue, secrets }
-    }
-
     /// Returns the pull secret that a HelmChart names, and queues `dependent` whenever it changes.
     ///
     /// # Errors
@@ -53,71 +33,27 @@ impl SecretWatches {
         dependent: &ObjectKey,
         chart: &Value,
     ) -> Result<Option<Arc<Value>>, String> {
-        let reference = spec::pull_secret(
+        let named = spec::pull_secret(
             &chart["spec"],
             meta::namespace(chart),
             &shared.helm.options().pull_secret_namespaces,
         );
-        let key = reference
+        let reference = named
             .clone()
             .ok()
             .flatten()
-            .map(|(namespace, name)| ObjectKey::new(namespace, name));
-        self.unregister(dependent, key.as_ref());
-        let Some(key) = key else {
-            return reference.map(|_| None).map_err(|error| error.to_string());
+            .map(|(namespace, name)| (kubernetes::SECRETS, ObjectKey::new(namespace, name)));
+        self.set(shared, dependent, reference.as_slice()).await;
+        let Some(reference @ (_, key)) = &reference else {
+            return named.map(|_| None).map_err(|error| error.to_string());
         };
-        let cache = {
-            let mut secrets = self.secrets.locked();
-            let watch = secrets
-                .entry(key.clone())
-                .or_insert_with(|| self.watch(shared, &key));
-            watch.dependents.locked().insert(dependent.clone());
-            watch.cache.clone()
-        };
-        let listed = tokio::time::timeout(SYNC_TIMEOUT, cache.ready()).await;
-        let problem = if listed.is_ok() {
-            "does not exist"
-        } else {
-            "cannot be read"
-        };
-        cache
-            .get_key(&key)
+        let found = self
+            .cache(reference)
+            .ok_or("cannot be read")
+            .and_then(|it| it.get_key(key).ok_or("does not exist"));
+        found
             .map(Some)
-            .ok_or_else(|| format!("spec.chartPullSecret: Secret {key} {problem}"))
-    }
-
-    /// Unregisters a dependent from every Secret except `kept`.
-    pub(super) fn unregister(&self, dependent: &ObjectKey, kept: Option<&ObjectKey>) {
-        self.secrets.locked().retain(|key, watch| {
-            let mut dependents = watch.dependents.locked();
-            Some(key) == kept || !(dependents.remove(dependent) && dependents.is_empty())
-        });
-    }
-
-    fn watch(&self, shared: &Shared, key: &ObjectKey) -> Watch {
-        let options = CacheOptions {
-            field_selector: format!("metadata.name={}", key.name),
-            ..CacheOptions::namespace(&*key.namespace)
-        };
-        let cache = shared.context.informer(kubernetes::SECRETS, options);
-        let dependents = Arc::new(Mutex::new(BTreeSet::<ObjectKey>::new()));
-        let (mut changes, queue, task_dependents) =
-            (cache.subscribe(), self.queue.clone(), Arc::clone(&dependents));
-        let mut task = JoinSet::new();
-        task.spawn(async move {
-            loop {
-                changes.next().await;
-                for dependent in task_dependents.locked().iter() {
-                    queue.add(dependent.clone());
-                }
-            }
-        });
-        Watch {
-            cache,
-            dependents,
-            _task: task,
-        }
+            .map_err(|problem| format!("spec.chartPullSecret: Secret {key} {problem}"))
     }
 }
 
@@ -139,7 +75,7 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
 async fn reconcile(shared: &Shared, watches: &SecretWatches, key: ObjectKey) -> Outcome {
     let release = shared.cache(&apps::HELM_RELEASES).get_key(&key);
     let Some(release) = release.filter(|it| !meta::is_deleting(it)) else {
-        watches.unregister(&key, None);
+        watches.retain(&key, &[]);
         return Outcome::Done;
     };
     let (copy, outcome) = if release["spec"]["chartPullSecret"]["name"].is_string() {
@@ -149,7 +85,7 @@ async fn reconcile(shared: &Shared, watches: &SecretWatches, key: ObjectKey) -> 
         let source = watches.read(shared, &key, &chart).await;
         (Some(copy_of(&release, source)), Outcome::After(RESYNC))
     } else {
-        watches.unregister(&key, None);
+        watches.retain(&key, &[]);
         (None, Outcome::Done)
     };
     match write(shared, &release, copy.as_ref()).await {

@@ -57,7 +57,7 @@ impl Verifier<'_> {
     async fn reconcile(&self, key: ObjectKey) -> Outcome {
         let cache = self.shared.cache(&apps::HELM_CHARTS);
         let Some(object) = cache.get_key(&key) else {
-            self.secrets.unregister(&key, None);
+            self.secrets.retain(&key, &[]);
             return Outcome::Done;
         };
         let (old, generation) = (&object["status"], meta::generation(&object));
@@ -122,7 +122,7 @@ impl Verifier<'_> {
             }
         }
         if is_complete {
-            self.secrets.unregister(&key, None);
+            self.secrets.retain(&key, &[]);
             return Outcome::Done;
         }
         Outcome::Retry

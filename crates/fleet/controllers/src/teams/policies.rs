@@ -4,26 +4,12 @@
 //! JSON, whose literals CEL reads alike.
 
 use api::apps;
+pub(super) use api::install::admission::{BINDINGS, POLICIES};
 use api::teams::{self, Bounds};
-use machinery::ApiResource;
 use machinery::json::items;
 use serde_json::{Value, json};
 
 use super::rbac::{PREFIX, identity, object};
-
-const GROUP: &str = "admissionregistration.k8s.io";
-pub(super) const POLICIES: ApiResource = ApiResource::cluster(
-    GROUP,
-    "v1",
-    "validatingadmissionpolicies",
-    "ValidatingAdmissionPolicy",
-);
-pub(super) const BINDINGS: ApiResource = ApiResource::cluster(
-    GROUP,
-    "v1",
-    "validatingadmissionpolicybindings",
-    "ValidatingAdmissionPolicyBinding",
-);
 
 pub(super) fn objects(team: &Value, bounds: &Bounds) -> Vec<Value> {
     let policy = |(suffix, spec): (&str, Value)| {

@@ -45,7 +45,7 @@ impl Deployer {
             return Ok(Outcome::Done);
         }
         let (entries, mut problems) = plan::entries(description);
-        let desired_ids = plan::ids(&entries);
+        let mut desired_ids = plan::ids(&entries);
         let desired_objects = self.resolve_entries(key, entries, &mut problems).await?;
         for problem in &problems {
             self.warn(description, reasons::FAILED_MARSHALING_RESOURCE, problem);
@@ -63,6 +63,11 @@ impl Deployer {
                 .apply_all(key, description, &desired_objects, &yielding)
                 .await;
         }
+        // A template that gains or loses a namespace by mistake must not delete its object.
+        let has_wrong_scope = |id: &ObjectId| {
+            pass.problems.iter().any(|it| matches!(it, Problem::WrongScope(other) if other.is(&id.kind.group, &id.kind.kind) && other.key.name == id.key.name))
+        };
+        desired_ids.extend(leftovers.into_iter().filter(has_wrong_scope));
         let mut removed = self
             .prune_leftovers(key, description, &desired_ids, candidates)
             .await;
@@ -206,6 +211,13 @@ impl Deployer {
                     resources[&id.kind]
                         .clone()
                         .map_err(|problem| problem.for_object(id))
+                        .and_then(|it| {
+                            if id.has_scope_of(&it) {
+                                Ok(it)
+                            } else {
+                                Err(Problem::WrongScope(id.clone()))
+                            }
+                        })
                 };
                 applying.push(self.apply_one(desired, resource, description, previous.remove(id), yielding));
             }
@@ -279,7 +291,7 @@ impl Deployer {
                 Ok(resource) => resource,
                 Err(problem) => {
                     let mut result = Reconciled::new(record);
-                    if matches!(problem, Problem::NoSuchKind(_)) {
+                    if matches!(problem, Problem::NoSuchKind(_) | Problem::WrongScope(_)) {
                         result.state = ObjectState::NotOwned;
                     }
                     result.problem = Some(problem);

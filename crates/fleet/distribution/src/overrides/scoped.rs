@@ -9,24 +9,27 @@ use std::sync::Arc;
 use api::clusters;
 use api::overrides::{OVERRIDES, belongs_to};
 use gotemplate::Template;
-use machinery::json::text;
+use machinery::json::{items, text};
 use machinery::resource::split_api_version;
 use machinery::selector::LabelSelector;
 use machinery::{builtin, meta, patch};
 use serde_json::{Value, json};
 
+use super::values_from::{self, Lookup, Source};
 use crate::defaults;
 use crate::feed::Feed;
 
 /// Returns a Subscription's Overrides in the form that rendering takes. An invalid one becomes an error on the first
 /// feed, because delivering a chart without its values is worse than keeping the last content.
-pub fn resolve(subscription: &Value, all: &[Arc<Value>]) -> Vec<Arc<Value>> {
+pub fn resolve(
+    subscription: &Value,
+    all: &[Arc<Value>],
+    lookup: &dyn Fn(&Source<'_>) -> Lookup,
+) -> Vec<Arc<Value>> {
     let resolve_one = |object: &Arc<Value>| {
         let (spec, feeds) = (&object["spec"], Feed::all_from_spec(subscription));
-        let mut resolved = match check(object, &feeds) {
-            Ok(feed) => {
-                json!({"feed": feed.to_value(), "patch": spec["patch"], "values": spec["values"], "template": spec["template"] == true})
-            }
+        let mut resolved = match content(object, &feeds, lookup) {
+            Ok(content) => content,
             Err(problem) => json!({"feed": feeds.first()?.to_value(), "problem": problem}),
         };
         resolved["priority"] = spec["priority"].clone();
@@ -44,6 +47,22 @@ pub fn resolve(subscription: &Value, all: &[Arc<Value>]) -> Vec<Arc<Value>> {
     own.filter_map(resolve_one).collect()
 }
 
+fn content(object: &Value, feeds: &[Feed], lookup: &dyn Fn(&Source<'_>) -> Lookup) -> Result<Value, String> {
+    let (spec, feed, sources) = (
+        &object["spec"],
+        check(object, feeds)?,
+        values_from::sources(object)?,
+    );
+    let mut content = json!({"feed": feed.to_value(), "patch": spec["patch"], "values": spec["values"], "template": spec["template"] == true});
+    if !sources.is_empty() {
+        content["valuesFrom"] = sources
+            .iter()
+            .map(|it| it.resolve(lookup(it)))
+            .collect::<Result<_, _>>()?;
+    }
+    Ok(content)
+}
+
 /// Checks the parts of an Override that depend on no other object.
 ///
 /// # Errors
@@ -52,7 +71,12 @@ pub fn validate(object: &Value) -> Result<(), String> {
     let spec = &object["spec"];
     LabelSelector::from_value(&spec["clusterSelector"])
         .map_err(|problem| format!("spec.clusterSelector: {problem}"))?;
+    let has_sources = !values_from::sources(object)?.is_empty();
     match (&spec["patch"], &spec["values"]) {
+        (Value::Null, Value::Null) if has_sources => {}
+        (Value::Object(_) | Value::Array(_), _) if has_sources => {
+            return Err("spec.valuesFrom: cannot be combined with spec.patch".to_owned());
+        }
         (Value::Null, Value::Object(_)) | (Value::Object(_), Value::Null) => {}
         (operations @ Value::Array(_), Value::Null) => {
             super::check_operations(operations).map_err(|problem| format!("spec.patch: {problem}"))?;
@@ -73,7 +97,7 @@ pub fn validate(object: &Value) -> Result<(), String> {
 /// A message that starts with the invalid field.
 pub fn check<'a>(object: &Value, feeds: &'a [Feed]) -> Result<&'a Feed, String> {
     validate(object)?;
-    let (target, has_values) = (&object["spec"]["target"], !object["spec"]["values"].is_null());
+    let (target, has_values) = (&object["spec"]["target"], object["spec"]["patch"].is_null());
     let matches = |feed: &&Feed| {
         let fields = [
             ("group", split_api_version(&feed.api_version).0),
@@ -120,7 +144,10 @@ pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Valu
     let data = clusters.first().map_or(json!({}), |it| template_data(it));
     let content = expand(spec, &|template| template.evaluate_strictly(&data))?;
     if spec["patch"].is_null() {
-        merge_values(document, content);
+        let files = items(&spec["valuesFrom"]).map(|it| it["values"].clone());
+        for values in files.chain([content]).filter(Value::is_object) {
+            merge_values(document, values);
+        }
         return Ok(());
     }
     let patched = if content.is_array() {
@@ -241,6 +268,7 @@ mod tests {
         resolve(
             &subscription(),
             &Vec::from_iter(specs.iter().enumerate().map(object)),
+            &|_| Lookup::Missing,
         )
     }
 

@@ -11,7 +11,13 @@ impl Reconciler<'_> {
     pub(super) fn update_conditions(&mut self) {
         let (view, rollout) = (self.view, self.rollout);
         let blocked = self.current.as_ref().err().or(self.hold_reason.as_ref()).cloned();
-        let (status, reason, mut message) = self.progress();
+        let (status, mut reason, mut message) = self.progress();
+        if let Some(gate) = self
+            .closed_gate()
+            .filter(|_| matches!(self.state.phase, Some(Progressing | Complete)))
+        {
+            (reason, message) = (gate.reason, format!("{message}; {}", gate.message));
+        }
         if let Some(subject) = &self.waiting_for {
             message = format!("{message}; waiting for {subject}");
         }

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
 
+use super::gates::Gate;
 use crate::action::Action;
 use crate::status;
 use crate::version::Index;
@@ -23,6 +24,8 @@ pub(super) struct Member {
     pub(super) waiting_since: Option<Timestamp>,
     /// The cluster's last heartbeat at the end of its wave's success time.
     pub(super) last_heartbeat: Option<String>,
+    /// What keeps it from starting the update. Each reconcile evaluates it anew.
+    pub(super) gate: Option<Gate>,
     pub(super) is_reachable: bool,
     /// The number of divided feeds of which the cluster has no replicas.
     pub(super) idle_feeds: usize,
@@ -74,6 +77,7 @@ impl Member {
                     version: annotation(annotations::VERSION).map(str::to_owned),
                     waiting_since: annotation(annotations::WAITING_SINCE).and_then(|it| it.parse().ok()),
                     last_heartbeat: annotation(annotations::LAST_HEARTBEAT).map(str::to_owned),
+                    gate: None,
                     is_reachable: clusters::is_ready(&cluster),
                     idle_feeds: shares.map_or(0, |all| all.values().filter(|it| it[index] == 0).count()),
                     base,
@@ -97,6 +101,13 @@ impl Member {
         self.version.as_deref() == Some(expected)
     }
 
+    /// Returns whether a version has reached the cluster's Descriptions.
+    pub(super) fn is_rendered(&self, version: &str) -> bool {
+        self.descriptions
+            .iter()
+            .any(|it| meta::annotation(it, annotations::VERSION) == Some(version))
+    }
+
     /// Returns whether the cluster has observed its current Descriptions.
     pub(super) fn has_observed(&self) -> bool {
         !self.descriptions.is_empty() && self.descriptions.iter().all(|it| is_observed(it))
@@ -111,16 +122,24 @@ impl Member {
 
     /// Returns the progress of the cluster's Descriptions with a version.
     pub(super) fn stage(&self, expected: &str, index: &Index) -> Stage {
+        let blocked = self
+            .base
+            .as_deref()
+            .and_then(|it| meta::annotation(it, annotations::BLOCKED));
         // There is one Description for charts and one for all other feeds.
         let deployers = [true, false]
             .into_iter()
             .filter(|chart| index.feeds.iter().any(|feed| feed.is_chart() == *chart));
         if self.descriptions.len() < deployers.count() {
-            return Stage::Pending("its Description does not exist yet".to_owned());
+            return Stage::Pending(blocked.unwrap_or("its Description does not exist yet").to_owned());
         }
         for description in &self.descriptions {
             if meta::annotation(description, annotations::VERSION) != Some(expected) {
-                return Stage::Pending("its Description has another version".to_owned());
+                return Stage::Pending(
+                    blocked
+                        .unwrap_or("its Description has another version")
+                        .to_owned(),
+                );
             }
             let status = &description["status"];
             let is_current = is_observed(description);
@@ -144,6 +163,10 @@ impl Member {
             (annotations::VERSION, self.version.as_deref()),
             (annotations::WAITING_SINCE, waiting_since.as_deref()),
             (annotations::LAST_HEARTBEAT, self.last_heartbeat.as_deref()),
+            (
+                annotations::WAITING_FOR,
+                self.gate.as_ref().map(|it| it.message.as_str()),
+            ),
         ] {
             if meta::annotation(base, key) != value {
                 changed.insert(key.to_owned(), json!(value));

@@ -9,11 +9,13 @@
 
 mod baseline;
 mod conditions;
+mod gates;
 mod member;
 mod reconciler;
 mod spec;
 mod state;
 mod waves;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +33,7 @@ use self::member::Member;
 pub use self::reconciler::is_final;
 pub use self::spec::SpecError;
 use self::state::State;
+pub use self::window::validate_windows;
 
 /// The inputs of [`plan`].
 #[derive(Clone, Copy)]
@@ -50,6 +53,8 @@ pub struct View<'a> {
     /// Returns the feeds that would be added, changed or removed if a Base were rendered from a version, keeping its
     /// current replicas.
     pub changed_feeds: &'a dyn Fn(&Value, &Version) -> BTreeSet<Feed>,
+    /// Returns which dependency new content is waiting for in a cluster namespace, if any.
+    pub unmet_dependency: &'a dyn Fn(&str) -> Option<String>,
     /// The Secrets that store the Subscription's versions.
     pub revisions: &'a [Arc<Value>],
     /// The namespace of those Secrets.

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
 
+use super::gates::Gate;
 use super::member::{Member, Stage};
 use super::spec::{Amount, Spec};
 use super::state::State;
@@ -35,6 +36,8 @@ pub(super) struct Reconciler<'a> {
     pub(super) waves: Vec<(String, Vec<usize>)>,
     /// Why the current wave is blocked.
     pub(super) hold_reason: Option<String>,
+    /// The approval or window that the current wave is waiting for.
+    pub(super) wave_gate: Option<Gate>,
     /// What the wave or the rollback is waiting for, if the counts do not show it.
     pub(super) waiting_for: Option<String>,
     pub(super) events: Vec<Action>,
@@ -62,6 +65,7 @@ pub(super) fn reconcile(
         stages: BTreeMap::new(),
         waves: Vec::new(),
         hold_reason: None,
+        wave_gate: None,
         waiting_for: None,
         events: Vec::new(),
         requeue_at: None,
@@ -69,6 +73,7 @@ pub(super) fn reconcile(
     reconciler.forget_missing_versions();
     let secrets = reconciler.update_target();
     reconciler.handle_requests();
+    reconciler.record_approval();
     reconciler.evaluate();
     reconciler.waves = reconciler.memberships();
     reconciler.advance();
@@ -325,7 +330,7 @@ impl Reconciler<'_> {
             // A cluster that was offline throughout never received the version that is being rolled back.
             let it = &self.members[member];
             let mut is_exempt = !it.is_reachable && it.waiting_since.is_none() && !it.has_observed();
-            if moves_all && !it.is_at(&stable) {
+            if moves_all && !it.is_at(&stable) && !(phase == Complete && self.hold_latecomer(member)) {
                 self.move_to(member, &stable);
             } else {
                 is_exempt = self.is_available(member, &stable);
@@ -447,7 +452,7 @@ impl Reconciler<'_> {
         if let Some(write) = state.status_patch(rollout) {
             plan.push(write);
         }
-        let requested = [annotations::UNDO, annotations::RETRY];
+        let requested = [annotations::UNDO, annotations::RETRY, annotations::APPROVE];
         let requested = requested
             .into_iter()
             .filter(|key| meta::annotation(rollout, key).is_some());

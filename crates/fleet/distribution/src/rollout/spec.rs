@@ -7,14 +7,16 @@ use machinery::cel;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
+use super::window::Window;
+
 const DEFAULT_PROGRESS_DEADLINE: Duration = Duration::from_mins(10);
 
 /// A validation error in a Rollout's spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("spec.{field}: {problem}")]
 pub struct SpecError {
-    field: String,
-    problem: String,
+    pub(super) field: String,
+    pub(super) problem: String,
 }
 
 /// A number or a percentage.
@@ -79,6 +81,9 @@ pub(crate) struct Wave {
     pub(crate) selection: Selection,
     /// Whether the rollout continues when no cluster of the wave can run the version.
     pub(crate) is_optional: bool,
+    pub(crate) needs_approval: bool,
+    /// Its own windows, or else the Rollout's.
+    pub(crate) windows: Vec<Window>,
 }
 
 impl Wave {
@@ -106,6 +111,7 @@ pub(crate) struct Spec {
 impl Spec {
     pub(crate) fn from_rollout(rollout: &Value) -> Result<Self, SpecError> {
         let spec = &rollout["spec"];
+        let windows = Window::parse_all(spec, "")?;
         let mut waves = Vec::new();
         for (index, wave) in spec["waves"].as_array().into_iter().flatten().enumerate() {
             let name = match wave["name"].as_str() {
@@ -128,11 +134,13 @@ impl Spec {
                 ),
                 (_, _) => return Err(invalid("set either clusterSelector or count".to_owned())),
             };
-            let is_optional = wave["optional"] == true;
+            let own = Window::parse_all(wave, &format!("waves[{index}]."))?;
             waves.push(Wave {
                 name,
                 selection,
-                is_optional,
+                is_optional: wave["optional"] == true,
+                needs_approval: wave["approval"] == true,
+                windows: if own.is_empty() { windows.clone() } else { own },
             });
         }
         let name = (1..)
@@ -149,6 +157,8 @@ impl Spec {
             name,
             selection: Selection::Rest,
             is_optional: false,
+            needs_approval: false,
+            windows,
         });
         let max_concurrent = Amount::parse(&spec["maxConcurrent"], "maxConcurrent")?;
         if matches!(max_concurrent, Some(Amount::Count(0) | Amount::Percent(0))) {
@@ -179,7 +189,7 @@ impl Spec {
     }
 }
 
-fn duration(spec: &Value, field: &str) -> Result<Option<Duration>, SpecError> {
+pub(super) fn duration(spec: &Value, field: &str) -> Result<Option<Duration>, SpecError> {
     if spec[field].is_null() {
         return Ok(None);
     }

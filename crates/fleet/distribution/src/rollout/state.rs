@@ -12,6 +12,7 @@ use crate::action::{Action, replacing};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct WaveState {
     pub(super) name: String,
+    pub(super) approved: Option<Timestamp>,
     pub(super) started: Option<Timestamp>,
     pub(super) available_since: Option<Timestamp>,
     pub(super) completed: Option<Timestamp>,
@@ -62,6 +63,7 @@ impl State {
             waves: waves
                 .map(|wave| WaveState {
                     name: wave["name"].as_str().unwrap_or_default().to_owned(),
+                    approved: time(&wave["approvedAt"]),
                     started: time(&wave["startedAt"]),
                     available_since: time(&wave["availableSince"]),
                     completed: time(&wave["completedAt"]),
@@ -193,6 +195,7 @@ impl WaveState {
     fn to_value(&self) -> Value {
         let Self {
             name,
+            approved,
             started,
             available_since,
             completed,
@@ -213,6 +216,7 @@ impl WaveState {
             ("available", Some(json!(available))),
             ("failed", Some(json!(failed))),
             ("unreachable", Some(json!(unreachable))),
+            ("approvedAt", timestamp(approved)),
             ("startedAt", timestamp(started)),
             ("availableSince", timestamp(available_since)),
             ("completedAt", timestamp(completed)),

@@ -19,6 +19,7 @@ use crate::world::World;
 
 mod assignment;
 mod completion;
+mod gates;
 mod properties;
 
 const RESERVED: &str = "reserved";
@@ -27,6 +28,8 @@ const RESERVED: &str = "reserved";
 struct Fleet {
     world: World,
     now: Timestamp,
+    /// The cluster namespace in which a dependency is not available.
+    lacks_dependency: &'static str,
 }
 
 fn image_of(object: &Value) -> String {
@@ -50,6 +53,7 @@ impl Fleet {
     fn new(names: &str, spec: &Value) -> Self {
         let mut fleet = Self {
             world: World::default(),
+            lacks_dependency: "",
             now: "2026-03-01T00:00:00.7Z".parse().unwrap(),
         };
         for name in names.chars() {
@@ -194,6 +198,9 @@ impl Fleet {
                     packing: &Packing::default(),
                 };
                 base::changed_feeds(&view, &version.templates().collect::<Vec<_>>())
+            },
+            unmet_dependency: &|namespace| {
+                (namespace == self.lacks_dependency).then(|| "waiting for dns".to_owned())
             },
             revisions: &self.world.list(&kubernetes::SECRETS),
             reserved_namespace: RESERVED,

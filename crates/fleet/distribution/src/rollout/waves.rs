@@ -124,7 +124,13 @@ impl Reconciler<'_> {
             let is_complete = states.any(|it| it.name == name && it.completed.is_some());
             for member in members {
                 let it = &self.members[member];
-                if it.is_at(version) && (it.is_reachable || !is_complete) {
+                if !it.is_at(version) || (is_complete && !it.is_reachable) {
+                    continue;
+                }
+                // A dependency may change between the assignment and the rendering, which is no failure of this version.
+                if !it.is_rendered(version) && self.hold_for_dependency(member) {
+                    self.members[member].waiting_since = None;
+                } else {
                     self.track_waiting(member, version);
                 }
             }
@@ -165,13 +171,26 @@ impl Reconciler<'_> {
         let mut all_completed = true;
         for (index, (name, members)) in waves.iter().enumerate() {
             self.state.current_wave = Some(index + 1);
+            let gate = self.hold_wave(index, members, target);
+            let is_open = gate.is_none();
+            if let Some(gate) = gate.filter(|_| self.state.waves[index].completed.is_none()) {
+                // A wave whose window closes may still complete, if only offline clusters are left.
+                all_completed =
+                    gate.reason == reasons::WAITING_FOR_WINDOW && self.state.waves[index].started.is_some();
+                self.wave_gate = Some(gate);
+                if !all_completed {
+                    break;
+                }
+            }
             if self.state.waves[index].started.is_none() {
                 self.state.waves[index].started = Some(self.now());
                 self.state.waves[index].completed = None;
                 let note = format!("wave {name}: {} cluster(s)", members.len());
                 self.emit(reasons::WAVE_STARTED, note);
             }
-            self.move_wave(members, target, failed);
+            if is_open {
+                self.move_wave(members, target, failed);
+            }
             if self.state.waves[index].completed.is_some() {
                 continue;
             }
@@ -179,6 +198,7 @@ impl Reconciler<'_> {
                 all_completed = false;
                 break;
             }
+            self.wave_gate = None;
             self.state.waves[index].completed = Some(self.now());
             self.emit(reasons::WAVE_COMPLETED, format!("wave {name} is complete"));
         }
@@ -215,6 +235,9 @@ impl Reconciler<'_> {
             }
             if in_flight >= limit {
                 break;
+            }
+            if self.hold_for_dependency(*member) {
+                continue;
             }
             self.move_to(*member, target);
             if self.stage(*member, target) != Stage::Available {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::{finalizers, labels, reasons};
+use api::{annotations, finalizers, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
 
@@ -26,7 +26,11 @@ pub(super) fn waiting_message(view: &View<'_>) -> Option<String> {
             .map(ReplicaCounts::description)
             .map(|it| description_cause(it))
             .next();
-        let cause = cause.or_else(|| foreign_finalizers(base));
+        let dependent = meta::annotation(base, annotations::BLOCKED).filter(|_| cause.is_some());
+        let cause = dependent
+            .map(str::to_owned)
+            .or(cause)
+            .or_else(|| foreign_finalizers(base));
         let cluster = meta::label(base, labels::CLUSTER_NAME).unwrap_or(namespace);
         causes.add(cause.as_deref().unwrap_or("its Base is not deleted yet"), cluster);
     }

@@ -47,6 +47,7 @@ fn run_with(subscription: &Value, descriptions: &[Arc<Value>], bases: &[Arc<Valu
             .map(|it| Arc::new(ReplicaCounts::new(it)))
             .collect::<Vec<_>>(),
         bases,
+        dependency_problem: None,
         is_outdated: &|base| meta::name(base) == "outdated",
         cluster: &cluster,
         template: &|feed| (feed.name != "nonesuch").then(|| Arc::new(json!({}))),

@@ -2,8 +2,10 @@
 //! status.
 
 mod claims;
+mod drift;
 mod identity;
 mod remove;
+mod values;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use api::{annotations, apps, kubernetes, reasons};
 use charts::command::Operation;
 use charts::plan::{self, Step};
+use charts::redact::Redactor;
 use charts::spec::{self, DesiredRelease, Source, SpecError, Target};
 use charts::status::{self, Failure, State};
 use charts::stored::{self, StoredRevision};
@@ -29,8 +32,6 @@ use crate::process::Error;
 use crate::program::Job;
 use crate::pull::Chart;
 
-/// The resync interval of a deployed release, which may have been changed by hand.
-const RESYNC: Duration = Duration::from_mins(30);
 /// The polling interval for a release that another process has locked.
 const LOCK_POLL: Duration = Duration::from_secs(10);
 /// The delay after the first failure. It doubles each time.
@@ -117,6 +118,7 @@ impl Controller<'_> {
                 retry,
                 has_run: false,
                 origin: markers::CREATED.to_owned(),
+                redactor: Redactor::default(),
             };
             pass.run().await
         })
@@ -147,6 +149,7 @@ struct Pass<'a> {
     has_run: bool,
     /// The origin of the desired release: created or adopted.
     origin: String,
+    redactor: Redactor,
 }
 
 impl Pass<'_> {
@@ -182,10 +185,12 @@ impl Pass<'_> {
     }
 
     async fn deploy(&mut self) -> Result<Outcome, PassError> {
-        let (config, desired) = (
-            self.controller.config,
-            DesiredRelease::from_release(&self.release)?,
-        );
+        let (opened, redactor) = self
+            .controller
+            .open(&self.release)
+            .map_err(|error| PassError::Waiting(format!("values: {error}")))?;
+        self.redactor = redactor;
+        let (config, desired) = (self.controller.config, DesiredRelease::from_release(&opened)?);
         let target = &desired.target;
         self.check_owner(&desired).await?;
         let mut stored = self.read(target).await?;
@@ -270,7 +275,13 @@ impl Pass<'_> {
 
     /// Fails if another HelmRelease owns the release with a different chart or values.
     async fn check_owner(&self, desired: &DesiredRelease) -> Result<(), PassError> {
-        let all = self.controller.releases.list();
+        let mut all = self.controller.releases.list();
+        all.retain(|it| Target::from_release(it).as_ref() == Ok(&desired.target));
+        for release in &mut all {
+            if let Ok((opened, _)) = self.controller.open(release) {
+                *release = Arc::new(opened);
+            }
+        }
         if !plan::is_contested(&all, desired) {
             return Ok(());
         }
@@ -346,6 +357,9 @@ impl Pass<'_> {
         let mut secret = markers::marked(stored, origin, &self.release, &self.controller.releases.list());
         if let Some(inputs) = inputs {
             meta::set_annotation(&mut secret, annotations::RELEASE_INPUTS, inputs);
+            if let Some((key, request)) = self.sync_request() {
+                meta::set_annotation(&mut secret, &key, request);
+            }
         }
         if secret == stored.secret {
             return Ok(());
@@ -558,7 +572,12 @@ impl Pass<'_> {
         };
         let result = config.helm.execute(&job, &member, &config.env, stop).await;
         tracing::info!(namespace = config.namespace, release = %target, ?operation, succeeded = result.is_ok(), "helm ran");
-        result.map_err(|error| PassError::from_helm(error, reasons::HELM_RELEASE_FAILURE, ""))
+        result.map_err(|mut error| {
+            if let Error::Failed(text) = &mut error {
+                *text = self.redactor.apply(text);
+            }
+            PassError::from_helm(error, reasons::HELM_RELEASE_FAILURE, "")
+        })
     }
 
     async fn deployed(
@@ -570,6 +589,7 @@ impl Pass<'_> {
         if stored.inputs() != Some(&inputs) {
             self.unguard_claims(stored).await?;
         }
+        let (drift, next_check) = self.check_drift(stored).await?;
         self.mark(stored, &self.origin, Some(&inputs)).await?;
         let member = self.identity(&desired.target.namespace).await?.existing;
         let mut workloads = Vec::new();
@@ -586,8 +606,9 @@ impl Pass<'_> {
             state: State::Deployed,
             workloads,
             retry: None,
+            drift,
         });
-        Ok(Outcome::After(RESYNC))
+        Ok(Outcome::After(next_check))
     }
 
     async fn fail(&mut self, failure: Failure) -> Outcome {
@@ -662,6 +683,7 @@ impl Pass<'_> {
             state,
             workloads: Vec::new(),
             retry: self.retry.clone(),
+            drift: deployer::ReleaseDrift::default(),
         });
     }
 

@@ -21,8 +21,8 @@ use super::{Controller, Mode, Record, generation};
 
 /// The polling interval for workloads whose watch has not synced.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// The delay between a workload's deletion and the check whether its release was uninstalled by hand.
-const DELETION_DELAY: Duration = Duration::from_secs(5);
+/// The delay between a workload's edit or deletion and the check of its release, which Helm may be changing by hand.
+const EDIT_DELAY: Duration = Duration::from_secs(5);
 
 /// A watch of each kind of workload that a release has, by kind.
 #[derive(Default)]
@@ -92,8 +92,9 @@ impl Controller<'_> {
                 && let Some(release) = self.releases.get(Some(&self.config.namespace), name)
             {
                 self.enqueue_report(&release);
-                if change.new.is_none() {
-                    self.queue.add_after(name.clone(), DELETION_DELAY);
+                let generations = [&change.old, &change.new].map(|it| it.as_deref().map(meta::generation));
+                if change.old.is_some() && generations[0] != generations[1] {
+                    self.queue.add_after(name.clone(), EDIT_DELAY);
                 }
             }
         }
@@ -205,6 +206,7 @@ impl Controller<'_> {
                     |it| it.state.clone(),
                 ),
                 workloads: Vec::new(),
+                drift: record.map(|it| it.drift.remaining.clone()).unwrap_or_default(),
             };
             entries.push((entry, record.map(|it| it.workloads.clone()).unwrap_or_default()));
         }
@@ -222,6 +224,7 @@ impl Controller<'_> {
                 ),
                 state: state.unwrap_or(State::Running(charts::command::Operation::Uninstall)),
                 workloads: Vec::new(),
+                drift: Vec::new(),
             };
             entries.push((entry, Vec::new()));
         }

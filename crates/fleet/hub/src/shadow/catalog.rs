@@ -34,6 +34,8 @@ pub(crate) enum Source {
     Template(String),
     /// The CRD is gone, but templates of the kind remain.
     Orphaned,
+    /// The hub has never had its CRD; see [`super::unknown`].
+    Unknown,
     /// The kind has no templates: the templates endpoint forwards its requests to the API server.
     PassThrough,
 }
@@ -47,6 +49,19 @@ impl Mirror {
             categories: discovered.categories.clone(),
             has_scale: discovered.subresources.iter().any(|it| it == "scale"),
             source,
+            owns_plural: false,
+        }
+    }
+
+    /// Returns the mirror for the first template of a kind without a CRD.
+    pub(crate) fn unknown(resource: ApiResource) -> Self {
+        Self {
+            versions: vec![resource.version.to_string()],
+            resource,
+            short_names: Vec::new(),
+            categories: Vec::new(),
+            has_scale: false,
+            source: Source::Unknown,
             owns_plural: false,
         }
     }
@@ -136,7 +151,13 @@ impl Catalog {
                 }
                 let age = ages.get(&it.qualified_name());
                 let is_openyurt = it.resource.group.ends_with(".openyurt.io");
-                Some((!owners.contains(&group_kind(it)), is_openyurt, age.is_none(), age))
+                Some((
+                    it.source == Source::Unknown,
+                    !owners.contains(&group_kind(it)),
+                    is_openyurt,
+                    age.is_none(),
+                    age,
+                ))
             });
             candidates[0].owns_plural = true;
         }
@@ -148,7 +169,7 @@ impl Catalog {
     fn add(&mut self, mirror: Mirror) {
         let candidates = match mirror.source {
             Source::PassThrough => &mut self.pass_through,
-            Source::Discovery | Source::Template(_) | Source::Orphaned => {
+            Source::Discovery | Source::Template(_) | Source::Orphaned | Source::Unknown => {
                 self.kinds.entry(mirror.resource.plural.to_string()).or_default()
             }
         };
@@ -201,10 +222,12 @@ impl Catalog {
                 format!(".{}", resource.group)
             };
             let name = format!("{}{suffix}", resource.plural);
+            let mut categories = vec!["clusternet.shadow"];
+            categories.extend((mirror.source == Source::Unknown).then_some(super::UNKNOWN_CATEGORY));
             resources.push(json!({
                 "name": name, "singularName": format!("{}{suffix}", resource.kind.to_lowercase()),
                 "namespaced": resource.namespaced, "group": resource.group, "version": resource.version,
-                "kind": resource.kind, "verbs": ALL_VERBS, "categories": ["clusternet.shadow"],
+                "kind": resource.kind, "verbs": ALL_VERBS, "categories": categories,
             }));
             if mirror.has_scale {
                 resources.push(json!({
@@ -252,7 +275,7 @@ fn is_pass_through(resource: &ApiResource) -> bool {
     }
 }
 
-fn is_skipped(group: &str) -> bool {
+pub(super) fn is_skipped(group: &str) -> bool {
     api::is_own_group(group) || matches!(group, "shadow" | "metrics.k8s.io" | "custom.metrics.k8s.io")
 }
 
@@ -277,6 +300,7 @@ pub(crate) fn summary(manifest: Value) -> Value {
         "metadata": {"name": name, "namespace": metadata["namespace"], "resourceVersion": metadata["resourceVersion"]},
         "group": label(CONFIG_GROUP), "version": label(CONFIG_VERSION), "kind": label(CONFIG_KIND), "plural": plural,
         "namespaced": !label(CONFIG_NAMESPACE).is_empty(), "qualified": name == qualified,
+        "unknown": meta::annotation(&manifest, api::annotations::UNKNOWN_KIND).is_some(),
     });
     if is_crd(object) {
         for field in ["uid", "generation", "creationTimestamp"] {
@@ -306,7 +330,14 @@ fn from_crd_template(summary: &Value) -> Option<Mirror> {
 }
 
 fn from_stored_template(summary: &Value) -> Option<Mirror> {
-    parse_mirror(summary, Source::Orphaned)
+    parse_mirror(
+        summary,
+        if summary["unknown"] == true {
+            Source::Unknown
+        } else {
+            Source::Orphaned
+        },
+    )
 }
 
 fn parse_mirror(names: &Value, source: Source) -> Option<Mirror> {

@@ -170,13 +170,18 @@ impl Mirrors {
         self.catalog()
     }
 
-    /// Waits until the catalog includes a CRD template that was just written, so that its kind is usable immediately.
-    pub(crate) async fn wait_for_crd(&self, manifest: &Value) {
-        if !catalog::is_crd(&manifest["template"]) {
+    /// Waits until the catalog includes a CRD template or unknown kind that was just written, so that the kind is usable
+    /// immediately.
+    pub(crate) async fn wait_for_kind(&self, mirror: &Mirror, manifest: &Value) {
+        let is_unknown = mirror.source == Source::Unknown;
+        if !is_unknown && !catalog::is_crd(&manifest["template"]) {
             return;
         }
         let mut catalogs = self.catalog.subscribe();
         let observed = catalogs.wait_for(|catalog| {
+            if is_unknown {
+                return catalog.find(&mirror.qualified_name()).is_some();
+            }
             let known = catalog.crds.get(meta::name(manifest));
             known.is_some_and(|(uid, generation)| {
                 uid == meta::uid(manifest) && *generation >= meta::generation(manifest)
@@ -185,7 +190,7 @@ impl Mirrors {
         if tokio::time::timeout(CACHE_TIMEOUT, observed).await.is_err() {
             tracing::warn!(
                 name = meta::name(manifest),
-                "a CRD template is stored but not served yet"
+                "a template is stored, but its kind is not served yet"
             );
         }
     }
@@ -216,7 +221,7 @@ impl Mirrors {
         let latest = match &mirror.source {
             Source::Discovery => self.crds.get(None, &name).map(|it| revision(&it)),
             Source::Template(manifest) => self.catalog().crds.get(manifest).cloned(),
-            Source::Orphaned | Source::PassThrough => return Ok(None),
+            Source::Orphaned | Source::Unknown | Source::PassThrough => return Ok(None),
         };
         let key = (name, version.to_owned());
         if let Some((known, kind)) = self.kinds.locked().get(&key)
@@ -230,7 +235,7 @@ impl Mirrors {
                     .get_opt(&MANIFESTS, Some(&self.reserved), manifest)
                     .await
             }
-            Source::Discovery | Source::Orphaned | Source::PassThrough => {
+            Source::Discovery | Source::Orphaned | Source::Unknown | Source::PassThrough => {
                 self.client
                     .get_opt(&CUSTOM_RESOURCE_DEFINITIONS, None, &key.0)
                     .await

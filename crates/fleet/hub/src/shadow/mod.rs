@@ -19,6 +19,7 @@ mod read;
 mod scale;
 mod teams;
 pub(crate) mod template;
+mod unknown;
 mod validate;
 mod watch;
 mod write;
@@ -28,7 +29,7 @@ use std::sync::Arc;
 use api::install::people::SKIP_AUTHORIZATION;
 use clock::Env;
 use futures::future::BoxFuture;
-use http::header::USER_AGENT;
+use http::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Request, Response};
 use jiff::Timestamp;
 use kubeio::Client;
@@ -44,7 +45,7 @@ use runtime::CancellationToken;
 use serde_json::{Value, json};
 
 use self::body::Decoded;
-use self::catalog::Mirror;
+use self::catalog::{Mirror, Source};
 use self::delete::Deletion;
 pub(crate) use self::endpoint::RESOURCE as ENDPOINT;
 pub use self::endpoint::{endpoint_path, split_endpoint_url};
@@ -55,6 +56,7 @@ pub(crate) use self::hub_client::Parameters;
 use self::mirrors::Mirrors;
 pub use self::mirrors::kind_of_template;
 pub use self::template::to_manifest;
+pub use self::unknown::{UNKNOWN_CATEGORY, assumed_resource};
 use crate::Config;
 use crate::respond;
 
@@ -239,20 +241,69 @@ impl Shadow {
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         self.require_enabled()?;
-        let Some(mirror) = self.mirrors.find(&info.resource).await else {
-            return Err(ApiError::not_found(GROUP, &info.resource, &info.name));
+        let (mirror, request) = match self.mirrors.find(&info.resource).await {
+            Some(mirror) => (mirror, request),
+            None => self.first_of_its_kind(info, user, request).await?,
         };
         self.handle_kind(mirror, Route::Shadow, info, user, request).await
     }
 
+    /// Takes the kind of a resource that is not in the catalog from the object that a request creates.
+    async fn first_of_its_kind(
+        &self,
+        info: &RequestInfo,
+        user: &UserInfo,
+        request: Request<Body>,
+    ) -> Result<(Mirror, Request<Body>), ApiError> {
+        let not_found = || ApiError::not_found(GROUP, &info.resource, &info.name);
+        let (mut parts, body) = request.into_parts();
+        let object = match info.verb.as_str() {
+            _ if !info.resource.contains('.') => return Err(not_found()),
+            "create" => {
+                let object = body::read(&user.name, &parts.headers, body).await?.value;
+                parts
+                    .headers
+                    .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+                object
+            }
+            "patch" => {
+                let body::Patch::Apply(object) =
+                    body::read_patch(&user.name, &parts.headers, body).await?.value
+                else {
+                    return Err(not_found());
+                };
+                object
+            }
+            _ => return Err(not_found()),
+        };
+        let (gvk, catalog) = (machinery::meta::gvk(&object), self.mirrors.catalog());
+        // A kind that has a CRD must not skip validation under another plural.
+        let is_known = catalog
+            .all()
+            .any(|it| it.resource.group == gvk.group && it.resource.kind == gvk.kind);
+        let mirror = assumed_resource(&gvk, true)
+            .map(Mirror::unknown)
+            .filter(|it| !is_known && it.qualified_name() == info.resource);
+        Ok((
+            mirror.ok_or_else(not_found)?,
+            Request::from_parts(parts, Body::from(object.to_string())),
+        ))
+    }
+
     async fn handle_kind(
         &self,
-        mirror: Mirror,
+        mut mirror: Mirror,
         route: Route,
         info: &RequestInfo,
         user: &UserInfo,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
+        if mirror.source == Source::Unknown
+            && !(info.namespace.is_empty()
+                && matches!(info.verb.as_str(), "list" | "watch" | "deletecollection"))
+        {
+            mirror.resource.namespaced = !info.namespace.is_empty();
+        }
         // A permission in a namespace covers no cluster-scoped template but that of the Namespace itself.
         let is_own_namespace = feeds::is_namespace(&mirror.resource) && info.name == info.namespace;
         if !mirror.resource.namespaced && !info.namespace.is_empty() && !is_own_namespace {
@@ -296,6 +347,15 @@ impl Shadow {
             "list" => ctx.accepted.check_shape(true)?,
             "get" | "create" | "update" | "patch" => ctx.accepted.check_shape(false)?,
             _ => {}
+        }
+        if matches!(ctx.mirror.source, Source::Orphaned | Source::Unknown)
+            && matches!(info.verb.as_str(), "create" | "update" | "patch")
+        {
+            let ApiResource { kind, group, .. } = ctx.resource();
+            let warning = format!(
+                "the hub has no CRD for {kind}.{group}: it is not validated, and is applied once a cluster serves the kind"
+            );
+            ctx.warnings.push(warning);
         }
         let mut response = self.dispatch(&mut ctx, body).await?;
         add_warnings(&mut response, &ctx.warnings);

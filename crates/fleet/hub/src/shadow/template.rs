@@ -52,6 +52,11 @@ pub(crate) fn candidate_names(resource: &ApiResource, namespace: &str, name: &st
         manifest_name(plural, namespace, name),
         qualified_name(group, plural, namespace, name),
     ];
+    // It may have been stored before the hub had its CRD.
+    let assumed = super::unknown::assumed_plural(&resource.kind);
+    names.extend(
+        (assumed != *plural && group.contains('.')).then(|| qualified_name(group, &assumed, namespace, name)),
+    );
     let legacy = if namespace.is_empty() {
         format!("{plural}-{name}")
     } else {

@@ -49,7 +49,7 @@ impl Shadow {
         let version = meta::gvk(&object).version;
         let kind = self.mirrors.kind(&ctx.mirror, &version).await?;
         match (&ctx.mirror.source, kind) {
-            (Source::Orphaned | Source::PassThrough, _) => as_written(object, Vec::new()),
+            (Source::Orphaned | Source::Unknown | Source::PassThrough, _) => as_written(object, Vec::new()),
             (Source::Template(_), Some(kind)) => {
                 validate_locally(ctx, &kind, &object).map(|(reply, _)| reply)
             }

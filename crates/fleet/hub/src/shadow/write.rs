@@ -83,23 +83,20 @@ impl Shadow {
             meta::set_text(&mut object, "name", &name);
         }
         let (resource, namespace, name) = (ctx.resource(), ctx.namespace(), meta::name(&object).to_owned());
-        let ApiResource {
-            group, plural, kind, ..
-        } = resource;
-        if ctx.mirror.source == Source::Orphaned {
-            return Err(ApiError::bad_request(format!(
-                "{kind} {name:?}: CRD {:?} no longer exists, neither as a template nor on the hub; apply the CRD first",
-                ctx.mirror.qualified_name()
-            )));
-        }
+        let ApiResource { group, plural, .. } = resource;
         let validated = self.validate(ctx, as_template(object)).await?;
         if self.find_manifest(resource, namespace, &name).await?.is_some() {
             return Err(ApiError::already_exists(group, plural, &name));
         }
         let mut manifest = to_manifest(resource, self.client.reserved(), validated.value, None);
         manifest["template"]["metadata"]["uid"] = json!(self.env.uuid());
+        let is_unknown = ctx.mirror.source == Source::Unknown;
+        if is_unknown {
+            meta::set_annotation(&mut manifest, api::annotations::UNKNOWN_KIND, "true");
+        }
         // The plain name may be taken by a kind that owned the plural before.
         let is_free = ctx.mirror.owns_plural
+            && !is_unknown
             && (self.client.get_manifest(meta::name(&manifest)).await?)
                 .is_none_or(|it| is_manifest_of(&it, resource, namespace, &name));
         if !is_free {
@@ -190,7 +187,7 @@ impl Shadow {
     ) -> Result<Response<Body>, ApiError> {
         if !ctx.options.dry_run {
             self.subscribe(ctx, &stored.value).await?;
-            self.mirrors.wait_for_crd(&stored.value).await;
+            self.mirrors.wait_for_kind(&ctx.mirror, &stored.value).await;
         }
         let mut response = ctx.object(status, ctx.view().object(&stored.value))?;
         for warning in stored.warnings {

@@ -49,10 +49,15 @@ pub(super) async fn mutate(
 /// Lets admission judge an object that is valid, as it would be stored.
 pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
     let request = write_request(call, meta::name(new), old);
-    if let (Some(guard), Some(old)) = (&call.server.config.guard, old)
-        && let Some(why) = guard(request.user, call.served.storage.as_str(), old, new)
+    if let Some(guard) = &call.server.config.guard
+        && let Some(why) = guard(
+            request.user,
+            call.served.storage.as_str(),
+            old.unwrap_or(&Value::Null),
+            new,
+        )
     {
-        return Err(forbidden(request.group, request.resource, request.name, why));
+        return Err(forbidden(request.group, request.resource, request.name, &why));
     }
     let Some(chain) = Chain::for_request(call.server, &request).await? else {
         return Ok(());

@@ -136,6 +136,8 @@ fn deployer() -> Registration {
         rule(&[APPS], &statuses, STATUS),
         rule(&[TOMBOLO], &["payloads"], WRITE),
         rule(&[TOMBOLO], &["overrides"], READ),
+        // Those that Overrides take values from.
+        rule(&[""], &["configmaps"], READ),
         rule(&[TOMBOLO], &["rollouts"], &["get", "list", "watch", "patch"]),
         rule(&[TOMBOLO], &["rollouts/status"], &["patch"]),
     ];

@@ -54,6 +54,14 @@ pub(super) fn roles() -> Vec<Value> {
                 &["get", "create"],
             )],
         ),
+        cluster_role(
+            "tombolo:approver",
+            vec![rule(
+                &[TOMBOLO],
+                &["rollouts"],
+                &["get", "list", "watch", "patch", "approve"],
+            )],
+        ),
         cluster_role("tombolo:fleet-viewer", fleet_viewer()),
         cluster_role("tombolo:fleet-operator", fleet_operator()),
         cluster_role("tombolo:fleet-admin", fleet_admin()),
@@ -82,8 +90,8 @@ fn team_member() -> Vec<Value> {
         rule(&[APPS], &["subscriptions", "helmcharts"], WRITE),
         rule(&[TOMBOLO], &["rollouts", "overrides"], WRITE),
         rule(&[SHADOW], &["*"], WRITE),
-        // The history for `rollout undo`, and the pull secrets of charts.
-        rule(&[""], &["secrets"], WRITE),
+        // The history for `rollout undo`, and the pull secrets and values of charts.
+        rule(&[""], &["secrets", "configmaps"], WRITE),
     ];
     [read_applications(), write].concat()
 }
@@ -106,7 +114,7 @@ fn fleet_viewer() -> Vec<Value> {
 /// Steers Rollouts, scales workloads, and labels or cordons clusters.
 fn fleet_operator() -> Vec<Value> {
     let operate = vec![
-        rule(&[TOMBOLO], &["rollouts"], &["update", "patch"]),
+        rule(&[TOMBOLO], &["rollouts"], &["update", "patch", "approve"]),
         rule(&[CLUSTERS], &["managedclusters"], &["update", "patch"]),
         rule(
             &[SHADOW],
@@ -125,6 +133,8 @@ fn fleet_admin() -> Vec<Value> {
             &["*"],
         ),
         rule(&[""], &["namespaces", "secrets"], WRITE),
+        // For an Override's `valuesFrom`. Writing those of kube-system could reconfigure the hub cluster.
+        rule(&[""], &["configmaps"], READ),
         // Commands use the deployer's credential for whoever may read it.
         named_rule(&[""], &["users"], &["clusternet"], &["impersonate"]),
         rule(

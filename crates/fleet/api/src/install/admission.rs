@@ -1,0 +1,116 @@
+//! Admission of Rollouts and Overrides: the permissions that RBAC cannot express, and the hub's validating webhook.
+
+use machinery::ApiResource;
+use serde_json::{Value, json};
+
+use crate::annotations::APPROVE;
+use crate::names::{HUB, SYSTEM_NAMESPACE};
+use crate::rollouts::GROUP;
+
+const ADMISSION: &str = "admissionregistration.k8s.io";
+pub const POLICIES: ApiResource = ApiResource::cluster(
+    ADMISSION,
+    "v1",
+    "validatingadmissionpolicies",
+    "ValidatingAdmissionPolicy",
+);
+pub const BINDINGS: ApiResource = ApiResource::cluster(
+    ADMISSION,
+    "v1",
+    "validatingadmissionpolicybindings",
+    "ValidatingAdmissionPolicyBinding",
+);
+
+/// The name of the hub's ValidatingWebhookConfiguration.
+pub const WEBHOOK: &str = "tombolo-hub";
+pub const WEBHOOK_PATH: &str = "/validate";
+
+/// Returns the ValidatingAdmissionPolicies and their bindings.
+pub fn policies() -> Vec<Value> {
+    [approvals(), values_sources()].concat()
+}
+
+/// Any edit of the waves counts as removing a gate, because it can move clusters in front of one.
+fn approvals() -> [Value; 2] {
+    let approval = |state: &str| {
+        format!("({state} == null ? '' : {state}.metadata.?annotations[?'{APPROVE}'].orValue(''))")
+    };
+    let (new, old) = (approval("object"), approval("oldObject"));
+    let approves = format!("{new} != '' && {new} != {old}");
+    let is_gated =
+        "oldObject != null && oldObject.spec.?waves.orValue([]).exists(w, w.?approval.orValue(false))";
+    let changes_gates = "object == null ? !has(namespaceObject.metadata.deletionTimestamp) : \
+         object.spec.subscription != oldObject.spec.subscription || object.spec.?waves.orValue([]) != oldObject.spec.waves \
+         || object.spec.?windows.orValue([]) != oldObject.spec.?windows.orValue([])";
+    let may_approve = format!(
+        "authorizer.group('{GROUP}').resource('rollouts').namespace(request.namespace)\
+         .name((object == null ? oldObject : object).metadata.name).check('approve').allowed()"
+    );
+    let rule = |condition: &str, action: &str| {
+        let message = format!(
+            "{action} needs the verb `approve` on rollouts, which the ClusterRole tombolo:approver grants"
+        );
+        (format!("!({condition}) || {may_approve}"), message)
+    };
+    let removal = "deleting a Rollout that has an approval, or changing its waves, windows or subscription,";
+    let rules = [
+        rule(&approves, "approving"),
+        rule(&format!("{is_gated} && ({changes_gates})"), removal),
+    ];
+    policy(
+        "tombolo-approvals",
+        &resource_rules(&["rollouts"], &["CREATE", "UPDATE", "DELETE"]),
+        rules,
+    )
+}
+
+/// The controllers read a source with their own permissions, and a chart can reveal what it is given.
+fn values_sources() -> [Value; 2] {
+    let rules = [("secretKeyRef", "secrets"), ("configMapKeyRef", "configmaps")].map(|(field, resource)| {
+        let expression = format!(
+            "!object.spec.?valuesFrom.orValue([]).exists(s, has(s.{field})) || oldObject != null && object.spec == oldObject.spec \
+             || authorizer.group('').resource('{resource}').namespace(request.namespace).check('get').allowed()"
+        );
+        (expression, format!("spec.valuesFrom: a {field} needs permission to get {resource} in the Override's namespace"))
+    });
+    policy(
+        "tombolo-values-sources",
+        &resource_rules(&["overrides"], &["CREATE", "UPDATE"]),
+        rules,
+    )
+}
+
+fn resource_rules(resources: &[&str], operations: &[&str]) -> Value {
+    json!([{"apiGroups": [GROUP], "apiVersions": ["*"], "operations": operations, "resources": resources, "scope": "*"}])
+}
+
+/// `rules` are expressions with their messages.
+fn policy(name: &str, resources: &Value, rules: [(String, String); 2]) -> [Value; 2] {
+    let validations = rules.map(
+        |(expression, message)| json!({"expression": expression, "message": message, "reason": "Forbidden"}),
+    );
+    let specs = [
+        (
+            POLICIES,
+            json!({"matchConstraints": {"resourceRules": resources}, "validations": validations}),
+        ),
+        (
+            BINDINGS,
+            json!({"policyName": name, "validationActions": ["Deny"]}),
+        ),
+    ];
+    specs.map(|(it, spec)| json!({"apiVersion": it.api_version(), "kind": it.kind, "metadata": {"name": name}, "spec": spec}))
+}
+
+/// The hub injects its CA bundle. Writes pass while it is down, because the controllers report the same errors.
+pub(super) fn webhook(port: u16) -> Value {
+    json!({
+        "apiVersion": POLICIES.api_version(), "kind": "ValidatingWebhookConfiguration", "metadata": {"name": WEBHOOK},
+        "webhooks": [{
+            "name": format!("validate.{GROUP}"), "admissionReviewVersions": ["v1"], "sideEffects": "None",
+            "failurePolicy": "Ignore", "timeoutSeconds": 5,
+            "clientConfig": {"service": {"namespace": SYSTEM_NAMESPACE, "name": HUB, "port": port, "path": WEBHOOK_PATH}},
+            "rules": resource_rules(&["overrides", "rollouts"], &["CREATE", "UPDATE"]),
+        }],
+    })
+}

@@ -1,0 +1,204 @@
+//! Holds a cluster's content while another Subscription must go first, and requeues it when that one changes.
+//!
+//! Whether a dependency is at its newest version is decided by rendering it. So the answer depends neither on the order
+//! of reconciles nor on anything that a restart loses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::rollouts::{self, RolloutPhase};
+use api::{apps, labels};
+use distribution::dependencies::{self, Graph, InCluster};
+use distribution::version::Version;
+use distribution::{Feed, rollout};
+use kubeio::{Change, ObjectKey};
+use machinery::meta;
+use serde_json::Value;
+
+use super::indexes::subscription_key;
+use super::reconcile::lookup;
+use super::rollout::BaseSource;
+use super::{Deployer, Job};
+
+/// Batches the wake-ups of a job that waits in many clusters.
+const WAKE_DELAY: Duration = Duration::from_millis(200);
+
+fn wait_key(subscription_uid: &str, cluster_namespace: &str) -> String {
+    format!("{subscription_uid}/{cluster_namespace}")
+}
+
+impl Deployer {
+    pub(super) fn with_graph<T>(&self, read: impl FnOnce(Graph<'_>) -> T) -> T {
+        let all = self.shared.cache(&apps::SUBSCRIPTIONS);
+        read(Graph {
+            get: &|namespace, name| all.get(Some(namespace), name),
+            tenancy: &self.tenancy(),
+        })
+    }
+
+    /// Returns why a Base must keep its Descriptions for now. `has_changes` tells whether its content is new.
+    pub(super) fn order_hold(
+        &self,
+        base: &Value,
+        subscription: &Value,
+        has_changes: impl FnOnce() -> bool,
+    ) -> Option<String> {
+        let (namespace, job) = (meta::namespace(base), Job::Base(ObjectKey::from_object(base)));
+        if meta::is_deleting(base) {
+            return self.remaining_dependent(subscription, namespace, &job);
+        }
+        if !dependencies::has_any(subscription) || self.is_rolling_back(base, subscription) || !has_changes()
+        {
+            return None;
+        }
+        self.unmet_dependency(subscription, namespace, &job)
+    }
+
+    fn is_rolling_back(&self, base: &Value, subscription: &Value) -> bool {
+        let all = self.indexes().rollouts.find(&subscription_key(
+            meta::namespace(subscription),
+            meta::name(subscription),
+        ));
+        rollout::active(&all).is_some_and(|it| rollouts::phase(it) == Some(RolloutPhase::RollingBack))
+            && !self.descriptions_of(base).is_empty()
+    }
+
+    /// Returns which dependency a Subscription's new content is waiting for in a cluster.
+    pub(super) fn unmet_dependency(
+        &self,
+        subscription: &Value,
+        namespace: &str,
+        job: &Job,
+    ) -> Option<String> {
+        let all = match self.with_graph(|it| it.dependencies(subscription)) {
+            Ok(all) => all,
+            Err(problem) => return Some(problem.to_string()),
+        };
+        self.wait_for_first(&all, namespace, job, |dependency, base| {
+            let Some(cluster) = self.clusters_of(namespace).pop() else {
+                return Some("the cluster is not known".to_owned());
+            };
+            let state = InCluster {
+                subscription: dependency,
+                cluster: &cluster,
+                base,
+                descriptions: &base.map(|it| self.descriptions_of(it)).unwrap_or_default(),
+                is_newest: &|base| self.is_newest(base, dependency),
+            };
+            state.unmet()
+        })
+    }
+
+    /// Returns which dependent must leave a cluster before a Subscription may.
+    pub(super) fn remaining_dependent(
+        &self,
+        subscription: &Value,
+        namespace: &str,
+        job: &Job,
+    ) -> Option<String> {
+        let mut all = self.dependents(subscription);
+        all.retain(|dependent| self.with_graph(|it| it.delays_removal(dependent, subscription)));
+        self.wait_for_first(&all, namespace, job, |dependent, base| {
+            self.descriptions_of(base?).first()?;
+            Some(format!(
+                "waiting for the removal of Subscription {}, which depends on it",
+                meta::namespaced_name(dependent)
+            ))
+        })
+    }
+
+    /// Returns the first objection that `check` has to a Subscription and its Base, and requeues `job` when those change.
+    fn wait_for_first(
+        &self,
+        subscriptions: &[Arc<Value>],
+        namespace: &str,
+        job: &Job,
+        check: impl Fn(&Value, Option<&Value>) -> Option<String>,
+    ) -> Option<String> {
+        subscriptions.iter().find_map(|subscription| {
+            let uid = meta::uid(subscription);
+            let key = wait_key(uid, namespace);
+            self.dependency_waits.begin(&key, job);
+            let bases = self.shared.cache(&apps::BASES).list_namespace(namespace);
+            let base = bases
+                .iter()
+                .find(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(uid));
+            let objection = check(subscription, base.map(|it| &**it));
+            if objection.is_none() {
+                self.dependency_waits.end(&key, job);
+            }
+            objection
+        })
+    }
+
+    fn is_newest(&self, base: &Value, subscription: &Value) -> bool {
+        let templates = self.indexes().templates_of(&Feed::all_from_spec(subscription));
+        let source = self.base_source(base, Some(subscription));
+        let is_assigned = match &source {
+            BaseSource::Current => true,
+            BaseSource::Version(version) => {
+                let newest = Version::current(
+                    subscription,
+                    &|feed| lookup(&templates, feed),
+                    &self.versioned_overrides(subscription),
+                );
+                newest.is_ok_and(|it| it.name() == version.name())
+            }
+            BaseSource::Held(_) => false,
+        };
+        is_assigned && !self.change_set_state(subscription).is_frozen() && {
+            let rendered = source.templates(&templates);
+            let effective = self.effective_overrides(base, subscription, &rendered, source.version());
+            self.changed_feeds(base, subscription, &rendered, &effective)
+                .is_empty()
+        }
+    }
+
+    fn dependents(&self, subscription: &Value) -> Vec<Arc<Value>> {
+        self.indexes().subscriptions.find(&subscription_key(
+            meta::namespace(subscription),
+            meta::name(subscription),
+        ))
+    }
+
+    /// Requeues what waits for the Subscription of a Base or Description in that cluster.
+    pub(super) fn wake_waiting(&self, object: &Value) {
+        let uid = meta::label(object, labels::SUBSCRIPTION_UID).unwrap_or_default();
+        for job in self
+            .dependency_waits
+            .take(&wait_key(uid, meta::namespace(object)))
+        {
+            self.queue.add_after(job, WAKE_DELAY);
+        }
+    }
+
+    /// Returns the Subscriptions that depend on one, directly or indirectly.
+    pub(super) fn all_dependents(&self, subscription: &Value) -> Vec<Arc<Value>> {
+        let (mut next, mut seen, mut found) = (self.dependents(subscription), BTreeSet::new(), Vec::new());
+        while let Some(it) = next.pop() {
+            if seen.insert(ObjectKey::from_object(&it)) {
+                next.extend(self.dependents(&it));
+                found.push(it);
+            }
+        }
+        found
+    }
+
+    /// Requeues what a change of a Subscription's existence or dependencies can release or block.
+    pub(super) fn on_order_change(&self, change: &Change) {
+        let mut affected = self.all_dependents(change.object());
+        if !affected.is_empty() || change.states().any(dependencies::has_any) {
+            affected.extend(change.new.clone());
+        }
+        let all = self.shared.cache(&apps::SUBSCRIPTIONS);
+        let earlier = change.old.iter().flat_map(|it| dependencies::direct(it));
+        affected.extend(earlier.filter_map(|(namespace, name)| all.get(Some(namespace), name)));
+        for subscription in &affected {
+            self.enqueue_bases(subscription);
+            self.enqueue_batched(subscription, Job::Subscription);
+            self.enqueue_batched(subscription, Job::Status);
+            self.enqueue_rollouts([ObjectKey::from_object(subscription)]);
+        }
+    }
+}

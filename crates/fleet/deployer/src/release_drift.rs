@@ -1,0 +1,236 @@
+//! Compares the objects of a Helm release with its stored manifest, and repairs them.
+//!
+//! Nothing records how the member stored Helm's writes. So a difference is drift only if a dry run of the repair would
+//! undo it, which excludes defaulting, normalization and mutating webhooks. Repairs are client-side patches, like
+//! Helm's own.
+
+use std::collections::BTreeMap;
+
+use api::{annotations, labels};
+use charts::spec::Target;
+use charts::stored::StoredRevision;
+use kubeio::{Client, ObjectKey};
+use machinery::{ApiResource, meta};
+use runtime::Chain;
+use serde_json::Value;
+
+use crate::desired::Desired;
+use crate::drift::{self, Record};
+use crate::plan::{self, ObjectId};
+use crate::{Deployer, fields, finished, step};
+
+/// The annotation by which Helm recognizes the objects of a release.
+const RELEASE_NAME: &str = "meta.helm.sh/release-name";
+
+/// The value of [`annotations::DRIFT`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DriftPolicy {
+    Ignore,
+    Report,
+    Repair,
+}
+
+impl DriftPolicy {
+    /// Reads the policy of a HelmChart or HelmRelease.
+    ///
+    /// # Errors
+    /// A message with the invalid annotation.
+    pub fn of(object: &Value) -> Result<Self, String> {
+        if let Some(pointer) = fields::malformed_ignore(object) {
+            return Err(format!(
+                "annotation {}: {pointer:?} is not a JSON pointer like /spec/replicas",
+                annotations::IGNORE_FIELDS
+            ));
+        }
+        match meta::annotation(object, annotations::DRIFT) {
+            None | Some("report") => Ok(Self::Report),
+            Some("repair") => Ok(Self::Repair),
+            Some("ignore") => Ok(Self::Ignore),
+            Some(other) => Err(format!(
+                "annotation {}: {other:?} is not report, repair or ignore",
+                annotations::DRIFT
+            )),
+        }
+    }
+}
+
+/// The result of a release's last check.
+#[derive(Debug, Clone, Default)]
+pub struct ReleaseDrift {
+    /// The drift that remains. It names fields and never their values.
+    pub remaining: Vec<String>,
+    /// The drift that was repaired.
+    pub repaired: Vec<String>,
+    /// The earlier repairs, for their backoff.
+    records: BTreeMap<ObjectId, Record>,
+}
+
+/// Returns an object of a manifest as Helm writes it, without the fields that are left to the member.
+fn desired(mut object: Value, resource: &ApiResource, target: &Target, release: &Value) -> Desired {
+    if !resource.namespaced {
+        meta::ensure_metadata(&mut object).remove("namespace");
+    }
+    remove_empty_ca_bundles(&mut object);
+    meta::set_label(&mut object, "app.kubernetes.io/managed-by", "Helm");
+    meta::set_annotation(&mut object, RELEASE_NAME, &target.name);
+    meta::set_annotation(&mut object, "meta.helm.sh/release-namespace", &target.namespace);
+    let mut desired = Desired::new(object, &ObjectKey::from_object(release));
+    meta::ensure_labels(&mut desired.object).remove(labels::CREATED_BY);
+    desired
+}
+
+/// Charts leave these for a CA injector to fill in, as an empty string or an encoded line break.
+fn remove_empty_ca_bundles(value: &mut Value) {
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|key, value| key != "caBundle" || !matches!(value.as_str(), Some("" | "Cg==")));
+        fields.values_mut().for_each(remove_empty_ca_bundles);
+    } else if let Some(items) = value.as_array_mut() {
+        items.iter_mut().for_each(remove_empty_ca_bundles);
+    }
+}
+
+/// Returns whether an object now belongs to a Description or to another release.
+fn has_other_owner(desired: &Desired, live: &Value) -> bool {
+    plan::owner(live).is_some()
+        || meta::annotation(live, RELEASE_NAME).is_some_and(|it| !desired.has_annotation(RELEASE_NAME, it))
+}
+
+/// One object of a release.
+struct Check<'a> {
+    member: &'a Client,
+    resource: ApiResource,
+    desired: Desired,
+    release: &'a Value,
+}
+
+impl Check<'_> {
+    /// Returns a description of the drift, if there is any, and the live object.
+    async fn detect(&mut self) -> Result<Option<(String, Option<Value>)>, kubeio::Error> {
+        let (member, key) = (self.member, self.desired.id.key.clone());
+        let Some(live) = member.get_opt(&self.resource, key.namespace(), &key.name).await? else {
+            return Ok(Some(("is missing".to_owned(), None)));
+        };
+        let ignored = Vec::from_iter(
+            fields::ignored(self.release)
+                .chain(fields::ignored(&self.desired.object))
+                .map(str::to_owned),
+        );
+        fields::copy_all(&mut self.desired.object, &live, &ignored);
+        let before = drift::differences(&self.desired, &live);
+        if before.is_empty() || has_other_owner(&self.desired, &live) {
+            return Ok(None);
+        }
+        let (kind, patch) = step::client_side_patch(&self.desired.object, &live);
+        let repaired = member
+            .dry_run_patch(&self.resource, key.namespace(), &key.name, kind, &patch)
+            .await?;
+        let after = drift::differences(&self.desired, &repaired);
+        let paths = Vec::from_iter(
+            before
+                .into_iter()
+                .filter(|it| !after.contains(it))
+                .map(|(path, _)| path),
+        );
+        Ok((!paths.is_empty()).then(|| (format!("differs in {}", drift::format_paths(paths)), Some(live))))
+    }
+
+    async fn repair(&self, live: Option<&Value>) -> Result<Value, kubeio::Error> {
+        let Desired {
+            id: ObjectId { key, .. },
+            object,
+            ..
+        } = &self.desired;
+        let Some(live) = live else {
+            return self.member.create(&self.resource, key.namespace(), object).await;
+        };
+        let (kind, patch) = step::client_side_patch(object, live);
+        self.member
+            .patch(&self.resource, key.namespace(), &key.name, None, kind, &patch)
+            .await
+    }
+}
+
+impl Deployer {
+    /// Checks the objects of a HelmRelease's deployed revision as `member`. Jobs and Pods are not run again.
+    ///
+    /// # Errors
+    /// If the member does not respond. What it refuses counts as remaining drift.
+    pub async fn check_release(
+        &self,
+        member: &Client,
+        release: &Value,
+        stored: &StoredRevision,
+        policy: DriftPolicy,
+        previous: ReleaseDrift,
+    ) -> Result<ReleaseDrift, kubeio::Error> {
+        let mut state = ReleaseDrift {
+            records: previous.records,
+            ..ReleaseDrift::default()
+        };
+        for object in stored.objects() {
+            let id = ObjectId::from_object(&object);
+            if finished::runs_once(&id) {
+                continue;
+            }
+            let Ok(Some(resource)) = self.applier.mapper.resource(&id.kind).await else {
+                state.remaining.push(format!(
+                    "{id} cannot be checked: the cluster does not serve {}",
+                    id.kind
+                ));
+                continue;
+            };
+            let desired = desired(object, &resource, &stored.target(), release);
+            let mut check = Check {
+                member,
+                resource,
+                desired,
+                release,
+            };
+            match self.check_object(&mut check, policy, &mut state).await {
+                Err(error) if error.api().is_some() => {
+                    state.remaining.push(format!(
+                        "{} cannot be checked or repaired: {}",
+                        check.desired.id,
+                        Chain(&error)
+                    ));
+                }
+                result => result?,
+            }
+        }
+        Ok(state)
+    }
+
+    async fn check_object(
+        &self,
+        check: &mut Check<'_>,
+        policy: DriftPolicy,
+        state: &mut ReleaseDrift,
+    ) -> Result<(), kubeio::Error> {
+        let (id, now) = (check.desired.id.clone(), self.applier.env.now());
+        let Some((difference, live)) = check.detect().await? else {
+            state.records.entry(id).and_modify(Record::clear_backoff);
+            return Ok(());
+        };
+        let message = format!("{id} {difference}");
+        if policy != DriftPolicy::Repair {
+            state.remaining.push(message);
+        } else if let Some(record) = state.records.get_mut(&id)
+            && record.repair_backoff(now).is_some()
+        {
+            state
+                .remaining
+                .push(record.problem(&id, now).map_or(message, |it| it.to_string()));
+        } else {
+            let written = check.repair(live.as_ref()).await?;
+            let conflict = drift::describe_conflict(&check.desired, live.as_ref(), &written);
+            let record = Record::new(&check.desired, &written, Vec::new(), now)
+                .after_write(state.records.get(&id), conflict);
+            state
+                .remaining
+                .extend(record.problem(&id, now).map(|it| it.to_string()));
+            state.records.insert(id, record);
+            state.repaired.push(message);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! An Override's `valuesFrom`: values files in Secrets and ConfigMaps on the hub.
+
+use std::sync::Arc;
+
+use api::kubernetes::{CONFIG_MAPS, SECRETS};
+use api::secret;
+use codec::yaml::{self, Duplicates};
+use machinery::json::{items, text};
+use machinery::{ApiResource, meta, names};
+use serde_json::{Value, json};
+
+use super::scoped::merge_values;
+
+/// One element of `valuesFrom`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Source<'a> {
+    pub resource: ApiResource,
+    pub namespace: &'a str,
+    pub name: &'a str,
+    key: &'a str,
+}
+
+/// The result of looking up a source's object.
+#[derive(Debug, Clone)]
+pub enum Lookup {
+    Found(Arc<Value>),
+    Missing,
+    Unreadable,
+    /// A preview goes on without its values.
+    Skipped,
+}
+
+/// Returns an Override's sources.
+///
+/// # Errors
+/// A message that starts with the invalid field.
+pub fn sources(object: &Value) -> Result<Vec<Source<'_>>, String> {
+    let mut sources = Vec::new();
+    for (index, it) in items(&object["spec"]["valuesFrom"]).enumerate() {
+        let (resource, reference) = match (&it["secretKeyRef"], &it["configMapKeyRef"]) {
+            (reference @ Value::Object(_), Value::Null) => (SECRETS, reference),
+            (Value::Null, reference @ Value::Object(_)) => (CONFIG_MAPS, reference),
+            _ => {
+                return Err(format!(
+                    "spec.valuesFrom[{index}]: needs either secretKeyRef or configMapKeyRef"
+                ));
+            }
+        };
+        let (namespace, name, key) = (
+            meta::namespace(object),
+            text(&reference["name"]),
+            text(&reference["key"]),
+        );
+        names::is_dns1123_subdomain(name).map_err(|_| {
+            format!(
+                "spec.valuesFrom[{index}]: {name:?} is not the name of a {}",
+                resource.kind
+            )
+        })?;
+        sources.push(Source {
+            resource,
+            namespace,
+            name,
+            key,
+        });
+    }
+    Ok(sources)
+}
+
+impl Source<'_> {
+    /// Returns the source's element in a resolved Override. Errors never quote the content.
+    ///
+    /// # Errors
+    /// A message that names the object and the key.
+    pub fn resolve(&self, found: Lookup) -> Result<Value, String> {
+        let title = format!("{} {}/{}", self.resource.kind, self.namespace, self.name);
+        let values = match found {
+            Lookup::Found(object) => self.parse(&object),
+            Lookup::Missing => Err(
+                "does not exist on the hub (a template of that name does not count); create it with kubectl"
+                    .to_owned(),
+            ),
+            Lookup::Unreadable => Err("cannot be read by the controllers".to_owned()),
+            Lookup::Skipped => Ok(json!({})),
+        };
+        let values = values.map_err(|problem| format!("spec.valuesFrom: {title} {problem}"))?;
+        Ok(
+            json!({"values": values, "secret": (self.resource == SECRETS).then(|| format!("{title}, key {}", self.key))}),
+        )
+    }
+
+    fn parse(&self, object: &Value) -> Result<Value, String> {
+        let key = self.key;
+        let bytes = match object["data"][key].as_str() {
+            _ if self.resource == SECRETS => secret::bytes(object, key),
+            Some(text) => Some(text.into()),
+            None => secret::decode(&object["binaryData"][key]),
+        };
+        let bytes = bytes.ok_or_else(|| format!("has no key {key:?}"))?;
+        let text = str::from_utf8(&bytes).map_err(|_| format!("has a key {key:?} that is not UTF-8"))?;
+        let documents = yaml::parse_with(
+            text.trim_start_matches('\u{feff}'),
+            Duplicates::LastWins,
+            &Default::default(),
+        )
+        .map_err(|error| {
+            format!(
+                "has invalid YAML in key {key:?}, at line {}, column {}",
+                error.line, error.column
+            )
+        })?;
+        let mut values = json!({});
+        for document in documents.into_iter().filter(|it| !it.is_null()) {
+            if !document.is_object() {
+                return Err(format!(
+                    "has a key {key:?} that is not a map of values, such as \"replicas: 2\""
+                ));
+            }
+            merge_values(&mut values, document);
+        }
+        Ok(values)
+    }
+}
+
+/// Names the Secrets that a resolved Override has values from.
+pub(crate) fn secret_sources(resolved: &Value) -> impl Iterator<Item = String> {
+    items(&resolved["spec"]["valuesFrom"]).filter_map(|it| it["secret"].as_str().map(str::to_owned))
+}
+
+pub(crate) fn without_secrets(resolved: &Arc<Value>) -> Arc<Value> {
+    let mut public = Arc::clone(resolved);
+    if secret_sources(resolved).next().is_some() {
+        let others = items(&resolved["spec"]["valuesFrom"]).filter(|it| it["secret"].is_null());
+        Arc::make_mut(&mut public)["spec"]["valuesFrom"] = others.cloned().collect();
+    }
+    public
+}
+
+#[test]
+fn reads_a_values_file_or_fails_without_quoting_it() {
+    let source = Source {
+        resource: SECRETS,
+        namespace: "shop",
+        name: "db",
+        key: "v",
+    };
+    let parse = |bytes: &[u8]| source.parse(&json!({"data": {"v": secret::encode(bytes)}}));
+    assert_eq!(
+        parse(b"\xef\xbb\xbfa: {b: 1}\r\n---\r\na: {c: 2}"),
+        Ok(json!({"a": {"b": 1, "c": 2}}))
+    );
+    assert_eq!(parse(b"# nothing"), Ok(json!({})));
+    for invalid in [&b"hunter2"[..], b"a: *hunter2", b"a: [hunter2", b"a: hunter2\xff"] {
+        assert!(!parse(invalid).unwrap_err().contains("hunter2"));
+    }
+    assert_eq!(source.parse(&json!({})), Err("has no key \"v\"".to_owned()));
+}

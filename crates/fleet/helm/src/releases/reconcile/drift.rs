@@ -1,0 +1,76 @@
+//! Decides when the deployer checks a deployed release for drift, and when it repairs it.
+
+use std::time::Duration;
+
+use api::annotations;
+use charts::stored::StoredRevision;
+use deployer::{DriftPolicy, ReleaseDrift};
+use kubeio::EventType;
+use machinery::meta;
+
+use super::{Pass, PassError};
+
+/// The resync interval of a deployed release, which may have been changed by hand.
+const RESYNC: Duration = Duration::from_mins(10);
+/// The same if drift is repaired, or has been found.
+const SHORT_RESYNC: Duration = Duration::from_mins(1);
+
+impl Pass<'_> {
+    /// Returns the last `tombolo sync` as the annotation that marks it as done on Helm's Secret, so that a restart does
+    /// not repeat it. HelmReleases that share a release each have their own key.
+    pub(super) fn sync_request(&self) -> Option<(String, &str)> {
+        let request = meta::annotation(&self.release, annotations::SYNC)?;
+        Some((
+            format!("{}-{}", annotations::SYNC, meta::uid(&self.release)),
+            request,
+        ))
+    }
+
+    /// Returns the drift, and the time until the next check.
+    pub(super) async fn check_drift(
+        &self,
+        stored: &StoredRevision,
+    ) -> Result<(ReleaseDrift, Duration), PassError> {
+        let mut drift = ReleaseDrift::default();
+        let policy = match DriftPolicy::of(&self.release) {
+            Ok(policy) => policy,
+            Err(problem) => {
+                drift.remaining.push(format!("drift is not checked: {problem}"));
+                return Ok((drift, RESYNC));
+            }
+        };
+        let is_sync = self
+            .sync_request()
+            .is_some_and(|(key, request)| meta::annotation(&stored.secret, &key) != Some(request));
+        if !self.has_run && (is_sync || policy != DriftPolicy::Ignore) {
+            let previous = self
+                .controller
+                .records()
+                .get(meta::name(&self.release))
+                .map(|it| it.drift.clone());
+            let (policy, previous) = if is_sync {
+                (DriftPolicy::Repair, None)
+            } else {
+                (policy, previous)
+            };
+            let member = self.identity(meta::namespace(&stored.secret)).await?.deploying;
+            let deployer = &self.controller.config.deployer;
+            let check = deployer.check_release(
+                &member,
+                &self.release,
+                stored,
+                policy,
+                previous.unwrap_or_default(),
+            );
+            drift = Box::pin(check).await.map_err(PassError::Member)?;
+        }
+        for message in drift.remaining.iter_mut().chain(&mut drift.repaired) {
+            *message = self.redactor.apply(message);
+        }
+        for message in &drift.repaired {
+            self.event(EventType::Normal, "DriftRepaired", message);
+        }
+        let is_watched = policy == DriftPolicy::Repair || !drift.remaining.is_empty();
+        Ok((drift, if is_watched { SHORT_RESYNC } else { RESYNC }))
+    }
+}

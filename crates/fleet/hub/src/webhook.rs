@@ -1,0 +1,68 @@
+//! Validates what the CRDs cannot: the patches and templates of Overrides, and the windows of Rollouts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::install::admission::WEBHOOK_PATH;
+use distribution::overrides::scoped;
+use extension::delegated::Delegated;
+use futures::future::BoxFuture;
+use http::{Request, Response, StatusCode};
+use machinery::{ApiError, meta};
+use rest::Body;
+use rest::listen::Handle;
+use rest::user::Peer;
+use serde_json::{Value, json};
+
+/// A review holds the old and the new object, of at most 1.5 MiB each.
+const MAX_REVIEW_BYTES: usize = 4 << 20;
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Validates a write of any kind. `old` is null for a create. An unchanged spec passes, so that metadata stays editable.
+///
+/// # Errors
+/// A message that starts with the invalid field.
+pub fn validate(old: &Value, new: &Value) -> Result<(), String> {
+    if !meta::api_version(new).starts_with(api::rollouts::GROUP) || old["spec"] == new["spec"] {
+        return Ok(());
+    }
+    match meta::kind(new) {
+        "Override" => scoped::validate(new),
+        "Rollout" => distribution::rollout::validate_windows(new).map_err(|error| error.to_string()),
+        _ => Ok(()),
+    }
+}
+
+/// Serves the webhook beside the aggregated API. kube-apiserver sends it no credential, and it reads no state.
+pub(crate) struct WithWebhook(pub(crate) Arc<Delegated>);
+
+impl Handle for WithWebhook {
+    fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
+        if request.uri().path() != WEBHOOK_PATH {
+            return Arc::clone(&self.0).handle(request, peer);
+        }
+        Box::pin(async move {
+            match review(request.into_body()).await {
+                Some(review) => rest::respond::json(StatusCode::OK, &review),
+                None => crate::respond::error(&ApiError::bad_request("expected an AdmissionReview")),
+            }
+        })
+    }
+}
+
+async fn review(body: Body) -> Option<Value> {
+    let body = tokio::time::timeout(READ_TIMEOUT, body.read(MAX_REVIEW_BYTES)).await;
+    let review: Value = serde_json::from_slice(&body.ok()?.ok()?).ok()?;
+    let request = review.get("request")?;
+    let object = &request["object"];
+    let status = validate(&request["oldObject"], object).err().map(|problem| {
+        ApiError::bad_request(format!(
+            "{} {:?}: {problem}",
+            meta::kind(object),
+            meta::name(object)
+        ))
+        .to_value()
+    });
+    let response = json!({"uid": request["uid"], "allowed": status.is_none(), "status": status});
+    Some(json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response}))
+}
