@@ -8,6 +8,8 @@
 //! | An object that stays desired keeps its UID | [`keeps_its_uid`], whichever Subscription has it |
 //! | Foreign objects are not deleted or changed | [`keeps_foreign_objects`] |
 //! | Nothing of a Team reaches another's namespaces or clusters | [`stays_in_its_team`] |
+//! | Dependencies go first and leave last | [`order::follows_dependencies`], [`order::leaves_in_reverse`] |
+//! | Approvals and windows hold | [`order::is_approved`], [`order::starts_in_a_window`] |
 //! | Minimum availability holds | [`keeps_min_available`] |
 //!
 //! Revisions are checked where they are assigned (`recorded.rs`), and acknowledged writes when a store restarts.
@@ -24,6 +26,7 @@ use machinery::meta;
 use serde_json::Value;
 use source::Key;
 
+use super::order;
 use super::world::{
     BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN_NAMESPACE, HUB, MANIFESTS, NAMESPACES, PODS,
     REQUESTS, SUBSCRIPTIONS, World, key_of, owner, request_key, subscription_of,
@@ -38,7 +41,11 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 9] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 13] = [
+    order::follows_dependencies,
+    order::leaves_in_reverse,
+    order::is_approved,
+    order::starts_in_a_window,
     stays_in_its_team,
     keeps_identity,
     stays_bound,

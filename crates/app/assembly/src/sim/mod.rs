@@ -9,7 +9,7 @@
 //! acknowledged write may be lost, and no component may write without need.
 //!
 //! Every fourth seed runs another scenario instead, in which manifests and Helm releases change owners (`handover.rs`).
-//! Every sixteenth runs that of two Teams (`teams.rs`).
+//! Every sixteenth runs that of two Teams (`teams.rs`), and as many that of dependencies and gates (`order.rs`).
 //! [`run_paired_edits`] runs another, with edits that belong together. The entry points are [`run`],
 //! [`run_with_progress`], [`run_paired_edits`] and [`run_seeds`].
 
@@ -20,6 +20,7 @@ mod handover;
 mod helm;
 mod invariants;
 mod link;
+mod order;
 mod paired_edits;
 mod recorded;
 mod scenario;
@@ -231,6 +232,9 @@ fn main_scenario<'a>(
     }
     if config.seed % 16 == 10 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
         return Box::pin(teams::run_scenario(config, trace));
+    }
+    if config.seed % 16 == 12 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
+        return Box::pin(order::run_scenario(config, trace));
     }
     Box::pin(scenario::run_scenario(config, trace))
 }

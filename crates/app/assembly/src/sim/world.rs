@@ -178,6 +178,7 @@ pub(crate) struct World {
     pub(crate) cluster_names: BTreeMap<String, String>,
     /// The clusters that each Team may write to. A Team's only namespace has its name.
     pub(crate) teams: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) approvals: super::order::Approvals,
     /// The availability of each Deployment.
     pub(crate) availability: BTreeMap<Key, Availability>,
     /// The objects in members that have been desired continuously since the last convergence.

@@ -45,6 +45,17 @@ fn nothing_of_a_team_reaches_anothers_namespaces_or_clusters() {
 }
 
 #[test]
+fn dependencies_approvals_and_windows_hold_under_faults() {
+    let report = run_ok(SimConfig::new(12));
+    assert!(
+        report
+            .trace
+            .iter()
+            .any(|line| line.contains("apps.tombolo.io/rollouts"))
+    );
+}
+
+#[test]
 fn a_desired_object_keeps_its_uid_when_it_changes_owner() {
     let report = run_ok(SimConfig::new(11));
     assert!(
