@@ -39,6 +39,7 @@ const SECTIONS: [(&str, &[Expectation<'_>]); 8] = [
         &[
             ("tombolo exec", &["Hello from the fleet"]),
             ("kubectl --kubeconfig", &["2/2"]),
+            ("tombolo render", &["site: west"]),
         ],
     ),
     (

@@ -1,6 +1,7 @@
 //! What a new user does: the commands of the README and of the getting-started guide as they are written, the examples,
 //! and joining on platforms that differ from ours.
 
+mod addons;
 mod examples;
 mod guide;
 mod platforms;
