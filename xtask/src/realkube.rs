@@ -19,7 +19,7 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 7] = [
+pub(crate) const PROGRAMS: [&str; 10] = [
     "agnhost",
     "sample-apiserver",
     "converter",
@@ -27,6 +27,9 @@ pub(crate) const PROGRAMS: [&str; 7] = [
     "helm3",
     "helm4",
     "inventory",
+    "flux",
+    "kustomize",
+    "fluxwait",
 ];
 
 /// What runs on a real node.
