@@ -1,16 +1,17 @@
 # The image that `cargo xtask image` writes, for those who build with Docker:
 #   docker build -t registry.example.com/tombolo:0.1.0 .
 
-FROM golang:1.26-bookworm AS helm
+FROM golang:1.26-bookworm AS tools
 WORKDIR /src
 # The version that the tests run, pinned by go.sum.
 COPY tests/realkube/mod/helm4 .
 RUN version=$(go list -m -f '{{.Version}}' helm.sh/helm/v4) && \
     CGO_ENABLED=0 go build -ldflags "-s -w -X helm.sh/helm/v4/internal/version.version=$version" -o /helm helm.sh/helm/v4/cmd/helm
+RUN CGO_ENABLED=0 go install -ldflags "-s -w" sigs.k8s.io/kustomize/kustomize/v5@v5.8.1
 
 FROM rust:1.95-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends nftables
-COPY --from=helm /helm /usr/local/bin/helm
+RUN apt-get update && apt-get install -y --no-install-recommends nftables git openssh-client
+COPY --from=tools /helm /go/bin/kustomize /usr/local/bin/
 WORKDIR /src
 COPY . .
 RUN cargo xtask image --rootfs /rootfs

@@ -22,6 +22,9 @@ const USAGE: &str = "cargo xtask image [OPTIONS]
   --node-binary FILE  with --binary: a tombolo-node to add
   --helm FILE         [default: helm on PATH]
   --nft FILE          [default: nft on PATH]
+  --kustomize FILE    [default: kustomize on PATH]
+
+git and ssh come from PATH. If git, ssh or kustomize is missing, it is left out.
 ";
 
 /// Numeric, because the kubelet can verify `runAsNonRoot` only for a number.
@@ -37,6 +40,7 @@ pub(crate) struct Options {
     pub(crate) node_binary: Option<PathBuf>,
     pub(crate) helm: Option<PathBuf>,
     pub(crate) nft: Option<PathBuf>,
+    pub(crate) kustomize: Option<PathBuf>,
 }
 
 pub(crate) fn run(words: &[&str]) -> anyhow::Result<()> {
@@ -54,6 +58,7 @@ pub(crate) fn run(words: &[&str]) -> anyhow::Result<()> {
             "--node-binary" => options.node_binary = Some(value()?.into()),
             "--helm" => options.helm = Some(value()?.into()),
             "--nft" => options.nft = Some(value()?.into()),
+            "--kustomize" => options.kustomize = Some(value()?.into()),
             "--help" | "-h" => {
                 shell::say(USAGE);
                 return Ok(());
@@ -72,16 +77,17 @@ pub(crate) fn build(options: Options) -> anyhow::Result<()> {
             .unwrap_or_else(|| format!("localhost/tombolo:{VERSION}")),
     )?;
     let mut programs = vec![
-        ("helm", tool("helm", options.helm, "Helm 4")?),
-        ("nft", tool("nft", options.nft, "nftables")?),
+        (in_bin("helm"), tool("helm", options.helm, "Helm 4")?),
+        (in_bin("nft"), tool("nft", options.nft, "nftables")?),
     ];
+    programs.extend(source_tools(options.kustomize)?);
     let (binary, node_binary) = match (options.binary, options.node_binary) {
         (Some(binary), node_binary) => (binary, node_binary),
         (None, Some(_)) => bail!("--node-binary needs --binary"),
         (None, None) => dist::build(None).map(|[binary, node_binary]| (binary, Some(node_binary)))?,
     };
-    programs.push(("tombolo", binary));
-    programs.extend(node_binary.map(|path| ("tombolo-node", path)));
+    programs.push((in_bin("tombolo"), binary));
+    programs.extend(node_binary.map(|path| (in_bin("tombolo-node"), path)));
 
     let output = options
         .output
@@ -129,16 +135,47 @@ fn reference(name: &str) -> anyhow::Result<String> {
     })
 }
 
-/// A program that was given, or is installed.
-fn tool(name: &str, given: Option<PathBuf>, package: &str) -> anyhow::Result<PathBuf> {
+fn in_bin(name: &str) -> PathBuf {
+    Path::new("/").join(BIN).join(name)
+}
+
+/// The programs that Sources run: each one's path in the image, and on this machine.
+fn source_tools(kustomize: Option<PathBuf>) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
+    // An askpass script needs sh and cat.
+    let mut programs = vec![
+        (PathBuf::from("/bin/sh"), PathBuf::from("/bin/sh")),
+        (in_bin("cat"), PathBuf::from("/bin/cat")),
+    ];
+    for (name, given) in [("git", None), ("ssh", None), ("kustomize", kustomize)] {
+        match given.or_else(|| installed(name)) {
+            Some(program) => programs.push((in_bin(name), program)),
+            None => shell::complain(&format!(
+                "warning: {name} is not on PATH and is left out: Sources that need it will fail"
+            )),
+        }
+    }
+    if let Some(git) = installed("git") {
+        let folder = shell::output(Command::new(git).arg("--exec-path").env_remove("GIT_EXEC_PATH"))?;
+        for name in ["git-remote-http", "git-remote-https"] {
+            let helper = Path::new(folder.trim()).join(name);
+            programs.push((helper.clone(), helper));
+        }
+    }
+    Ok(programs)
+}
+
+fn installed(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
+    folders
+        .map(|folder| folder.join(name))
+        .find(|file| file.is_file())
+}
+
+/// A program that was given, or is installed.
+fn tool(name: &str, given: Option<PathBuf>, package: &str) -> anyhow::Result<PathBuf> {
     given
-        .or_else(|| {
-            folders
-                .map(|folder| folder.join(name))
-                .find(|file| file.is_file())
-        })
+        .or_else(|| installed(name))
         .with_context(|| format!("{name} is not on PATH: install {package}, or pass --{name} FILE"))
 }
 
@@ -202,10 +239,10 @@ fn ca_certificates() -> anyhow::Result<Vec<u8>> {
     .context("this machine has no CA certificates: install the package ca-certificates")
 }
 
-fn write_layer(programs: &[(&str, PathBuf)], layer: &Path) -> anyhow::Result<()> {
+fn write_layer(programs: &[(PathBuf, PathBuf)], layer: &Path) -> anyhow::Result<()> {
     let mut executables = BTreeMap::new();
-    for (name, program) in programs {
-        executables.insert(format!("{BIN}/{name}"), program.clone());
+    for (place, program) in programs {
+        executables.insert(place.strip_prefix("/")?.display().to_string(), program.clone());
         for library in libraries(program)? {
             // Before 2.34, glibc loads these to resolve names.
             let resolvers = ["libnss_files.so.2", "libnss_dns.so.2", "libresolv.so.2"];
@@ -239,7 +276,9 @@ fn write_layer(programs: &[(&str, PathBuf)], layer: &Path) -> anyhow::Result<()>
         .map(String::as_str)
         .chain(texts.map(|(name, _)| name));
     let parents = files.flat_map(|name| name.match_indices('/').map(move |(end, _)| &name[..end]));
-    let folders: BTreeSet<&str> = parents.chain(["tmp"]).collect();
+    // Without its folder of templates, `git init` warns.
+    let empty = ["tmp", "usr/share/git-core", "usr/share/git-core/templates"];
+    let folders: BTreeSet<&str> = parents.chain(empty).collect();
 
     let mut archive = tar::Builder::new(io::BufWriter::new(File::create(layer)?));
     for folder in folders {
@@ -250,8 +289,16 @@ fn write_layer(programs: &[(&str, PathBuf)], layer: &Path) -> anyhow::Result<()>
     for (name, text) in texts {
         archive.append_data(&mut header(text.len() as u64, 0o644), name, text)?;
     }
+    let mut first_names = BTreeMap::new();
     for (name, source) in &executables {
-        append_file(&mut archive, name, source, 0o755)?;
+        let first = *first_names.entry(fs::canonicalize(source)?).or_insert(name);
+        if first == name {
+            append_file(&mut archive, name, source, 0o755)?;
+        } else {
+            let mut header = header(0, 0o755);
+            header.set_entry_type(tar::EntryType::Link);
+            archive.append_link(&mut header, name, first)?;
+        }
     }
     archive.into_inner()?.into_inner()?;
     Ok(())

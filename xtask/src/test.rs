@@ -205,6 +205,7 @@ fn test_image() -> anyhow::Result<Option<PathBuf>> {
         binary: Some(binary()),
         node_binary: Some(binary().with_file_name("tombolo-node")),
         helm: Some(realkube::directory().join("bin/helm4")),
+        kustomize: Some(realkube::directory().join("bin/kustomize")),
         ..image::Options::default()
     };
     shell::step("the image", || image::build(options))?;
