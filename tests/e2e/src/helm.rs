@@ -179,7 +179,7 @@ impl Registry {
     pub fn private(bench: &Bench) -> Self {
         Self::start(bench, |folder, config| {
             let line = "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=registry -addext subjectAltName=IP:127.0.0.1 \
-                        -keyout tls.key -out ca.crt";
+                        -addext basicConstraints=CA:FALSE -keyout tls.key -out ca.crt";
             run(Command::new("openssl")
                 .args(line.split_whitespace())
                 .current_dir(folder));

@@ -59,6 +59,8 @@ pub struct UpConfig {
     pub settings: Settings,
     /// The Helm binary of the controllers and of the simulated members.
     pub helm: helm::Helm,
+    /// The controller of Sources.
+    pub sources: Option<std::sync::Arc<dyn controllers::Extension>>,
     pub search: SearchConfig,
     /// The console, which the caller serves.
     pub console: Option<ConsoleAccess>,
@@ -349,6 +351,7 @@ async fn start_roles(
         profile_server: hub_plane.url.clone(),
         helm: config.helm.clone(),
         admin_namespaces: config.settings.admin_namespaces.clone(),
+        extension: config.sources.clone(),
         ..controllers::Config::default()
     };
     let hub = hub_roles::start_roles(hub_plane, env, &config.without, controllers, roles);

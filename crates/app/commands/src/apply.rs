@@ -130,7 +130,16 @@ pub async fn apply(
     let hold = Hold::begin(hub, &subscriptions, &plan.writes(owner.as_ref(), options.prune)).await?;
     let writes = plan.write(hub, options, &mut reporter).await;
     hold.release(hub, writes).await?;
-    history.record(hub).await;
+    let source = options
+        .subscribe
+        .as_ref()
+        .and_then(|it| it.source_metadata.as_ref());
+    history
+        .record(
+            hub,
+            source.and_then(|it| it["annotations"][api::sources::COMMIT].as_str()),
+        )
+        .await;
     reporter.finish()
 }
 
@@ -216,7 +225,21 @@ impl ApplyPlan {
         let written = Vec::from_iter(plan.steps.iter().map(|it| &it.dry_run_result.object).chain(named));
         failures.record(dangling::check_dependencies(hub, &written, &after))?;
         dangling::warn_of_values_sources(hub, &written).await;
+        if options.prune == Prune::Yes {
+            dangling::warn_of_other_overrides(hub, &written, subscriptions, &plan.dropped).await;
+        }
         for step in &plan.steps {
+            if let Some(subscribe) = options
+                .subscribe
+                .as_ref()
+                .filter(|it| it.source_metadata.is_some() && step.is_change())
+            {
+                failures.record(crate::sources::check_exclusive(
+                    &subscribe.name,
+                    step.live.as_ref(),
+                    subscriptions,
+                ))?;
+            }
             failures.record(dangling::check_target(
                 hub,
                 &step.dry_run_result.object,

@@ -59,10 +59,13 @@ impl ChartOptions {
             .filter(|it| *it != target)
         {
             return Err(Error::Usage(format!(
-                "HelmChart {subscription} is installed in namespace {current:?}, and moving it to {target:?} would uninstall it; pass -n {current}"
+                "HelmChart {subscription} is installed in namespace {current:?}, and moving it to {target:?} would uninstall it; pass -n {current}, or remove it first with `tombolo delete --subscription {subscription}`"
             )));
         }
         let spec = json!({"repo": repo, "chart": chart, "version": self.version, "targetNamespace": target});
+        if live(HELM_CHARTS).await?.is_none() {
+            warn_of_second_release(hub, &spec).await;
+        }
         let overriding = if self.values.is_empty() {
             live(OVERRIDES).await?.map(|mut it| it["spec"].take())
         } else {
@@ -99,6 +102,22 @@ impl ChartOptions {
             }
         }
         Ok(merged)
+    }
+}
+
+/// A release is named after its Subscription, so another name does not rename it.
+async fn warn_of_second_release(hub: &Hub, spec: &Value) {
+    let all = hub
+        .client
+        .list_all(&HELM_CHARTS, None, &kubeio::ListOptions::default())
+        .await
+        .unwrap_or_default();
+    if let Some(other) = all.items.iter().find(|it| {
+        ["chart", "targetNamespace"]
+            .iter()
+            .all(|field| it["spec"][field] == spec[field])
+    }) {
+        hub.warn(&format!("this installs a second release beside HelmChart {}, and takes over neither its objects nor its data", machinery::meta::namespaced_name(other)));
     }
 }
 

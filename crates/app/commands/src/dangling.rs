@@ -47,6 +47,59 @@ pub(crate) fn check_target(
     }
 }
 
+/// Warns of the hub's Overrides that the files do not show: those of a Subscription in them, and those that one loses
+/// by taking over another's feeds.
+pub(crate) async fn warn_of_other_overrides(
+    hub: &Hub,
+    written: &[&Value],
+    before: &[Value],
+    pruned: &[Feed],
+) {
+    let subscriptions = Vec::from_iter(
+        written
+            .iter()
+            .filter(|it| applied::is_subscription(&Feed::from_object(it))),
+    );
+    if subscriptions.is_empty() {
+        return;
+    }
+    let shown = Vec::from_iter(
+        written
+            .iter()
+            .map(|it| Feed::from_object(it))
+            .chain(pruned.iter().cloned()),
+    );
+    let live = hub
+        .client
+        .list_all(&overrides::OVERRIDES, None, &kubeio::ListOptions::default())
+        .await
+        .unwrap_or_default();
+    for object in live
+        .items
+        .iter()
+        .filter(|it| !contains_feed(&shown, &Feed::from_object(it)))
+    {
+        let (title, owner) = (
+            Feed::from_object(object),
+            before.iter().find(|it| belongs_to(object, it)),
+        );
+        for subscription in &subscriptions {
+            let name = meta::namespaced_name(subscription);
+            let is_new = before.iter().all(|it| meta::namespaced_name(it) != name);
+            let (mut shared, feeds) = (
+                owner.map(Feed::all_from_spec).unwrap_or_default(),
+                Feed::all_from_spec(subscription),
+            );
+            shared.retain(|it| it.kind != "Namespace" && contains_feed(&feeds, it));
+            if belongs_to(object, subscription) {
+                hub.warn(&format!("{title} is not in the files, and stays in effect for subscription {name:?} until it is deleted"));
+            } else if is_new && !shared.is_empty() && scoped::check(object, &shared).is_ok() {
+                hub.warn(&format!("subscription {name:?} shares a feed with {:?}, but not its {title}; for a rename, copy that first", overrides::subscription(object)));
+            }
+        }
+    }
+}
+
 /// Refuses a cycle or an invalid name among the dependencies of the `written` Subscriptions. A dependency may be
 /// created later.
 pub(crate) fn check_dependencies(hub: &Hub, written: &[&Value], all: &[Value]) -> Result<(), Error> {

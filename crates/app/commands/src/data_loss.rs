@@ -66,7 +66,7 @@ impl<'a> DataLoss<'a> {
     /// Records a deletion of an object of any kind.
     pub(crate) fn delete(&mut self, object: &Value) {
         let (feed, key) = (applied::feed_of(object), namespaced_name(object));
-        if applied::is_subscription(&feed) {
+        if applied::is_subscription(&feed) || meta::has_finalizer(object, api::sources::MANAGED) {
             self.after.retain(|it| namespaced_name(it) != key || is_kept(it));
         } else if feed.kind == MANAGED_CLUSTERS.kind {
             let bound = self.after.iter_mut();

@@ -49,7 +49,8 @@ fn changes(before: Option<&Value>, after: &Value) -> Vec<String> {
     changed_lines(&old, &codec::yaml::to_string(&new))
 }
 
-/// Hides a Secret's values as kubectl does, also inside a Manifest. The last-applied annotation repeats them.
+/// Hides a Secret's values as kubectl does, also inside a Manifest or an Override.
+/// The last-applied annotation repeats them.
 fn mask(old: &mut Value, new: &mut Value) {
     remove_last_applied(old);
     remove_last_applied(new);
@@ -61,6 +62,16 @@ fn mask(old: &mut Value, new: &mut Value) {
             old.get_mut("template").unwrap_or(&mut no_old),
             new.get_mut("template").unwrap_or(&mut no_new),
         );
+    }
+    let differs = old["spec"]["patch"] != new["spec"]["patch"];
+    for (object, changed) in [(&mut *old, "*** (before)"), (&mut *new, "*** (after)")] {
+        let may_be_secret = api::overrides::is_override(object)
+            && object["spec"]["target"]
+                .get("kind")
+                .is_none_or(|it| it == "Secret");
+        if let Some(patch) = object.pointer_mut("/spec/patch").filter(|_| may_be_secret) {
+            *patch = json!(if differs { changed } else { "***" });
+        }
     }
     for field in ["data", "stringData"].into_iter().filter(|_| is_secret) {
         let (before, after) = (old[field].clone(), new[field].clone());

@@ -1,5 +1,4 @@
-//! Keeps the revision history of a Subscription that `apply --subscription` manages, and rolls back to earlier
-//! revisions.
+//! Keeps the revision history of a Subscription, and rolls back to earlier revisions.
 //!
 //! A revision holds the Subscription's feeds with their templates, and the overrides that were [applied with
 //! it](applied). As in Helm, each revision is stored in a Secret, which here the Subscription owns. A Rollout keeps its
@@ -12,6 +11,7 @@ use api::apps::{HELM_CHARTS, SUBSCRIPTIONS};
 use api::change_set::held_by;
 use api::feed::Feed;
 use api::kubernetes::SECRETS;
+use api::sources::COMMIT;
 use distribution::chart;
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -168,7 +168,11 @@ async fn templates(hub: &Hub, discovery: &ApiDiscovery, feeds: Vec<Feed>) -> Res
 }
 
 /// Reads what a Subscription currently delivers, as the content of a revision.
-async fn read_content(hub: &Hub, discovery: &ApiDiscovery, subscription: &Value) -> Result<Value, Error> {
+pub(crate) async fn read_content(
+    hub: &Hub,
+    discovery: &ApiDiscovery,
+    subscription: &Value,
+) -> Result<Value, Error> {
     let mut overrides = applied::objects_of(subscription);
     overrides.retain(is_override);
     overrides.sort();
@@ -244,12 +248,13 @@ fn find<'a>(content: &'a Value, object: &Value) -> Option<&'a Value> {
     objects(content).find(|it| meta::name(it) == feed.name && Feed::from_object(it).is_same(&feed))
 }
 
-/// Stores `content` as a new revision, unless it equals the newest one, and deletes the oldest revisions.
+/// Stores `content` as a new revision, unless it equals the newest one, and deletes the oldest revisions. `origin`
+/// is the annotation that says where it came from.
 async fn append(
     hub: &Hub,
     subscription: &Value,
     content: &Value,
-    restored: Option<u64>,
+    origin: Option<(&str, &str)>,
     all: &mut Vec<Revision>,
 ) -> Result<(), Error> {
     let resolved = Some(resolutions(hub, subscription).await?.to_string()).filter(|it| it != "[]");
@@ -286,8 +291,8 @@ async fn append(
         },
         "data": {KEY: encode(content)},
     });
-    if let Some(restored) = restored {
-        meta::set_annotation(&mut secret, RESTORED, &restored.to_string());
+    if let Some((key, value)) = origin {
+        meta::set_annotation(&mut secret, key, value);
     }
     if let Some(resolved) = &resolved {
         meta::set_annotation(&mut secret, RESOLVED, resolved);
@@ -344,25 +349,15 @@ impl HistoryRecorder {
             }
         }
         let recorder = Self(names);
-        recorder.record(hub).await;
+        recorder.record(hub, None).await;
         recorder
     }
 
-    /// Records the current state, unless it is half written. A failure is only a warning and does not affect the apply.
-    pub(crate) async fn record(&self, hub: &Hub) {
+    /// Records the current state, with the `commit` of the named Subscription.
+    /// A failure is only a warning and does not affect the apply.
+    pub(crate) async fn record(&self, hub: &Hub, mut commit: Option<&str>) {
         for (namespace, name) in &self.0 {
-            let recorded = async {
-                let Some(subscription) = get(hub, namespace, name)
-                    .await?
-                    .filter(|it| !meta::is_deleting(it) && held_by(it).is_none())
-                else {
-                    return Ok(());
-                };
-                let mut all = revisions(hub, &subscription).await?;
-                let content = read_content(hub, &hub.discover().await?, &subscription).await?;
-                append(hub, &subscription, &content, None, &mut all).await
-            };
-            if let Err(error) = recorded.await {
+            if let Err(error) = record_revision(hub, namespace, name, commit.take()).await {
                 hub.warn(&format!(
                     "`tombolo rollout undo` will not know this revision of Subscription {namespace}/{name}: {}",
                     Chain(&error)
@@ -370,6 +365,34 @@ impl HistoryRecorder {
             }
         }
     }
+}
+
+/// Adds what a Subscription delivers to its history, unless that is half written or already the newest revision.
+///
+/// # Errors
+/// Returns an [`Error`] if the hub cannot be read or written.
+pub async fn record_revision(
+    hub: &Hub,
+    namespace: &str,
+    name: &str,
+    commit: Option<&str>,
+) -> Result<(), Error> {
+    let Some(subscription) = get(hub, namespace, name)
+        .await?
+        .filter(|it| !meta::is_deleting(it) && held_by(it).is_none())
+    else {
+        return Ok(());
+    };
+    let mut all = revisions(hub, &subscription).await?;
+    let content = read_content(hub, &hub.discover().await?, &subscription).await?;
+    append(
+        hub,
+        &subscription,
+        &content,
+        commit.map(|it| (COMMIT, it)),
+        &mut all,
+    )
+    .await
 }
 
 /// Whether a rollback is worth suggesting: there is a revision before the current state, and that state is not itself
@@ -420,9 +443,8 @@ fn undo_command(subscription: &Value, number: u64) -> String {
 
 fn no_history_error(subscription: &Value) -> Error {
     Error::Missing(format!(
-        "Subscription {}/{} has no revision history, which only `tombolo apply --subscription` starts. To roll back what \
-         kubectl delivered, apply the previous files again; for a Helm release, run `helm rollback RELEASE -n NAMESPACE`. \
-         Use the kubeconfig that you delivered with",
+        "Subscription {}/{} has no revision history, which `tombolo apply --subscription`, a Source or a write through \
+         its kubeconfig starts. To roll back, apply the previous files again",
         meta::namespace(subscription),
         meta::name(subscription)
     ))
@@ -470,16 +492,25 @@ pub(crate) async fn print(
     let (mut before, mut rows, mut documents) = (Value::Null, Vec::new(), Vec::new());
     for revision in &all {
         let (content, created) = (revision.content()?, meta::creation_timestamp(&revision.secret));
-        let mut changes = changes(&before, &content);
+        let (mut changes, commit) = (
+            changes(&before, &content),
+            meta::annotation(&revision.secret, COMMIT),
+        );
         documents
-            .push(json!({"revision": revision.number, "creationTimestamp": created, "changes": changes, "restored": revision.restored()}));
+            .push(json!({"revision": revision.number, "creationTimestamp": created, "changes": changes, "restored": revision.restored(), "commit": commit}));
         // Changes that name images are the most informative, so they come first.
         changes.sort_by_key(|it| !it.ends_with(')'));
         if *format != Format::Wide && changes.len() > 3 {
             let more = changes.split_off(2).len();
             changes.push(format!("{more} more"));
         }
-        changes.splice(..0, revision.restored().map(|it| format!("rollback to {it}")));
+        changes.splice(
+            ..0,
+            revision
+                .restored()
+                .map(|it| format!("rollback to {it}"))
+                .or(commit.map(str::to_owned)),
+        );
         rows.push(vec![
             revision.number.to_string(),
             machinery::age::since(created, now),
@@ -568,7 +599,15 @@ pub(crate) async fn undo_confirmed(
     };
     let after = rollback.run(number, confirm, &mut all).await?;
     let restored = read_content(hub, &discovery, &after).await?;
-    if let Err(error) = append(hub, subscription, &restored, Some(number), &mut all).await {
+    if let Err(error) = append(
+        hub,
+        subscription,
+        &restored,
+        Some((RESTORED, &number.to_string())),
+        &mut all,
+    )
+    .await
+    {
         hub.warn(&format!(
             "the rollback is not recorded in the history: {}",
             Chain(&error)

@@ -65,7 +65,7 @@ pub struct Hub {
     pub(crate) scope: Scope,
     pub(crate) endpoint: Endpoint,
     /// The kubeconfig and context of this connection.
-    pub(crate) source: (Kubeconfig, ConfigOverrides),
+    source: Option<(Kubeconfig, ConfigOverrides)>,
     pub(crate) validation: FieldValidation,
     /// Selects which objects from files are used.
     pub(crate) selector: LabelSelector,
@@ -111,21 +111,39 @@ impl Hub {
         let kubeconfig = Kubeconfig::read(&files).map_err(failed())?;
         let (kubeconfig, choice, scoped_to) = crate::kubeconfig::hub_kubeconfig(kubeconfig, &location.choice);
         let target = kubeconfig.resolve(&choice).await.map_err(failed())?;
-        let (views, client) = Views::new(target.client);
         Ok(Self {
-            client,
-            views,
             scope: Scope::new(namespaces, target.namespace),
             endpoint: Endpoint {
                 server: target.server.trim_end_matches('/').to_owned(),
                 ca: target.ca_pem,
             },
-            source: (kubeconfig, choice),
-            selector: LabelSelector::everything(),
+            source: Some((kubeconfig, choice)),
             scoped_to,
+            ..Self::from_client(target.client)
+        })
+    }
+
+    /// Wraps the client of a controller.
+    pub fn from_client(client: Client) -> Self {
+        let (views, client) = Views::new(client);
+        Self {
+            endpoint: Endpoint {
+                server: client.server().to_owned(),
+                ca: None,
+            },
+            client,
+            views,
+            scope: Scope::new(Namespaces::FromContext, "default".to_owned()),
+            source: None,
+            selector: LabelSelector::everything(),
+            scoped_to: None,
             validation: FieldValidation::Warn,
             warn: None,
-        })
+        }
+    }
+
+    pub(crate) fn kubeconfig(&self) -> Result<&(Kubeconfig, ConfigOverrides), Error> {
+        self.source.as_ref().ok_or(Error::NoHub)
     }
 
     /// Sends the warnings of the server and of commands to `print`.

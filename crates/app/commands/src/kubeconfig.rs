@@ -54,7 +54,7 @@ pub async fn templates_kubeconfig(
 
 /// Prints the user's own kubeconfig with `path` appended to the server's URL.
 fn print_with_path(hub: &Hub, path: &str, name: &str, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let (kubeconfig, overrides) = &hub.source;
+    let (kubeconfig, overrides) = hub.kubeconfig()?;
     let document = kubeconfig.with_server_path(overrides, path, name);
     let document = document.map_err(Error::hub("cannot copy the kubeconfig"))?;
     Ok(write!(out, "{}", codec::yaml::to_string(&document))?)

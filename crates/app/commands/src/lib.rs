@@ -38,6 +38,7 @@ mod resolve;
 mod rollout;
 mod scale;
 mod scope;
+pub mod sources;
 mod status;
 mod subscription;
 mod sync;
@@ -60,7 +61,7 @@ pub use find::{
     search_error, search_kubeconfig, search_path, short_status,
 };
 pub use get::{GetOptions, api_resources, get};
-pub use history::{undo, undo_target};
+pub use history::{record_revision, undo, undo_target};
 pub use hub::{Hub, HubLocation};
 pub use import_test::{ImportFiles, import_test};
 pub use join::{HubUrl, JoinOptions, check_version, join};
@@ -72,7 +73,7 @@ pub use member::{KubectlArgs, run_in_member};
 pub use membership::{Scheduling, cordon, remove_cluster};
 pub use metadata::{ExistingValues, MetadataChanges, MetadataField, edit_metadata};
 pub use node_kubeconfig::node_kubeconfig;
-pub use objects::{Source, read};
+pub use objects::{Source, parse, read};
 pub use output::Format;
 pub use plan::{Intent, PlanOptions, changed_fields, plan, render};
 pub use resolve::{SelectBy, Selection, Target};

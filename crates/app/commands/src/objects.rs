@@ -127,7 +127,10 @@ fn files(path: &Path, source: &Source) -> Result<Vec<PathBuf>, Error> {
 }
 
 /// Parses the objects of a file with any number of documents.
-pub(crate) fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Error> {
+///
+/// # Errors
+/// [`Error::Parse`], naming `path`.
+pub fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Error> {
     let failed = |problem: String| Error::Parse {
         path: path.to_owned(),
         problem,

@@ -67,7 +67,7 @@ impl fmt::Display for SubscriptionName {
 
 /// The `clusterAffinity` of a subscriber, parsed from a label selector that is not empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterSelector(Value);
+pub struct ClusterSelector(pub(crate) Value);
 
 impl ClusterSelector {
     /// Returns the selector that matches every cluster.
@@ -129,6 +129,8 @@ pub struct SubscriptionArgs {
     pub to: Option<ClusterSelector>,
     /// The Subscriptions that it depends on; `None` keeps those of an existing Subscription.
     pub depends_on: Option<Vec<String>>,
+    /// For the Subscription of a Source, a merge patch of its metadata.
+    pub source_metadata: Option<Value>,
 }
 
 impl SubscriptionArgs {
@@ -289,7 +291,7 @@ impl SubscriptionArgs {
         }
     }
 
-    async fn write_over(
+    pub(crate) async fn write_over(
         &self,
         hub: &Hub,
         live: Option<Value>,
@@ -298,15 +300,12 @@ impl SubscriptionArgs {
     ) -> Result<WriteResult, Error> {
         let mut desired = self.empty_object();
         desired.object["spec"] = self.spec(live.as_ref(), feeds)?;
-        let current = live.as_ref().and_then(|it| meta::annotation(it, DEPENDS_ON));
-        let depends_on = self
-            .depends_on
-            .as_ref()
-            .map(|it| it.join(","))
-            .filter(|it| it != current.unwrap_or_default());
-        if let Some(listed) = &depends_on {
-            meta::set_annotation(&mut desired.object, DEPENDS_ON, listed);
+        let mut change = json!({"metadata": self.source_metadata.clone().unwrap_or_else(|| json!({}))});
+        if let Some(listed) = &self.depends_on {
+            change["metadata"]["annotations"][DEPENDS_ON] =
+                json!(Some(listed.join(",")).filter(|it| !it.is_empty()));
         }
+        merge_patch(&mut desired.object, &change);
         self.warn_about_mistakes(hub, live.as_ref(), &desired.object)
             .await;
         let failed = Error::hub(format!(
@@ -320,16 +319,15 @@ impl SubscriptionArgs {
                 action: "created",
             });
         };
-        if object["spec"] == desired.object["spec"] && depends_on.is_none() {
+        let mut metadata = object["metadata"].clone();
+        merge_patch(&mut metadata, &change["metadata"]);
+        if object["spec"] == desired.object["spec"] && metadata == object["metadata"] {
             return Ok(WriteResult {
                 object,
                 action: "unchanged",
             });
         }
-        let mut change = json!({"spec": merge_diff(&object["spec"], &desired.object["spec"])});
-        if let Some(listed) = depends_on {
-            change["metadata"]["annotations"][DEPENDS_ON] = json!(Some(listed).filter(|it| !it.is_empty()));
-        }
+        change["spec"] = merge_diff(&object["spec"], &desired.object["spec"]);
         if dry_run == DryRunMode::Client {
             merge_patch(&mut object, &change);
             meta::ensure_metadata(&mut object).remove("managedFields");
@@ -416,6 +414,7 @@ mod tests {
             let name = "shop/web".parse().unwrap();
             let live = json!({"spec": {"subscribers": subscribers}});
             let outcome = SubscriptionArgs {
+                source_metadata: None,
                 name,
                 to,
                 depends_on: None,
@@ -450,6 +449,7 @@ mod tests {
     fn only_the_feeds_and_a_given_selector_change() {
         let spec = |to: Option<&str>, subscribers: Option<Value>| {
             let subscribe = SubscriptionArgs {
+                source_metadata: None,
                 name: "web".parse().unwrap(),
                 depends_on: None,
                 to: to.map(|to| to.parse().unwrap()),

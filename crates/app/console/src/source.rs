@@ -155,6 +155,7 @@ impl Source {
             SOCKETS,
             api::teams::TEAMS,
             api::overrides::OVERRIDES,
+            api::sources::SOURCES,
         ];
         for resource in overview {
             let source = source.clone();

@@ -23,6 +23,12 @@ pub fn focus(snapshot: &mut Snapshot, cluster: Arc<Value>, descriptions: &[Arc<V
         .pedia_clusters
         .retain(|it| it["spec"]["managedCluster"] == reference);
     snapshot.requests.clear();
+    snapshot.sources.retain(|source| {
+        snapshot
+            .subscriptions
+            .iter()
+            .any(|it| qualified_name(it) == qualified_name(source))
+    });
     snapshot.globalizations.clear();
     snapshot.localizations.clear();
     (snapshot.scope, snapshot.clusters) = (Scope::Cluster, Some(vec![cluster]));

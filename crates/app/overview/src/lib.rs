@@ -11,6 +11,7 @@ mod overrides;
 mod permissions;
 mod pods;
 mod replicas;
+mod sources;
 mod subscriptions;
 mod teams;
 #[cfg(test)]
@@ -31,7 +32,7 @@ pub use focus::focus;
 pub use hub::HubState;
 pub use model::{
     ClusterCounts, FeedStatus, Hint, PodCause, Problem, Report, RolloutStatus, SearchStatus, Severity,
-    SubscriptionStatus,
+    SourceStatus, SubscriptionStatus,
 };
 pub use pods::{FailingPod, Probe, failing_pod, probes, workloads};
 
@@ -60,6 +61,7 @@ pub struct Snapshot {
     pub pedia_clusters: Vec<Arc<Value>>,
     pub subscriptions: Vec<Arc<Value>>,
     pub rollouts: Vec<Arc<Value>>,
+    pub sources: Vec<Arc<Value>>,
     pub teams: Vec<Arc<Value>>,
     /// The hub's Namespaces that have a Team's label.
     pub team_namespaces: Vec<Arc<Value>>,
@@ -115,6 +117,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
     let counts = clusters::check_members(&covered, snapshot.tunnels.as_ref(), &mut problems);
     clusters::check_warnings(&covered, &mut problems);
     teams::check(snapshot, &mut problems);
+    let sources = sources::check(snapshot, &mut problems);
     let subscriptions = subscriptions::check_all(snapshot, &members, &mut problems);
     subscriptions::check_rollouts(snapshot, &mut problems);
     replicas::check(snapshot, &members, &mut problems);
@@ -131,6 +134,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
         problems,
         clusters: snapshot.clusters.as_ref().map(|_| counts),
         subscriptions,
+        sources,
         search,
         skipped: snapshot.skipped.clone(),
     }

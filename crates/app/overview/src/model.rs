@@ -19,6 +19,8 @@ pub struct Report {
     pub clusters: Option<ClusterCounts>,
     /// Unhealthy ones first, then by namespace and name.
     pub subscriptions: Vec<SubscriptionStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<SourceStatus>,
     /// `None` if search has no clusters.
     pub search: Option<SearchStatus>,
     /// What could not be read, and why.
@@ -149,6 +151,17 @@ pub struct FeedStatus {
     /// The number of replicas, if the feed is a workload.
     pub replicas: Option<u64>,
     pub ready_replicas: u64,
+}
+
+/// What a Source has applied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct SourceStatus {
+    pub namespace: String,
+    pub name: String,
+    /// The reason of its condition `Ready`.
+    pub state: String,
+    /// The commit with its subject and author; empty before the first one.
+    pub revision: String,
 }
 
 /// The progress of a Rollout.

@@ -9,6 +9,7 @@ mod products;
 mod recovery;
 mod roles;
 mod run;
+mod sources;
 mod status;
 
 use std::process::ExitCode;

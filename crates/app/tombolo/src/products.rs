@@ -71,6 +71,7 @@ pub(crate) async fn kubeconfig(
     hub.qualify(args.subscription.as_mut()).await?;
     let to = args.to.or(args.to_all.then(commands::ClusterSelector::all));
     let subscribe = args.subscription.map(|name| commands::SubscriptionArgs {
+        source_metadata: None,
         name,
         to,
         depends_on: None,

@@ -128,7 +128,8 @@ fn scheduler_config(args: &SchedulerArgs, env: &Env) -> anyhow::Result<::schedul
 
 pub(crate) async fn controllers(args: ControllersArgs, shutdown: CancellationToken) -> Result<(), Failure> {
     let env = Env::system();
-    let config = controllers_config(&args, &env).map_err(Failure::usage)?;
+    let mut config = controllers_config(&args, &env).map_err(Failure::usage)?;
+    config.extension = Some(crate::sources::controller(&args.sources).await?);
     let client = client(&args.role.cluster).await?;
     let cluster_api = match &args.cluster_api_kubeconfig {
         Some(path) => Some(from_kubeconfig(path).await?),

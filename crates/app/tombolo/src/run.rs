@@ -110,6 +110,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             let console = crate::console::serve_for_up(&args).await?;
             let config = UpConfig {
                 console,
+                sources: Some(crate::sources::controller(&args.sources).await?),
                 ..up_config(*args).map_err(Failure::usage)?
             };
             let result = assembly::up(config, Env::system(), shutdown_on_signal()?, &mut out).await;
@@ -139,7 +140,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             match command {
                 RoleCommand::Hub(args) => roles::hub(args, shutdown).await,
                 RoleCommand::Scheduler(args) => roles::scheduler(args, shutdown).await,
-                RoleCommand::Controllers(args) => roles::controllers(args, shutdown).await,
+                RoleCommand::Controllers(args) => roles::controllers(*args, shutdown).await,
                 RoleCommand::Pools(args) => crate::pools::run(*args, shutdown).await,
                 RoleCommand::Iot(args) => Ok(tombolo_node::iot::run(*args, shutdown).await?),
                 RoleCommand::Search(args) => roles::search(*args, shutdown).await,
@@ -185,6 +186,7 @@ fn on_write_error(command: &ClientCommand) -> OnWriteError {
         | ClientCommand::PortForward(_)
         | ClientCommand::Rollout(_)
         | ClientCommand::Sync(_)
+        | ClientCommand::Source(_)
         | ClientCommand::Clusters(_)
         | ClientCommand::Leave(_)
         | ClientCommand::Import(_)
@@ -268,6 +270,7 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
             let hub = hub_in(&args.hub, &args.namespace).await?;
             commands::sync(&hub, &args.name, Env::system().now(), out).await?;
         }
+        ClientCommand::Source(command) => crate::sources::run(command, out).await?,
         ClientCommand::Rollout(args) => rollout(args, out).await?,
         ClientCommand::Kubeconfig(args) => products::kubeconfig(args, out).await?,
         ClientCommand::Find(args) => products::find(args, out).await?,
@@ -433,6 +436,7 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         custom_kinds: args.replica_path,
         now: Some(Env::system().now()),
         subscribe: args.subscription.map(|name| commands::SubscriptionArgs {
+            source_metadata: None,
             name,
             depends_on: args.depends_on,
             to: args.to.or(args.to_all.then(commands::ClusterSelector::all)),
@@ -452,6 +456,18 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             .await?;
         let mut sources = args.tree.sources(&args.filename);
         let subscription = options.subscribe.as_ref().map(|it| &it.name);
+        if let ([Source::Path(directory) | Source::Tree(directory)], Some(name), Intent::Apply) =
+            (&sources[..], subscription, intent)
+            && directory.is_dir()
+            && let Some(source) = commands::sources::of_subscription(&hub, name).await?
+        {
+            let objects = gitops::render_checkout(&source, directory)
+                .await
+                .map_err(commands::Error::Failed)?;
+            return commands::sources::Application::new(&hub, &source)
+                .plan(objects, options, &args.output.output, out)
+                .await;
+        }
         sources.extend(args.source.sources(&mut hub, subscription).await?);
         commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await
     };
@@ -550,6 +566,7 @@ fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
         rotate_token_key: args.rotate_service_account_key,
         without: args.without.into_iter().filter_map(RoleName::role).collect(),
         console: None,
+        sources: None,
         settings: args.plane.into(),
     })
 }

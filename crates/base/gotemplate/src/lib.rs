@@ -56,6 +56,8 @@ mod strict;
 mod text;
 mod value;
 
+pub use functions::semver::highest_version;
+
 /// What Go prints for a missing key or a null.
 const NO_VALUE: &str = "<no value>";
 

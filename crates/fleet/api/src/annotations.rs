@@ -136,3 +136,7 @@ pub const DRIFT: &str = "apps.tombolo.io/drift";
 pub const SYNC: &str = "apps.tombolo.io/sync";
 /// On a Manifest: its template was stored without a CRD, so the plural and the scope of its kind are assumed.
 pub const UNKNOWN_KIND: &str = "apps.tombolo.io/unknown-kind";
+/// On a Manifest: the status of its template across its clusters, as JSON. A field would increase the generation.
+pub const STATUS: &str = "apps.tombolo.io/status";
+/// On a Subscription: health rules for custom kinds, as a YAML list. It is copied to the Descriptions.
+pub const HEALTH_CHECKS: &str = "apps.tombolo.io/health-checks";

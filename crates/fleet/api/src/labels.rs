@@ -56,3 +56,15 @@ pub const NODE_PREFIX: &str = "node.clusternet.io/";
 pub const NODE_ROLE_CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// Marks a control plane node in older Kubernetes versions.
 pub const NODE_ROLE_MASTER: &str = "node-role.kubernetes.io/master";
+
+/// The prefix of the labels that [`scope`] returns.
+pub const SCOPE_PREFIX: &str = "subscriptions.tombolo.io/";
+/// The value of a [`scope`] label on a template that was written through the Subscription's kubeconfig.
+pub const SCOPE_WRITTEN: &str = "true";
+/// The value of a [`scope`] label on the Subscription's other feeds.
+pub const SCOPE_FEED: &str = "feed";
+
+/// Returns the label of the Manifests that the kubeconfig of the Subscription `NAMESPACE/NAME` lists.
+pub fn scope(subscription: &str) -> String {
+    format!("{SCOPE_PREFIX}{:016x}", clock::fnv1a(subscription.bytes()))
+}

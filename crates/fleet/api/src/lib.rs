@@ -18,6 +18,7 @@ pub mod feed;
 pub mod finalizers;
 pub mod gates;
 pub mod install;
+pub mod kstatus;
 pub mod kubernetes;
 pub mod labels;
 pub mod mcs;
@@ -31,6 +32,7 @@ pub mod rollouts;
 pub mod secret;
 pub mod settle;
 pub mod shadow_url;
+pub mod sources;
 pub mod spec_hash;
 pub mod stateful;
 pub mod teams;
@@ -60,6 +62,7 @@ pub fn generate_crds() -> Vec<Value> {
         rollouts::CRD_SPECS,
         teams::CRD_SPECS,
         overrides::CRD_SPECS,
+        sources::CRD_SPECS,
     ]
     .into_iter()
     .flatten()

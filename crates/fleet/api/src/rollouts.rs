@@ -68,6 +68,7 @@ crd::kind! {
         spec: RolloutSpec,
         /// The rollout's progress.
         #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("default" = {"observedGeneration": -1}))]
         status: Option<RolloutStatus>,
     }
 }

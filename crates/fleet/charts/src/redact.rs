@@ -32,6 +32,8 @@ impl Redactor {
                 self.0.push(secret::encode(text));
                 // Errors wrap lines, and escape these characters in several ways.
                 self.0.push(text.clone());
+                let quoted = value.to_string();
+                self.0.push(quoted[1..quoted.len() - 1].to_owned());
                 let parts = text.split(|it: char| it.is_whitespace() || "\"'\\<>&".contains(it));
                 self.0.extend(parts.map(str::to_owned));
             }
@@ -54,6 +56,6 @@ fn masks_plain_escaped_and_encoded_values() {
     let error = format!("{values} {}", secret::encode("first\"second\nthird"));
     assert_eq!(
         redactor.apply(&error),
-        r#"{"db":{"password":"***\"***\n***","pins":[***]},"host":"public"} ***"#
+        r#"{"db":{"password":"***","pins":[***]},"host":"public"} ***"#
     );
 }

@@ -7,6 +7,7 @@ use api::{annotations, secret};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use machinery::json::items;
 use machinery::meta;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -147,6 +148,14 @@ impl StoredRevision {
         let mut secret = self.secret.clone();
         secret["data"]["release"] = pack(&record);
         Ok(secret)
+    }
+
+    /// Whether a hook runs after an upgrade, and may complete the release's objects.
+    pub fn has_post_upgrade_hook(&self) -> bool {
+        let record: Value = unpack(&self.secret).unwrap_or_default();
+        items(&record["hooks"])
+            .flat_map(|it| items(&it["events"]))
+            .any(|it| it == "post-upgrade")
     }
 
     /// Whether Helm refuses to touch the release because an operation has not finished.

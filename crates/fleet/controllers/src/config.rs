@@ -55,6 +55,8 @@ pub struct Config {
     pub admin_namespaces: Option<Vec<String>>,
     /// The Helm binary, which verifies charts and installs them in Push mode. Default none.
     pub helm: helm::Helm,
+    /// Runs beside the deployer. Default none.
+    pub extension: Option<std::sync::Arc<dyn crate::Extension>>,
     /// The leader election settings, or `None` for a single process. Default `None`.
     pub election: Option<ElectorConfig>,
     /// The metrics of pushing to members. Keep a clone to serve them.
@@ -79,6 +81,7 @@ impl Default for Config {
             profile_server: "https://kubernetes.default.svc".to_owned(),
             helm: helm::Helm::default(),
             election: None,
+            extension: None,
             admin_namespaces: None,
             metrics: ::deployer::Metrics::default(),
             queue_metrics: kubeio::controller::Metrics::default(),

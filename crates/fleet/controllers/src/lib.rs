@@ -18,6 +18,7 @@
 mod config;
 pub mod deployer;
 pub mod discovery;
+mod extension;
 pub mod fuzz;
 mod helm_charts;
 mod index;
@@ -43,6 +44,7 @@ use runtime::CancellationToken;
 pub use api::install::Controller;
 pub use config::{Config, ConfigError};
 pub use distribution::replicas::CustomKind;
+pub use extension::Extension;
 
 use crate::seal::Sealer;
 use crate::shared::Shared;
@@ -84,6 +86,13 @@ fn run_with_election(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), kubeio::Error>> {
     Box::pin(async move {
+        if let Some(extension) = &config.extension {
+            tokio::spawn(
+                shutdown
+                    .clone()
+                    .run_until_cancelled_owned(extension.serve(clients.hub.clone(), env.clone())),
+            );
+        }
         let manager = Manager {
             election: config.election.clone(),
             metrics: config.queue_metrics.clone(),
@@ -122,6 +131,10 @@ async fn run_controller(controller: Controller, config: &Config, clients: &Clien
                 () = stop.cancelled() => return,
                 sealer = Sealer::load(&shared.client, &shared.env) => Arc::new(sealer),
             };
+            if let Some(extension) = &config.extension {
+                let running = extension.lead(&shared.context, &|it| shared.cache(it).clone());
+                tokio::spawn(stop.clone().run_until_cancelled_owned(running));
+            }
             tokio::join!(
                 deployer::run(shared, config, &sealer, stop),
                 push::run(shared, &config.metrics, &sealer.ring, stop),

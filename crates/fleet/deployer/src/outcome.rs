@@ -76,7 +76,9 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
             // The generation lets the hub tell whether the status reflects what was applied.
             let generation = match state {
                 ObjectState::Owned(live) | ObjectState::Shared(live)
-                    if live["status"]["observedGeneration"].is_i64() =>
+                    if machinery::json::items(&live["status"]["conditions"])
+                        .chain([&live["status"]])
+                        .any(|it| it["observedGeneration"].is_i64()) =>
                 {
                     json!(meta::generation(live))
                 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use api::{annotations, labels};
 use charts::spec::Target;
 use charts::stored::StoredRevision;
-use kubeio::{Client, ObjectKey};
+use kubeio::{Client, ObjectKey, Patch};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -61,6 +61,8 @@ pub struct ReleaseDrift {
     pub remaining: Vec<String>,
     /// The drift that was repaired.
     pub repaired: Vec<String>,
+    /// Whether a missing object was created again.
+    pub has_recreated: bool,
     /// The earlier repairs, for their backoff.
     records: BTreeMap<ObjectId, Record>,
 }
@@ -101,6 +103,8 @@ struct Check<'a> {
     resource: ApiResource,
     desired: Desired,
     release: &'a Value,
+    /// The patch whose dry run has passed.
+    patch: Option<(Patch, Value)>,
 }
 
 impl Check<'_> {
@@ -120,10 +124,25 @@ impl Check<'_> {
         if before.is_empty() || has_other_owner(&self.desired, &live) {
             return Ok(None);
         }
-        let (kind, patch) = step::client_side_patch(&self.desired.object, &live);
-        let repaired = member
-            .dry_run_patch(&self.resource, key.namespace(), &key.name, kind, &patch)
-            .await?;
+        let (kind, patch) = self
+            .patch
+            .insert(step::client_side_patch(&self.desired.object, &live));
+        let repaired = match member
+            .dry_run_patch(&self.resource, key.namespace(), &key.name, kind.clone(), patch)
+            .await
+        {
+            // Merging list items keeps what was put in their place, such as another port or probe handler.
+            Err(error) if error.api().is_some_and(|it| it.code == 422) => {
+                (*kind, *patch) = (
+                    Patch::Merge,
+                    machinery::patch::json_merge_diff(&Value::Null, &self.desired.object, &live),
+                );
+                member
+                    .dry_run_patch(&self.resource, key.namespace(), &key.name, Patch::Merge, patch)
+                    .await?
+            }
+            repaired => repaired?,
+        };
         let after = drift::differences(&self.desired, &repaired);
         let paths = Vec::from_iter(
             before
@@ -134,16 +153,16 @@ impl Check<'_> {
         Ok((!paths.is_empty()).then(|| (format!("differs in {}", drift::format_paths(paths)), Some(live))))
     }
 
-    async fn repair(&self, live: Option<&Value>) -> Result<Value, kubeio::Error> {
+    async fn repair(&self) -> Result<Value, kubeio::Error> {
         let Desired {
             id: ObjectId { key, .. },
             object,
             ..
         } = &self.desired;
-        let Some(live) = live else {
+        let Some((kind, patch)) = self.patch.clone() else {
             return self.member.create(&self.resource, key.namespace(), object).await;
         };
-        let (kind, patch) = step::client_side_patch(object, live);
+
         self.member
             .patch(&self.resource, key.namespace(), &key.name, None, kind, &patch)
             .await
@@ -151,6 +170,14 @@ impl Check<'_> {
 }
 
 impl Deployer {
+    /// Returns the resource of an object, if the member serves its kind.
+    ///
+    /// # Errors
+    /// If the member does not respond.
+    pub async fn resource_of(&self, object: &Value) -> Result<Option<ApiResource>, kubeio::Error> {
+        self.applier.mapper.resource(&meta::gvk(object)).await
+    }
+
     /// Checks the objects of a HelmRelease's deployed revision as `member`. Jobs and Pods are not run again.
     ///
     /// # Errors
@@ -185,6 +212,7 @@ impl Deployer {
                 resource,
                 desired,
                 release,
+                patch: None,
             };
             match self.check_object(&mut check, policy, &mut state).await {
                 Err(error) if error.api().is_some() => {
@@ -221,7 +249,7 @@ impl Deployer {
                 .remaining
                 .push(record.problem(&id, now).map_or(message, |it| it.to_string()));
         } else {
-            let written = check.repair(live.as_ref()).await?;
+            let written = check.repair().await?;
             let conflict = drift::describe_conflict(&check.desired, live.as_ref(), &written);
             let record = Record::new(&check.desired, &written, Vec::new(), now)
                 .after_write(state.records.get(&id), conflict);
@@ -230,6 +258,7 @@ impl Deployer {
                 .extend(record.problem(&id, now).map(|it| it.to_string()));
             state.records.insert(id, record);
             state.repaired.push(message);
+            state.has_recreated |= live.is_none();
         }
         Ok(())
     }

@@ -193,20 +193,36 @@ fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Res
     result
 }
 
-/// Passes a `tombolo sync` on to a Subscription's Descriptions. It changes no content, so it never waits.
+/// Copies a Subscription's sync request and health rules to its Descriptions.
 pub fn plan_sync(subscription: &Value, descriptions: &[Arc<Value>]) -> Plan {
-    let (request, mut plan) = (meta::annotation(subscription, annotations::SYNC), Plan::default());
-    for description in descriptions
-        .iter()
-        .filter(|it| meta::annotation(it, annotations::SYNC) != request)
-    {
-        plan.push(Action::patch(
-            &apps::DESCRIPTIONS,
-            description,
-            json!({"metadata": {"annotations": {annotations::SYNC: request}}}),
-        ));
+    let copied = |it: &Value| {
+        Value::from_iter(
+            [annotations::SYNC, annotations::HEALTH_CHECKS].map(|key| (key, meta::annotation(it, key))),
+        )
+    };
+    let desired = copied(subscription);
+    let outdated = descriptions.iter().filter(|it| copied(it) != desired);
+    outdated
+        .map(|it| {
+            Action::patch(
+                &apps::DESCRIPTIONS,
+                it,
+                json!({"metadata": {"annotations": desired}}),
+            )
+        })
+        .collect()
+}
+
+/// Gives the Descriptions that a plan creates their Subscription's health rules, so that no report is judged without them.
+pub fn add_health_checks(plan: &mut Plan, subscription: &Value) {
+    for action in &mut plan.actions {
+        if let Action::Create { resource, object } = action
+            && *resource == apps::DESCRIPTIONS
+            && let Some(rules) = meta::annotation(subscription, annotations::HEALTH_CHECKS)
+        {
+            meta::set_annotation(object, annotations::HEALTH_CHECKS, rules);
+        }
     }
-    plan
 }
 
 /// Truncates a message so that it fits in an annotation.

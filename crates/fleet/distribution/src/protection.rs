@@ -65,7 +65,10 @@ pub fn plan(view: &View<'_>) -> Plan {
         apps::MANIFESTS
     };
     let mut plan = protect(view, &resource);
-    let labels = labels(view);
+    let mut labels = labels(view);
+    if resource == apps::MANIFESTS && !meta::is_deleting(template) {
+        labels.extend(scope_labels(view));
+    }
     let remains = !meta::is_deleting(template) || matches!(plan.next, Next::Blocked(_));
     if remains && !labels.is_empty() {
         // The labels are informational, so they are written last and cannot delay the finalizer.
@@ -142,6 +145,24 @@ fn labels(view: &View<'_>) -> Map<String, Value> {
     for (uid, kind) in meta::labels(view.template).into_iter().flatten() {
         if names::is_reference_label(uid, kind) && !desired.contains_key(uid) {
             changes.insert(uid.clone(), Value::Null);
+        }
+    }
+    changes
+}
+
+/// Returns the label changes that list the template in the kubeconfigs of the Subscriptions that use it.
+fn scope_labels(view: &View<'_>) -> Map<String, Value> {
+    let scopes = users(view)
+        .into_iter()
+        .take(LABELS_LIMIT)
+        .map(|it| labels::scope(&meta::namespaced_name(it)));
+    let mut changes: Map<String, Value> = scopes.map(|it| (it, json!(labels::SCOPE_FEED))).collect();
+    for (key, value) in meta::labels(view.template).into_iter().flatten() {
+        if changes.remove(key).is_none()
+            && key.starts_with(labels::SCOPE_PREFIX)
+            && value == labels::SCOPE_FEED
+        {
+            changes.insert(key.clone(), Value::Null);
         }
     }
     changes

@@ -9,9 +9,12 @@
 mod causes;
 mod deletion;
 mod health;
+mod health_checks;
 mod observed;
+mod readiness;
 mod report;
 mod shorten;
+pub mod template;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,6 +26,7 @@ use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
 
 pub use self::causes::Causes;
+pub use self::health_checks::validate_health_checks;
 pub use self::observed::observed_generation;
 pub use self::report::unapplied;
 use self::report::{ClusterReport, FeedReport, ReplicaNumbers};
@@ -74,6 +78,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         return plan_deletion(view);
     }
     if !apps::is_scheduled(view.subscription) {
+        plan.actions.extend(readiness::unscheduled(view));
         return plan;
     }
     // Agents report this on their Descriptions, which users rarely read.
@@ -85,12 +90,14 @@ pub fn plan(view: &View<'_>) -> Plan {
         ));
     }
     let aggregate = Aggregate::new(view);
-    let conditions = json!(aggregate.conditions_for(view));
+    let mut conditions = aggregate.conditions_for(view);
+    let generation = readiness::set(view, &mut conditions, aggregate.has_failed);
     let mut patch = Map::new();
     for (field, value) in [
         ("aggregatedStatuses", aggregate.aggregated),
         ("completedReleases", json!(aggregate.completed)),
-        ("conditions", conditions),
+        ("conditions", json!(conditions)),
+        ("observedGeneration", json!(generation)),
     ] {
         if status[field] != value {
             patch.insert(field.to_owned(), value);
@@ -188,6 +195,8 @@ fn plan_deletion(view: &View<'_>) -> Plan {
         condition["observedGeneration"] = json!(meta::generation(subscription));
         all = conditions::merge(&all, condition);
     }
+    let cause = json!({"reason": reasons::DELETING, "message": message});
+    api::kstatus::Health::Reconciling.set(&mut all, &cause, meta::generation(subscription), view.now);
     if current.as_array() != Some(&all) {
         plan.push(status_patch(subscription, &json!({"conditions": all})));
     }
@@ -230,6 +239,7 @@ struct Member<'a> {
     cluster: Arc<Value>,
     counts: Vec<&'a ReplicaCounts>,
     report: ClusterReport,
+    is_offline: bool,
     /// Why the cluster's report does not count: it is not ready or lacks the latest edit.
     stale: Option<String>,
     /// Why not everything is applied in the cluster.
@@ -268,6 +278,7 @@ impl<'a> Member<'a> {
         let unapplied = blocked.or(stale.as_deref()).or(report.unapplied.as_deref());
         Self {
             unapplied: unapplied.map(str::to_owned),
+            is_offline: ready.is_some_and(|it| it != "True"),
             cluster,
             counts,
             report,
@@ -301,6 +312,8 @@ struct Aggregate {
     dropped: Causes,
     warnings: Causes,
     drift: Causes,
+    /// Whether an object has failed in some cluster.
+    has_failed: bool,
 }
 
 impl Aggregate {
@@ -320,6 +333,7 @@ impl Aggregate {
             };
             for ((completed, row), member) in completed.iter_mut().zip(&rows).zip(&members) {
                 *completed &= row.is_available();
+                aggregate.has_failed |= row.has_failed && member.unapplied.is_none();
                 let Some(message) = row.cause.as_ref().filter(|_| member.stale.is_none()) else {
                     continue;
                 };

@@ -5,15 +5,15 @@
 //! `charts` crate decides what to run and what to report. This crate does not build clients or decide who deploys: the
 //! caller passes that as a [`Mode`].
 
+mod error;
 mod gateway;
-mod process;
 mod program;
 mod pull;
 mod releases;
 
 pub use charts::command::Schema;
 
-pub use crate::process::Error;
+pub use crate::error::Error;
 pub use crate::program::{Helm, Invocation, Model, Options};
 pub use crate::pull::Chart;
 pub use crate::releases::{Approval, Mode, Releases};

@@ -9,13 +9,15 @@ use std::time::Duration;
 use charts::command::{self, Major, Operation, Schema};
 use charts::spec::{self, Target};
 use clock::Env;
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use kubeio::{CancellationToken, Client};
 use serde_json::Value;
+use subprocess::{Limits, Workspace};
 use tokio::sync::{OnceCell, Semaphore};
 
+use crate::error::Error;
 use crate::gateway::Gateway;
-use crate::process::{Error, Limits, Workspace};
 use crate::pull::{Chart, PullCache};
 
 /// After this time a process is assumed to be waiting for pods or a repository, and frees its busy slot.
@@ -143,7 +145,7 @@ impl Helm {
         let detect = async || {
             let output = self
                 .run(
-                    &Workspace::new()?,
+                    &Workspace::new("helm")?,
                     &command::VERSION.map(String::from),
                     b"",
                     MARGIN,
@@ -179,10 +181,12 @@ impl Helm {
             .ok_or(Error::Interrupted)?;
         tracing::debug!(?arguments, "running helm");
         let limits = Limits {
+            size: None,
             time: timeout,
             memory: options.memory_limit,
         };
-        let mut process = pin!(workspace.run(&options.binary, arguments, input, limits, stop));
+        let process = workspace.run(&options.binary, arguments, input, limits, stop);
+        let mut process = pin!(process.map_err(|error| Error::from_process(&options.binary, &error)));
         if let Ok(result) = tokio::time::timeout(BUSY_TIMEOUT, &mut process).await {
             return result;
         }
@@ -215,7 +219,7 @@ impl Helm {
                 .await
                 .unwrap_or(Err(Error::Interrupted));
         }
-        let (mut workspace, gateway) = (Workspace::new()?, Gateway::bind(env).await?);
+        let (mut workspace, gateway) = (Workspace::new("helm")?, Gateway::bind(env).await?);
         workspace.set_file("KUBECONFIG", gateway.kubeconfig().to_string().as_bytes())?;
         let mut values = String::new();
         if let Some((chart, supplied)) = job.content {

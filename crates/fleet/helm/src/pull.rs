@@ -12,10 +12,11 @@ use charts::command::{self, Trust};
 use charts::spec::Source;
 use clock::MutexExt as _;
 use kubeio::CancellationToken;
+use subprocess::Workspace;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use crate::process::{Error, Workspace};
+use crate::error::Error;
 use crate::program::Helm;
 
 /// The archive size limit. Helm stores a chart with its release, in a Secret of 1 MiB, but without the subcharts.
@@ -110,7 +111,7 @@ impl Helm {
         }
         let no_stop = CancellationToken::new();
         let major = self.major(&no_stop).await?;
-        let mut workspace = Workspace::new()?;
+        let mut workspace = Workspace::new("helm")?;
         let ca = source
             .credentials
             .ca

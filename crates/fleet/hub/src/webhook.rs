@@ -23,11 +23,18 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// A message that starts with the invalid field.
 pub fn validate(old: &Value, new: &Value) -> Result<(), String> {
+    let [before, rules] = [old, new].map(|it| meta::annotation(it, api::annotations::HEALTH_CHECKS));
+    if let Some(rules) = rules.filter(|_| rules != before && meta::kind(new) == "Subscription") {
+        return distribution::status::validate_health_checks(rules);
+    }
     if !meta::api_version(new).starts_with(api::rollouts::GROUP) || old["spec"] == new["spec"] {
         return Ok(());
     }
     match meta::kind(new) {
         "Override" => scoped::validate(new),
+        "Source" => api::sources::Spec::parse(new).and_then(|_| {
+            distribution::status::validate_health_checks(&new["spec"]["healthCheckExprs"].to_string())
+        }),
         "Rollout" => distribution::rollout::validate_windows(new).map_err(|error| error.to_string()),
         _ => Ok(()),
     }

@@ -36,8 +36,8 @@ impl CachedSubscription {
         Self {
             uid: meta::uid(object).to_owned(),
             generation: object["metadata"]["generation"].as_i64().unwrap_or(0),
-            version_without_status: object["status"]
-                .is_null()
+            version_without_status: machinery::json::entries(&object["status"])
+                .all(|(field, _)| field == "observedGeneration")
                 .then(|| meta::resource_version(object).to_owned()),
             deleting: meta::is_deleting(object),
             scheduler_name: text(&object["spec"]["schedulerName"]).to_owned(),

@@ -55,6 +55,7 @@ fn one_subscription_reaches_two_real_clusters_and_comes_back() {
     distribute(&fleet, &admin);
     outlive_a_namespace(&fleet, &admin);
     crate::overrides::check_admission(&admin);
+    deliver_from_git(&admin);
     distribute_what_is_large_and_secret(&fleet, &admin);
     read_metrics(&fleet, &admin);
     reach_through_the_hub(&fleet);
@@ -522,4 +523,41 @@ fn leave(fleet: &Fleet, child: &ControlPlane) {
             }
         },
     );
+}
+
+/// A Source needs the manifests' RBAC and admission policies to work on a real API server.
+fn deliver_from_git(admin: &e2e::Kubectl) {
+    let (folder, port) = (tempfile::tempdir().unwrap(), e2e::free_ports());
+    let script = format!(
+        "git init -q app && cd app && printf 'apiVersion: v1\\nkind: ConfigMap\\nmetadata: {{name: from-git}}' > map.yaml && git add . && \
+         git -c user.name=Tester -c user.email=tester@example.com commit -qm First && \
+         exec $(git --exec-path)/git-daemon --listen=127.0.0.1 --port={port} --export-all --base-path={:?}",
+        folder.path()
+    );
+    let _git = e2e::Process::start(
+        "git",
+        std::process::Command::new("sh")
+            .args(["-c", &script])
+            .current_dir(&folder),
+        folder.path(),
+    );
+    let source = format!(
+        "apiVersion: apps.tombolo.io/v1alpha1\nkind: Source\nmetadata: {{name: from-git}}\n\
+         spec: {{url: 'git://127.0.0.1:{port}/app', clusterSelector: {{}}}}"
+    );
+    admin.run("create role sources --verb=create --resource=sources");
+    admin.run("create rolebinding sources --role=sources --user=author");
+    wait_for("the refusal", std::time::Duration::from_secs(60), || {
+        let outcome = format!(
+            "{:?}",
+            admin.try_with_input("--as=author create --dry-run=server -f -", &source)
+        );
+        outcome
+            .contains("needs all permissions on templates")
+            .then_some(())
+            .ok_or(outcome)
+    });
+    admin.try_with_input("create -f -", &source).unwrap();
+    admin.run("wait source from-git --for=condition=Ready --timeout=2m");
+    admin.run("delete source from-git");
 }

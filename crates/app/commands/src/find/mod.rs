@@ -198,7 +198,7 @@ pub async fn search_kubeconfig(
         .get_path(&format!("{path}/api"))
         .await
         .map_err(search_error)?;
-    let (kubeconfig, overrides) = &hub.source;
+    let (kubeconfig, overrides) = hub.kubeconfig()?;
     let document = kubeconfig
         .with_server_path(overrides, &path, cluster.unwrap_or("search"))
         .map_err(Error::hub("cannot copy the kubeconfig"))?;

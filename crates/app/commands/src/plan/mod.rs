@@ -80,6 +80,9 @@ pub async fn plan(
     let all = confinement.skip_namespaces(all);
     if intent == Intent::Apply {
         confinement.check(&all, options.subscribe.as_ref()).await?;
+        let files = Vec::from_iter(all.iter().flatten().map(|it| &it.object));
+        crate::dangling::warn_of_other_overrides(hub, &files, &applied::subscriptions(hub, None).await?, &[])
+            .await;
     }
     if let Some(subscribe) = &options.subscribe {
         let feeds = subscribe.feeds(all.iter().flatten())?;
@@ -242,7 +245,7 @@ impl Edit {
         live: Option<&Value>,
     ) -> Result<Option<Value>, Error> {
         let written = apply_client_side(hub, desired, live, DryRunMode::Server).await?;
-        Ok(Some(written.object).filter(|after| Some(after) != live))
+        Ok(Some(written.object).filter(|_| written.action != "unchanged"))
     }
 
     /// Returns the object as a deletion would leave it: terminating if it has finalizers, otherwise `None`.

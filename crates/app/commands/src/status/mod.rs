@@ -199,6 +199,7 @@ pub async fn read_snapshot(
         ..Snapshot::default()
     };
     let mut namespace = hub.scope.list_namespace(&SUBSCRIPTIONS).map(str::to_owned);
+    let name = subscription.as_deref().map(|it| meta::name(it).to_owned());
     if let Some(object) = subscription {
         namespace = Some(meta::namespace(&object).to_owned());
         (snapshot.scope, snapshot.subscriptions) = (Scope::Subscriptions, vec![object]);
@@ -220,6 +221,13 @@ pub async fn read_snapshot(
             snapshot.requests = reader.all(&REGISTRATION_REQUESTS).await?;
         }
     }
+    snapshot.sources = reader
+        .list(&api::sources::SOURCES, namespace.as_deref(), "")
+        .await?
+        .unwrap_or_default();
+    snapshot
+        .sources
+        .retain(|it| name.as_deref().is_none_or(|name| name == meta::name(it)));
     snapshot.rollouts = reader
         .list(&ROLLOUTS, namespace.as_deref(), "")
         .await?

@@ -78,6 +78,18 @@ pub(super) fn print(
     let (shown, more) = detail.split(all, MAX_ROWS, "Subscriptions");
     let header = ["NAMESPACE", "SUBSCRIPTION", "STATUS", "CLUSTERS", "ROLLOUT"];
     table(&header, shown.iter().map(row).collect(), more, out)?;
+    let (shown, more) = detail.split(&report.sources, MAX_ROWS, "Sources");
+    let rows = shown.iter().map(|it| {
+        [&it.namespace, &it.name, &it.state, &it.revision]
+            .map(String::clone)
+            .into()
+    });
+    table(
+        &["NAMESPACE", "SOURCE", "STATUS", "REVISION"],
+        rows.collect(),
+        more,
+        out,
+    )?;
     for subscription in all.iter().filter(|_| detail.feeds) {
         let mut feeds: Vec<_> = subscription.feeds.iter().collect();
         feeds.sort_by_key(|it| (it.available, it.replicas.is_none()));

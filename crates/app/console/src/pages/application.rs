@@ -84,6 +84,7 @@ pub(super) async fn load(
         status: Some(status),
         sections: vec![
             problems::section(&report, &snapshot, location),
+            snapshot.sources.first().map(|it| origin(it)).unwrap_or_default(),
             history(source, &subscription, &snapshot).await,
             Section::new("Readiness", field.into_iter().chain(readiness)),
             Section::new(
@@ -99,6 +100,13 @@ pub(super) async fn load(
             ),
         ],
     })
+}
+
+/// Names the commit that a Source has applied.
+fn origin(source: &Value) -> Section {
+    let revision = &source["status"]["revision"];
+    Section::new("Source", [Block::text(api::sources::describe(revision))])
+        .subtitled(overview::text(&revision["url"]))
 }
 
 /// Shows the Rollout, or else an Undo button for the previous revision.

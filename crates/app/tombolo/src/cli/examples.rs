@@ -88,6 +88,8 @@ tombolo clusters remove edge-7 --keep-objects"),
     ("explain", "# Show why a Subscription is, or is not, scheduled to each cluster
 tombolo explain web"),
     ("sync", "tombolo sync web"),
+    ("source", "tombolo source add web --url https://git.example.com/shop/deploy.git --path prod --to env=prod
+tombolo source sync web"),
     ("render", "tombolo render web --cluster edge-7"),
     ("plan", "# Preview `tombolo apply` with the same arguments
 tombolo plan -f app.yaml --subscription web --to env=prod

@@ -357,6 +357,7 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     pub(crate) delete: bool,
     /// Also plan the change to this Subscription that `apply --subscription` or `delete --subscription` would make.
+    /// For the Subscription of a Source, -f is a checkout, which is read as the Source reads it.
     #[arg(long, value_name = "[NAMESPACE/]NAME")]
     pub(crate) subscription: Option<commands::SubscriptionName>,
     /// The clusters that the Subscription would select, as a label selector [default: its current selector].

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 #[rustfmt::skip]
 const GROUPS: &[(&str, &[&str])] = &[
     ("Start here", &["up", "status", "apply", "find", "console"]),
-    ("Deliver applications", &["plan", "diff", "render", "explain", "rollout", "sync", "delete"]),
+    ("Deliver applications", &["source", "plan", "diff", "render", "explain", "rollout", "sync", "delete"]),
     ("Work with templates", &["get", "create", "edit", "scale", "label", "annotate", "api-resources"]),
     ("Reach into member clusters", &["logs", "exec", "port-forward", "kubeconfig"]),
     ("Manage the fleet", &["clusters", "join", "leave", "install", "crds", "backup", "restore"]),

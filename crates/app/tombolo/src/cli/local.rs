@@ -53,6 +53,8 @@ pub(crate) struct UpArgs {
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
     pub(crate) plane: ControlPlaneArgs,
+    #[command(flatten, next_help_heading = "Sources")]
+    pub(crate) sources: super::SourceControllerArgs,
     #[command(flatten, next_help_heading = "Helm")]
     pub(crate) helm: tombolo_node::helm::HelmArgs,
     #[command(flatten, next_help_heading = "Search")]

@@ -15,6 +15,7 @@ mod pools;
 mod roles;
 mod search;
 mod security;
+mod source;
 mod static_pod;
 mod status;
 mod write;
@@ -38,6 +39,7 @@ pub(crate) use local::{InstallArgs, RestoreArgs, RoleName, SimArgs, SummaryArgs,
 pub(crate) use pools::PoolsArgs;
 pub(crate) use roles::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
+pub(crate) use source::{SourceCommand, SourceControllerArgs};
 use static_pod::StaticPodArgs;
 pub(crate) use status::{ClustersArgs, ClustersCommand, CompletionArgs, StatusArgs};
 pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
@@ -162,6 +164,9 @@ pub(crate) enum ClientCommand {
     Render(fleet::RenderArgs),
     /// Repair a Subscription's drift and retry its failures now.
     Sync(fleet::SyncArgs),
+    /// Deliver from Git or OCI: add, list, sync, suspend or resume a Source.
+    #[command(subcommand)]
+    Source(SourceCommand),
     /// Roll back a Subscription, or follow, approve, pause, resume and retry its Rollout.
     Rollout(RolloutArgs),
     /// Print a kubeconfig for a member cluster, for templates (--templates), for search (--search) or for a node (--node).
@@ -211,7 +216,7 @@ pub(crate) enum RoleCommand {
     Scheduler(SchedulerArgs),
     /// Run the controllers against a hub cluster.
     #[command(version)]
-    Controllers(ControllersArgs),
+    Controllers(Box<ControllersArgs>),
     /// Run the agent of a member cluster.
     #[command(version)]
     Agent(Box<AgentArgs>),

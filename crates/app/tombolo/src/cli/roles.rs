@@ -131,6 +131,8 @@ pub(crate) struct ControllersArgs {
     /// MultiClusterService (fill ServiceImports from the Services that clusters export).
     #[arg(long, default_value = "", env = "TOMBOLO_FEATURE_GATES")]
     pub(crate) feature_gates: String,
+    #[command(flatten, next_help_heading = "Sources")]
+    pub(crate) sources: super::SourceControllerArgs,
     #[command(flatten, next_help_heading = "Helm")]
     pub(crate) helm: tombolo_node::helm::HelmArgs,
 }

@@ -268,6 +268,7 @@ impl ApplyArgs {
 
     fn subscribe(&self) -> Option<SubscriptionArgs> {
         Some(SubscriptionArgs {
+            source_metadata: None,
             name: self.subscription.clone()?,
             depends_on: self.depends_on.clone(),
             to: self.to.clone().or(self.to_all.then(ClusterSelector::all)),

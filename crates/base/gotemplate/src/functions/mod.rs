@@ -14,7 +14,7 @@ mod lists;
 mod math;
 mod paths;
 mod regexes;
-mod semver;
+pub(crate) mod semver;
 mod strings;
 mod url;
 mod values;

@@ -146,6 +146,16 @@ impl Version {
 const BOUND: &str = r"v?[0-9xX*]+(?:\.[0-9xX*]+){0,2}(?:-[0-9A-Za-z.-]+)?(?:\+[0-9A-Za-z.-]+)?";
 const OPERATOR: &str = "(?:!=|>=|=>|<=|=<|~>|[=><~^])?";
 
+/// Returns the highest of the names that are versions in a range, or `None` if there is none or the range is invalid.
+pub fn highest_version<'a>(range: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    // A build number or a commit ID of only digits would outrank every version.
+    let versions = names.filter(|it| it.split(['-', '+']).next().is_some_and(|it| it.contains('.')));
+    let matching = versions
+        .filter_map(|it| Some((Version::try_parse(it)?, it)))
+        .filter(|it| satisfies(range, &it.0).unwrap_or(false));
+    matching.max_by(|a, b| a.0.compare(&b.0)).map(|it| it.1)
+}
+
 fn satisfies(constraints: &str, version: &Version) -> Result<bool> {
     static PATTERNS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
         let (space, one) = (r"(?-u:\s)", format!(r"{OPERATOR}(?-u:\s)*{BOUND}"));

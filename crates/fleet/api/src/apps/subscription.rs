@@ -16,6 +16,7 @@ crd::kind! {
         spec: SubscriptionSpec,
         /// The observed state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("default" = {"observedGeneration": -1}))]
         status: Option<SubscriptionStatus>,
     }
 }
@@ -152,6 +153,9 @@ pub struct SubGroupStrategy {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionStatus {
+    /// The `metadata.generation` that the condition `Ready` is based on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
     /// The clusters that the Subscription is bound to, as sorted `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub binding_clusters: Vec<String>,

@@ -1,4 +1,4 @@
-//! Admission of Rollouts and Overrides: the permissions that RBAC cannot express, and the hub's validating webhook.
+//! Admission of Rollouts, Overrides and Sources: the permissions that RBAC cannot express, and the hub's validating webhook.
 
 use machinery::ApiResource;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ pub const WEBHOOK_PATH: &str = "/validate";
 
 /// Returns the ValidatingAdmissionPolicies and their bindings.
 pub fn policies() -> Vec<Value> {
-    [approvals(), values_sources()].concat()
+    [approvals(), values_sources(), sources()].concat()
 }
 
 /// Any edit of the waves counts as removing a gate, because it can move clusters in front of one.
@@ -80,6 +80,37 @@ fn values_sources() -> [Value; 2] {
     )
 }
 
+/// A Source sends its Secret to its URL, and outside a Team it may write any template.
+fn sources() -> [Value; 2] {
+    let rule = |expression: &str, message: &str| {
+        (
+            format!("oldObject != null && object.spec == oldObject.spec || {expression}"),
+            message.to_owned(),
+        )
+    };
+    let is_confined = format!(
+        "namespaceObject.metadata.?labels[?'{}'].hasValue()",
+        crate::teams::LABEL
+    );
+    let rules = [
+        rule(
+            "!has(object.spec.secretRef) || authorizer.group('').resource('secrets').namespace(request.namespace)\
+             .name(object.spec.secretRef.name).check('get').allowed()",
+            "spec.secretRef needs permission to get that Secret",
+        ),
+        rule(
+            &format!("{is_confined} || authorizer.group('shadow').resource('*').check('*').allowed()"),
+            "outside a Team's namespaces, a Source needs all permissions on templates, which the ClusterRole \
+             tombolo:fleet-admin grants",
+        ),
+    ];
+    policy(
+        "tombolo-sources",
+        &resource_rules(&["sources"], &["CREATE", "UPDATE"]),
+        rules,
+    )
+}
+
 fn resource_rules(resources: &[&str], operations: &[&str]) -> Value {
     json!([{"apiGroups": [GROUP], "apiVersions": ["*"], "operations": operations, "resources": resources, "scope": "*"}])
 }
@@ -110,7 +141,7 @@ pub(super) fn webhook(port: u16) -> Value {
             "name": format!("validate.{GROUP}"), "admissionReviewVersions": ["v1"], "sideEffects": "None",
             "failurePolicy": "Ignore", "timeoutSeconds": 5,
             "clientConfig": {"service": {"namespace": SYSTEM_NAMESPACE, "name": HUB, "port": port, "path": WEBHOOK_PATH}},
-            "rules": resource_rules(&["overrides", "rollouts"], &["CREATE", "UPDATE"]),
+            "rules": resource_rules(&["overrides", "rollouts", "sources"], &["CREATE", "UPDATE"]),
         }],
     })
 }

@@ -88,6 +88,7 @@ pub fn roles(options: &HubClusterOptions) -> Vec<Value> {
     objects.extend(scheduler());
     objects.push(controllers::role());
     objects.extend(hub());
+    objects.extend(source_account());
     objects.extend(proxy_users(options));
     objects.extend(people::roles());
     for account in [HUB, SCHEDULER, CONTROLLERS] {
@@ -102,6 +103,32 @@ pub fn roles(options: &HubClusterOptions) -> Vec<Value> {
         ));
     }
     objects
+}
+
+/// Returns the permissions of the Sources outside Teams.
+fn source_account() -> [Value; 2] {
+    let name = crate::sources::ACCOUNT;
+    let rules = vec![
+        rule(
+            &["shadow"],
+            &["*"],
+            &[WRITE, &[people::SKIP_AUTHORIZATION]].concat(),
+        ),
+        // For templates of roles and bindings. It cannot create real ones.
+        rule(&[RBAC_GROUP], &["roles", "clusterroles"], &["bind", "escalate"]),
+        rule(&[APPS], &["subscriptions", "helmcharts"], WRITE),
+        rule(&[TOMBOLO], &["rollouts", "overrides"], WRITE),
+        // The history for `rollout undo`.
+        rule(&[""], &["secrets"], WRITE),
+        rule(&[APPS], &["globalizations", "localizations"], READ),
+        rule(&[""], &["configmaps", "namespaces"], READ),
+        rule(&[TOMBOLO], &["teams"], READ),
+        rule(&[CLUSTERS], &["managedclusters"], READ),
+    ];
+    [
+        cluster_role(name, rules),
+        cluster_binding(name, name, vec![account_subject(name)]),
+    ]
 }
 
 fn leases(account: &str) -> Value {
@@ -210,7 +237,7 @@ fn hub() -> Vec<Value> {
                     &["helmcharts", "helmreleases", "localizations", "globalizations"],
                     READ,
                 ),
-                rule(&[TOMBOLO], &["teams", "rollouts", "overrides"], READ),
+                rule(&[TOMBOLO], &["teams", "rollouts", "overrides", "sources"], READ),
                 rule(&[CLUSTERS], &["managedclusters"], READ),
                 // Serves a member the payloads that its Descriptions reference.
                 rule(&[TOMBOLO], &["payloads"], &["get"]),

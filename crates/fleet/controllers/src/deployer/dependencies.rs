@@ -108,6 +108,25 @@ impl Deployer {
         })
     }
 
+    /// Describes the clusters that a Subscription no longer selects, but stays in for its dependents.
+    pub(super) fn held_for_dependents(&self, subscription: &Value, bases: &[Arc<Value>]) -> Option<String> {
+        self.dependents(subscription).first()?;
+        let (bound, job) = (
+            BTreeSet::from_iter(apps::bound_namespaces(subscription)),
+            Job::Status(ObjectKey::from_object(subscription)),
+        );
+        let mut causes = distribution::status::Causes::default();
+        for base in bases.iter().filter(|it| !bound.contains(meta::namespace(it))) {
+            if let Some(reason) = self.remaining_dependent(subscription, meta::namespace(base), &job) {
+                causes.add(
+                    &format!("no longer selected, but still running and not monitored: {reason}"),
+                    meta::label(base, labels::CLUSTER_NAME).unwrap_or(meta::namespace(base)),
+                );
+            }
+        }
+        Some(causes.to_text(bases.len())).filter(|it| !it.is_empty())
+    }
+
     /// Returns the first objection that `check` has to a Subscription and its Base, and requeues `job` when those change.
     fn wait_for_first(
         &self,

@@ -22,7 +22,8 @@ use crate::index::IndexKey;
 const BATCH_DELAY_PER_CLUSTER: Duration = Duration::from_micros(200);
 
 /// The Subscription fields that aggregate what its clusters report.
-const AGGREGATED_STATUS: [&str; 3] = [
+const AGGREGATED_STATUS: [&str; 4] = [
+    "/status/observedGeneration",
     "/status/aggregatedStatuses",
     "/status/completedReleases",
     "/status/conditions",
@@ -116,20 +117,32 @@ impl Deployer {
                 self.enqueue_batched(&dependent, Job::Status);
             }
         }
-        if annotated(change, &[annotations::MIN_AVAILABLE, annotations::SYNC]) {
+        if annotated(
+            change,
+            &[
+                annotations::MIN_AVAILABLE,
+                annotations::SYNC,
+                annotations::HEALTH_CHECKS,
+            ],
+        ) {
             self.queue.add(Job::Subscription(change.key.clone()));
             self.enqueue_bases(change.object());
         }
-        // A terminating template may be waiting for its last user to go away.
+        // A template's deletion, labels and status depend on its users.
         let feeds =
             |state: &Option<Arc<Value>>| state.as_deref().map(Feed::all_from_spec).unwrap_or_default();
         let (old, new) = (feeds(&change.old), feeds(&change.new));
         let is_deleted = change.new.as_deref().is_none_or(meta::is_deleting);
         let kept = if is_deleted { &[] } else { &*new };
-        let dropped: Vec<Feed> = obsolete(&old, kept).into_iter().cloned().collect();
+        let affected: Vec<Feed> = obsolete(&old, kept)
+            .into_iter()
+            .chain(obsolete(kept, &old))
+            .cloned()
+            .collect();
         let mut indexes = self.indexes();
-        for (_, template) in indexes.templates_of(&dropped) {
-            if let Some(template) = template.filter(|it| meta::is_deleting(it)) {
+        for (_, template) in indexes.templates_of(&affected) {
+            if let Some(template) = template {
+                self.enqueue_template_status(&template);
                 self.queue.add(template_job(&template));
             }
         }
@@ -207,25 +220,33 @@ impl Deployer {
                     .add(Job::Base(ObjectKey::new(&*change.key.namespace, base)));
             }
         }
-        let dropped = |it: &Value| meta::annotation(it, annotations::DROPPED_OVERRIDES).map(str::to_owned);
+
         if changed(
             change,
             &["/spec", "/status", DELETION, "/metadata/labels", FINALIZERS],
-        ) || differs(change, dropped)
-        {
+        ) || annotated(
+            change,
+            &[annotations::DROPPED_OVERRIDES, annotations::HEALTH_CHECKS],
+        ) {
             self.enqueue_subscription(change.object(), Job::Status);
         }
         // Another cluster may be waiting for this one's content or status.
         if changed(change, &["/spec/raw", "/status/manifestStatuses", DELETION]) {
             self.enqueue_waiting(meta::label(change.object(), labels::SUBSCRIPTION_UID));
         }
-        if metadata_changed || changed(change, &["/status"]) {
+        if metadata_changed
+            || changed(change, &["/status"])
+            || annotated(change, &[annotations::HEALTH_CHECKS])
+        {
             self.enqueue_rollouts_of(change.object());
         }
     }
 
     fn on_template(&self, change: &Change, job: fn(ObjectKey) -> Job) {
         self.queue.add(job(change.key.clone()));
+        if annotated(change, &[annotations::STATUS]) {
+            self.enqueue_template_status(change.object());
+        }
         self.handle_change_sets(change);
         // The labels that list a template's users do not affect those users.
         let view = |it: &Value| {

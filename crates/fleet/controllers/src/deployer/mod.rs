@@ -10,6 +10,7 @@ mod reconcile;
 mod rendering;
 mod rollout;
 mod settle;
+mod status;
 mod tenancy;
 mod values;
 mod waits;
@@ -62,6 +63,8 @@ pub(crate) enum Job {
     Rollout(ObjectKey),
     /// The Secrets and ConfigMaps that a Subscription's Overrides take values from.
     Values(ObjectKey),
+    /// The status of a Manifest's template.
+    TemplateStatus(ObjectKey),
 }
 
 pub(crate) struct Deployer {

@@ -15,7 +15,7 @@ use distribution::overrides::Overrides;
 use distribution::pack::{self, Packing};
 use distribution::{
     EventKind, Feed, Next, base, deferred, description, division, inventory, min_available, payload, policy,
-    protection, release, stateful, status, subscription, team, undivided,
+    protection, release, stateful, subscription, team, undivided,
 };
 use jiff::Timestamp;
 use kubeio::{ObjectKey, Outcome};
@@ -39,6 +39,7 @@ impl Deployer {
             Job::Chart(key) => self.protect(&apps::HELM_CHARTS, &key).await,
             Job::Policy(key) => self.sync_policy(&key).await,
             Job::Rollout(key) => self.sync_rollout(&key).await,
+            Job::TemplateStatus(key) => self.sync_template_status(&key).await,
             Job::Values(key) => self.sync_values(key).await,
         }
     }
@@ -303,19 +304,15 @@ impl Deployer {
         if is_rendered {
             plan.actions.splice(..0, effective.actions);
         }
+        if let Some(subscription) = &subscription {
+            base::add_health_checks(&mut plan, subscription);
+        }
         let outcome = self
             .execute(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
             .await;
         if let Some(subscription) = subscription.filter(|_| !matches!(outcome, Outcome::Retry)) {
-            if is_rendered {
-                let generation = meta::generation(&subscription);
-                self.rendering.generations().insert(key.clone(), generation);
-            }
-            if Feed::all_from_spec(&subscription) == Feed::all_from_spec(&object)
-                && self.rendering.finish(key)
-            {
-                self.enqueue_batched(&subscription, Job::Status);
-            }
+            let content = is_rendered.then(|| super::status::content_id(source.version(), &templates));
+            self.finish_rendering(&object, &subscription, content);
         }
         outcome
     }
@@ -426,38 +423,6 @@ impl Deployer {
             now: self.shared.env.now(),
         });
         self.execute(&first, reasons::FAILED_SYNCED, plan).await
-    }
-
-    async fn sync_status(&self, key: &ObjectKey) -> Outcome {
-        let Some(object) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key) else {
-            return Outcome::Done;
-        };
-        let (counts, templates) = {
-            let mut indexes = self.indexes();
-            let templates = indexes.templates_of(&Feed::all_from_spec(&object));
-            (indexes.replica_counts(&object), templates)
-        };
-        let bases = self
-            .indexes()
-            .bases
-            .find(&IndexKey::Uid(meta::uid(&object).to_owned()));
-        let plan = status::plan(&status::View {
-            subscription: &object,
-            descriptions: &counts,
-            bases: &bases,
-            dependency_problem: self.with_graph(|it| it.problem(&object)).as_deref(),
-            is_outdated: &|base| self.rendering.is_outdated(&ObjectKey::from_object(base)),
-            cluster: &|namespace, name| {
-                self.shared
-                    .cache(&clusters::MANAGED_CLUSTERS)
-                    .get(Some(namespace), name)
-            },
-            template: &|feed| lookup(&templates, feed),
-            generation: status::observed_generation(&object, self.inventory_of(&object).as_deref(), &counts),
-            now: self.shared.env.now(),
-        });
-        self.execute(&object, reasons::FAILED_AGGREGATE_STATUS, plan)
-            .await
     }
 
     async fn sync_inventory(&self, key: &ObjectKey) -> Outcome {

@@ -24,6 +24,8 @@ pub(super) struct Rendering {
     states: Mutex<BTreeMap<ObjectKey, State>>,
     /// The generation of its Subscription that each Base was last rendered for.
     generations: Mutex<BTreeMap<ObjectKey, i64>>,
+    /// The [content](super::status::content_id) that each Base was last rendered from.
+    pub(super) contents: Mutex<BTreeMap<ObjectKey, u64>>,
 }
 
 impl Rendering {
@@ -60,6 +62,7 @@ impl Rendering {
     pub(super) fn forget(&self, base: &ObjectKey) {
         self.states.locked().remove(base);
         self.generations().remove(base);
+        self.contents.locked().remove(base);
     }
 
     /// Whether a Base has edits that its Descriptions do not show.

@@ -14,8 +14,11 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub(super) fn objects(team: &Value, bounds: &Bounds, clusters: &[&Value]) -> Vec<Value> {
     let name = bounds.team.as_str();
-    let [members, viewers] =
+    let [mut members, viewers] =
         ["members", "viewers"].map(|field| Vec::from_iter(items(&team["spec"][field]).map(normalized)));
+    if !bounds.namespaces.is_empty() {
+        members.push(subject("User", &api::sources::account_user(Some(bounds))));
+    }
     let rule = |group: &str, resource: &str, names: &[&str], verbs: &[&str]| json!({"apiGroups": [group], "resources": [resource], "resourceNames": names, "verbs": verbs});
     let mut rules = vec![
         rule(

@@ -63,11 +63,12 @@ impl Deployer {
                 .apply_all(key, description, &desired_objects, &yielding)
                 .await;
         }
-        // A template that gains or loses a namespace by mistake must not delete its object.
-        let has_wrong_scope = |id: &ObjectId| {
-            pass.problems.iter().any(|it| matches!(it, Problem::WrongScope(other) if other.is(&id.kind.group, &id.kind.kind) && other.key.name == id.key.name))
+        // A template with a mistake in its scope, group or kind must not delete its object.
+        let is_misnamed = |id: &ObjectId| {
+            pass.problems.iter().any(|it| matches!(it, Problem::WrongScope(other) if other.is(&id.kind.group, &id.kind.kind) && other.key.name == id.key.name)
+|| matches!(it, Problem::NoSuchKind(other) if other.key == id.key && (other.kind.kind == id.kind.kind || other.kind.group == id.kind.group)))
         };
-        desired_ids.extend(leftovers.into_iter().filter(has_wrong_scope));
+        desired_ids.extend(leftovers.into_iter().filter(is_misnamed));
         let mut removed = self
             .prune_leftovers(key, description, &desired_ids, candidates)
             .await;

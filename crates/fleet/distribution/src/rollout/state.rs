@@ -1,5 +1,7 @@
 //! A Rollout's progress, as stored in its status.
 
+use api::kstatus::Health;
+use api::reasons;
 use api::rollouts::{ROLLOUTS, RolloutPhase};
 use jiff::Timestamp;
 use machinery::{conditions, meta};
@@ -111,7 +113,19 @@ impl State {
             "type": kind, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
             "observedGeneration": meta::generation(rollout), "lastTransitionTime": conditions::time(view.now),
         });
-        self.conditions = conditions::merge(&self.conditions, new);
+        self.conditions = conditions::merge(&self.conditions, new.clone());
+        if kind == reasons::PROGRESSING {
+            let health = match reason {
+                reasons::ROLLOUT_COMPLETE => Health::Ready,
+                reasons::ROLLOUT_FAILED
+                | reasons::ROLLING_BACK
+                | reasons::ROLLED_BACK
+                | reasons::INVALID_ROLLOUT
+                | reasons::ANOTHER_ROLLOUT => Health::Stalled,
+                _ => Health::Reconciling,
+            };
+            health.set(&mut self.conditions, &new, meta::generation(rollout), view.now);
+        }
     }
 
     /// Returns a condition's message.

@@ -27,6 +27,8 @@ pub(super) struct FeedReport {
     pub(super) cause: Option<String>,
     /// Whether the object was not delivered, although the cluster has applied everything that it received.
     pub(super) undelivered: bool,
+    /// Whether the object's controller has given up.
+    pub(super) has_failed: bool,
     pub(super) numbers: ReplicaNumbers,
 }
 
@@ -287,16 +289,17 @@ pub(super) fn parse_entry(entry: &Value, description: &Value) -> FeedReport {
                     ("failed", "failed"),
                 ]);
             }
-            let cause = if status.is_object() {
-                behind().or_else(|| health::problem(&feed, status))
+            let report = if status.is_object() {
+                behind().map_or_else(
+                    || judge(&feed, entry, description),
+                    |it| FeedReport::without_numbers(Some(&it)),
+                )
             } else {
-                (!apps::is_success(description) || has_replicas(&feed)).then(|| NOT_APPLIED.to_owned())
+                FeedReport::without_numbers(
+                    (!apps::is_success(description) || has_replicas(&feed)).then_some(NOT_APPLIED),
+                )
             };
-            return FeedReport {
-                cause,
-                numbers,
-                ..FeedReport::default()
-            };
+            return FeedReport { numbers, ..report };
         }
     };
     let is_set = group == "apps" && ["StatefulSet", "DaemonSet"].contains(&feed.kind.as_str());
@@ -305,10 +308,25 @@ pub(super) fn parse_entry(entry: &Value, description: &Value) -> FeedReport {
             .unwrap_or_else(|| unavailable_cause(&feed, status, &numbers) + &health::workload_cause(status))
     });
     FeedReport {
+        has_failed: observed && !available && health::with_status(status, "Progressing", "False").is_some(),
         cause: cause.or_else(|| is_set.then(|| pending_update(entry, description, &numbers))?),
         numbers,
         ..FeedReport::default()
     }
+}
+
+/// Judges an object without replicas by the user's rule for its kind, or else by its conditions.
+fn judge(feed: &Feed, entry: &Value, description: &Value) -> FeedReport {
+    super::health_checks::evaluate(feed, entry, description).unwrap_or_else(|| {
+        let status = &entry["observedStatus"];
+        let cause = health::problem(feed, status);
+        let is_true = |kind| health::with_status(status, kind, "True").is_some();
+        FeedReport {
+            has_failed: cause.is_some() && (is_true("Failed") || is_true("Stalled")),
+            cause,
+            ..FeedReport::default()
+        }
+    })
 }
 
 /// A deployed chart is available if all workloads of its release are, and reports the sum of their replicas.

@@ -1,8 +1,8 @@
 //! Reconciles one HelmRelease: reads what Helm stored, runs the steps that `charts::plan` returns and writes the
 //! status.
 
-mod claims;
 mod drift;
+mod guard;
 mod identity;
 mod remove;
 mod values;
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use super::report::read_workload;
 use super::{Controller, Mode, Record, Retry, generation, retry_key};
-use crate::process::Error;
+use crate::error::Error;
 use crate::program::Job;
 use crate::pull::Chart;
 
@@ -479,7 +479,7 @@ impl Pass<'_> {
         // Set the origin label first: Helm copies it to the new revision, even if this process dies.
         if let Some(before) = before {
             self.mark(before, &self.origin, None).await?;
-            self.guard_claims(before).await?;
+            self.guard_data(before).await?;
         }
         self.publish(&State::Running(operation), Some((target, before)))
             .await?;
@@ -587,9 +587,18 @@ impl Pass<'_> {
     ) -> Result<Outcome, PassError> {
         let inputs = desired.inputs();
         if stored.inputs() != Some(&inputs) {
-            self.unguard_claims(stored).await?;
+            self.unguard_data(stored).await?;
         }
         let (drift, next_check) = self.check_drift(stored).await?;
+        if drift.has_recreated
+            && self.release["spec"]["disableHooks"] != true
+            && stored.has_post_upgrade_hook()
+        {
+            // With other inputs, the next pass upgrades to the same version, which runs the hooks.
+            self.mark(stored, &self.origin, Some(&format!("{inputs}.hooks")))
+                .await?;
+            return Err(PassError::Waiting("its hooks must run after a repair".to_owned()));
+        }
         self.mark(stored, &self.origin, Some(&inputs)).await?;
         let member = self.identity(&desired.target.namespace).await?.existing;
         let mut workloads = Vec::new();

@@ -9,7 +9,7 @@ use kubeio::{CancellationToken, Client};
 use runtime::Chain;
 use serde_json::Value;
 
-use crate::process::Error;
+use crate::error::Error;
 use crate::program::{Helm, Job};
 
 impl Helm {

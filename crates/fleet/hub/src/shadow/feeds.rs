@@ -36,7 +36,7 @@ impl Scope {
         let key = format!("{namespace}/{name}");
         let subscription = client.get_subscription(namespace, name).await?;
         Ok(Self {
-            label: format!("subscriptions.tombolo.io/{:016x}", fnv1a(key.bytes())),
+            label: api::labels::scope(&key),
             key,
             subscription: subscription.filter(|it| !meta::is_deleting(it)),
         })
@@ -44,7 +44,7 @@ impl Scope {
 
     /// Returns whether the Manifest was written through this scope or is one of its feeds.
     pub(super) fn owns(&self, manifest: &Value) -> bool {
-        self.has_label(manifest)
+        self.has_written(manifest)
             || self
                 .subscription
                 .iter()
@@ -54,7 +54,7 @@ impl Scope {
     /// A template that has lost its feed is hidden, so that applying it again restores the feed. Those of a deleted
     /// Subscription are shown, so that they can be uninstalled.
     pub(super) fn is_visible(&self, manifest: &Value) -> bool {
-        self.has_label(manifest)
+        self.owns(manifest)
             && (self
                 .subscription
                 .iter()
@@ -63,8 +63,8 @@ impl Scope {
                 || meta::is_deleting(manifest))
     }
 
-    fn has_label(&self, manifest: &Value) -> bool {
-        meta::label(manifest, &self.label).is_some()
+    pub(super) fn has_written(&self, manifest: &Value) -> bool {
+        meta::label(manifest, &self.label) == Some(api::labels::SCOPE_WRITTEN)
     }
 
     /// Returns whether the template is missing from the feeds, or has changed its `apiVersion`.
@@ -151,7 +151,7 @@ impl Shadow {
                 ));
             }
         }
-        meta::set_label(next, &scope.label, "true");
+        meta::set_label(next, &scope.label, api::labels::SCOPE_WRITTEN);
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! Encodes responses in the form that the client requests.
 
+use api::kstatus;
 use bytes::Bytes;
 use http::header::ACCEPT;
 use http::{HeaderMap, Response, StatusCode};
@@ -16,6 +17,9 @@ use serde_json::{Value, json};
 use super::Context;
 use super::catalog::is_crd;
 use super::template::to_object;
+
+/// The `clusterIP` that a delivered LoadBalancer Service shows, because kstatus waits for one. It is never stored.
+pub(super) const PLACEHOLDER_IP: &str = "0.0.0.0";
 
 /// Negotiates the response format.
 ///
@@ -37,6 +41,7 @@ pub(super) fn accepted(headers: &HeaderMap, kind: &Kind) -> Result<Accepted, Api
 /// How templates are shown to one client.
 pub(super) struct View {
     is_endpoint: bool,
+    is_scoped: bool,
     /// The kind, if the client is shown its defaults.
     defaults: Option<Kind>,
 }
@@ -59,6 +64,19 @@ impl View {
                 "Active"
             };
             object["status"] = json!({"phase": phase});
+        } else if self.is_endpoint
+            && let Some(status) = kstatus::fleet_status(manifest)
+        {
+            if status["loadBalancer"].is_object()
+                && object["spec"]["type"] == "LoadBalancer"
+                && object["spec"]["clusterIP"].is_null()
+            {
+                object["spec"]["clusterIP"] = json!(PLACEHOLDER_IP);
+            }
+            object["status"] = status;
+        } else if self.is_scoped && kstatus::has_fleet_status(&object) {
+            // kstatus takes an object without a status for ready.
+            object["status"] = json!({"observedGeneration": 0});
         }
         object
     }
@@ -86,15 +104,21 @@ impl View {
 
 impl Context<'_> {
     /// client-go's typed clients rely on defaults: `kubectl describe` panics on a Deployment without `replicas`. They are
-    /// identified by their `Accept` header. Other clients see a template as it was written.
+    /// identified by their `Accept` header. `kubectl rollout status` needs the update strategy. Other clients see a
+    /// template as it was written.
     pub(super) fn view(&self) -> View {
         let is_typed = self.accepted.encoding == Encoding::Protobuf
+            || self
+                .headers
+                .get("kubectl-command")
+                .is_some_and(|it| it == "kubectl rollout status")
             || self
                 .headers
                 .get(ACCEPT)
                 .is_some_and(|it| it == "application/json, */*");
         View {
             is_endpoint: self.is_endpoint(),
+            is_scoped: self.scope().is_some(),
             defaults: (self.is_endpoint() && is_typed && self.kind.has_protobuf()).then(|| self.kind.clone()),
         }
     }
@@ -103,7 +127,11 @@ impl Context<'_> {
         let resource = self.kind.descriptor().clone();
         Presenter::new(
             resource,
-            Subject::Templates,
+            if self.scope().is_some() {
+                Subject::Objects
+            } else {
+                Subject::Templates
+            },
             self.accepted,
             &self.query,
             self.env.clone(),

@@ -55,7 +55,10 @@ impl Shadow {
     /// Adopts into the request's scope a template that exists outside it. Returns `None` if it is already in the scope.
     async fn adopt(&self, ctx: &Context<'_>, object: Value) -> Result<Option<Reply>, ApiError> {
         let manifest = self.any_manifest(ctx).await?;
-        if ctx.scope().is_none_or(|scope| scope.is_visible(&manifest)) {
+        if ctx
+            .scope()
+            .is_none_or(|scope| scope.has_written(&manifest) && scope.is_visible(&manifest))
+        {
             return Ok(None);
         }
         let info = ctx.info;
@@ -318,7 +321,7 @@ fn default_type(ctx: &Context<'_>, object: &mut Value) {
     }
 }
 
-/// Rejects a hook's Job or Pod, whose status Helm would await until it times out without naming the cause.
+/// Rejects a hook's Job or Pod, because a template does not run at one point of a release.
 fn reject_helm_hook(ctx: &Context<'_>, object: &Value) -> Result<(), ApiError> {
     let agent = ctx.headers.get(USER_AGENT);
     let is_helm = agent.is_some_and(|agent| agent.as_bytes().to_ascii_lowercase().starts_with(b"helm"));
@@ -328,7 +331,7 @@ fn reject_helm_hook(ctx: &Context<'_>, object: &Value) -> Result<(), ApiError> {
     );
     match meta::annotation(object, "helm.sh/hook") {
         Some(hook) if ctx.is_endpoint() && is_helm && is_awaited => Err(ApiError::bad_request(format!(
-            "{} {:?} is a Helm hook ({hook}), and a template never completes; use --no-hooks, or deliver the chart as \
+            "{} {:?} is a Helm hook ({hook}), which would also run in every cluster that joins later; use --no-hooks, or deliver the chart as \
              a HelmChart, whose hooks run in each member cluster",
             meta::kind(object),
             meta::name(object)
@@ -342,6 +345,9 @@ fn as_template(mut object: Value) -> Value {
     let managers = meta::ensure_metadata(&mut object).remove("managedFields");
     client_apply::fold_string_data(&mut object);
     api::exported::strip(&mut object);
+    if object["spec"]["clusterIP"] == super::output::PLACEHOLDER_IP {
+        strategy::set_field(&mut object["spec"], "clusterIP", Value::Null);
+    }
     if let Some(managers) = managers {
         object["metadata"]["managedFields"] = managers;
     }
@@ -372,7 +378,7 @@ fn schema<'a>(kind: Option<&'a Kind>, object: &Value) -> Option<&'a Schema> {
         .filter(|schema| schema.unknown_fields(object).is_empty())
 }
 
-/// A template has no status, so nobody manages it.
+/// A template stores no status, so nobody manages it.
 fn unmanaged_fields() -> FieldSet {
     FieldSet::from_paths(&["status"])
 }

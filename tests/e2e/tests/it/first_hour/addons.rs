@@ -36,6 +36,7 @@ fn a_stack_is_installed_upgraded_and_removed_in_order() {
     secret_values_stay_secret(terminal);
     drift_is_reported_and_repaired(terminal);
     a_wrong_scope_is_reported_and_deletes_nothing(terminal);
+    repairs_and_upgrades_lose_nothing(terminal);
     a_restart_writes_nothing(terminal);
 
     terminal.run("kubectl delete subscription certs --wait=false");
@@ -116,6 +117,9 @@ fn a_wrong_scope_is_reported_and_deletes_nothing(terminal: &mut Terminal) {
     terminal.run(&apply("name: extra, namespace: certs"));
     terminal.until("! tombolo status extra", &["its kind is cluster-scoped"]);
     terminal.run("tombolo rollout undo extra");
+    terminal.run(&apply("name: extra").replace("certs.example", "cert.example"));
+    terminal.until("! tombolo status extra", &["cert.example.com"]);
+    terminal.run("tombolo rollout undo extra");
     terminal.until("tombolo status", &["No problems"]);
     assert_eq!(terminal.run(&uid), before);
     contains(
@@ -123,6 +127,67 @@ fn a_wrong_scope_is_reported_and_deletes_nothing(terminal: &mut Terminal) {
         &["form a cycle"],
     );
     terminal.run("kubectl delete subscription extra");
+}
+
+/// A chart whose value `all` adds a CRD and a ConfigMap, and whose hook records the revision.
+const CHART: &str = r#"helm create db && rm -r db/templates/tests && echo '
+{apiVersion: v1, kind: ConfigMap, metadata: {name: hook-{{ .Release.Revision }}, annotations: {helm.sh/hook: post-upgrade}}}
+{{ if .Values.all }}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: precious}}
+---' | cat - <(sed s/certs.example/db.example/ examples/addons/charts/certs/templates/crd.yaml) <(echo '{{ end }}') |
+sed '/^{apiVersion/s/^/# flow style\n/' > db/templates/more.yaml && helm package db -d repo && helm repo index repo"#;
+
+fn repairs_and_upgrades_lose_nothing(terminal: &mut Terminal) {
+    terminal.run(CHART);
+    terminal.until(
+        "python3 -u -m http.server 8881 --bind 127.0.0.1 -d repo &",
+        &["Serving HTTP"],
+    );
+    let apply = |all, name| {
+        format!(
+            "tombolo apply --chart http://127.0.0.1:8881/db --version 0.1.0 --values <(echo all: {all}) --to-all --subscription {name}"
+        )
+    };
+    terminal.run(&apply(true, "db"));
+    terminal.until("tombolo status db", &["No problems"]);
+    contains(
+        &terminal.run(&apply(true, "db2 --dry-run=server")),
+        &["a second release"],
+    );
+    for (name, warning) in [
+        ("db", "stays in effect"),
+        ("db2", "for a rename, copy that first"),
+    ] {
+        let copy = format!(
+            "kubectl get subscription db -o yaml | sed 's/^  name: db/  name: {name}/' | tombolo apply --dry-run=server -f -"
+        );
+        contains(&terminal.run(&copy), &[warning]);
+    }
+
+    terminal.run(&format!(r#"{MEMBER} patch service db --type=json -p '[{{"op":"replace","path":"/spec/ports/0/port","value":81}}]' && tombolo sync db"#));
+    terminal.until(&format!("{MEMBER} get service db"), &[" 80/TCP "]);
+    terminal.run(&format!("{MEMBER} delete configmap precious && tombolo sync db"));
+    terminal.until(&format!("{MEMBER} get configmap precious hook-2"), &[]);
+
+    terminal.run(&format!(
+        "{MEMBER} annotate configmap precious apps.tombolo.io/keep=true"
+    ));
+    terminal.run(&apply(false, "db"));
+    terminal.until(&format!("{MEMBER} get configmap hook-3"), &[]);
+    terminal.run(&format!(
+        "{MEMBER} delete configmap/precious crd/clusterissuers.db.example.com"
+    ));
+
+    terminal.run("kubectl create configmap user --dry-run=client -o yaml | tombolo apply -f - --subscription user --to-all --depends-on db");
+    terminal.until("tombolo status user", &["No problems"]);
+    terminal
+        .run(&apply(false, "db").replace("--to-all", "--to clusters.clusternet.io/cluster-name!=member-2"));
+    terminal.until(
+        "tombolo status db",
+        &["no longer selected, but still running", "(member-2)"],
+    );
+    terminal.run("kubectl delete subscription user && tombolo delete --subscription db");
 }
 
 fn a_restart_writes_nothing(terminal: &mut Terminal) {

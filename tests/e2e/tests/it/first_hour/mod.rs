@@ -3,6 +3,7 @@
 
 mod addons;
 mod examples;
+mod gitops;
 mod guide;
 mod platforms;
 mod readme;

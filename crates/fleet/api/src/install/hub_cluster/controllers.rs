@@ -138,8 +138,18 @@ fn deployer() -> Registration {
         rule(&[TOMBOLO], &["overrides"], READ),
         // Those that Overrides take values from.
         rule(&[""], &["configmaps"], READ),
-        rule(&[TOMBOLO], &["rollouts"], &["get", "list", "watch", "patch"]),
-        rule(&[TOMBOLO], &["rollouts/status"], &["patch"]),
+        rule(
+            &[TOMBOLO],
+            &["rollouts", "sources"],
+            &["get", "list", "watch", "patch"],
+        ),
+        rule(&[TOMBOLO], &["rollouts/status", "sources/status"], &["patch"]),
+        named_rule(
+            &[""],
+            &["serviceaccounts"],
+            &[crate::sources::ACCOUNT],
+            &["impersonate"],
+        ),
     ];
     let managed: Vec<&str> = watches.iter().map(|it| &*it.plural).collect();
     rules.extend(manage(APPS, &managed));

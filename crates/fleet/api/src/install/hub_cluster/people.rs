@@ -24,7 +24,7 @@ pub(super) fn roles() -> Vec<Value> {
         "tombolo:aggregate-to-view",
         vec![
             rule(&[APPS], &["subscriptions"], READ),
-            rule(&[TOMBOLO], &["rollouts"], READ),
+            rule(&[TOMBOLO], &["rollouts", "sources"], READ),
         ],
     );
     // Kubernetes aggregates `view` into `edit`, and that into `admin`.
@@ -74,7 +74,7 @@ fn read_applications() -> Vec<Value> {
     let kinds = kinds.iter().flat_map(|it| &it.resources).map(String::as_str);
     vec![
         rule(&[APPS], &["subscriptions", "feedinventories", "helmcharts"], READ),
-        rule(&[TOMBOLO], &["rollouts"], READ),
+        rule(&[TOMBOLO], &["rollouts", "sources"], READ),
         rule(
             &[SHADOW],
             &Vec::from_iter(kinds.filter(|it| *it != "secrets")),
@@ -88,7 +88,7 @@ fn read_applications() -> Vec<Value> {
 fn team_member() -> Vec<Value> {
     let write = vec![
         rule(&[APPS], &["subscriptions", "helmcharts"], WRITE),
-        rule(&[TOMBOLO], &["rollouts", "overrides"], WRITE),
+        rule(&[TOMBOLO], &["rollouts", "overrides", "sources"], WRITE),
         rule(&[SHADOW], &["*"], WRITE),
         // The history for `rollout undo`, and the pull secrets and values of charts.
         rule(&[""], &["secrets", "configmaps"], WRITE),

@@ -47,7 +47,7 @@ impl Pass<'_> {
         self.mark(&stored, markers::origin(&self.release, &stored), None)
             .await?;
         // A failed upgrade leaves the claims guarded.
-        self.unguard_claims(&stored).await?;
+        self.unguard_data(&stored).await?;
         let mut result = config.deployer.remove_release(&self.release, target).await;
         if result == RemovalResult::Uninstall
             && let Err(error @ crate::Error::NoBinary(_)) = config.helm.check().await

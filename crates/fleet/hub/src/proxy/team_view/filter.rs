@@ -21,7 +21,14 @@ use rest::RequestInfo;
 use serde_json::{Value, json};
 
 /// The resources that are stored in a Team's own namespaces.
-static IN_NAMESPACES: [ApiResource; 5] = [OVERRIDES, SUBSCRIPTIONS, ROLLOUTS, HELM_CHARTS, FEED_INVENTORIES];
+static IN_NAMESPACES: [ApiResource; 6] = [
+    OVERRIDES,
+    api::sources::SOURCES,
+    SUBSCRIPTIONS,
+    ROLLOUTS,
+    HELM_CHARTS,
+    FEED_INVENTORIES,
+];
 static WITH_SECRETS: [ApiResource; 6] = [
     OVERRIDES,
     MANIFESTS,

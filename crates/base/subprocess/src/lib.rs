@@ -1,4 +1,5 @@
-//! One Helm process: a clean environment, a private folder, secrets in memory files, and limits on time and memory.
+//! Runs another program with a clean environment, a private folder, secrets in memory files, and resource limits. The
+//! entry type is [`Workspace`].
 
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
@@ -9,18 +10,18 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
-use kubeio::CancellationToken;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// The interval between checks of a process. Go evades `RLIMIT_DATA`, so its memory is polled.
 const POLL: Duration = Duration::from_millis(10);
-/// How long Helm has after SIGTERM to record that its operation failed.
+/// How long a process has after SIGTERM to record that its operation failed.
 const GRACE: Duration = Duration::from_secs(3);
-/// How much of each output stream is read.
+/// How much of each output stream is read, unless [`Limits::size`] is set.
 const OUTPUT_LIMIT: u64 = 1 << 20;
-/// The environment variables that Helm inherits.
+/// The environment variables that a process inherits.
 const INHERITED: [&str; 9] = [
     "PATH",
     "SSL_CERT_FILE",
@@ -33,39 +34,42 @@ const INHERITED: [&str; 9] = [
     "no_proxy",
 ];
 
-/// An error from running Helm.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+/// Why a process did not succeed. The text follows the program's name.
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// There is no usable Helm binary.
-    #[error(
-        "{0}; install Helm 4, or 3.16 or later (https://helm.sh/docs/intro/install/), on the PATH of the \
-         agent and of the controllers, or set --helm-binary"
-    )]
-    NoBinary(String),
-    /// Helm failed with this message, or exceeded a limit. Do not log the text, which may quote values.
-    #[error("{0}")]
-    Failed(String),
-    /// It was stopped because this process is shutting down or is no longer the deployer.
-    #[error("interrupted")]
+    #[error("cannot be started: {0}")]
+    Spawn(io::Error),
+    #[error("failed with {status}")]
+    Exit {
+        status: ExitStatus,
+        stdout: String,
+        stderr: String,
+    },
+    #[error("did not finish within {} s", .0.as_secs())]
+    Time(Duration),
+    #[error("was killed because it used more than {} MiB of memory", .0 >> 20)]
+    Memory(u64),
+    #[error("was stopped because it wrote more than {} MiB", .0 >> 20)]
+    Size(u64),
+    #[error("was interrupted")]
     Interrupted,
-}
-
-impl From<io::Error> for Error {
-    fn from(error: io::Error) -> Self {
-        Self::Failed(format!("cannot run Helm: {error}"))
-    }
+    #[error("cannot be run: {0}")]
+    Io(#[from] io::Error),
 }
 
 /// The resource limits of a process.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
-    pub(crate) time: Duration,
+pub struct Limits {
+    pub time: Duration,
     /// Bytes of anonymous memory; enforced on Linux.
-    pub(crate) memory: u64,
+    pub memory: u64,
+    /// Bytes of output and of files in the workspace.
+    pub size: Option<u64>,
 }
 
-/// The home and working directory of some Helm processes, and their secrets. Dropping it removes everything.
-pub(crate) struct Workspace {
+/// The home and working directory of some processes, and their secrets. Dropping it removes everything.
+#[derive(Debug)]
+pub struct Workspace {
     folder: TempDir,
     /// The memory files, which last while they are open.
     files: Vec<File>,
@@ -73,13 +77,17 @@ pub(crate) struct Workspace {
 }
 
 impl Workspace {
-    pub(crate) fn new() -> Result<Self, Error> {
+    /// Creates a folder that is named after `purpose`.
+    ///
+    /// # Errors
+    /// If the temporary directory is not writable.
+    pub fn new(purpose: &str) -> io::Result<Self> {
         let folder = tempfile::Builder::new()
-            .prefix("tombolo-helm-")
+            .prefix(&format!("tombolo-{purpose}-"))
             .permissions(Permissions::from_mode(0o700))
             .tempdir();
         let folder = folder
-            .map_err(|error| Error::Failed(format!("Helm needs a writable /tmp or TMPDIR: {error}")))?;
+            .map_err(|error| io::Error::other(format!("it needs a writable /tmp or TMPDIR: {error}")))?;
         Ok(Self {
             folder,
             files: Vec::new(),
@@ -87,16 +95,21 @@ impl Workspace {
         })
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Returns the path of an in-memory file, which a crash cannot leave behind. Helm opens our descriptor through
+    /// Returns the path of an in-memory file, which a crash cannot leave behind. The process opens our descriptor through
     /// `/proc`.
+    ///
+    /// # Errors
+    /// If the file cannot be created.
     #[cfg(target_os = "linux")]
-    pub(crate) fn secret_file(&mut self, content: &[u8]) -> io::Result<String> {
+    pub fn secret_file(&mut self, content: &[u8]) -> io::Result<String> {
         use std::os::fd::AsRawFd as _;
         let file = anonymous_file(content)?;
+        // ssh refuses a key that others may read.
+        file.set_permissions(Permissions::from_mode(0o600))?;
         let path = format!(
             "/proc/{}/fd/{}",
             std::fs::read_link("/proc/self")?.display(),
@@ -107,8 +120,11 @@ impl Workspace {
     }
 
     /// Returns the path of a file that only this user can read, and that is deleted with the workspace.
+    ///
+    /// # Errors
+    /// If the file cannot be created.
     #[cfg(not(target_os = "linux"))]
-    pub(crate) fn secret_file(&mut self, content: &[u8]) -> io::Result<String> {
+    pub fn secret_file(&mut self, content: &[u8]) -> io::Result<String> {
         let (mut file, path) = tempfile::NamedTempFile::new_in(self.path())?.keep()?;
         file.write_all(content)?;
         self.files.push(file);
@@ -116,14 +132,25 @@ impl Workspace {
     }
 
     /// Sets a variable to the path of a [secret file](Self::secret_file).
-    pub(crate) fn set_file(&mut self, variable: &'static str, content: &[u8]) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// If the file cannot be created.
+    pub fn set_file(&mut self, variable: &'static str, content: &[u8]) -> io::Result<()> {
         let path = self.secret_file(content)?;
         self.variables.push((variable, path));
         Ok(())
     }
 
+    /// Sets an environment variable, which must hold no secret.
+    pub fn set(&mut self, variable: &'static str, value: &str) {
+        self.variables.push((variable, value.to_owned()));
+    }
+
     /// Runs a process to its end and returns its standard output. Dropping the future kills it.
-    pub(crate) async fn run(
+    ///
+    /// # Errors
+    /// Unless it exits with 0 within the limits.
+    pub async fn run(
         &self,
         program: &Path,
         arguments: &[impl AsRef<OsStr>],
@@ -144,25 +171,34 @@ impl Workspace {
             .env("GOMEMLIMIT", (limits.memory / 4 * 3).to_string())
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(self.path())
-            // Ctrl-C in a terminal then reaches only this process, which stops Helm gracefully.
+            // Ctrl-C in a terminal then reaches only this process, which stops the child gracefully.
             .process_group(0)
             .stdin(anonymous_file(input)?)
             .stdout(stdout.try_clone()?)
             .stderr(stderr.try_clone()?)
             .spawn();
-        let mut process =
-            Process(spawned.map_err(|error| Error::NoBinary(format!("cannot run {program:?}: {error}")))?);
-        let status = process.supervise(limits, stop).await?;
-        let (stdout, stderr) = (read(stdout)?, read(stderr)?);
+        let mut process = Process(spawned.map_err(Error::Spawn)?);
+        let written = || {
+            [&stdout, &stderr]
+                .iter()
+                .flat_map(|it| it.metadata())
+                .map(|it| it.len())
+                .sum::<u64>()
+                + size(self.path())
+        };
+        let status = process.supervise(limits, stop, written).await?;
+        let (stdout, stderr) = (
+            read(stdout, limits.size.unwrap_or(OUTPUT_LIMIT))?,
+            read(stderr, OUTPUT_LIMIT)?,
+        );
         if status.success() {
             return Ok(stdout);
         }
-        let error = charts::output::error(&stdout, &stderr);
-        Err(Error::Failed(if error.is_empty() {
-            format!("Helm failed with {status}")
-        } else {
-            error
-        }))
+        Err(Error::Exit {
+            status,
+            stdout,
+            stderr,
+        })
     }
 }
 
@@ -170,30 +206,34 @@ impl Workspace {
 struct Process(Child);
 
 impl Process {
-    async fn supervise(&mut self, limits: Limits, stop: &CancellationToken) -> Result<ExitStatus, Error> {
+    async fn supervise(
+        &mut self,
+        limits: Limits,
+        stop: &CancellationToken,
+        written: impl Fn() -> u64,
+    ) -> Result<ExitStatus, Error> {
         let started = Instant::now();
         let mut terminated: Option<(Instant, Error)> = None;
         loop {
-            match (self.0.try_wait()?, &terminated) {
-                (Some(status), None) => return Ok(status),
-                (Some(_), Some((_, error))) => return Err(error.clone()),
-                (None, Some((since, error))) if since.elapsed() > GRACE => return Err(error.clone()),
-                (None, _) => {}
+            let status = self.0.try_wait()?;
+            if let Some((_, error)) = terminated.take_if(|it| status.is_some() || it.0.elapsed() > GRACE) {
+                return Err(error);
+            }
+            if let Some(limit) = limits.size.filter(|limit| written() > *limit) {
+                return Err(Error::Size(limit));
+            }
+            if let Some(status) = status {
+                return Ok(status);
             }
             if self.anonymous_memory().is_some_and(|bytes| bytes > limits.memory) {
-                let limit = limits.memory >> 20;
-                return Err(Error::Failed(format!(
-                    "Helm was killed because it used more than {limit} MiB of memory (--helm-memory-limit)"
-                )));
+                return Err(Error::Memory(limits.memory));
             }
             if terminated.is_none() && (stop.is_cancelled() || started.elapsed() > limits.time) {
-                kill_process(Pid::from_child(&self.0), Signal::TERM).map_err(io::Error::from)?;
-                let timed_out =
-                    || Error::Failed(format!("Helm did not finish within {} s", limits.time.as_secs()));
+                kill_process_group(Pid::from_child(&self.0), Signal::TERM).map_err(io::Error::from)?;
                 let error = if stop.is_cancelled() {
                     Error::Interrupted
                 } else {
-                    timed_out()
+                    Error::Time(limits.time)
                 };
                 terminated = Some((Instant::now(), error));
             }
@@ -216,8 +256,10 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both do nothing to a process that has been waited for.
-        let _killed = self.0.kill();
+        // The ID of a process that has been waited for may belong to another one.
+        if matches!(self.0.try_wait(), Ok(None)) {
+            let _killed = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
+        }
         let _reaped = self.0.wait();
     }
 }
@@ -225,7 +267,10 @@ impl Drop for Process {
 /// Returns an unlinked file with this content, rewound to the start.
 fn anonymous_file(content: &[u8]) -> io::Result<File> {
     #[cfg(target_os = "linux")]
-    let mut file = File::from(rustix::fs::memfd_create("helm", rustix::fs::MemfdFlags::CLOEXEC)?);
+    let mut file = File::from(rustix::fs::memfd_create(
+        "tombolo",
+        rustix::fs::MemfdFlags::CLOEXEC,
+    )?);
     #[cfg(not(target_os = "linux"))]
     let mut file = tempfile::tempfile()?;
     file.write_all(content)?;
@@ -233,10 +278,25 @@ fn anonymous_file(content: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-fn read(mut file: File) -> io::Result<String> {
+fn size(folder: &Path) -> u64 {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    entries
+        .flat_map(|entry| {
+            entry.metadata().map(|it| {
+                if it.is_dir() {
+                    size(&entry.path())
+                } else {
+                    it.len()
+                }
+            })
+        })
+        .sum()
+}
+
+fn read(mut file: File, limit: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.rewind()?;
-    file.take(OUTPUT_LIMIT).read_to_end(&mut bytes)?;
+    file.take(limit).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -247,6 +307,7 @@ mod tests {
     const GENEROUS: Limits = Limits {
         time: Duration::from_secs(120),
         memory: 1 << 30,
+        size: Some(1 << 20),
     };
 
     async fn shell(workspace: &Workspace, script: &str, limits: Limits) -> Result<String, Error> {
@@ -258,14 +319,11 @@ mod tests {
 
     #[tokio::test]
     async fn isolates_the_process_and_cleans_up() {
-        let mut workspace = Workspace::new().unwrap();
+        let mut workspace = Workspace::new("test").unwrap();
         workspace.set_file("KUBECONFIG", b"token ").unwrap();
         // cargo gives its tests this variable.
         let script = "cat \"$KUBECONFIG\" - && touch ~/cache && printf %s \"$CARGO_MANIFEST_DIR\"";
-        assert_eq!(
-            shell(&workspace, script, GENEROUS).await,
-            Ok("token values".to_owned())
-        );
+        assert_eq!(shell(&workspace, script, GENEROUS).await.unwrap(), "token values");
         let folder = workspace.path().to_owned();
         assert!(folder.join("cache").exists());
         assert_eq!(folder.metadata().unwrap().permissions().mode() & 0o777, 0o700);
@@ -275,7 +333,7 @@ mod tests {
 
     #[tokio::test]
     async fn failures_and_limits_are_reported() {
-        let workspace = Workspace::new().unwrap();
+        let workspace = Workspace::new("test").unwrap();
         let no_time = Limits {
             time: Duration::ZERO,
             ..GENEROUS
@@ -285,22 +343,31 @@ mod tests {
             ..GENEROUS
         };
         let mut table = vec![
-            ("echo 'Error: no' >&2; exit 1", GENEROUS, "no"),
-            ("kill -KILL $$", GENEROUS, "Helm failed with signal: 9"),
-            ("exec sleep 600", no_time, "Helm did not finish within 0 s"),
+            (
+                "echo 'Error: no' >&2; exit 1",
+                GENEROUS,
+                "failed with exit status: 1",
+            ),
+            (
+                "exec yes",
+                GENEROUS,
+                "was stopped because it wrote more than 1 MiB",
+            ),
+            ("kill -KILL $$", GENEROUS, "failed with signal: 9"),
+            ("exec sleep 600", no_time, "did not finish within 0 s"),
         ];
         if cfg!(target_os = "linux") {
             let script = "x=$(head -c 20000000 /dev/zero | tr '\\0' x); while :; do :; done";
-            table.push((script, tight, "Helm was killed because it used more than 8 MiB"));
+            table.push((script, tight, "was killed because it used more than 8 MiB"));
         }
         for (script, limits, expected) in table {
             let error = shell(&workspace, script, limits).await.unwrap_err().to_string();
             assert!(error.starts_with(expected), "{script}: {error}");
         }
-        let missing = workspace.path().join("helm");
+        let missing = workspace.path().join("missing");
         let error = workspace
             .run(&missing, &["version"], b"", GENEROUS, &CancellationToken::new())
             .await;
-        assert!(matches!(error, Err(Error::NoBinary(_))), "{error:?}");
+        assert!(matches!(error, Err(Error::Spawn(_))), "{error:?}");
     }
 }

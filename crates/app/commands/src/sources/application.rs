@@ -1,0 +1,269 @@
+//! Writes the application of a Source, as `apply --subscription` and `delete --subscription` do.
+
+use std::collections::BTreeSet;
+use std::io::{Write, sink};
+
+use api::annotations::HEALTH_CHECKS;
+use api::entry::Digest;
+use api::feed::Feed;
+use api::sources::{COMMIT, MANAGED, SOURCES};
+use kubeio::FieldValidation;
+use machinery::json::strings;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::applied::{self, contains_feed};
+use crate::desired::resolve;
+use crate::scope::Scope;
+use crate::{
+    ApplyOptions, ClusterSelector, Confirm, DeleteFlags, DryRunMode, Error, Format, Hub, Intent, Namespaces,
+    PlanOptions, Prune, Selection, Source, SubscriptionArgs, SubscriptionName, Tracking, WriteOptions,
+    history, hold,
+};
+
+/// A Source's Subscription, with its templates, Overrides and Rollout.
+#[derive(Debug)]
+pub struct Application<'a> {
+    hub: Hub,
+    source: &'a Value,
+    name: SubscriptionName,
+}
+
+impl<'a> Application<'a> {
+    pub fn new(hub: &Hub, source: &'a Value) -> Self {
+        let (mut hub, namespace) = (
+            hub.clone().with_validation(FieldValidation::Strict),
+            meta::namespace(source),
+        );
+        hub.scope = Scope::new(
+            Namespaces::FromContext,
+            source["spec"]["defaultNamespace"]
+                .as_str()
+                .unwrap_or(namespace)
+                .to_owned(),
+        );
+        let name = SubscriptionName {
+            namespace: namespace.to_owned(),
+            name: meta::name(source).to_owned(),
+            is_bare: false,
+        };
+        Self { hub, source, name }
+    }
+
+    fn subscription_args(&self, commit: Option<&str>) -> SubscriptionArgs {
+        let spec = &self.source["spec"];
+        let owner = json!({
+            "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "name": self.name.name,
+            "uid": meta::uid(self.source), "controller": true,
+        });
+        let rules = spec.get("healthCheckExprs").map(Value::to_string);
+        let mut metadata =
+            json!({"ownerReferences": [owner], "annotations": {MANAGED: "true", HEALTH_CHECKS: rules}});
+        if let Some(commit) = commit {
+            metadata["annotations"][COMMIT] = json!(commit);
+        }
+        SubscriptionArgs {
+            name: self.name.clone(),
+            to: Some(ClusterSelector(spec["clusterSelector"].clone())),
+            depends_on: Some(strings(&spec["dependsOn"]).map(str::to_owned).collect()),
+            source_metadata: Some(metadata),
+        }
+    }
+
+    /// Gets the Subscription, which must be the Source's to change.
+    async fn subscription(&self) -> Result<Option<Value>, Error> {
+        let SubscriptionName { namespace, name, .. } = &self.name;
+        match applied::read(&self.hub, &self.name.object_ref()).await? {
+            Some(it) if meta::is_deleting(&it) => Err(Error::Failed(format!(
+                "Subscription {namespace}/{name} is being deleted"
+            ))),
+            Some(it) if meta::annotation(&it, MANAGED) != Some("true") => Err(Error::Failed(format!(
+                "Subscription {namespace}/{name} is not managed by this Source; to replace its feeds with the \
+                 repository's, run `tombolo annotate subscription {name} -n {namespace} {MANAGED}=true`"
+            ))),
+            found => Ok(found),
+        }
+    }
+
+    /// Refuses the hub's own kinds, except those of this application, and objects that occur twice.
+    async fn admit(&self, mut objects: Vec<Value>) -> Result<([Source; 1], Vec<Feed>), Error> {
+        self.subscription().await?;
+        for object in objects
+            .iter_mut()
+            .filter(|it| meta::gvk(it).group == SOURCES.group)
+        {
+            // A kustomization's `namespace` is meant for the members.
+            meta::set_text(object, "namespace", &self.name.namespace);
+        }
+        let mut seen = BTreeSet::new();
+        for desired in resolve(&self.hub.discover().await?, &self.hub.scope, objects.clone())
+            .into_iter()
+            .flatten()
+        {
+            let (feed, target) = (
+                Feed::from_object(&desired.object),
+                &desired.object["spec"]["subscription"],
+            );
+            let is_setting = api::overrides::is_override(&desired.object) || applied::is_rollout(&feed);
+            let problem = if is_setting && *target != self.name.name {
+                format!(
+                    "spec.subscription is {target}, and must be the Source's name {:?}",
+                    self.name.name
+                )
+            } else if !is_setting && !applied::is_template(&desired.resource) {
+                "a Source delivers only templates, HelmCharts, Overrides and a Rollout".to_owned()
+            } else if desired.object["sops"].is_object() {
+                "it is encrypted with SOPS, which a Source does not decrypt".to_owned()
+            } else if !seen.insert(feed.clone()) {
+                "it is defined more than once".to_owned()
+            } else {
+                continue;
+            };
+            return Err(Error::Failed(format!("{feed}: {problem}")));
+        }
+        Ok(([Source::Objects(objects)], Vec::from_iter(seen)))
+    }
+
+    async fn write(&self, files: &[Source], commit: Option<&str>, dry_run: DryRunMode) -> Result<(), Error> {
+        let options = ApplyOptions {
+            tracking: Tracking::Annotation,
+            subscribe: Some(self.subscription_args(commit)),
+            prune: Prune::Yes,
+            confirm: Confirm::Skip,
+            write: WriteOptions {
+                dry_run,
+                output: None,
+            },
+        };
+        crate::apply(&self.hub, files, &options, &mut sink()).await
+    }
+
+    /// Applies a revision, whole or not at all.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] for every object that is refused.
+    pub async fn apply(&self, objects: Vec<Value>, commit: &str) -> Result<(), Error> {
+        let (files, kept) = self.admit(objects).await?;
+        let is_dropped_rollout = |feed: &Feed| applied::is_rollout(feed) && !contains_feed(&kept, feed);
+        self.prune(is_dropped_rollout, DryRunMode::Server).await?;
+        self.write(&files, Some(commit), DryRunMode::No).await?;
+        self.prune(is_dropped_rollout, DryRunMode::No).await
+    }
+
+    /// Prints what [`Self::apply`] would change in the clusters.
+    ///
+    /// # Errors
+    /// As for [`crate::plan()`].
+    pub async fn plan(
+        &self,
+        objects: Vec<Value>,
+        mut options: PlanOptions,
+        format: &Format,
+        out: &mut (dyn Write + Send),
+    ) -> Result<(), Error> {
+        let (files, _) = self.admit(objects).await?;
+        self.write(&files, None, DryRunMode::Server).await?;
+        let mut subscribe = self.subscription_args(None);
+        subscribe.to = options.subscribe.and_then(|it| it.to).or(subscribe.to);
+        options.subscribe = Some(subscribe);
+        crate::plan(&self.hub, &files, Intent::Apply, &options, format, out).await
+    }
+
+    /// Gives the Subscription the Source's selector, dependencies and health rules. Returns a digest of what it delivers,
+    /// or `None` if a revision must be applied: it does not exist, or an apply was interrupted.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the hub cannot be read or written.
+    pub async fn configure(&self) -> Result<Option<String>, Error> {
+        let is_whole = |it: &Value| api::change_set::held_by(it).is_none_or(|it| !it.starts_with("apply"));
+        let Some(live) = self.subscription().await?.filter(is_whole) else {
+            return Ok(None);
+        };
+        let content = history::read_content(&self.hub, &self.hub.discover().await?, &live).await?;
+        let feeds = api::apps::feeds(&live).to_vec();
+        self.subscription_args(None)
+            .write_over(&self.hub, Some(live), &feeds, DryRunMode::No)
+            .await?;
+        Ok(Some(
+            Digest::from_bytes(content.to_string().as_bytes()).to_string(),
+        ))
+    }
+
+    /// Deletes the templates of earlier revisions that no Subscription delivers.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the hub cannot be read or written.
+    pub async fn prune_templates(&self) -> Result<(), Error> {
+        self.prune(
+            |it| !applied::is_rollout(it) && !applied::is_override(it),
+            DryRunMode::No,
+        )
+        .await
+    }
+
+    async fn prune(&self, is_dropped: impl Fn(&Feed) -> bool, dry_run: DryRunMode) -> Result<(), Error> {
+        let (hub, live) = (&self.hub, self.subscription().await?.unwrap_or_default());
+        let (mut dropped, feeds) = (applied::objects_of(&live), Feed::all_from_spec(&live));
+        dropped.retain(|it| is_dropped(it) && !contains_feed(&feeds, it));
+        if dropped.is_empty() {
+            return Ok(());
+        }
+        let (all, discovery) = (applied::subscriptions(hub, None).await?, hub.discover().await?);
+        let unused = Vec::from_iter(
+            dropped
+                .iter()
+                .filter(|it| applied::find_user(all.iter(), it).is_none())
+                .filter_map(|it| Some((applied::locate(&discovery, it).ok()?, Value::Null))),
+        );
+        hold::prune(hub, &unused, dry_run).await?;
+        if dry_run == DryRunMode::No {
+            hold::record_applied(hub, &live, &[], &dropped).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the application, unless the Source does not own it. Returns whether nothing of the Source's remains.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the hub refuses a deletion.
+    pub async fn delete(&self) -> Result<bool, Error> {
+        let live = applied::read(&self.hub, &self.name.object_ref()).await?;
+        let is_owned = live
+            .as_ref()
+            .and_then(meta::controller)
+            .is_some_and(|it| it.uid == meta::uid(self.source));
+        if is_owned {
+            let flags = DeleteFlags {
+                ignore_not_found: true,
+                subscription: Some(self.name.clone()),
+                ..DeleteFlags::default()
+            };
+            crate::delete(&self.hub, &[], &Selection::default(), &flags, &mut sink()).await?;
+        }
+        Ok(!is_owned)
+    }
+}
+
+/// Refuses to change an object that another Subscription uses, which would get a commit that is not its own.
+pub(crate) fn check_exclusive(
+    own: &SubscriptionName,
+    live: Option<&Value>,
+    all: &[Value],
+) -> Result<(), Error> {
+    let Some(live) = live.filter(|it| meta::kind(it) != "Namespace") else {
+        return Ok(());
+    };
+    let (feed, target) = (Feed::from_object(live), &live["spec"]["subscription"]);
+    let others = all
+        .iter()
+        .filter(|it| meta::namespaced_name(it) != own.to_string());
+    let user = if meta::gvk(live).group == SOURCES.group {
+        target.as_str().filter(|it| *it != own.name).map(str::to_owned)
+    } else {
+        applied::find_user(others, &feed).map(meta::namespaced_name)
+    };
+    user.map_or(Ok(()), |user| Err(Error::Failed(format!(
+        "{feed} is used by Subscription {user} with other content, and the hub stores it once; give it another \
+         name or namespace, or use one Source with Overrides"
+    ))))
+}

@@ -1,0 +1,252 @@
+//! The watches and the queue of the controller.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use api::feed::Feed;
+use api::kstatus::Health;
+use api::overrides::OVERRIDES;
+use api::sources::{self, FETCH, SOURCES};
+use api::teams::{self, Owner, Tenancy};
+use api::{apps, kubernetes, labels, rollouts};
+use clock::MutexExt as _;
+use commands::Hub;
+use futures::FutureExt as _;
+use kubeio::controller::{Context, Controller, Index};
+use kubeio::{Cache, CacheOptions, Change, ObjectKey, Outcome, Queue, QueueOptions};
+use machinery::{ApiResource, conditions, meta};
+use runtime::Chain;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::reconcile::{SharedRepository, State};
+use crate::repository::RemoteKey;
+
+/// A repository occupies at most one worker while its server is slow.
+const WORKERS: usize = 32;
+const CONCURRENT_RENDERS: usize = 4;
+/// Edits of an application count as one change until they pause for this long.
+const QUIET: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Job {
+    Source(ObjectKey),
+    /// A Subscription whose content was edited.
+    Edited(ObjectKey),
+}
+
+pub(crate) struct Reconciler {
+    pub(crate) context: Context,
+    pub(crate) allow_local: bool,
+    pub(crate) queue: Queue<Job>,
+    pub(crate) sources: Cache,
+    pub(crate) subscriptions: Cache,
+    pub(crate) rollouts: Cache,
+    teams: Cache,
+    team_namespaces: Cache,
+    /// Manifests, HelmCharts and Overrides.
+    contents: [Cache; 3],
+    /// Subscriptions by the kind and name of their feeds.
+    users: Index<String>,
+    pub(crate) states: Mutex<BTreeMap<ObjectKey, State>>,
+    pub(crate) repositories: Mutex<BTreeMap<RemoteKey, Weak<SharedRepository>>>,
+    /// When each Source last asked for a new listing.
+    pub(crate) requests: Mutex<BTreeMap<ObjectKey, Instant>>,
+    /// The Sources whose application has not changed since it was compared with their revision.
+    pub(crate) verified: Mutex<BTreeSet<ObjectKey>>,
+    pub(crate) renders: Semaphore,
+    /// Held while writing an application, so that two Sources cannot both claim a template.
+    pub(crate) writing: tokio::sync::Mutex<()>,
+    last_edits: Mutex<BTreeMap<ObjectKey, Instant>>,
+    /// The scope labels of the Subscriptions that were written through their kubeconfig.
+    written_scopes: Mutex<BTreeSet<String>>,
+}
+
+fn differs<'a, T: PartialEq>(change: &'a Change, view: impl Fn(&'a Value) -> T) -> bool {
+    change.old.as_deref().map(&view) != change.new.as_deref().map(&view)
+}
+
+fn is_edit(change: &Change) -> bool {
+    differs(change, |it| (meta::uid(it), meta::generation(it)))
+}
+
+fn changes_health(change: &Change) -> bool {
+    differs(change, |it| {
+        (Health::of(it), conditions::condition(it, api::reasons::READY))
+    })
+}
+
+impl Reconciler {
+    pub(crate) fn new(
+        context: &Context,
+        informer: &dyn Fn(&ApiResource) -> Cache,
+        allow_local: bool,
+    ) -> Self {
+        let subscriptions = informer(&apps::SUBSCRIPTIONS);
+        Self {
+            context: context.clone(),
+            allow_local,
+            queue: context.queue(
+                "source",
+                QueueOptions {
+                    base: Duration::from_millis(100),
+                    max: Duration::from_secs(300),
+                },
+            ),
+            sources: context.informer(SOURCES, CacheOptions::default()),
+            users: Index::new(&subscriptions, |it| {
+                Feed::all_from_spec(it).iter().map(Feed::to_string).collect()
+            }),
+            subscriptions,
+            rollouts: informer(&rollouts::ROLLOUTS),
+            teams: informer(&teams::TEAMS),
+            team_namespaces: context.informer(kubernetes::NAMESPACES, CacheOptions::labels(teams::LABEL)),
+            contents: [&apps::MANIFESTS, &apps::HELM_CHARTS, &OVERRIDES].map(informer),
+            states: Mutex::default(),
+            repositories: Mutex::default(),
+            requests: Mutex::default(),
+            verified: Mutex::default(),
+            renders: Semaphore::new(CONCURRENT_RENDERS),
+            writing: tokio::sync::Mutex::default(),
+            last_edits: Mutex::default(),
+            written_scopes: Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn run(self) {
+        let mut controller = Controller::for_queue(&self.queue, WORKERS)
+            .on_change(&self.sources, |it| self.on_source(it))
+            .on_change(&self.subscriptions, |it| self.on_subscription(it))
+            .on_change(&self.rollouts, |it| {
+                if changes_health(it) {
+                    self.report(ObjectKey::new(
+                        &*it.key.namespace,
+                        rollouts::subscription(it.object()),
+                    ));
+                }
+            });
+        for informer in &self.contents {
+            controller = controller.on_change(informer, |it| self.on_content(it));
+        }
+        let reconcile = |job| match job {
+            Job::Source(key) => self.reconcile(key).boxed(),
+            Job::Edited(key) => self.after_edits(key).boxed(),
+        };
+        controller.serve(self.context.stop(), reconcile).await;
+    }
+
+    fn on_source(&self, change: &Change) {
+        let is_request = is_edit(change)
+            || differs(change, |it| {
+                [FETCH, sources::FORCE].map(|key| meta::annotation(it, key))
+            });
+        if is_request {
+            self.requests.locked().insert(change.key.clone(), Instant::now());
+            self.verified.locked().remove(&change.key);
+        }
+        if is_request || meta::is_deleting(change.object()) {
+            self.queue.add(Job::Source(change.key.clone()));
+        }
+    }
+
+    fn on_subscription(&self, change: &Change) {
+        self.users.catch_up();
+        if is_edit(change) || differs(change, |it| &it["metadata"]["annotations"]) {
+            self.edited(change.key.clone());
+        }
+        if changes_health(change) {
+            self.report(change.key.clone());
+        }
+    }
+
+    fn on_content(&self, change: &Change) {
+        let object = change.object();
+        let scopes = meta::labels(object)
+            .into_iter()
+            .flatten()
+            .filter(|it| it.0.starts_with(labels::SCOPE_PREFIX) && it.1 == labels::SCOPE_WRITTEN);
+        self.written_scopes.locked().extend(scopes.map(|it| it.0.clone()));
+        if !is_edit(change) {
+            return;
+        }
+        if api::overrides::is_override(object) {
+            self.edited(ObjectKey::new(
+                &*change.key.namespace,
+                api::overrides::subscription(object),
+            ));
+        } else if let Some(feed) = Feed::from_template(object) {
+            self.users
+                .keys(&[feed.to_string()])
+                .into_iter()
+                .for_each(|it| self.edited(it));
+        }
+    }
+
+    /// Updates the status of a Source, if there is one of this name, with a delay that batches its clusters' reports.
+    fn report(&self, key: ObjectKey) {
+        if self.sources.get_key(&key).is_some() {
+            self.queue.add_after(Job::Source(key), Duration::from_secs(1));
+        }
+    }
+
+    fn edited(&self, key: ObjectKey) {
+        if self
+            .last_edits
+            .locked()
+            .insert(key.clone(), Instant::now())
+            .is_none()
+        {
+            self.queue.add_after(Job::Edited(key), QUIET);
+        }
+    }
+
+    /// Has a Source compare its application again, or records a revision of what was written through a kubeconfig.
+    async fn after_edits(&self, key: ObjectKey) -> Outcome {
+        if let Some(remaining) = self
+            .last_edits
+            .locked()
+            .get(&key)
+            .and_then(|it| QUIET.checked_sub(it.elapsed()))
+        {
+            return Outcome::After(remaining);
+        }
+        self.last_edits.locked().remove(&key);
+        if self.sources.get_key(&key).is_some() {
+            self.verified.locked().remove(&key);
+            self.queue.add(Job::Source(key));
+            return Outcome::Done;
+        }
+        let has_history = |it: Arc<Value>| {
+            !apps::feeds(&it).is_empty()
+                && self
+                    .written_scopes
+                    .locked()
+                    .contains(&labels::scope(&meta::namespaced_name(&it)))
+        };
+        if self.subscriptions.get_key(&key).is_some_and(has_history)
+            && let Ok(hub) = self.hub(&key.namespace)
+            && let Err(error) = commands::record_revision(&hub, &key.namespace, &key.name, None).await
+        {
+            tracing::warn!(?key, error = %Chain(&error), "cannot record a revision of a Subscription, retrying");
+            return Outcome::Retry;
+        }
+        Outcome::Done
+    }
+
+    pub(crate) fn is_team_namespace(&self, namespace: &str) -> bool {
+        self.team_namespaces.get(None, namespace).is_some()
+    }
+
+    /// Connects with the permissions of a namespace's owner, or returns why it is frozen.
+    pub(crate) fn hub(&self, namespace: &str) -> Result<Hub, String> {
+        match Tenancy::new(&self.teams.list(), &self.team_namespaces.list()).owner(namespace) {
+            Owner::Frozen(reason) => Err(reason),
+            owner @ (Owner::Admin | Owner::Team(_)) => {
+                let user = sources::account_user(owner.team().map(|it| &**it));
+                Ok(Hub::from_client(self.context.client().impersonating(&user, &[])))
+            }
+        }
+    }
+}

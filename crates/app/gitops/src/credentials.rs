@@ -1,0 +1,116 @@
+//! The credentials in a Source's Secret, under the keys that Flux uses. Pure.
+
+use std::collections::BTreeMap;
+
+use machinery::json::entries;
+use serde_json::Value;
+
+const KEYS: [&str; 10] = [
+    "username",
+    "password",
+    "bearerToken",
+    "identity",
+    "known_hosts",
+    "ca.crt",
+    "caFile",
+    "tls.crt",
+    "tls.key",
+    ".dockerconfigjson",
+];
+
+/// It has no `Debug`, so that it cannot be logged.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Credentials(BTreeMap<&'static str, String>);
+
+impl Credentials {
+    pub(crate) fn from_secret(secret: &Value) -> Result<Self, String> {
+        let mut values = BTreeMap::new();
+        for key in KEYS {
+            let Some(bytes) = api::secret::bytes(secret, key) else {
+                continue;
+            };
+            let text = commands::decode_text(&bytes).map_err(|problem| format!("key {key}: {problem}"))?;
+            let text = text.replace("\r\n", "\n").trim_end_matches('\n').to_owned();
+            if matches!(key, "username" | "password" | "bearerToken") && text.contains(char::is_control) {
+                return Err(format!("key {key} must be one line"));
+            }
+            values.extend((!text.is_empty()).then_some((key, text)));
+        }
+        if values.is_empty() {
+            return Err(format!("it has none of the keys {}", KEYS.join(", ")));
+        }
+        Ok(Self(values))
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
+        self.0.get(key).map(String::as_str)
+    }
+
+    pub(crate) fn ca(&self) -> Option<&str> {
+        self.get("ca.crt").or_else(|| self.get("caFile"))
+    }
+
+    /// Returns the user name and password for a host.
+    pub(crate) fn basic(&self, host: &str) -> Option<(String, String)> {
+        if let Some(password) = self.get("password") {
+            return Some((
+                self.get("username").unwrap_or("git").to_owned(),
+                password.to_owned(),
+            ));
+        }
+        let host_of = |url: &str| {
+            url.rsplit("://")
+                .next()
+                .and_then(|it| it.split('/').next())
+                .map(|it| it.replace("index.docker.io", "docker.io"))
+        };
+        let config: Value = serde_json::from_str(self.get(".dockerconfigjson")?).ok()?;
+        let (_, entry) = entries(&config["auths"]).find(|it| host_of(it.0) == host_of(host))?;
+        let pair = String::from_utf8(api::secret::decode(&entry["auth"]).unwrap_or_default()).ok()?;
+        let (user, password) = pair
+            .split_once(':')
+            .or_else(|| entry["username"].as_str().zip(entry["password"].as_str()))?;
+        Some((user.to_owned(), password.to_owned()))
+    }
+
+    /// Masks the credentials for a host that a server has quoted in an error.
+    pub(crate) fn redact(&self, host: &str, message: String) -> String {
+        let basic = self
+            .basic(host)
+            .into_iter()
+            .flat_map(|(user, password)| [api::secret::encode(format!("{user}:{password}")), password]);
+        let secrets = basic
+            .chain(self.get("bearerToken").map(str::to_owned))
+            .filter(|it| !it.is_empty());
+        secrets.fold(message, |message, secret| message.replace(&secret, "***"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn passwords_are_read_as_they_are_saved_and_masked() {
+        for (key, value) in [
+            ("password", "\u{feff}hunter2\r\n"),
+            (
+                ".dockerconfigjson",
+                r#"{"auths": {"other": {"auth": "YTpi"}, "https://index.docker.io/v1/": {"auth": "Z2l0Omh1bnRlcjI="}}}"#,
+            ),
+        ] {
+            let credentials =
+                Credentials::from_secret(&json!({"data": {key: api::secret::encode(value)}})).unwrap();
+            assert_eq!(
+                credentials.basic("docker.io"),
+                Some(("git".into(), "hunter2".into()))
+            );
+            assert_eq!(
+                credentials.redact("docker.io", "hunter2, Z2l0Omh1bnRlcjI=".into()),
+                "***, ***"
+            );
+        }
+    }
+}

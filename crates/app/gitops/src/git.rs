@@ -1,0 +1,196 @@
+//! Lists and fetches with the `git` program. Each operation has its own bare repository, so a crash leaves no state.
+//!
+//! The URL and the credentials reach git in files in memory, never as arguments.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader};
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
+
+use api::sources::Transport;
+use subprocess::Workspace;
+
+use crate::checkout::{Checkout, unpack};
+use crate::refs::{Refs, Target};
+use crate::repository::Remote;
+use crate::tool;
+
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// How far back an earlier commit is looked for, in two attempts.
+const HISTORY_DEPTHS: [u32; 2] = [50, 10_000];
+
+struct Git(Workspace);
+
+impl Git {
+    fn new(remote: &Remote<'_>) -> Result<Self, String> {
+        let has = |key| remote.credentials.get(key).is_some();
+        if remote.spec.transport == Transport::Ssh {
+            tool::require("ssh")?;
+            if let Some(key) = ["identity", "known_hosts"].into_iter().find(|it| !has(*it)) {
+                return Err(format!(
+                    "an SSH URL needs the key {key} in the Secret of spec.secretRef"
+                ));
+            }
+        }
+        if remote.spec.transport == Transport::Http
+            && (has("password") || has("bearerToken"))
+            && !remote.spec.insecure
+        {
+            return Err(
+                "credentials would be sent unencrypted; use https://, or set spec.insecure".to_owned(),
+            );
+        }
+        let mut workspace = tool::workspace()?;
+        configure(&mut workspace, remote).map_err(|error| format!("cannot configure git: {error}"))?;
+        Ok(Self(workspace))
+    }
+
+    async fn run(&self, arguments: &[&str]) -> Result<String, String> {
+        tool::run(&self.0, "git", arguments, TIMEOUT).await
+    }
+
+    async fn fetch(remote: &Remote<'_>, target: &Target, options: &[&str]) -> Result<Self, String> {
+        let git = Self::new(remote)?;
+        git.run(&["init", "--quiet", "--bare", "--template="]).await?;
+        // Not every server serves a commit by its ID.
+        let wanted = if target.reference.is_empty() {
+            &target.id
+        } else {
+            &target.reference
+        };
+        git.run(
+            &[
+                &["fetch", "--quiet", "--no-tags", "--no-auto-gc"],
+                options,
+                &["--", "origin", wanted],
+            ]
+            .concat(),
+        )
+        .await?;
+        Ok(git)
+    }
+}
+
+fn configure(workspace: &mut Workspace, remote: &Remote<'_>) -> io::Result<()> {
+    let credentials = remote.credentials;
+    let askpass = workspace.path().join("askpass");
+    let mut file = |content: &str| workspace.secret_file(format!("{content}\n").as_bytes());
+    let quoted = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
+    let mut lines = vec![
+        format!("[remote \"origin\"] url = {}", quoted(remote.spec.url)),
+        "[fetch] unpackLimit = 1\n[safe] directory = *".to_owned(),
+    ];
+    for (name, value) in [
+        ("sslCAInfo", credentials.ca()),
+        ("sslCert", credentials.get("tls.crt")),
+        ("sslKey", credentials.get("tls.key")),
+    ] {
+        if let Some(value) = value {
+            lines.push(format!("[http] {name} = {}", file(value)?));
+        }
+    }
+    let protocols = match remote.spec.transport {
+        Transport::Http => "http:https",
+        Transport::Https | Transport::Oci => "https",
+        Transport::Ssh => "ssh",
+        Transport::Git => "git",
+        Transport::File => "file",
+    };
+    if remote.spec.transport == Transport::Ssh {
+        let [identity, hosts, passphrase] =
+            ["identity", "known_hosts", "password"].map(|key| file(credentials.get(key).unwrap_or_default()));
+        lines.push(format!(
+            "[ssh] variant = ssh\n[core] sshCommand = ssh -F /dev/null -i {} -o IdentitiesOnly=yes -o UserKnownHostsFile={} \
+             -o GlobalKnownHostsFile=/dev/null -o StrictHostKeyChecking=yes -o PreferredAuthentications=publickey",
+            identity?, hosts?
+        ));
+        fs::write(&askpass, format!("#!/bin/sh\nexec cat {}\n", passphrase?))?;
+        fs::set_permissions(&askpass, fs::Permissions::from_mode(0o700))?;
+        workspace.set("SSH_ASKPASS", &askpass.to_string_lossy());
+        workspace.set("SSH_ASKPASS_REQUIRE", "force");
+    } else if let Some(token) = credentials.get("bearerToken") {
+        // git would send the header to any host that it is redirected to.
+        lines.push(format!(
+            "[http] followRedirects = false\nextraHeader = {}",
+            quoted(&format!("Authorization: Bearer {token}"))
+        ));
+    } else if let Some(password) = credentials.get("password") {
+        let answer = file(&format!(
+            "username={}\npassword={password}",
+            credentials.get("username").unwrap_or("git")
+        ))?;
+        let origin = Vec::from_iter(remote.spec.url.split('/').take(3)).join("/");
+        lines.push(format!(
+            "[credential {}] helper = \"!cat {answer} #\"",
+            quoted(&origin)
+        ));
+    }
+    for (name, value) in [
+        ("GIT_ALLOW_PROTOCOL", protocols),
+        ("GIT_CONFIG_NOSYSTEM", "1"),
+        ("GIT_TERMINAL_PROMPT", "0"),
+        ("GIT_DIR", "."),
+    ] {
+        workspace.set(name, value);
+    }
+    workspace.set_file("GIT_CONFIG_GLOBAL", lines.join("\n").as_bytes())?;
+    // The archive must hold what a checkout holds.
+    fs::create_dir(workspace.path().join("info"))?;
+    fs::write(
+        workspace.path().join("info/attributes"),
+        "* -export-ignore -export-subst\n",
+    )
+}
+
+pub(crate) async fn list(remote: &Remote<'_>) -> Result<Refs, String> {
+    match tool::run(
+        &Git::new(remote)?.0,
+        "git",
+        &["ls-remote", "--symref", "origin"],
+        LIST_TIMEOUT,
+    )
+    .await
+    {
+        Err(error) if error.contains("terminal prompts disabled") => Err(
+            "the repository does not exist, or needs username and password in the Secret of spec.secretRef"
+                .to_owned(),
+        ),
+        listing => Ok(Refs::parse(&listing?)),
+    }
+}
+
+/// Fetches a revision. If its ref has moved since it was listed, the result is the newer commit.
+pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checkout, String> {
+    let git = Git::fetch(remote, target, &["--depth=1"]).await?;
+    let log = git
+        .run(&["log", "-1", "--format=%H%n%an%n%s", "FETCH_HEAD", "--"])
+        .await?;
+    let [id, author, subject] = [0, 1, 2].map(|line| log.lines().nth(line).unwrap_or_default());
+    let commit = git.run(&["cat-file", "commit", id]).await?;
+    let parents = commit
+        .lines()
+        .take_while(|it| !it.is_empty())
+        .filter_map(|it| Some(it.strip_prefix("parent ")?.to_owned()))
+        .collect();
+    git.run(&["archive", "--output=files.tar", id]).await?;
+    let archive = File::open(git.0.path().join("files.tar")).map_err(|error| error.to_string())?;
+    Ok(Checkout {
+        target: Target::new(&target.reference, id),
+        author: author.to_owned(),
+        subject: subject.to_owned(),
+        parents,
+        files: tool::blocking(move || unpack(BufReader::new(archive))).await?,
+    })
+}
+
+/// Returns whether a commit is in the history of a branch.
+pub(crate) async fn has_ancestor(remote: &Remote<'_>, branch: &Target, id: &str) -> Result<bool, String> {
+    for depth in HISTORY_DEPTHS {
+        let git = Git::fetch(remote, branch, &[&format!("--depth={depth}"), "--filter=tree:0"]).await?;
+        if git.run(&["rev-list", &branch.id, "--"]).await?.contains(id) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,468 @@
+//! Reconciles one Source: resolves its ref, and fetches, renders and applies a revision that is new.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Arc, Mutex, Weak};
+
+use api::kstatus::Health;
+use api::kubernetes::{NAMESPACES, SECRETS};
+use api::sources::{self, FORCE, MANAGED, MODIFIED, SOURCES, SUSPENDED, Spec, Transport};
+use clock::MutexExt as _;
+use commands::sources::Application;
+use kubeio::controller::{Action, Plan};
+use kubeio::{ObjectKey, Outcome, Patch};
+use machinery::json::{entries, text};
+use machinery::meta;
+use runtime::Chain;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::checkout::Checkout;
+use crate::controller::{Job, Reconciler};
+use crate::credentials::Credentials;
+use crate::refs::{HEADS, Target};
+use crate::repository::{Remote, Repository, backoff};
+use crate::status::{self, Unsynced, one_line};
+
+const FETCH_FAILED: &str = "FetchFailed";
+
+/// What is remembered of a Source between reconciles. Losing it only costs work.
+#[derive(Default)]
+pub(crate) struct State {
+    uid: String,
+    /// `status.revision`, which the informer may not show yet.
+    revision: Value,
+    repository: Option<Arc<SharedRepository>>,
+    /// When the repository's listing expires.
+    next_check: Option<Instant>,
+    /// The result of [`Application::configure`].
+    content: Option<String>,
+    is_pruned: bool,
+    failure: Option<Failure>,
+}
+
+/// A revision that could not be delivered. It is retried with backoff, since the cause may be on the hub.
+struct Failure {
+    target: Target,
+    cause: Unsynced,
+    count: u32,
+    began: Instant,
+    retry: Instant,
+}
+
+pub(crate) struct SharedRepository {
+    repository: tokio::sync::Mutex<Repository>,
+    /// The Sources that found it in use, and are requeued when it is free.
+    waiting: Mutex<BTreeSet<ObjectKey>>,
+}
+
+/// What a Source must do, given its repository.
+enum Step {
+    Wait,
+    Keep,
+    Deliver(Arc<Checkout>),
+}
+
+fn write_failed(error: commands::Error) -> Unsynced {
+    Unsynced::new("ApplyFailed", Chain(&error).to_string())
+}
+
+/// Digests the fields that decide which objects a commit yields.
+fn settings_digest(source: &Value) -> String {
+    let settings = json!([source["spec"]["path"], source["spec"]["defaultNamespace"]]);
+    format!("{:016x}", clock::fnv1a(settings.to_string().bytes()))
+}
+
+impl Reconciler {
+    pub(crate) async fn reconcile(&self, key: ObjectKey) -> Outcome {
+        let state = self.states.locked().remove(&key);
+        let Some(source) = self.sources.get_key(&key) else {
+            self.requests.locked().remove(&key);
+            self.verified.locked().remove(&key);
+            return Outcome::Done;
+        };
+        let mut state = state
+            .filter(|it| it.uid == meta::uid(&source))
+            .unwrap_or_else(|| State {
+                uid: meta::uid(&source).to_owned(),
+                revision: source["status"]["revision"].clone(),
+                ..State::default()
+            });
+        let pass = Pass {
+            reconciler: self,
+            key: &key,
+            source: &source,
+            state: &mut state,
+            began: Instant::now(),
+        };
+        let outcome = pass.run().await.unwrap_or_else(|error| {
+            self.context
+                .record_error(&source, api::reasons::FAILED_SYNCED, &error);
+            Outcome::Retry
+        });
+        self.states.locked().insert(key, state);
+        outcome
+    }
+
+    fn repository(&self, remote: &Remote<'_>) -> Arc<SharedRepository> {
+        let mut all = self.repositories.locked();
+        all.get(&remote.key()).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let shared = Arc::new(SharedRepository {
+                repository: Repository::new(self.context.env().random_u64()).into(),
+                waiting: Mutex::default(),
+            });
+            all.retain(|_, it| it.strong_count() > 0);
+            all.insert(remote.key(), Arc::downgrade(&shared));
+            shared
+        })
+    }
+}
+
+struct Pass<'a> {
+    reconciler: &'a Reconciler,
+    key: &'a ObjectKey,
+    source: &'a Value,
+    state: &'a mut State,
+    began: Instant,
+}
+
+impl<'a> Pass<'a> {
+    async fn run(mut self) -> Result<Outcome, kubeio::Error> {
+        let Self {
+            reconciler, source, ..
+        } = self;
+        if meta::is_deleting(source) {
+            return self.finalize().await;
+        }
+        reconciler
+            .context
+            .execute(Plan::from_iter(Action::add_finalizer(&SOURCES, source, MANAGED)))
+            .await?;
+        self.state.next_check = None;
+        let unsynced = match self.sync().await {
+            Ok(Step::Wait) => return Ok(Outcome::Done),
+            result => result.err(),
+        };
+        let health = self.write_status(unsynced.as_ref()).await?;
+        // Until a revision runs everywhere, some clusters may need the charts of the previous one.
+        if health == Health::Ready
+            && unsynced.is_none()
+            && !self.state.is_pruned
+            && let Ok(application) = self.application()
+        {
+            let _writing = reconciler.writing.lock().await;
+            self.state.is_pruned = application.prune_templates().await.is_ok();
+        }
+        let retry = self
+            .state
+            .failure
+            .as_ref()
+            .map(|it| it.retry)
+            .filter(|it| *it > self.began);
+        let next = self.state.next_check.map(|it| {
+            it.min(retry.unwrap_or(it))
+                .saturating_duration_since(Instant::now())
+        });
+        Ok(match next {
+            Some(delay) => Outcome::After(delay),
+            None if source["spec"]["suspend"] == true => Outcome::Done,
+            None => Outcome::Retry,
+        })
+    }
+
+    fn application(&self) -> Result<Application<'a>, Unsynced> {
+        let hub = self
+            .reconciler
+            .hub(&self.key.namespace)
+            .map_err(|reason| Unsynced::new("NamespaceFrozen", reason))?;
+        Ok(Application::new(&hub, self.source))
+    }
+
+    async fn sync(&mut self) -> Result<Step, Unsynced> {
+        let Self {
+            reconciler,
+            source,
+            key,
+            ..
+        } = *self;
+        if source["spec"]["suspend"] == true {
+            self.state.repository = None;
+            return Err(Unsynced::new(
+                SUSPENDED,
+                "it is suspended, so new revisions are not delivered",
+            ));
+        }
+        let spec = Spec::parse(source).map_err(|problem| Unsynced::new("InvalidSpec", problem))?;
+        if spec.transport == Transport::File
+            && (!reconciler.allow_local || reconciler.is_team_namespace(&key.namespace))
+        {
+            let problem = "spec.url: a local repository needs --allow-local-sources for `tombolo up` or `controllers`, and a namespace of no Team";
+            return Err(Unsynced::new("InvalidSpec", problem));
+        }
+        let remote = Remote {
+            spec,
+            credentials: &self.credentials().await?,
+        };
+        let shared = Arc::clone(self.state.repository.insert(reconciler.repository(&remote)));
+        // The workers share one task, so the holder cannot finish between these two statements.
+        let Ok(mut repository) = shared.repository.try_lock() else {
+            shared.waiting.locked().insert(key.clone());
+            return Ok(Step::Wait);
+        };
+        let step = self.fetch(&remote, &mut repository).await;
+        drop(repository);
+        for key in std::mem::take(&mut *shared.waiting.locked()) {
+            reconciler.queue.add(Job::Source(key));
+        }
+        if let Step::Deliver(checkout) = step? {
+            self.deliver(&spec, &checkout)
+                .await
+                .map_err(|cause| self.fail(&checkout.target, &cause))?;
+        }
+        self.state.failure = None;
+        if self.state.content.as_deref() != self.state.revision["contentDigest"].as_str() {
+            let name = text(&self.state.revision["name"]);
+            let message = format!(
+                "it was edited or rolled back on the hub since {name}; the next revision or `source sync --force` replaces that"
+            );
+            return Err(Unsynced::new(MODIFIED, message));
+        }
+        Ok(Step::Keep)
+    }
+
+    async fn credentials(&self) -> Result<Credentials, Unsynced> {
+        let Some(name) = self.source["spec"]["secretRef"]["name"].as_str() else {
+            return Ok(Credentials::default());
+        };
+        let secret = self
+            .reconciler
+            .context
+            .client()
+            .get(&SECRETS, Some(&self.key.namespace), name)
+            .await;
+        let credentials = secret
+            .map_err(|error| Chain(&error).to_string())
+            .and_then(|it| Credentials::from_secret(&it));
+        credentials.map_err(|problem| {
+            Unsynced::new(
+                "InvalidSecret",
+                format!("Secret {}/{name}: {problem}", self.key.namespace),
+            )
+        })
+    }
+
+    async fn fetch(&mut self, remote: &Remote<'_>, repository: &mut Repository) -> Result<Step, Unsynced> {
+        let Self {
+            reconciler,
+            source,
+            key,
+            ..
+        } = *self;
+        let requested = reconciler.requests.locked().get(key).copied();
+        if repository.refresh(remote, requested).await {
+            for sibling in reconciler
+                .sources
+                .list()
+                .iter()
+                .filter(|it| it["spec"]["url"] == remote.spec.url)
+            {
+                reconciler.queue.add(Job::Source(ObjectKey::from_object(sibling)));
+            }
+        }
+        self.state.next_check = Some(repository.expires(remote.spec.interval));
+        let applied = Target::new(
+            text(&self.state.revision["resolvedRef"]),
+            text(&self.state.revision["id"]),
+        );
+        let refs = repository
+            .refs
+            .as_ref()
+            .map_err(|error| Unsynced::new(FETCH_FAILED, error))?;
+        let target = refs
+            .resolve(remote.spec.reference, &applied.reference)
+            .map_err(|error| Unsynced::new("RefNotFound", error))?;
+        if let Some(failure) = self
+            .state
+            .failure
+            .as_ref()
+            .filter(|it| it.target == target && requested <= Some(it.began) && self.began < it.retry)
+        {
+            return Err(failure.cause.clone());
+        }
+        let is_forced =
+            meta::annotation(source, FORCE).is_some_and(|it| source["status"]["lastHandledForce"] != it);
+        let is_same_ref =
+            target.reference == applied.reference && self.state.revision["url"] == remote.spec.url;
+        if is_same_ref
+            && target == applied
+            && !is_forced
+            && self.state.revision["settingsDigest"] == settings_digest(source)
+            && self.verify().await.map_err(|cause| self.fail(&target, &cause))?
+        {
+            return Ok(Step::Keep);
+        }
+        let must_descend = is_same_ref
+            && target.reference.starts_with(HEADS)
+            && !is_forced
+            && source["spec"]["allowForcePush"] != true;
+        let fetched = async {
+            let failed = |error: String| Unsynced::new(FETCH_FAILED, error);
+            let checkout = repository.checkout(remote, &target).await.map_err(failed)?;
+            if must_descend
+                && !repository
+                    .descends_from(remote, &checkout, &applied.id)
+                    .await
+                    .map_err(failed)?
+            {
+                let message = format!(
+                    "the branch was force-pushed and no longer has {}; accept that with `source sync --force` or spec.allowForcePush",
+                    applied.name()
+                );
+                return Err(Unsynced::new("ForcePushed", message));
+            }
+            Ok(Step::Deliver(checkout))
+        };
+        fetched.await.map_err(|cause| self.fail(&target, &cause))
+    }
+
+    /// Reads the application if it has changed, and returns whether it is there in whole.
+    async fn verify(&mut self) -> Result<bool, Unsynced> {
+        if self.reconciler.verified.locked().insert(self.key.clone()) || self.state.content.is_none() {
+            self.state.content = None;
+            self.state.content = self.application()?.configure().await.map_err(write_failed)?;
+        }
+        Ok(self.state.content.is_some())
+    }
+
+    async fn deliver(&mut self, spec: &Spec<'_>, checkout: &Checkout) -> Result<(), Unsynced> {
+        let _permit = self.reconciler.renders.acquire().await;
+        let application = self.application()?;
+        let objects = crate::render::render(checkout.files.path(), Path::new(spec.path)).await;
+        let objects = objects.map_err(|problem| Unsynced::new("RenderFailed", problem))?;
+        let mut revision = json!({
+            "name": checkout.target.name(), "id": checkout.target.id, "resolvedRef": checkout.target.reference,
+            "author": one_line(&checkout.author, 100), "subject": one_line(&checkout.subject, 200),
+            "url": spec.url, "settingsDigest": settings_digest(self.source),
+        });
+        let _writing = self.reconciler.writing.lock().await;
+        (self.state.content, self.state.is_pruned) = (None, false);
+        application
+            .apply(objects, &sources::describe(&revision))
+            .await
+            .map_err(write_failed)?;
+        self.verify().await?;
+        revision["contentDigest"] = json!(self.state.content.as_deref().unwrap_or_default());
+        revision["appliedAt"] = json!(format!("{:.3}", self.reconciler.context.env().now()));
+        self.state.revision = revision;
+        Ok(())
+    }
+
+    fn fail(&mut self, target: &Target, cause: &Unsynced) -> Unsynced {
+        let cause = Unsynced::new(cause.reason, format!("{}: {}", target.name(), cause.message));
+        let count = self
+            .state
+            .failure
+            .take()
+            .filter(|it| it.target == *target)
+            .map_or(1, |it| it.count + 1);
+        self.state.failure = Some(Failure {
+            target: target.clone(),
+            cause: cause.clone(),
+            count,
+            began: self.began,
+            retry: Instant::now() + backoff(count),
+        });
+        cause
+    }
+
+    async fn write_status(&self, unsynced: Option<&Unsynced>) -> Result<Health, kubeio::Error> {
+        let Self {
+            reconciler,
+            source,
+            key,
+            ..
+        } = *self;
+        let (context, now) = (&reconciler.context, reconciler.context.env().now());
+        let mut delivery = reconciler.rollouts.list_namespace(&key.namespace);
+        delivery.retain(|it| api::rollouts::subscription(it) == key.name);
+        delivery.insert(0, reconciler.subscriptions.get_key(key).unwrap_or_default());
+        let status = status::desired(
+            source,
+            &self.state.revision,
+            unsynced,
+            &Vec::from_iter(delivery.iter().map(|it| &**it)),
+            now,
+        );
+        if let Some(delay) = status::remaining_delay(&self.state.revision, now) {
+            reconciler.queue.add_after(Job::Source(key.clone()), delay);
+        }
+        if entries(&status).all(|(field, value)| source["status"][field] == *value) {
+            return Ok(Health::of(source));
+        }
+        let patch = json!({"metadata": {"uid": meta::uid(source)}, "status": status});
+        let written = context
+            .client()
+            .patch(
+                &SOURCES,
+                Some(&key.namespace),
+                &key.name,
+                Some("status"),
+                Patch::Merge,
+                &patch,
+            )
+            .await?;
+        let [before, after] = [source, &written]
+            .map(|it| machinery::conditions::condition(it, sources::SYNCED).unwrap_or(&Value::Null));
+        if before["message"] != after["message"] {
+            let kind = if unsynced.is_some() {
+                kubeio::controller::EventKind::Warning
+            } else {
+                kubeio::controller::EventKind::Normal
+            };
+            context.record(source, kind, text(&after["reason"]), text(&after["message"]));
+        }
+        let health = Health::of(&written);
+        reconciler.sources.put(written);
+        Ok(health)
+    }
+
+    /// Deletes the application, and then releases the Source.
+    async fn finalize(&self) -> Result<Outcome, kubeio::Error> {
+        let context = &self.reconciler.context;
+        // The garbage collector first removes the Subscription's owner reference.
+        if meta::has_finalizer(self.source, "orphan") {
+            return Ok(Outcome::Done);
+        }
+        // Where the Team's permissions are gone, the garbage collector deletes the Subscription.
+        if let Ok(application) = self.application() {
+            let pending = match application.delete().await {
+                Ok(true) => None,
+                Ok(false) => Some("its Subscription is being deleted".to_owned()),
+                Err(_)
+                    if meta::is_deleting(
+                        &context
+                            .client()
+                            .get(&NAMESPACES, None, &self.key.namespace)
+                            .await?,
+                    ) =>
+                {
+                    None
+                }
+                Err(error) => Some(Chain(&error).to_string()),
+            };
+            if let Some(message) = pending {
+                self.write_status(Some(&Unsynced::new(api::reasons::DELETING, message)))
+                    .await?;
+                return Ok(Outcome::Retry);
+            }
+        }
+        context
+            .execute(Plan::from_iter(Action::remove_finalizer(
+                &SOURCES,
+                self.source,
+                MANAGED,
+            )))
+            .await?;
+        Ok(Outcome::Done)
+    }
+}

@@ -1,0 +1,99 @@
+//! `POST /sources/NAMESPACE/NAME` makes a Source check its repository. The body is only authenticated, never parsed.
+
+use std::sync::Arc;
+
+use api::kubernetes::SECRETS;
+use api::sources::{FETCH, SOURCES};
+use aws_lc_rs::{constant_time, hmac};
+use bytes::Bytes;
+use clock::Env;
+use data_encoding::HEXLOWER;
+use http::{Method, Request, StatusCode};
+use kubeio::{Client, Patch};
+use machinery::names::is_dns1123_subdomain;
+use runtime::Chain;
+use serde_json::json;
+use tokio::net::TcpListener;
+
+const MAX_BODY_BYTES: usize = 4 << 20;
+
+pub(crate) async fn serve(listener: TcpListener, client: Client, env: Env) {
+    let handler: rest::plain::Handler = Arc::new(move |request| {
+        let (client, env) = (client.clone(), env.clone());
+        Box::pin(async move {
+            let (status, text) = handle(&client, &env, &request).await.unwrap_or_else(|error| {
+                tracing::warn!(error = %Chain(&error), "cannot handle a Source's webhook");
+                (StatusCode::SERVICE_UNAVAILABLE, "the hub is unavailable\n")
+            });
+            rest::respond::bytes(status, "text/plain", text.into())
+        })
+    });
+    rest::plain::serve_async(listener, MAX_BODY_BYTES, handler).await;
+}
+
+async fn handle(
+    client: &Client,
+    env: &Env,
+    request: &Request<Bytes>,
+) -> Result<(StatusCode, &'static str), kubeio::Error> {
+    let key = request
+        .uri()
+        .path()
+        .strip_prefix("/sources/")
+        .and_then(|it| it.split_once('/'));
+    let is_name = |name: &str| is_dns1123_subdomain(name).is_ok();
+    let Some((namespace, name)) =
+        key.filter(|it| request.method() == Method::POST && is_name(it.0) && is_name(it.1))
+    else {
+        return Ok((StatusCode::NOT_FOUND, "expected POST /sources/NAMESPACE/NAME\n"));
+    };
+    let source = client
+        .get_opt(&SOURCES, Some(namespace), name)
+        .await?
+        .unwrap_or_default();
+    let secret = match source["spec"]["webhookSecretRef"]["name"]
+        .as_str()
+        .filter(|it| is_name(it))
+    {
+        Some(secret) => client.get_opt(&SECRETS, Some(namespace), secret).await?,
+        None => None,
+    };
+    if !secret
+        .and_then(|it| api::secret::text(&it, "token"))
+        .is_some_and(|token| is_authentic(request, token.trim()))
+    {
+        return Ok((
+            StatusCode::FORBIDDEN,
+            "no Source of this name has this token in the Secret of spec.webhookSecretRef\n",
+        ));
+    }
+    let patch = json!({"metadata": {"annotations": {FETCH: env.now().to_string()}}});
+    client
+        .patch(&SOURCES, Some(namespace), name, None, Patch::Merge, &patch)
+        .await?;
+    Ok((StatusCode::ACCEPTED, "fetch requested\n"))
+}
+
+fn is_authentic(request: &Request<Bytes>, token: &str) -> bool {
+    let digest = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes()),
+        request.body(),
+    );
+    let (signature, bearer) = (
+        format!("sha256={}", HEXLOWER.encode(digest.as_ref())),
+        format!("Bearer {token}"),
+    );
+    let accepted = [
+        ("x-hub-signature-256", &*signature),
+        ("x-hub-signature", &signature),
+        ("x-signature", &signature),
+        ("x-gitlab-token", token),
+        ("authorization", &bearer),
+    ];
+    let matches = |(header, expected): (&str, &str)| {
+        request.headers().get(header).is_some_and(|it| {
+            constant_time::verify_slices_are_equal(it.as_bytes(), expected.as_bytes()).is_ok()
+        })
+    };
+    !token.is_empty() && accepted.into_iter().any(matches)
+}

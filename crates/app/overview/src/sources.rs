@@ -1,0 +1,44 @@
+//! The revisions and problems of Sources.
+
+use api::reasons::READY;
+use api::sources::{MODIFIED, SUSPENDED, SYNCED, describe};
+use machinery::meta;
+
+use crate::model::{Problem, Severity, SourceStatus};
+use crate::{Snapshot, cli_args, condition, qualified_name, text, transition_time};
+
+pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
+    let mut all = Vec::new();
+    for source in &snapshot.sources {
+        let (name, synced) = (qualified_name(source), condition(source, SYNCED));
+        all.push(SourceStatus {
+            namespace: meta::namespace(source).to_owned(),
+            name: meta::name(source).to_owned(),
+            state: condition(source, READY)["reason"]
+                .as_str()
+                .unwrap_or("Pending")
+                .to_owned(),
+            revision: describe(&source["status"]["revision"]),
+        });
+        let (severity, purpose, command) = match text(&synced["reason"]) {
+            SYNCED => continue,
+            SUSPENDED => (Severity::Warning, "Resume", "resume"),
+            MODIFIED => (Severity::Warning, "Restore the commit", "sync --force"),
+            _ => (Severity::Error, "Retry", "sync"),
+        };
+        let summary = format!("Source {name} is not synced");
+        let mut problem = Problem {
+            since: transition_time(synced),
+            causes: vec![
+                synced["message"]
+                    .as_str()
+                    .unwrap_or("the controllers have not reported on it yet")
+                    .to_owned(),
+            ],
+            ..Problem::new(severity, "SourceNotSynced", "Source", vec![name], summary)
+        };
+        problem.hint(purpose, format!("tombolo source {command} {}", cli_args(source)));
+        problems.push(problem);
+    }
+    all
+}

@@ -1,0 +1,68 @@
+//! Runs the `source` commands, and configures the controller of Sources.
+
+use std::io::Write;
+use std::sync::Arc;
+
+use clock::Env;
+use commands::sources::Operation;
+use commands::{ClusterSelector, GetOptions, Target};
+
+use crate::cli::{SourceCommand, SourceControllerArgs};
+use crate::run::{Failure, hub_in};
+
+pub(crate) async fn controller(
+    args: &SourceControllerArgs,
+) -> Result<Arc<dyn controllers::Extension>, Failure> {
+    let webhooks = match args.source_webhook_address {
+        Some(address) => Some(tombolo_node::status::listen(address).await?),
+        None => None,
+    };
+    Ok(Arc::new(gitops::Sources {
+        allow_local: args.allow_local_sources,
+        webhooks: webhooks.into(),
+    }))
+}
+
+pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let (operation, target) = match command {
+        SourceCommand::List {
+            namespaces,
+            output,
+            hub,
+        } => {
+            let options = GetOptions {
+                selector: String::new(),
+                format: output.output,
+                watch: false,
+                show_labels: false,
+            };
+            let targets = Target::parse(&["sources.apps.tombolo.io".to_owned()])?;
+            return Ok(commands::get(&hub_in(&hub, &namespaces).await?, &targets, &options, out).await?);
+        }
+        SourceCommand::Add(args) => (
+            Operation::Add {
+                spec: args.spec(),
+                to: args.to.unwrap_or_else(ClusterSelector::all),
+            },
+            args.target,
+        ),
+        SourceCommand::Sync { force, target } => (
+            Operation::Sync {
+                force,
+                now: Env::system().now(),
+            },
+            target,
+        ),
+        SourceCommand::Suspend(target) => (Operation::Suspend, target),
+        SourceCommand::Resume(target) => (Operation::Resume, target),
+    };
+    let hub = hub_in(&target.hub, &target.namespace).await?;
+    Ok(commands::sources::run(
+        &hub,
+        &target.name,
+        operation,
+        target.wait.then_some(target.timeout),
+        out,
+    )
+    .await?)
+}

@@ -1,0 +1,206 @@
+//! Source (`apps.tombolo.io/v1alpha1`), a kind that Clusternet does not have: a directory in Git or in an OCI artifact
+//! that the hub delivers. [`Spec`] is its validated form.
+
+pub mod types;
+
+use std::time::Duration;
+
+use machinery::json::text;
+use machinery::selector::LabelSelector;
+use machinery::{ApiResource, names};
+use serde_json::Value;
+
+pub(crate) use self::types::CRD_SPECS;
+use crate::rollouts::{GROUP, VERSION};
+use crate::teams::Bounds;
+
+pub const SOURCES: ApiResource = ApiResource::namespaced(GROUP, VERSION, "sources", "Source");
+
+/// The annotation on a Subscription that lets the Source of its name manage it. Also the finalizer of a Source.
+pub const MANAGED: &str = "apps.tombolo.io/source";
+/// The annotation on a Subscription and on the revisions in its history that [describes](describe) their commit.
+pub const COMMIT: &str = "apps.tombolo.io/commit";
+/// On a Source: a new value checks the repository now, and retries a failure.
+pub const FETCH: &str = "apps.tombolo.io/fetch";
+/// On a Source: a new value applies the newest revision, even after a force push or a change on the hub.
+pub const FORCE: &str = "apps.tombolo.io/force";
+
+/// Condition type: the hub's templates are those of the newest revision.
+pub const SYNCED: &str = "Synced";
+/// Reason of [`SYNCED`].
+pub const SUSPENDED: &str = "Suspended";
+/// Reason of [`SYNCED`]: the application was edited or rolled back on the hub.
+pub const MODIFIED: &str = "Modified";
+
+/// The name of the ServiceAccounts that Sources write as. They are only impersonated, and need not exist.
+pub const ACCOUNT: &str = "tombolo-source";
+
+/// Returns the user that the Sources of a Team, or of no Team, write as.
+pub fn account_user(team: Option<&Bounds>) -> String {
+    let namespace = team.map_or(crate::names::SYSTEM_NAMESPACE, |it| {
+        it.namespaces.first().map_or("", String::as_str)
+    });
+    format!("system:serviceaccount:{namespace}:{ACCOUNT}")
+}
+
+/// Formats a `status.revision` as `main@1a2b3c4d: SUBJECT (AUTHOR)`.
+pub fn describe(revision: &Value) -> String {
+    match ["name", "subject", "author"].map(|field| text(&revision[field])) {
+        [name, "", _] => name.to_owned(),
+        [name, subject, ""] => format!("{name}: {subject}"),
+        [name, subject, author] => format!("{name}: {subject} ({author})"),
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Transport {
+    Http,
+    Https,
+    Ssh,
+    Git,
+    File,
+    Oci,
+}
+
+/// The validated fields of a Source that say what to fetch.
+#[derive(Debug, Clone, Copy)]
+pub struct Spec<'a> {
+    pub url: &'a str,
+    pub transport: Transport,
+    pub reference: &'a str,
+    /// Relative to the repository's root.
+    pub path: &'a str,
+    pub interval: Duration,
+    pub insecure: bool,
+}
+
+impl<'a> Spec<'a> {
+    /// Validates a Source.
+    ///
+    /// # Errors
+    /// Names the first invalid field. An invalid URL is not quoted, because it may hold a credential.
+    pub fn parse(source: &'a Value) -> Result<Self, String> {
+        let spec = &source["spec"];
+        let invalid = |field: &str, problem: &str| format!("spec.{field}: {}: {problem}", spec[field]);
+        let [url, reference, path] = ["url", "ref", "path"].map(|field| text(&spec[field]));
+        let transport = transport(url).map_err(|problem| format!("spec.url: {problem}"))?;
+        if reference.starts_with('-') || reference.contains(char::is_control) {
+            return Err(invalid("ref", "not a branch, tag, commit or semver range"));
+        }
+        if path.split('/').any(|it| it == "..") || path.contains(char::is_control) {
+            return Err(invalid("path", "must be a directory inside the repository"));
+        }
+        let interval = machinery::cel::duration(spec["interval"].as_str().unwrap_or("1m"))
+            .filter(|it| (1..=86_400).contains(&it.as_secs()))
+            .ok_or_else(|| invalid("interval", "must be a duration from 1s to 24h"))?;
+        if let Some(Err(problem)) = spec["defaultNamespace"].as_str().map(names::is_dns1123_label) {
+            return Err(invalid("defaultNamespace", &problem.to_string()));
+        }
+        for field in ["secretRef", "webhookSecretRef"] {
+            if let Some(Err(problem)) = spec[field]["name"].as_str().map(names::is_dns1123_subdomain) {
+                return Err(invalid(field, &problem.to_string()));
+            }
+        }
+        LabelSelector::from_value(&spec["clusterSelector"])
+            .map_err(|error| invalid("clusterSelector", &error.to_string()))?;
+        Ok(Self {
+            url,
+            transport,
+            reference,
+            path: path.trim_matches('/'),
+            interval: interval.unsigned_abs(),
+            insecure: spec["insecure"] == true,
+        })
+    }
+}
+
+fn transport(url: &str) -> Result<Transport, &'static str> {
+    const EXPECTED: &str =
+        "expected https://HOST/PATH, or the same with http, ssh, git or oci, or USER@HOST:PATH";
+    let (transport, rest, separator) = match url.split_once("://") {
+        _ if url.contains(char::is_control) => return Err(EXPECTED),
+        _ if url.starts_with('/') || url.starts_with("file:///") => return Ok(Transport::File),
+        Some(("https", rest)) => (Transport::Https, rest, '/'),
+        Some(("http", rest)) => (Transport::Http, rest, '/'),
+        Some(("ssh", rest)) => (Transport::Ssh, rest, '/'),
+        Some(("git", rest)) => (Transport::Git, rest, '/'),
+        Some(("oci", rest)) => (Transport::Oci, rest, '/'),
+        None if url.split(':').next().is_some_and(|it| it.contains('@')) => (Transport::Ssh, url, ':'),
+        _ => return Err(EXPECTED),
+    };
+    let (authority, path) = rest.split_once(separator).ok_or(EXPECTED)?;
+    let is_plain = |part: &str| {
+        !part.is_empty()
+            && !part.trim_start_matches('[').starts_with('-')
+            && part
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || "._-:[]".contains(it))
+    };
+    if authority
+        .rsplit_once('@')
+        .is_some_and(|(user, _)| transport != Transport::Ssh || user.contains(':'))
+    {
+        Err("must not hold a user name, password or token; put them into the Secret of spec.secretRef")
+    } else if !authority.split('@').all(is_plain)
+        || path.starts_with(['-', ':'])
+        || path.contains(['?', '#', ' '])
+    {
+        Err(EXPECTED)
+    } else if transport == Transport::Oci && path.contains([':', '@']) {
+        Err("must not hold a tag or digest; set spec.ref")
+    } else {
+        Ok(transport)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn no_field_can_become_a_flag_or_leak_a_credential() {
+        let check = |field: &str, value: &str| {
+            let mut source = json!({"spec": {"url": "https://h/r", "clusterSelector": {}}});
+            source["spec"][field] = json!(value);
+            Spec::parse(&source).map(drop)
+        };
+        for url in [
+            "git@h:a/b.git",
+            "ssh://git@[::1]:22/~a/b",
+            "oci://h:5000/a",
+            "/srv/my repo",
+            "git://h/a",
+        ] {
+            assert_eq!(check("url", url), Ok(()), "{url}");
+        }
+        let urls = [
+            "--upload-pack=x",
+            "ext::sh -c x",
+            "ssh://-oProxyCommand=x/a",
+            "-x@h:a",
+            "git@-h:a",
+            "git@h:-a",
+            "h/a",
+            "https://u:hunter2@h/a",
+            "https://hunter2@h/a",
+            "ssh://u:hunter2@h/a",
+            "https://h/a?token=hunter2",
+            "oci://h/a:v1",
+        ];
+        let others = [
+            ("ref", "--all"),
+            ("path", "a/../.."),
+            ("interval", "0s"),
+            ("defaultNamespace", "A"),
+        ];
+        for (field, value) in urls.map(|it| ("url", it)).into_iter().chain(others) {
+            let error = check(field, value).unwrap_err();
+            assert!(
+                error.starts_with(&format!("spec.{field}: ")) && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
+    }
+}

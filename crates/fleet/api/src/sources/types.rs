@@ -1,0 +1,154 @@
+//! The schema of a Source.
+
+use crd::Column;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::crd_spec::CrdSpec;
+
+pub(crate) const CRD_SPECS: &[CrdSpec] = &[CrdSpec {
+    resource: super::SOURCES,
+    short_names: &[],
+    categories: &[],
+    status: true,
+    columns: &[
+        Column::text("URL", ".spec.url"),
+        Column::text("REVISION", ".status.revision.name"),
+        Column::text("READY", ".status.conditions[?(@.type=='Ready')].status"),
+        Column::text("STATUS", ".status.conditions[?(@.type=='Ready')].reason"),
+        Column::age("AGE"),
+        Column::wide("PATH", ".spec.path"),
+        Column::wide("MESSAGE", ".status.conditions[?(@.type=='Ready')].message"),
+    ],
+    schema: Source::json_schema,
+}];
+
+crd::kind! {
+    /// A Source delivers a directory of a Git repository or OCI artifact, through a Subscription of the same name.
+    Source {
+        /// What to deliver, and where.
+        spec: SourceSpec,
+        /// The observed state.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("default" = {"observedGeneration": -1}))]
+        status: Option<SourceStatus>,
+    }
+}
+
+/// What a Source delivers, and where.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SourceSpec {
+    /// The repository: `https://`, `http://`, `ssh://`, `USER@HOST:PATH`, `git://` or `oci://`.
+    #[schemars(extend("maxLength" = 2048))]
+    pub url: String,
+    /// A branch, tag, full commit ID, digest or semver range. Defaults to the default branch, or to `latest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "ref")]
+    pub reference: Option<String>,
+    /// The directory with the manifests or the kustomization. Defaults to the root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// Selects the ManagedClusters. `{}` selects all.
+    pub cluster_selector: LabelSelector,
+    /// The namespace of objects that name none. Defaults to the Source's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_namespace: Option<String>,
+    /// How often to check for a new revision, from `1s` to `24h`. Defaults to `1m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interval: Option<String>,
+    /// The Secret with the credentials, under the keys that Flux uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_ref: Option<SecretName>,
+    /// The Secret whose key `token` authenticates webhook requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webhook_secret_ref: Option<SecretName>,
+    /// Uses plain HTTP for a registry, and allows credentials over `http://`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub insecure: Option<bool>,
+    /// Follows a branch whose history was rewritten.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_force_push: Option<bool>,
+    /// Stops fetching and applying. What is delivered keeps running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspend: Option<bool>,
+    /// The Subscriptions or Sources that must be available in a cluster first, as `NAME` or `NAMESPACE/NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub depends_on: Vec<String>,
+    /// Health rules for custom kinds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub health_check_exprs: Vec<HealthCheck>,
+}
+
+/// A Secret in the Source's namespace.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SecretName {
+    /// Name of the Secret.
+    pub name: String,
+}
+
+/// CEL expressions that judge the objects of a kind. The first that is true decides: `inProgress`, `failed`, `current`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct HealthCheck {
+    /// The API group and version. The version is ignored.
+    pub api_version: String,
+    /// The kind that the rule is for.
+    pub kind: String,
+    /// True while the object is reconciling.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_progress: Option<String>,
+    /// True if the object has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed: Option<String>,
+    /// True if the object is healthy.
+    pub current: String,
+}
+
+/// The observed state of a Source.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SourceStatus {
+    /// The `metadata.generation` that the status is based on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
+    /// The last revision that was applied to the hub.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<Revision>,
+    /// The value of the annotation `apps.tombolo.io/fetch` that was last handled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_handled_fetch: Option<String>,
+    /// The value of the annotation `apps.tombolo.io/force` that was last handled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_handled_force: Option<String>,
+    /// `Synced` tells whether the hub has the newest revision, and `Ready` whether the clusters run it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<crd::Condition>,
+}
+
+/// A commit or an artifact.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Revision {
+    /// A short form, such as `main@1a2b3c4d`.
+    pub name: String,
+    /// The commit ID or the artifact's digest.
+    pub id: String,
+    /// The repository that it came from.
+    pub url: String,
+    /// The full name of the branch or tag that it came from.
+    pub resolved_ref: String,
+    /// The commit's author.
+    pub author: String,
+    /// The commit's subject, or the revision that an artifact was built from.
+    pub subject: String,
+    /// When it was applied.
+    pub applied_at: String,
+    /// A digest of the Source's settings that it was rendered with.
+    pub settings_digest: String,
+    /// A digest of the templates and Overrides as they were applied.
+    pub content_digest: String,
+}

@@ -1,0 +1,18 @@
+//! Runs a controller from a higher layer with the deployer's informers and leadership.
+
+use std::fmt;
+
+use clock::Env;
+use futures::future::BoxFuture;
+use kubeio::controller::Context;
+use kubeio::{Cache, Client};
+use machinery::ApiResource;
+
+/// A controller that this crate cannot depend on. Its futures are dropped to stop it.
+pub trait Extension: fmt::Debug + Send + Sync {
+    /// Runs for one term of leadership. `informer` returns the synced informers of the deployer's watches.
+    fn lead(&self, context: &Context, informer: &dyn Fn(&ApiResource) -> Cache) -> BoxFuture<'static, ()>;
+
+    /// Runs in every replica.
+    fn serve(&self, client: Client, env: Env) -> BoxFuture<'static, ()>;
+}

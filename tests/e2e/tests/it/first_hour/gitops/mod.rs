@@ -1,0 +1,56 @@
+//! `docs/fleet/gitops.md`, with real Git servers, a real registry and the tools that wait.
+
+mod sources;
+mod transports;
+mod waiting;
+
+use e2e::Site;
+
+use super::Terminal;
+use super::terminal::checkout;
+
+const PAGE: &str = "docs/fleet/gitops.md";
+const FUNCTIONS: &str = r#"
+git config --global user.name Tester; git config --global user.email tester@example.com
+member() { tombolo kubeconfig member-$1 > member && kubectl --kubeconfig member "${@:2}"; }
+commit() { git -C deploy add -A && git -C deploy commit -qm "$1"; }
+push() { commit "$1" && git -C deploy push -qf --tags ~/git/repos/deploy.git main; }
+setting() { mkdir -p deploy/$1 && kubectl create configmap $1 --from-literal=v=$2 --dry-run=client -o yaml > deploy/$1/map.yaml; }
+export TOMBOLO_SOURCE_WEBHOOK_ADDRESS=127.0.0.1:9292"#;
+
+#[test]
+fn commits_reach_the_fleet_and_tools_wait_for_it() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::commits_reach_the_fleet_and_tools_wait_for_it",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut Terminal::open(&site);
+    terminal.run(&format!(
+        "export TOMBOLO_REALKUBE={:?}; PATH=$PATH:$TOMBOLO_REALKUBE/bin:{:?}{FUNCTIONS}",
+        site.folder,
+        checkout().join("tests/realkube")
+    ));
+    terminal.follow(
+        PAGE,
+        "## Try it",
+        &[
+            ("tombolo up", &["Ctrl-C stops everything"]),
+            ("tombolo plan", &["nginx:1.28 -> nginx:1.29"]),
+            ("tombolo status", &["web Available 3/3", "Upgrade nginx (Tester)"]),
+            (
+                "tombolo rollout history",
+                &["Add web (Tester)", "Upgrade nginx (Tester)"],
+            ),
+        ],
+    );
+    sources::run(terminal);
+    transports::run(&site, terminal);
+    waiting::run(terminal);
+}
+
+/// Runs a command once, and checks its output.
+fn expect(terminal: &mut Terminal, command: &str, text: &str) {
+    e2e::contains(&terminal.run(command), &[text]);
+}

@@ -1,0 +1,111 @@
+//! What happens to the Source `web` after its first commits.
+
+use super::{Terminal, expect};
+
+const IMAGE: &str = "member 2 get deployment web -o jsonpath={..image}";
+const HEALTH: &str = "kubectl get source web -o json | argocd-health.sh";
+
+pub(super) fn run(terminal: &mut Terminal) {
+    bad_commits_change_nothing(terminal);
+    an_undo_stays_until_the_ref_moves(terminal);
+    an_interrupted_revision_is_completed(terminal);
+    a_rollout_takes_a_bad_commit_back(terminal);
+
+    let uid = "member 2 get deployment web -o jsonpath={.metadata.uid}";
+    let before = terminal.run(uid);
+    terminal.run("kubectl delete source web --cascade=orphan && tombolo source add web --url ~/deploy --path prod --to-all");
+    assert_eq!(terminal.run(uid), before);
+    terminal.run(&format!("tombolo delete source web && ! {uid}"));
+    terminal.until("! tombolo get deployment web", &["not found"]);
+}
+
+fn bad_commits_change_nothing(terminal: &mut Terminal) {
+    for (edit, error) in [
+        ("printf 'a: 1\\nb: [' > prod/x.yaml", "prod/x.yaml: yaml: line"),
+        ("sed -i s/replicas/replicaz/ prod/web.yaml", "replicaz"),
+        ("echo > prod/web.yaml", "no objects"),
+        ("mv prod other", "prod: not found"),
+        ("cp prod/web.yaml prod/copy.yaml", "more than once"),
+        (
+            "ln -s ~/.tombolo/kubeconfig prod/x.yaml",
+            "not found in the repository",
+        ),
+        ("cp ~/examples/teams/teams.yaml prod", "delivers only templates"),
+    ] {
+        terminal.run(&format!(
+            "(cd deploy && sed -i s/1.29/1.30/ prod/web.yaml && {edit}) && commit Break"
+        ));
+        expect(terminal, "! tombolo plan -f deploy --subscription web", error);
+        expect(terminal, "! tombolo source sync web", error);
+        terminal.run("git -C deploy revert --no-edit HEAD");
+    }
+    expect(terminal, HEALTH, "Degraded");
+    expect(terminal, "! tombolo status", "Source default/web is not synced");
+    terminal.run("tombolo source sync web && sed -i s/1.29/1.30/ deploy/prod/web.yaml && git -C deploy commit --amend -am Amended");
+    expect(terminal, "! tombolo source sync web", "force-pushed");
+    expect(
+        terminal,
+        "! tombolo source add twin --url ~/deploy --path prod --to-all",
+        "is used by Subscription default/web",
+    );
+    expect(
+        terminal,
+        &format!("kubectl delete source twin && {IMAGE}"),
+        "1.29",
+    );
+    terminal.run("tombolo source sync web --force");
+    terminal.until(IMAGE, &["1.30"]);
+}
+
+fn an_undo_stays_until_the_ref_moves(terminal: &mut Terminal) {
+    terminal.run("tombolo rollout undo web");
+    terminal.until("tombolo source list", &["False Modified"]);
+    terminal.run("tombolo source suspend web && ! tombolo source resume web && ! tombolo source sync web");
+    terminal.until(IMAGE, &["1.29"]);
+    terminal.run("tombolo source suspend web && setting prod one && commit 'Add a setting'");
+    expect(terminal, "! tombolo source sync web", "suspended");
+    terminal.run("tombolo source resume web");
+    terminal.until(IMAGE, &["1.30"]);
+}
+
+fn an_interrupted_revision_is_completed(terminal: &mut Terminal) {
+    terminal.run(r#"for n in {1..60}; do printf -- '---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: many-%s}\n' $n; done > deploy/prod/many.yaml
+commit Many && tombolo source sync web --wait=false
+until kubectl get --raw /apis/shadow/v1alpha1/namespaces/default/configmaps/many-1; do :; done
+pid=$(jobs -p '%tombolo up'); kill -KILL $pid; ! wait $pid"#);
+    terminal.until(
+        "tombolo up --demo --allow-local-sources --log debug 2>hub.log &",
+        &["Ctrl-C stops everything"],
+    );
+    terminal.until("member 2 get configmap many-1 many-60", &[]);
+    terminal.run("rm deploy/prod/many.yaml && commit Few && tombolo source sync web");
+    terminal.until(
+        "! tombolo get configmap many-60 && ! member 2 get configmap many-60",
+        &[],
+    );
+}
+
+fn a_rollout_takes_a_bad_commit_back(terminal: &mut Terminal) {
+    terminal.run(
+        r"echo 'apiVersion: apps.tombolo.io/v1alpha1
+kind: Rollout
+metadata: {name: web}
+spec: {subscription: web, progressDeadline: 10s, waves: [{count: 1}]}' > deploy/prod/rollout.yaml
+commit Waves && tombolo source sync web",
+    );
+    terminal.until(HEALTH, &["Healthy"]);
+    terminal.run(
+        r"echo 'resources: [web.yaml, rollout.yaml]
+commonAnnotations: {members.tombolo.io/fail: NotReady}' > deploy/prod/kustomization.yaml
+commit Fail && tombolo source sync web",
+    );
+    terminal.until("tombolo source list", &["False RolledBack"]);
+    expect(
+        terminal,
+        "tombolo source sync web && tombolo source list",
+        "RolledBack",
+    );
+    terminal.run("member 1 get configmap prod && member 2 get configmap prod && member 3 get configmap prod");
+    terminal.run("rm deploy/prod/{kustomization,rollout}.yaml && commit Repair && tombolo source sync web && ! kubectl get rollout web");
+    terminal.until(HEALTH, &["Healthy"]);
+}

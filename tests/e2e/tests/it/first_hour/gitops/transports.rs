@@ -1,0 +1,144 @@
+//! Sources on real servers, with credentials, a webhook and a Team.
+
+use e2e::Site;
+use e2e::helm::{PASSWORD, Registry, USER};
+
+use super::{Terminal, expect};
+
+const HTTP: &str = "http://127.0.0.1:8080/deploy.git";
+
+pub(super) fn run(site: &Site, terminal: &mut Terminal) {
+    terminal.run("git init -q --bare -b main git/repos/deploy.git; for name in http https ssh; do setting $name one; done; push Settings");
+    terminal.until("git-server.sh git 8080 8081 8082 &", &["git server ready"]);
+    credentials(terminal);
+    artifacts(site, terminal);
+    webhook(terminal);
+    a_team_stays_in_its_bounds(terminal);
+
+    expect(
+        terminal,
+        "git -C git/repos/deploy.git update-ref -d refs/heads/main && ! tombolo source sync http",
+        "was deleted",
+    );
+    terminal.run("kill $(jobs -p '%git-server')");
+    terminal.until("! tombolo source sync http", &["connect"]);
+    has(terminal, "http", "two");
+    terminal.run("kubectl get sources,events -A -o yaml > seen && ! grep -E 's3cr.t-word|wrong-word' seen hub.log && kubectl delete sources --all");
+}
+
+fn has(terminal: &mut Terminal, name: &str, value: &str) {
+    terminal.until(
+        &format!("member 2 get configmap {name} -o jsonpath={{.data.v}}"),
+        &[value],
+    );
+}
+
+fn credentials(terminal: &mut Terminal) {
+    let user = "--from-file=git/ca.crt --from-literal=username=deploy";
+    let (password, key) = (
+        "--from-literal=password=s3cr3t-word",
+        "--from-file=identity=git/identity-protected",
+    );
+    for (name, url, secrets) in [
+        (
+            "https",
+            "https://127.0.0.1:8081/deploy.git",
+            [
+                (password.to_owned(), "certificate"),
+                (
+                    format!("{user} --from-literal=password=wrong-word"),
+                    "Authentication failed",
+                ),
+                (format!("{user} {password}"), "applied"),
+            ],
+        ),
+        (
+            "ssh",
+            "ssh://$(id -un)@127.0.0.1:8082$HOME/git/repos/deploy.git",
+            [
+                (key.to_owned(), "needs the key known_hosts"),
+                (
+                    format!("{key} {password} --from-literal=known_hosts=none"),
+                    "Host key verification failed",
+                ),
+                (format!("{key} {password} --from-file=git/known_hosts"), "applied"),
+            ],
+        ),
+    ] {
+        expect(
+            terminal,
+            &format!("! tombolo source add {name} --url {url} --path {name} --secret {name} --to-all"),
+            "not found",
+        );
+        for (keys, result) in secrets {
+            terminal.run(&format!(
+                "kubectl create secret generic {name} {keys} --dry-run=client -o yaml | kubectl apply -f -"
+            ));
+            expect(terminal, &format!("tombolo source sync {name} || true"), result);
+        }
+        has(terminal, name, "one");
+    }
+}
+
+fn artifacts(site: &Site, terminal: &mut Terminal) {
+    let registry = Registry::private(&site.bench);
+    let (url, ca) = (&registry.url, registry.ca.display());
+    for version in ["1.9.0", "1.10.0", "2.0.0"] {
+        terminal.run(&format!("setting oci {version} && SSL_CERT_FILE={ca} flux push artifact {url}:{version} --path deploy/oci --source {HTTP} --revision main@sha1:abc --creds {USER}:{PASSWORD}"));
+    }
+    terminal.run(&format!("kubectl create secret generic oci --from-file={ca} --from-literal=username={USER} --from-literal=password={PASSWORD}"));
+    expect(
+        terminal,
+        &format!("tombolo source add oci --url {url} --ref 1.x --secret oci --to-all"),
+        "main@sha1:abc",
+    );
+    has(terminal, "oci", "1.10.0");
+}
+
+fn webhook(terminal: &mut Terminal) {
+    terminal.run("kubectl create secret generic hook --from-literal=token=shared");
+    terminal.run(&format!("tombolo source add http --url {HTTP} --ref main --path http --interval 24h --webhook-secret hook --to-all"));
+    terminal.run("setting http skipped && commit Skipped && setting http two && push Two");
+    for (token, code) in [("other", "403"), ("shared", "202")] {
+        let header = format!(
+            "X-Hub-Signature-256: sha256=$(printf body | openssl sha256 -hmac {token} -r | head -c 64)"
+        );
+        expect(
+            terminal,
+            &format!("curl -sw '%{{http_code}}' -d body -H \"{header}\" 127.0.0.1:9292/sources/default/http"),
+            code,
+        );
+    }
+    has(terminal, "http", "two");
+}
+
+fn a_team_stays_in_its_bounds(terminal: &mut Terminal) {
+    terminal.run("kubectl apply -f examples/teams/teams.yaml && kubectl wait team store --for=condition=Ready --timeout=2m");
+    terminal.run("kubectl config set-credentials store --token $(kubectl create token store-developer) && setting team one && push Team");
+    let source = |arguments: &str| format!("tombolo source {arguments} --user store -n store");
+    terminal.run(&source(&format!("add team --url {HTTP} --path team --to-all")));
+    terminal.until(
+        "tombolo status team -n store --user store",
+        &["team Available 2/2", "Team (Tester)"],
+    );
+    expect(
+        terminal,
+        &format!("! {}", source("add local --url ~/deploy --to-all")),
+        "a namespace of no Team",
+    );
+    for (object, error) in [
+        ("configmap x -n billing", "outside the namespaces"),
+        (
+            "clusterrolebinding x --clusterrole=cluster-admin",
+            "outside the namespaces",
+        ),
+        ("rolebinding x --clusterrole=cluster-admin", "Team \"store\""),
+    ] {
+        terminal.run(&format!(
+            "kubectl create {object} --dry-run=client -o yaml > deploy/team/x.yaml && push Outside"
+        ));
+        expect(terminal, &format!("! {}", source("sync team")), error);
+    }
+    terminal
+        .run("kubectl --user store -n store delete sources --all && ! member 1 -n store get configmap team");
+}

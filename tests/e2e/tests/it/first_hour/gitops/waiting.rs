@@ -1,0 +1,94 @@
+//! Helm, kubectl and Flux's library wait for all clusters.
+
+use super::{PAGE, Terminal, expect};
+
+const SHOP: &str = "KUBECONFIG=shop.kubeconfig";
+const BREAK_ONE: &str = "echo 'apiVersion: apps.tombolo.io/v1alpha1
+kind: Override
+metadata: {name: bad}
+spec:
+  subscription: shop
+  clusterSelector: {matchLabels: {clusters.clusternet.io/cluster-name: member-2}}
+  target: {kind: Deployment, name: shop}
+  patch: {spec: {replicas: 3, template: {metadata: {annotations: {members.tombolo.io/fail: NotReady}}}}}' | kubectl apply -f -";
+
+pub(super) fn run(terminal: &mut Terminal) {
+    terminal.follow(
+        PAGE,
+        "## Flux, Argo CD and Helm",
+        &[("kubectl --kubeconfig shop.kubeconfig get", &["shop 1/1 1 1"])],
+    );
+    terminal.until("tombolo rollout history shop", &["added"]);
+    for (edit, not, timeout, tag) in [
+        (BREAK_ONE, "!", "5s", "bad"),
+        ("kubectl delete override bad", "", "2m", "good"),
+    ] {
+        terminal.run(edit);
+        let mut wait = |command: &str, failure, success| {
+            expect(
+                terminal,
+                &format!("{not} {SHOP} {command} {timeout}"),
+                if not.is_empty() { success } else { failure },
+            );
+        };
+        wait(
+            &format!("helm upgrade shop ./shop --set image.tag={tag} --wait --timeout"),
+            "Deployment",
+            "deployed",
+        );
+        wait(
+            "kubectl rollout status deployment/shop --timeout",
+            "timed out",
+            "successfully rolled out",
+        );
+        let manifest = format!(
+            "{SHOP} helm get manifest shop | sed 's/^metadata:/&\\n  namespace: default/' | sed -n '/deployment.yaml/,$p'"
+        );
+        wait(
+            &format!("fluxwait <({manifest} | sed '/^spec:/,$d')"),
+            "Deployment/default/shop",
+            "healthy",
+        );
+        let subscription = "apiVersion: apps.clusternet.io/v1alpha1\nkind: Subscription\nmetadata: {name: shop, namespace: default}";
+        wait(
+            &format!("fluxwait <(echo '{subscription}')"),
+            "Subscription/default/shop",
+            "healthy",
+        );
+    }
+    expect(
+        terminal,
+        "member 2 get deployment shop -o jsonpath={..image}",
+        "good",
+    );
+    terminal.run("tombolo rollout undo shop --to-revision 1");
+    terminal.until("member 2 get deployment shop -o jsonpath={..image}", &["1.16.0"]);
+    other_kinds(terminal);
+}
+
+const OTHERS: &str = "pods='selector: {matchLabels: {app: $kind}}, template: {metadata: {labels: {app: $kind}}, spec: {containers: [{name: a, image: nginx}]}}'
+{ for kind in StatefulSet DaemonSet; do echo \"apiVersion: apps/v1
+kind: $kind
+metadata: {name: other, namespace: default}
+spec: {${pods//\\$kind/$kind}}
+---\"; done; echo 'apiVersion: v1
+kind: Service
+metadata: {name: other, namespace: default}
+spec: {type: LoadBalancer, ports: [{port: 80}]}'; } > others.yaml
+tombolo apply -f others.yaml --subscription others --to-all && tombolo kubeconfig --templates --subscription others > others";
+
+fn other_kinds(terminal: &mut Terminal) {
+    terminal.run(OTHERS);
+    terminal.run("kubectl --kubeconfig others rollout status statefulset/other daemonset/other --timeout 2m");
+    terminal.run("KUBECONFIG=others fluxwait others.yaml 2m");
+    terminal.run(r#"kubectl annotate subscription others apps.tombolo.io/health-checks='[{apiVersion: v1, kind: Service, failed: "spec.type == \"LoadBalancer\"", current: "true"}]'"#);
+    terminal.until(
+        "! KUBECONFIG=others fluxwait others.yaml 2m",
+        &["Service/default/other", "Failed"],
+    );
+    expect(
+        terminal,
+        "kubectl get subscription others -o json | argocd-health.sh",
+        "Degraded",
+    );
+}
