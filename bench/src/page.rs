@@ -32,7 +32,7 @@ fn each_benchmark_replaces_only_its_own_section() {
     let headings = page.matches("\n#").count();
     for command in "api fleet tunnels hop helm search edge pools raven iot console"
         .split(' ')
-        .chain(["fleet teams"])
+        .chain(["fleet teams", "fleet overrides", "fleet sources"])
     {
         page = replace(&page, command, "REPLACED\n").expect(command);
     }

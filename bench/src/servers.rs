@@ -98,10 +98,15 @@ impl Drop for Process {
 
 /// Time that a process has spent on processors.
 pub(crate) fn processor_seconds(pid: u32) -> anyhow::Result<f64> {
+    cpu_times(pid, 11)
+}
+
+/// Adds the user and system time at a position of `stat`: 11 for the process, 13 for its finished children.
+fn cpu_times(pid: u32, position: usize) -> anyhow::Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // Behind the name, which may hold anything: state is the first, user and system time the 12th and 13th.
     let (_, fields) = stat.rsplit_once(')').context("no name in stat")?;
-    let mut times = fields.split_whitespace().skip(11).take(2);
+    let mut times = fields.split_whitespace().skip(position).take(2);
     let mut next = || -> anyhow::Result<f64> { Ok(times.next().context("no times in stat")?.parse()?) };
     Ok((next()? + next()?) / TICKS)
 }
@@ -148,8 +153,12 @@ impl Server {
             Up::Fleet => "search,pools",
             Up::WithoutScheduler => "scheduler,controllers",
         };
+        Self::up_with(scratch, &["--without", without]).await
+    }
+
+    pub(crate) async fn up_with(scratch: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let start = Instant::now();
-        let (processes, kubeconfig) = start_up(scratch, &["--without", without])?;
+        let (processes, kubeconfig) = start_up(scratch, flags)?;
         Self::ready(Kind::Tombolo, start, processes, kubeconfig, Path::new("")).await
     }
 
@@ -188,6 +197,11 @@ impl Server {
     /// How long processors worked for its processes.
     pub(crate) fn processor_seconds(&self) -> anyhow::Result<f64> {
         self.sum(processor_seconds)
+    }
+
+    /// Includes the programs that the server has run.
+    pub(crate) fn processor_seconds_with_children(&self) -> anyhow::Result<f64> {
+        Ok(self.processor_seconds()? + self.sum(|pid| cpu_times(pid, 13))?)
     }
 
     /// Resident memory of its processes.

@@ -7,7 +7,10 @@
 
 mod binding;
 mod data;
+mod overrides;
 mod placing;
+mod setup;
+mod sources;
 mod table;
 mod teams;
 
@@ -30,15 +33,21 @@ enum Part {
     Clusternet,
     /// Scheduling and rendering with and without Teams.
     Teams,
+    /// Rendering a templated Override.
+    Overrides,
+    /// Idle Sources, a push, and the status of a template.
+    Sources,
 }
 
 impl Part {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 7] = [
         Self::Placement,
         Self::Embedded,
         Self::Real,
         Self::Clusternet,
         Self::Teams,
+        Self::Overrides,
+        Self::Sources,
     ];
 
     fn parse(name: &str) -> anyhow::Result<Self> {
@@ -46,7 +55,9 @@ impl Part {
             .into_iter()
             .find(|part| format!("{part:?}").eq_ignore_ascii_case(name));
         found.with_context(|| {
-            format!("unknown part \"{name}\": placement, embedded, real, clusternet or teams")
+            format!(
+                "unknown part \"{name}\": placement, embedded, real, clusternet, teams, overrides or sources"
+            )
         })
     }
 }
@@ -71,6 +82,14 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
                 "fleet teams",
                 "Medians of three runs",
                 &teams::run(scratch).await?,
+            )?,
+            Part::Overrides => {
+                crate::page::write("fleet overrides", "One run", &overrides::run(scratch).await?)?
+            }
+            Part::Sources => crate::page::write(
+                "fleet sources",
+                "One run",
+                &sources::run(realkube, scratch).await?,
             )?,
             Part::Real => {
                 let program = servers::tombolo()?;
@@ -109,7 +128,7 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
             }
         }
     }
-    if names == ["teams"] {
+    if matches!(names, ["teams" | "overrides" | "sources"]) {
         return Ok(());
     }
     let table = table.print();

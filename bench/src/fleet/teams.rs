@@ -1,20 +1,16 @@
 //! What Teams add to scheduling and rendering on the embedded hub: the same Subscriptions with and without them.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::ensure;
-use api::teams::{FEATURE, TEAMS};
-use api::{apps, clusters, kubernetes};
-use bytes::Bytes;
+use api::teams::TEAMS;
+use api::{apps, kubernetes};
 use futures::future::try_join_all;
-use http::Method;
-use machinery::{ApiResource, meta};
+use machinery::ApiResource;
 use serde_json::{Value, json};
 
 use super::data;
-use crate::client::Client;
-use crate::phases::each;
+use super::setup::{add_clusters, create, wait_for_descriptions};
 use crate::servers::{Server, Up};
 
 const TEAM_COUNT: usize = 200;
@@ -22,7 +18,6 @@ const TEAM_COUNT: usize = 200;
 const CLUSTERS: usize = 100;
 const SUBSCRIPTIONS: usize = 1_000;
 const RUNS: usize = 3;
-const JSON: &str = "application/json";
 
 /// Prints and returns the table, with the medians of alternating runs.
 #[expect(clippy::print_stdout, reason = "the result of a command line tool")]
@@ -52,23 +47,7 @@ pub(super) async fn run(scratch: &Path) -> anyhow::Result<String> {
 async fn measure(scratch: &Path, teams: usize) -> anyhow::Result<[f64; 2]> {
     let server = Server::up(scratch, Up::Fleet).await?;
     let mut clients = try_join_all((0..8).map(|_| server.target.connect())).await?;
-    create(&clients, kubernetes::NAMESPACES, CLUSTERS, |index| {
-        let cluster = data::cluster(index);
-        let labels = json!({api::labels::CREATED_BY: api::labels::CREATED_BY_AGENT, api::labels::CLUSTER_ID: clusters::id(&cluster)});
-        json!({"metadata": {"name": meta::namespace(&cluster), "labels": labels}})
-    })
-    .await?;
-    create(&clients, clusters::MANAGED_CLUSTERS, CLUSTERS, data::cluster).await?;
-    each(&clients, 0..CLUSTERS, |index| {
-        let cluster = data::cluster(index);
-        let path = clusters::MANAGED_CLUSTERS.path(Some(meta::namespace(&cluster)), Some(meta::name(&cluster)));
-        let status = json!({"status": {
-            "conditions": cluster["status"]["conditions"], "features": [FEATURE], "heartbeatFrequencySeconds": 3_600,
-            "lastObservedTime": machinery::conditions::time(clock::Env::system().now()),
-        }});
-        (Method::PATCH, format!("{path}/status"), "application/merge-patch+json", status.to_string().into())
-    })
-    .await?;
+    add_clusters(&clients, CLUSTERS).await?;
     create(
         &clients,
         kubernetes::NAMESPACES,
@@ -91,7 +70,7 @@ async fn measure(scratch: &Path, teams: usize) -> anyhow::Result<[f64; 2]> {
         json!({"metadata": {"name": team(index)}, "spec": spec})
     })
     .await?;
-    wait_for_descriptions(&mut clients[0], teams).await?;
+    wait_for_descriptions(&mut clients[0], teams * CLUSTERS / data::VALUES).await?;
 
     let (start, before) = (Instant::now(), server.processor_seconds()?);
     create(&clients, apps::SUBSCRIPTIONS, SUBSCRIPTIONS, |index| {
@@ -100,7 +79,7 @@ async fn measure(scratch: &Path, teams: usize) -> anyhow::Result<[f64; 2]> {
         json!({"metadata": metadata(index), "spec": {"subscribers": [{"clusterAffinity": selector(index)}], "feeds": [feed]}})
     })
     .await?;
-    wait_for_descriptions(&mut clients[0], teams + SUBSCRIPTIONS).await?;
+    wait_for_descriptions(&mut clients[0], (teams + SUBSCRIPTIONS) * CLUSTERS / data::VALUES).await?;
     Ok([
         start.elapsed().as_secs_f64(),
         server.processor_seconds()? - before,
@@ -117,43 +96,4 @@ fn metadata(index: usize) -> Value {
 
 fn selector(index: usize) -> Value {
     data::subscription(index % TEAM_COUNT)["spec"]["subscribers"][0]["clusterAffinity"].take()
-}
-
-async fn create(
-    clients: &[Client],
-    resource: ApiResource,
-    count: usize,
-    fields: fn(usize) -> Value,
-) -> anyhow::Result<()> {
-    each(clients, 0..count, move |index| {
-        let mut object = json!({"apiVersion": resource.api_version(), "kind": resource.kind});
-        machinery::patch::merge_patch(&mut object, &fields(index));
-        let path = resource.path(object["metadata"]["namespace"].as_str(), None);
-        (Method::POST, path, JSON, object.to_string().into())
-    })
-    .await
-}
-
-/// Waits until so many Teams and Subscriptions have a Description in each of their clusters.
-async fn wait_for_descriptions(client: &mut Client, owners: usize) -> anyhow::Result<()> {
-    let (start, path) = (
-        Instant::now(),
-        format!("{}?limit=1", apps::DESCRIPTIONS.path(None, None)),
-    );
-    let expected = (owners * CLUSTERS / data::VALUES) as u64;
-    loop {
-        let page: Value =
-            serde_json::from_slice(&client.call(Method::GET, &path, JSON, Bytes::new()).await?)?;
-        let found = page["metadata"]["remainingItemCount"]
-            .as_u64()
-            .map_or(0, |it| it + 1);
-        if found == expected {
-            return Ok(());
-        }
-        ensure!(
-            start.elapsed() < Duration::from_mins(5),
-            "{found} of {expected} Descriptions exist"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
 }

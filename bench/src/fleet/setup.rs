@@ -1,0 +1,76 @@
+//! Fills an embedded hub that has no agents.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use api::teams::FEATURE;
+use api::{apps, clusters, kubernetes};
+use bytes::Bytes;
+use http::Method;
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
+
+use super::data;
+use crate::client::Client;
+use crate::phases::each;
+
+pub(super) const JSON: &str = "application/json";
+
+/// Creates clusters that stay ready.
+pub(super) async fn add_clusters(clients: &[Client], count: usize) -> anyhow::Result<()> {
+    create(clients, kubernetes::NAMESPACES, count, |index| {
+        let cluster = data::cluster(index);
+        let labels = json!({api::labels::CREATED_BY: api::labels::CREATED_BY_AGENT, api::labels::CLUSTER_ID: clusters::id(&cluster)});
+        json!({"metadata": {"name": meta::namespace(&cluster), "labels": labels}})
+    })
+    .await?;
+    create(clients, clusters::MANAGED_CLUSTERS, count, data::cluster).await?;
+    each(clients, 0..count, |index| {
+        let cluster = data::cluster(index);
+        let path = clusters::MANAGED_CLUSTERS.path(Some(meta::namespace(&cluster)), Some(meta::name(&cluster)));
+        let status = json!({"status": {
+            "conditions": cluster["status"]["conditions"], "features": [FEATURE], "heartbeatFrequencySeconds": 3_600,
+            "lastObservedTime": machinery::conditions::time(clock::Env::system().now()),
+        }});
+        (Method::PATCH, format!("{path}/status"), "application/merge-patch+json", status.to_string().into())
+    })
+    .await
+}
+
+pub(super) async fn create(
+    clients: &[Client],
+    resource: ApiResource,
+    count: usize,
+    fields: impl Fn(usize) -> Value + Copy + Send + Sync + 'static,
+) -> anyhow::Result<()> {
+    each(clients, 0..count, move |index| {
+        let mut object = json!({"apiVersion": resource.api_version(), "kind": resource.kind});
+        machinery::patch::merge_patch(&mut object, &fields(index));
+        let path = resource.path(object["metadata"]["namespace"].as_str(), None);
+        (Method::POST, path, JSON, object.to_string().into())
+    })
+    .await
+}
+
+/// Waits until there are so many Descriptions.
+pub(super) async fn wait_for_descriptions(client: &mut Client, expected: usize) -> anyhow::Result<()> {
+    let (start, path) = (
+        Instant::now(),
+        format!("{}?limit=1", apps::DESCRIPTIONS.path(None, None)),
+    );
+    loop {
+        let page: Value =
+            serde_json::from_slice(&client.call(Method::GET, &path, JSON, Bytes::new()).await?)?;
+        let found = page["metadata"]["remainingItemCount"]
+            .as_u64()
+            .map_or(0, |it| it + 1);
+        if found == expected as u64 {
+            return Ok(());
+        }
+        ensure!(
+            start.elapsed() < Duration::from_mins(5),
+            "{found} of {expected} Descriptions exist"
+        );
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
