@@ -77,6 +77,8 @@ impl Deployer {
                     tracing::info!(description = %key, object = %id, why = %reason, "object kept");
                     record_kept(format!("{id} is not deleted: {reason}"));
                 }
+                // A newer state of this Description has it again, and may be replaced before it is reconciled.
+                RemovalResult::HandedOver(owner) if owner == *key => removed.deferred.push(id),
                 RemovalResult::HandedOver(_) => {}
                 RemovalResult::Held(subscription) => {
                     record_kept(format!(
