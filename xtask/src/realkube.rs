@@ -19,7 +19,7 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 10] = [
+pub(crate) const PROGRAMS: [&str; 12] = [
     "agnhost",
     "sample-apiserver",
     "converter",
@@ -30,6 +30,8 @@ pub(crate) const PROGRAMS: [&str; 10] = [
     "flux",
     "kustomize",
     "fluxwait",
+    "docker-registry",
+    "git-server",
 ];
 
 /// What runs on a real node.

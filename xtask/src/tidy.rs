@@ -65,6 +65,14 @@ const DUPLICATES: &[(&str, &str)] = &[
     ("thiserror", GOTATUN_IS_BEHIND),
     ("thiserror-impl", GOTATUN_IS_BEHIND),
     (
+        "synstructure",
+        "x509-parser's macros are behind those of url; ends with its next release",
+    ),
+    (
+        "tower-http",
+        "reqwest, which oci-client needs, is behind kube; ends with its next release",
+    ),
+    (
         "netlink-packet-route",
         "tun-rs is one behind rtnetlink; not built for Linux",
     ),

@@ -132,7 +132,8 @@ pub async fn delete(
         }
     }
     if let Some(name) = &flags.subscription {
-        plan.add_application(&discovery, name, notes).await?;
+        plan.add_application(&discovery, name, !sources.is_empty(), notes)
+            .await?;
     }
     plan.check(&mut rejections).await?;
     if let Err(error) = rejections.finish() {
@@ -196,6 +197,7 @@ impl<'a> DeletePlan<'a> {
         &mut self,
         discovery: &ApiDiscovery,
         name: &SubscriptionName,
+        has_files: bool,
         notes: &mut (dyn Write + Send),
     ) -> Result<(), Error> {
         let subscription = applied::read(self.hub, &name.object_ref()).await?;
@@ -226,10 +228,11 @@ impl<'a> DeletePlan<'a> {
             }
             None if self.flags.ignore_not_found => {}
             // The name may be mistyped. Otherwise an interrupted command has deleted the Subscription.
-            None if self
-                .objects
-                .iter()
-                .any(|it| it.1["kind"] != "Namespace" && user(&feed_of(&it.1)).is_some()) =>
+            None if !has_files
+                || self
+                    .objects
+                    .iter()
+                    .any(|it| it.1["kind"] != "Namespace" && user(&feed_of(&it.1)).is_some()) =>
             {
                 return Err(Error::Missing(format!(
                     "subscription {:?} not found, so no template was deleted; if it is gone, add --ignore-not-found",

@@ -73,9 +73,11 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
     let mut without = Vec::new();
     for command in Cli::command().get_subcommands() {
         let takes = |name: &str| {
-            command
-                .get_arguments()
-                .any(|argument| argument.get_long() == Some(name))
+            let has_flag = |it: &clap::Command| {
+                it.get_arguments()
+                    .any(|argument| argument.get_long() == Some(name))
+            };
+            has_flag(command) || command.has_subcommands() && command.get_subcommands().all(has_flag)
         };
         if !(takes("kubeconfig") && takes("data-dir") && takes("context") && takes("user")) {
             without.push(command.get_name().to_owned());

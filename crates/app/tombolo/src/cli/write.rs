@@ -377,7 +377,7 @@ impl CreateArgs {
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
     /// TYPE NAME… or TYPE/NAME…; with --selector or --all, TYPE or TYPE,TYPE.
-    #[arg(value_name = "TYPE/NAME", required_unless_present = "filename")]
+    #[arg(value_name = "TYPE/NAME", required_unless_present_any = ["filename", "subscription"])]
     pub(crate) targets: Vec<String>,
     /// A file, a directory, or - for standard input. Can be repeated.
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["targets", "all", "all_namespaces"])]
@@ -391,8 +391,7 @@ pub(crate) struct DeleteArgs {
     #[arg(
         long,
         value_name = "[NAMESPACE/]NAME",
-        requires = "filename",
-        conflicts_with_all = ["targets", "selector"]
+        conflicts_with_all = ["targets", "selector", "all", "all_namespaces"]
     )]
     pub(crate) subscription: Option<SubscriptionName>,
     /// What becomes of a deleted Subscription's objects and Helm releases in the member clusters.

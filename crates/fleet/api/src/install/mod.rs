@@ -142,7 +142,11 @@ mod tests {
         let objects = objects.filter(|it| !unbound.contains(&machinery::meta::name(it)));
         for object in objects.filter(|object| object["apiVersion"] == RBAC) {
             assert!(!unbound.iter().any(|role| object["roleRef"]["name"] == *role));
-            let text = object.to_string();
+            let mut text = object.to_string();
+            if machinery::meta::name(&object) == crate::sources::ACCOUNT {
+                // A Source writes templates of any kind.
+                text = text.replace(r#""apiGroups":["shadow"],"resources":["*"]"#, "");
+            }
             assert!(!text.contains("\"*\""), "{text}");
             assert!(!text.contains("cluster-admin"), "{text}");
         }

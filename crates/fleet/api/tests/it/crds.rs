@@ -32,6 +32,8 @@ const DIFFERENCES: &[&str] = &[
     r#"managedclusters.clusters.clusternet.io: v1beta1:spec.clusterId x-kubernetes-validations: want nothing, have ["self == oldSelf"]"#,
     // Tombolo's extra columns come before AGE.
     r#"subscriptions.apps.clusternet.io: v1alpha1 column AGE: want "0 date .metadata.creationTimestamp 0", have "3 date .metadata.creationTimestamp 0""#,
+    // kstatus takes an object without a status for ready.
+    r#"subscriptions.apps.clusternet.io: v1alpha1:status default: want nothing, have {"observedGeneration":-1}"#,
     r#"subscriptions.apps.clusternet.io: v1alpha1:status.aggregatedStatuses[].feedStatusDetails[].clusterId pattern: want "[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}", have "^[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}$""#,
     "subscriptions.apps.clusternet.io: v1alpha1:status.aggregatedStatuses[].feedStatusDetails[].clusterName maxLength: want 30, have 60",
 ];

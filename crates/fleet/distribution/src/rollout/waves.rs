@@ -233,10 +233,13 @@ impl Reconciler<'_> {
             if it.is_at(target) || !it.is_reachable || it.base.is_none() {
                 continue;
             }
-            if in_flight >= limit {
-                break;
-            }
-            if self.hold_for_dependency(*member) {
+            // Checking a dependency renders it, so without a free slot only a recorded wait is checked again.
+            let was_waiting = it
+                .base
+                .as_ref()
+                .is_some_and(|it| machinery::meta::annotation(it, api::annotations::WAITING_FOR).is_some());
+            let is_full = in_flight >= limit;
+            if (was_waiting || !is_full) && self.hold_for_dependency(*member) || is_full {
                 continue;
             }
             self.move_to(*member, target);

@@ -519,7 +519,7 @@ fn truncates_the_status_of_5000_clusters() {
         .iter()
         .map(|it| &it["type"])
         .collect();
-    assert_eq!(kinds, ["Applied", "Available"]);
+    assert_eq!(kinds, ["Applied", "Available", "Ready"]);
 }
 
 #[test]
@@ -815,5 +815,5 @@ fn reports_current_warnings_without_failing() {
         &json!({}),
         &json!({"status": {"conditions": status["conditions"]}}),
     );
-    assert_eq!(later["conditions"].as_array().unwrap().len(), 2);
+    assert_eq!(later["conditions"].as_array().unwrap().len(), 3);
 }

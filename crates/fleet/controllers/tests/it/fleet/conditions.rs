@@ -125,6 +125,6 @@ async fn reports_a_dropped_override_until_it_is_deleted() {
     fleet.delete(&apps::LOCALIZATIONS, Some(&namespace), "site").await;
     fleet.await_condition("Applied", "True", "").await;
     let subscription = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
-    assert_eq!(subscription["status"]["conditions"].as_array().unwrap().len(), 2);
+    assert_eq!(subscription["status"]["conditions"].as_array().unwrap().len(), 3);
     fleet.stop().await;
 }

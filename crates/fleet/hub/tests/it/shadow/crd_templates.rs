@@ -78,7 +78,8 @@ async fn crd_template_defines_a_kind_immediately_and_its_objects_outlive_it() {
         fixture
             .code("POST", "/namespaces/b/pools", &object("db.example/v1", "Pool", 1))
             .await,
-        400
+        201,
+        "the members may still have the CRD"
     );
     for method in ["GET", "DELETE"] {
         assert_eq!(

@@ -18,36 +18,22 @@ push() { commit "$1" && git -C deploy push -qf --tags ~/git/repos/deploy.git mai
 setting() { mkdir -p deploy/$1 && kubectl create configmap $1 --from-literal=v=$2 --dry-run=client -o yaml > deploy/$1/map.yaml; }
 export TOMBOLO_SOURCE_WEBHOOK_ADDRESS=127.0.0.1:9292"#;
 
-#[test]
-fn commits_reach_the_fleet_and_tools_wait_for_it() {
-    let Some(site) = Site::enter(
-        "first_hour::gitops::commits_reach_the_fleet_and_tools_wait_for_it",
-        &[],
-    ) else {
-        return;
-    };
-    let terminal = &mut Terminal::open(&site);
+fn open(site: &Site) -> Terminal {
+    let mut terminal = Terminal::open(site);
     terminal.run(&format!(
         "export TOMBOLO_REALKUBE={:?}; PATH=$PATH:$TOMBOLO_REALKUBE/bin:{:?}{FUNCTIONS}",
         site.folder,
         checkout().join("tests/realkube")
     ));
-    terminal.follow(
-        PAGE,
-        "## Try it",
-        &[
-            ("tombolo up", &["Ctrl-C stops everything"]),
-            ("tombolo plan", &["nginx:1.28 -> nginx:1.29"]),
-            ("tombolo status", &["web Available 3/3", "Upgrade nginx (Tester)"]),
-            (
-                "tombolo rollout history",
-                &["Add web (Tester)", "Upgrade nginx (Tester)"],
-            ),
-        ],
+    terminal
+}
+
+fn start_hub(terminal: &mut Terminal) {
+    terminal.until(
+        "tombolo up --members 3 --without search,pools --allow-local-sources --log debug 2>hub.log &",
+        &["3 clusters, all ready"],
     );
-    sources::run(terminal);
-    transports::run(&site, terminal);
-    waiting::run(terminal);
+    terminal.run("export KUBECONFIG=.tombolo/kubeconfig");
 }
 
 /// Runs a command once, and checks its output.

@@ -1,11 +1,35 @@
-//! What happens to the Source `web` after its first commits.
+//! The life of one Source.
 
-use super::{Terminal, expect};
+use e2e::Site;
+
+use super::{PAGE, Terminal, expect};
 
 const IMAGE: &str = "member 2 get deployment web -o jsonpath={..image}";
 const HEALTH: &str = "kubectl get source web -o json | argocd-health.sh";
 
-pub(super) fn run(terminal: &mut Terminal) {
+#[test]
+fn only_good_commits_reach_the_fleet() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::sources::only_good_commits_reach_the_fleet",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut super::open(&site);
+    terminal.follow(
+        PAGE,
+        "## Try it",
+        &[
+            ("tombolo up", &["Ctrl-C stops everything"]),
+            ("tombolo plan", &["nginx:1.28 -> nginx:1.29"]),
+            ("tombolo status", &["web Available 3/3", "Upgrade nginx (Tester)"]),
+            (
+                "tombolo rollout history",
+                &["Add web (Tester)", "Upgrade nginx (Tester)"],
+            ),
+        ],
+    );
+
     bad_commits_change_nothing(terminal);
     an_undo_stays_until_the_ref_moves(terminal);
     an_interrupted_revision_is_completed(terminal);
@@ -74,7 +98,7 @@ commit Many && tombolo source sync web --wait=false
 until kubectl get --raw /apis/shadow/v1alpha1/namespaces/default/configmaps/many-1; do :; done
 pid=$(jobs -p '%tombolo up'); kill -KILL $pid; ! wait $pid"#);
     terminal.until(
-        "tombolo up --demo --allow-local-sources --log debug 2>hub.log &",
+        "tombolo up --demo --allow-local-sources &",
         &["Ctrl-C stops everything"],
     );
     terminal.until("member 2 get configmap many-1 many-60", &[]);

@@ -7,11 +7,18 @@ use super::{Terminal, expect};
 
 const HTTP: &str = "http://127.0.0.1:8080/deploy.git";
 
-pub(super) fn run(site: &Site, terminal: &mut Terminal) {
+#[test]
+fn sources_read_real_servers() {
+    let Some(site) = Site::enter("first_hour::gitops::transports::sources_read_real_servers", &[]) else {
+        return;
+    };
+    let terminal = &mut super::open(&site);
+    super::start_hub(terminal);
+    terminal.run("git init -qb main deploy");
     terminal.run("git init -q --bare -b main git/repos/deploy.git; for name in http https ssh; do setting $name one; done; push Settings");
     terminal.until("git-server.sh git 8080 8081 8082 &", &["git server ready"]);
     credentials(terminal);
-    artifacts(site, terminal);
+    artifacts(&site, terminal);
     webhook(terminal);
     a_team_stays_in_its_bounds(terminal);
 

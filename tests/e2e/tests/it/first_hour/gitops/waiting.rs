@@ -1,5 +1,7 @@
 //! Helm, kubectl and Flux's library wait for all clusters.
 
+use e2e::Site;
+
 use super::{PAGE, Terminal, expect};
 
 const SHOP: &str = "KUBECONFIG=shop.kubeconfig";
@@ -12,7 +14,16 @@ spec:
   target: {kind: Deployment, name: shop}
   patch: {spec: {replicas: 3, template: {metadata: {annotations: {members.tombolo.io/fail: NotReady}}}}}' | kubectl apply -f -";
 
-pub(super) fn run(terminal: &mut Terminal) {
+#[test]
+fn tools_fail_with_one_bad_cluster() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::waiting::tools_fail_with_one_bad_cluster",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut super::open(&site);
+    super::start_hub(terminal);
     terminal.follow(
         PAGE,
         "## Flux, Argo CD and Helm",
@@ -32,8 +43,8 @@ pub(super) fn run(terminal: &mut Terminal) {
             );
         };
         wait(
-            &format!("helm upgrade shop ./shop --set image.tag={tag} --wait --timeout"),
-            "Deployment",
+            &format!("helm upgrade shop ./shop --set image.tag={tag} --force-conflicts --wait --timeout"),
+            "deadline",
             "deployed",
         );
         wait(
@@ -41,18 +52,17 @@ pub(super) fn run(terminal: &mut Terminal) {
             "timed out",
             "successfully rolled out",
         );
-        let manifest = format!(
-            "{SHOP} helm get manifest shop | sed 's/^metadata:/&\\n  namespace: default/' | sed -n '/deployment.yaml/,$p'"
-        );
+        let manifest =
+            format!("{SHOP} helm get manifest shop | sed 's/^metadata:/&\\n  namespace: default/' ");
         wait(
-            &format!("fluxwait <({manifest} | sed '/^spec:/,$d')"),
-            "Deployment/default/shop",
+            &format!("fluxwait <({manifest} )"),
+            "timeout waiting for",
             "healthy",
         );
         let subscription = "apiVersion: apps.clusternet.io/v1alpha1\nkind: Subscription\nmetadata: {name: shop, namespace: default}";
         wait(
             &format!("fluxwait <(echo '{subscription}')"),
-            "Subscription/default/shop",
+            "timeout waiting for",
             "healthy",
         );
     }
