@@ -70,7 +70,7 @@ fn prompt(
 }
 
 /// Whether deleting what a feed delivers can destroy data: a claim, a namespace, a CRD, a StatefulSet or a Helm release.
-pub(crate) fn holds_data(feed: &Feed) -> bool {
+pub fn holds_data(feed: &Feed) -> bool {
     let kinds = [
         "PersistentVolumeClaim",
         "Namespace",

@@ -271,6 +271,13 @@ impl<'a> DeletePlan<'a> {
         }
         for subscription in self.deleted_subscriptions() {
             let key = namespaced_name(subscription);
+            if meta::annotation(subscription, api::sources::MANAGED).is_some()
+                && let Some(source) = crate::sources::of_subscription(hub, &key.parse()?).await?
+                && !meta::is_deleting(&source)
+                && !self.contains(&Feed::from_object(&source))
+            {
+                rejections.record(Err(Error::Failed(format!("Source {key} would create its Subscription again, without the data; delete the Source instead"))))?;
+            }
             if is_orphaning {
                 rejections.record(check_orphaning(hub, subscription).await)?;
             } else if is_kept(subscription) {

@@ -50,7 +50,7 @@ mod version;
 pub use apply::{ApplyOptions, Prune, Tracking, WriteOptions, apply, create};
 pub use chart::ChartOptions;
 pub use clusters::{ClusterListOptions, clusters, label_clusters, tunnels};
-pub use confirm::Confirm;
+pub use confirm::{Confirm, holds_data};
 pub use delete::{Cascade, DeleteFlags, DryRunMode, delete};
 pub use diff::diff;
 pub use edit::edit;

@@ -198,8 +198,12 @@ impl SubscriptionArgs {
         for feed in live.map(Feed::all_from_spec).unwrap_or_default() {
             if !feeds.iter().any(|other| other.is_same(&feed)) {
                 hub.warn(&format!(
-                    "{feed} is not in the files: subscription {name:?} removes it from its clusters (unless \
-                     --prune=false)"
+                    "{feed} is not in the files: subscription {name:?} removes it from its clusters{}",
+                    if self.source_metadata.is_some() {
+                        ""
+                    } else {
+                        " (unless --prune=false)"
+                    }
                 ));
             }
         }

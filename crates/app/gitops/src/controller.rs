@@ -235,8 +235,8 @@ impl Reconciler {
         Outcome::Done
     }
 
-    pub(crate) fn is_team_namespace(&self, namespace: &str) -> bool {
-        self.team_namespaces.get(None, namespace).is_some()
+    pub(crate) fn team(&self, namespace: &str) -> Option<String> {
+        teams::of(&*self.team_namespaces.get(None, namespace)?).map(str::to_owned)
     }
 
     /// Connects with the permissions of a namespace's owner, or returns why it is frozen.

@@ -8,6 +8,7 @@ mod checkout;
 mod controller;
 mod credentials;
 mod git;
+mod handover;
 mod kustomization;
 mod oci;
 mod reconcile;

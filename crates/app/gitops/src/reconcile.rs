@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 
+use api::entry::Digest;
 use api::kstatus::Health;
 use api::kubernetes::{NAMESPACES, SECRETS};
 use api::sources::{self, FORCE, MANAGED, MODIFIED, SOURCES, SUSPENDED, Spec, Transport};
@@ -65,6 +66,10 @@ enum Step {
 
 fn write_failed(error: commands::Error) -> Unsynced {
     Unsynced::new("ApplyFailed", Chain(&error).to_string())
+}
+
+fn is_forced(source: &Value) -> bool {
+    meta::annotation(source, FORCE).is_some_and(|it| source["status"]["lastHandledForce"] != it)
 }
 
 /// Digests the fields that decide which objects a commit yields.
@@ -194,7 +199,7 @@ impl<'a> Pass<'a> {
         }
         let spec = Spec::parse(source).map_err(|problem| Unsynced::new("InvalidSpec", problem))?;
         if spec.transport == Transport::File
-            && (!reconciler.allow_local || reconciler.is_team_namespace(&key.namespace))
+            && (!reconciler.allow_local || reconciler.team(&key.namespace).is_some())
         {
             let problem = "spec.url: a local repository needs --allow-local-sources for `tombolo up` or `controllers`, and a namespace of no Team";
             return Err(Unsynced::new("InvalidSpec", problem));
@@ -223,7 +228,7 @@ impl<'a> Pass<'a> {
         if self.state.content.as_deref() != self.state.revision["contentDigest"].as_str() {
             let name = text(&self.state.revision["name"]);
             let message = format!(
-                "it was edited or rolled back on the hub since {name}; the next revision or `source sync --force` replaces that"
+                "it was edited or rolled back on the hub since {name}; the next change in the repository or `source sync --force` replaces that"
             );
             return Err(Unsynced::new(MODIFIED, message));
         }
@@ -289,8 +294,7 @@ impl<'a> Pass<'a> {
         {
             return Err(failure.cause.clone());
         }
-        let is_forced =
-            meta::annotation(source, FORCE).is_some_and(|it| source["status"]["lastHandledForce"] != it);
+        let is_forced = is_forced(source);
         let is_same_ref =
             target.reference == applied.reference && self.state.revision["url"] == remote.spec.url;
         if is_same_ref
@@ -337,13 +341,29 @@ impl<'a> Pass<'a> {
     async fn deliver(&mut self, spec: &Spec<'_>, checkout: &Checkout) -> Result<(), Unsynced> {
         let _permit = self.reconciler.renders.acquire().await;
         let application = self.application()?;
-        let objects = crate::render::render(checkout.files.path(), Path::new(spec.path)).await;
+        let objects = crate::render::render(checkout.files.path(), Path::new(spec.path), Vec::new()).await;
         let objects = objects.map_err(|problem| Unsynced::new("RenderFailed", problem))?;
         let mut revision = json!({
             "name": checkout.target.name(), "id": checkout.target.id, "resolvedRef": checkout.target.reference,
             "author": one_line(&checkout.author, 100), "subject": one_line(&checkout.subject, 200),
             "url": spec.url, "settingsDigest": settings_digest(self.source),
+            "renderedDigest": Digest::from_bytes(json!(objects).to_string().as_bytes()).to_string(),
         });
+        if !is_forced(self.source) {
+            // A commit elsewhere in the repository must not cancel a rollback.
+            if ["settingsDigest", "renderedDigest"]
+                .iter()
+                .all(|it| revision[it] == self.state.revision[it])
+                && self.verify().await?
+            {
+                machinery::patch::merge_patch(&mut self.state.revision, &revision);
+                return Ok(());
+            }
+            let feeds = application.feeds(objects.clone()).await.map_err(write_failed)?;
+            self.reconciler
+                .await_handover(self.source, &feeds, checkout)
+                .await?;
+        }
         let _writing = self.reconciler.writing.lock().await;
         (self.state.content, self.state.is_pruned) = (None, false);
         application

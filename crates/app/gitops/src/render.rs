@@ -12,7 +12,7 @@ use crate::{kustomization, tool};
 
 /// The limit on the manifests of one revision.
 const MAX_BYTES: usize = 64 << 20;
-const KUSTOMIZE_TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Reads a working copy as a Source reads a revision. `directory` is the repository's root, or the Source's path in it.
 ///
@@ -28,24 +28,53 @@ pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Vec<Val
         .map_err(|error| format!("{}: {error}", directory.display()))?;
     let is_root = directory.join(".git").exists() || !directory.ends_with(&path);
     let depth = if is_root { 0 } else { path.iter().count() };
-    render(directory.ancestors().nth(depth).unwrap_or(&directory), &path).await
+    let (root, mut ignored) = (
+        directory.ancestors().nth(depth).unwrap_or(&directory),
+        String::new(),
+    );
+    if root.join(".git").exists() {
+        let arguments = [
+            "-c",
+            "safe.directory=*",
+            "-c",
+            "core.fsmonitor=",
+            "-C",
+            &root.to_string_lossy(),
+            "ls-files",
+            "-oiz",
+            "--directory",
+            "--exclude-standard",
+        ];
+        ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
+    }
+    render(
+        root,
+        &path,
+        ignored.split_terminator('\0').map(|it| root.join(it)).collect(),
+    )
+    .await
 }
 
-pub(crate) async fn render(root: &Path, path: &Path) -> Result<Vec<Value>, String> {
+/// `ignored` are the files and directories that a commit would not have.
+pub(crate) async fn render(root: &Path, path: &Path, ignored: Vec<PathBuf>) -> Result<Vec<Value>, String> {
     let root = root.canonicalize().map_err(|error| error.to_string())?;
-    let rendered = render_directory(&root, root.join(path)).await;
+    let rendered = render_directory(&root, root.join(path), ignored).await;
     let root = root.display().to_string();
     rendered.map_err(|error| error.replace(&format!("{root}/"), "").replace(&root, "."))
 }
 
-async fn render_directory(root: &Path, directory: PathBuf) -> Result<Vec<Value>, String> {
+async fn render_directory(
+    root: &Path,
+    directory: PathBuf,
+    ignored: Vec<PathBuf>,
+) -> Result<Vec<Value>, String> {
     let (mut objects, mut size, owned_root) = (Vec::new(), 0, root.to_owned());
-    for input in tool::blocking(move || inputs(&owned_root, &directory)).await? {
+    for input in tool::blocking(move || inputs(&owned_root, &directory, &ignored)).await? {
         let name = input.display().to_string();
         let bytes = if input.is_dir() {
             let mut workspace = tool::workspace()?;
             workspace.set("GIT_ALLOW_PROTOCOL", "none");
-            tool::run(&workspace, "kustomize", &["build", &name], KUSTOMIZE_TIMEOUT)
+            tool::run(&workspace, "kustomize", &["build", &name], TIMEOUT)
                 .await?
                 .into_bytes()
         } else {
@@ -65,7 +94,7 @@ async fn render_directory(root: &Path, directory: PathBuf) -> Result<Vec<Value>,
 
 fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
     // Repositories hold JSON for other tools, such as `renovate.json`.
-    let is_foreign = |it: Value| it.get("apiVersion").or(it.get("kind")).is_none();
+    let is_foreign = |it: Value| it.get("kind").is_none() && !it.to_string().contains("\"apiVersion\":");
     if serde_json::from_slice(bytes).is_ok_and(is_foreign) {
         return Ok(Vec::new());
     }
@@ -96,7 +125,7 @@ pub(crate) fn read(root: &Path, file: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// Returns the manifest files and the directories with a kustomization, in lexical order. Hidden entries are skipped.
-fn inputs(root: &Path, directory: &Path) -> Result<BTreeSet<PathBuf>, String> {
+fn inputs(root: &Path, directory: &Path, ignored: &[PathBuf]) -> Result<BTreeSet<PathBuf>, String> {
     let submodules =
         String::from_utf8_lossy(&read(root, &root.join(".gitmodules")).unwrap_or_default()).into_owned();
     let settings = submodules
@@ -106,6 +135,9 @@ fn inputs(root: &Path, directory: &Path) -> Result<BTreeSet<PathBuf>, String> {
     let submodules = Vec::from_iter(settings.map(|it| root.join(it.1.trim().trim_matches('"'))));
     let (mut found, mut seen, mut pending) = (BTreeSet::new(), BTreeSet::new(), vec![directory.to_owned()]);
     while let Some(entry) = pending.pop() {
+        if ignored.contains(&entry) {
+            continue;
+        }
         let path = resolve(root, &entry)?;
         let failed = |error: std::io::Error| format!("{}: {error}", entry.display());
         if submodules.iter().any(|it| path.starts_with(it)) {
@@ -148,6 +180,11 @@ mod tests {
                 "2 objects",
             ),
             ("app/renovate.json", "{\"extends\": []}", "1 objects"),
+            (
+                "app/b.json",
+                r#"[{"apiVersion": "v1", "kind": "Secret"}]"#,
+                "app/b.json: ",
+            ),
             ("app/.ci.yaml", "on: push", "1 objects"),
             ("app/loop", "-> .", "1 objects"),
             ("app/a.yaml", "# nothing", "there are no objects"),
@@ -201,7 +238,7 @@ mod tests {
                 Some(target) => std::os::unix::fs::symlink(target, root.join(name)).unwrap(),
                 None => fs::write(root.join(name), content).unwrap(),
             }
-            let outcome = render(&root, Path::new("app"))
+            let outcome = render(&root, Path::new("app"), Vec::new())
                 .await
                 .map_or_else(|it| it, |it| format!("{} objects", it.len()));
             assert!(outcome.contains(expected), "{content}: {outcome}");

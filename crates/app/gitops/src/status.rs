@@ -66,6 +66,7 @@ pub(crate) fn desired(
         .map(|it| (Health::of(it), *it))
         .max_by_key(|it| it.0);
     let (health, cause) = match worst {
+        _ if reason == crate::handover::WAITING => (Health::Reconciling, &synced),
         _ if ![SYNCED, SUSPENDED].contains(&reason) => (Health::Stalled, &synced),
         _ if remaining_delay(revision, now).is_some() => (Health::Reconciling, &progressing),
         Some((Health::Ready, _)) => (Health::Ready, &synced),

@@ -391,8 +391,8 @@ fn described(up: &Up) -> BTreeMap<(String, String), Value> {
 /// The versions of what an edit writes.
 fn versions(up: &Up) -> String {
     up.kubectl()
-        .run("get manifests,local,glob -A -o jsonpath={.items[*].metadata.resourceVersion}")
+        .run("get local,glob -A -o jsonpath={.items[*].metadata.resourceVersion}")
         + &up
             .kubectl()
-            .run("get subs -A -o jsonpath={.items[*].metadata.generation}")
+            .run("get subs,manifests -A -o jsonpath={.items[*].metadata.generation}")
 }

@@ -109,10 +109,7 @@ impl Tools<'_> {
         }
         let selector = "get subs fresh -o jsonpath={..clusterAffinity.matchLabels.no}";
         assert_eq!(self.1.admin.run(selector), "cluster");
-        contains(
-            &ours("rollout undo fresh").unwrap_err(),
-            &["previous files", "helm rollback"],
-        );
+        contains(&ours("rollout undo fresh").unwrap_err(), &["previous files"]);
         let remove = "delete subscription fresh -n default";
         contains(&ours("status fresh").unwrap(), &["has no feeds", remove]);
         ours(remove).unwrap();

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::io::{Write, sink};
 
-use api::annotations::HEALTH_CHECKS;
+use api::annotations::{HEALTH_CHECKS, KEEP};
 use api::entry::Digest;
 use api::feed::Feed;
+use api::rollouts::{ROLLOUTS, RolloutPhase};
 use api::sources::{COMMIT, MANAGED, SOURCES};
 use kubeio::FieldValidation;
-use machinery::json::strings;
+use machinery::json::{items, list, strings};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -87,7 +88,23 @@ impl<'a> Application<'a> {
 
     /// Refuses the hub's own kinds, except those of this application, and objects that occur twice.
     async fn admit(&self, mut objects: Vec<Value>) -> Result<([Source; 1], Vec<Feed>), Error> {
-        self.subscription().await?;
+        let live = self.subscription().await?.unwrap_or_default();
+        for feed in applied::objects_of(&live).into_iter().filter(applied::is_rollout) {
+            let found = self
+                .hub
+                .client
+                .get_opt(&ROLLOUTS, Some(&feed.namespace), &feed.name)
+                .await;
+            if let Some(problem) = found
+                .map_err(Error::hub(format!("cannot get {feed}")))?
+                .and_then(|it| rollout_problem(&it, &objects))
+            {
+                return Err(Error::Failed(format!("{feed} {problem}")));
+            }
+        }
+        for object in objects.iter_mut().filter(|it| has_prune_guard(it)) {
+            meta::set_annotation(object, KEEP, "true");
+        }
         for object in objects
             .iter_mut()
             .filter(|it| meta::gvk(it).group == SOURCES.group)
@@ -124,6 +141,17 @@ impl<'a> Application<'a> {
         Ok(([Source::Objects(objects)], Vec::from_iter(seen)))
     }
 
+    /// Returns the feeds that identify a revision's objects.
+    ///
+    /// # Errors
+    /// If the hub does not respond, or an object's kind or name is invalid.
+    pub async fn feeds(&self, objects: Vec<Value>) -> Result<Vec<Feed>, Error> {
+        resolve(&self.hub.discover().await?, &self.hub.scope, objects)
+            .into_iter()
+            .map(|it| Ok(Feed::from_object(&it?.object)))
+            .collect()
+    }
+
     async fn write(&self, files: &[Source], commit: Option<&str>, dry_run: DryRunMode) -> Result<(), Error> {
         let options = ApplyOptions {
             tracking: Tracking::Annotation,
@@ -145,9 +173,9 @@ impl<'a> Application<'a> {
     pub async fn apply(&self, objects: Vec<Value>, commit: &str) -> Result<(), Error> {
         let (files, kept) = self.admit(objects).await?;
         let is_dropped_rollout = |feed: &Feed| applied::is_rollout(feed) && !contains_feed(&kept, feed);
-        self.prune(is_dropped_rollout, DryRunMode::Server).await?;
+
         self.write(&files, Some(commit), DryRunMode::No).await?;
-        self.prune(is_dropped_rollout, DryRunMode::No).await
+        self.prune(is_dropped_rollout).await
     }
 
     /// Prints what [`Self::apply`] would change in the clusters.
@@ -194,14 +222,11 @@ impl<'a> Application<'a> {
     /// # Errors
     /// Returns an [`Error`] if the hub cannot be read or written.
     pub async fn prune_templates(&self) -> Result<(), Error> {
-        self.prune(
-            |it| !applied::is_rollout(it) && !applied::is_override(it),
-            DryRunMode::No,
-        )
-        .await
+        self.prune(|it| !applied::is_rollout(it) && !applied::is_override(it))
+            .await
     }
 
-    async fn prune(&self, is_dropped: impl Fn(&Feed) -> bool, dry_run: DryRunMode) -> Result<(), Error> {
+    async fn prune(&self, is_dropped: impl Fn(&Feed) -> bool) -> Result<(), Error> {
         let (hub, live) = (&self.hub, self.subscription().await?.unwrap_or_default());
         let (mut dropped, feeds) = (applied::objects_of(&live), Feed::all_from_spec(&live));
         dropped.retain(|it| is_dropped(it) && !contains_feed(&feeds, it));
@@ -215,11 +240,8 @@ impl<'a> Application<'a> {
                 .filter(|it| applied::find_user(all.iter(), it).is_none())
                 .filter_map(|it| Some((applied::locate(&discovery, it).ok()?, Value::Null))),
         );
-        hold::prune(hub, &unused, dry_run).await?;
-        if dry_run == DryRunMode::No {
-            hold::record_applied(hub, &live, &[], &dropped).await?;
-        }
-        Ok(())
+        hold::prune(hub, &unused, DryRunMode::No).await?;
+        hold::record_applied(hub, &live, &[], &dropped).await.map(drop)
     }
 
     /// Deletes the application, unless the Source does not own it. Returns whether nothing of the Source's remains.
@@ -244,6 +266,55 @@ impl<'a> Application<'a> {
     }
 }
 
+/// Returns whether an object is annotated so that Flux or Argo CD would not delete it.
+fn has_prune_guard(object: &Value) -> bool {
+    const FLUX: &str = "kustomize.toolkit.fluxcd.io/prune";
+    let mut argo = meta::annotation(object, "argocd.argoproj.io/sync-options")
+        .unwrap_or_default()
+        .split(',');
+    [meta::annotation(object, FLUX), meta::label(object, FLUX)]
+        .into_iter()
+        .flatten()
+        .any(|it| it.eq_ignore_ascii_case("disabled"))
+        || argo.any(|it| {
+            matches!(
+                it.trim().split_once('='),
+                Some(("Prune" | "Delete", "false" | "confirm"))
+            )
+        })
+}
+
+/// Returns why a revision may not change the live Rollout as it does.
+fn rollout_problem(live: &Value, objects: &[Value]) -> Option<&'static str> {
+    let rollouts = Vec::from_iter(
+        objects
+            .iter()
+            .filter(|it| applied::is_rollout(&Feed::from_object(it))),
+    );
+    let next = rollouts.iter().find(|it| meta::name(it) == meta::name(live));
+    let keeps_gates = next.is_some_and(|it| {
+        ["waves", "windows"]
+            .iter()
+            .all(|field| list(&it["spec"][field]) == list(&live["spec"][field]))
+    });
+    // Admission refuses this too, but not in the plan of a user who may approve.
+    if !keeps_gates && items(&live["spec"]["waves"]).any(|it| it["approval"] == true) {
+        Some(
+            "has an approval, so an approver must first change its waves and windows on the hub, or delete it",
+        )
+    } else if next.is_none() && !rollouts.is_empty() {
+        Some(
+            "cannot be renamed, because it holds the stable version; remove it in one commit, and add the new one in the next",
+        )
+    } else if next.is_none() && api::rollouts::phase(live).is_some_and(|it| it != RolloutPhase::Complete) {
+        Some(
+            "is not complete, so removing it would deliver its version to all clusters at once; to do that, delete it on the hub",
+        )
+    } else {
+        None
+    }
+}
+
 /// Refuses to change an object that another Subscription uses, which would get a commit that is not its own.
 pub(crate) fn check_exclusive(
     own: &SubscriptionName,
@@ -263,7 +334,7 @@ pub(crate) fn check_exclusive(
         applied::find_user(others, &feed).map(meta::namespaced_name)
     };
     user.map_or(Ok(()), |user| Err(Error::Failed(format!(
-        "{feed} is used by Subscription {user} with other content, and the hub stores it once; give it another \
-         name or namespace, or use one Source with Overrides"
+        "{feed} is used by Subscription {user} with other content, and the hub stores it once; to move it, add it \
+             unchanged and edit it in a later commit; to run both, use two namespaces or one Source with Overrides"
     ))))
 }

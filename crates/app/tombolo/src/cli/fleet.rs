@@ -417,8 +417,8 @@ pub(crate) struct KubeconfigArgs {
     /// The member cluster to reach through the hub: its name, NAMESPACE/NAME or ID. The credential expires after an hour.
     #[arg(required_unless_present_any = ["search", "node", "templates"])]
     pub(crate) cluster: Option<String>,
-    /// For kubectl, Helm and other tools to manage templates. Templates have no status or pods: use `tombolo status`
-    /// instead of `helm --wait`. It contains your own credential.
+    /// For kubectl, Helm and other tools to manage templates. A template has the status of its worst cluster, and no
+    /// pods. It contains your own credential.
     #[arg(long, conflicts_with_all = ["cluster", "search", "node"])]
     pub(crate) templates: bool,
     /// With --templates: add what is created to this Subscription's feeds, and show only what was written that way.

@@ -87,6 +87,7 @@ impl Cli {
 }
 
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "a process has one")]
 pub(crate) enum Command {
     /// Run a hub with an embedded control plane in this process.
     Up(Box<UpArgs>),

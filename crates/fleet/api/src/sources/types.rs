@@ -149,6 +149,8 @@ pub struct Revision {
     pub applied_at: String,
     /// A digest of the Source's settings that it was rendered with.
     pub settings_digest: String,
+    /// A digest of the rendered objects.
+    pub rendered_digest: String,
     /// A digest of the templates and Overrides as they were applied.
     pub content_digest: String,
 }

@@ -239,7 +239,8 @@ impl Reconciler<'_> {
                 .as_ref()
                 .is_some_and(|it| machinery::meta::annotation(it, api::annotations::WAITING_FOR).is_some());
             let is_full = in_flight >= limit;
-            if (was_waiting || !is_full) && self.hold_for_dependency(*member) || is_full {
+            let is_held = (was_waiting || !is_full) && self.hold_for_dependency(*member);
+            if is_held || is_full {
                 continue;
             }
             self.move_to(*member, target);

@@ -191,7 +191,7 @@ fn repairs_and_upgrades_lose_nothing(terminal: &mut Terminal) {
 }
 
 fn a_restart_writes_nothing(terminal: &mut Terminal) {
-    let versions = "kubectl get bases -A -o jsonpath={..resourceVersion} && kubectl get descriptions -A -o jsonpath={..metadata.generation}";
+    let versions = "kubectl get bases -A -o jsonpath={.items[*].metadata.resourceVersion} && kubectl get descriptions -A -o jsonpath={.items[*].metadata.generation}";
     let before = terminal.run(versions);
     terminal.run("pid=$(jobs -p '%tombolo up'); kill $pid; wait $pid");
     terminal.until("tombolo up --demo &", &["Ctrl-C stops everything"]);

@@ -31,9 +31,10 @@ fn only_good_commits_reach_the_fleet() {
     );
 
     bad_commits_change_nothing(terminal);
-    an_undo_stays_until_the_ref_moves(terminal);
+    an_undo_stays_until_the_objects_change(terminal);
     an_interrupted_revision_is_completed(terminal);
     a_rollout_takes_a_bad_commit_back(terminal);
+    a_claim_survives_a_move_and_a_guarded_removal(terminal);
 
     let uid = "member 2 get deployment web -o jsonpath={.metadata.uid}";
     let before = terminal.run(uid);
@@ -81,10 +82,10 @@ fn bad_commits_change_nothing(terminal: &mut Terminal) {
     terminal.until(IMAGE, &["1.30"]);
 }
 
-fn an_undo_stays_until_the_ref_moves(terminal: &mut Terminal) {
+fn an_undo_stays_until_the_objects_change(terminal: &mut Terminal) {
     terminal.run("tombolo rollout undo web");
     terminal.until("tombolo source list", &["False Modified"]);
-    terminal.run("tombolo source suspend web && ! tombolo source resume web && ! tombolo source sync web");
+    terminal.run("tombolo source suspend web && ! tombolo source resume web && touch deploy/README && commit Unrelated && ! tombolo source sync web");
     terminal.until(IMAGE, &["1.29"]);
     terminal.run("tombolo source suspend web && setting prod one && commit 'Add a setting'");
     expect(terminal, "! tombolo source sync web", "suspended");
@@ -130,6 +131,57 @@ commit Fail && tombolo source sync web",
         "RolledBack",
     );
     terminal.run("member 1 get configmap prod && member 2 get configmap prod && member 3 get configmap prod");
-    terminal.run("rm deploy/prod/{kustomization,rollout}.yaml && commit Repair && tombolo source sync web && ! kubectl get rollout web");
+    for (edit, error) in [
+        ("sed -i s/name:.web/name:\\ new/", "cannot be renamed"),
+        ("truncate -s 0", "is not complete"),
+    ] {
+        expect(
+            terminal,
+            &format!("{edit} deploy/prod/rollout.yaml && ! tombolo plan -f deploy --subscription web"),
+            error,
+        );
+    }
+    terminal.run("git -C deploy checkout . && rm deploy/prod/kustomization.yaml && commit Repair && tombolo source sync web");
     terminal.until(HEALTH, &["Healthy"]);
+    terminal.run("rm deploy/prod/rollout.yaml && commit Direct && tombolo source sync web && ! kubectl get rollout web");
+    terminal.until(HEALTH, &["Healthy"]);
+}
+
+fn a_claim_survives_a_move_and_a_guarded_removal(terminal: &mut Terminal) {
+    terminal.run("echo 'apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}' > deploy/prod/data.yaml
+setting db one && commit Claim && tombolo source add db --url ~/deploy --path db --to-all && tombolo source sync web");
+    let uid = "member 2 get pvc data -o jsonpath={.metadata.uid}{.metadata.deletionTimestamp}";
+    let before = terminal.until(uid, &[]);
+    expect(
+        terminal,
+        "! tombolo delete subscription web",
+        "delete the Source instead",
+    );
+    terminal.run("echo ignored.yaml > deploy/.gitignore && mv deploy/prod/{data,ignored}.yaml");
+    expect(
+        terminal,
+        "! tombolo plan -f deploy --subscription web",
+        "3 removed",
+    );
+
+    terminal.run(
+        "mv deploy/prod/ignored.yaml deploy/db/data.yaml && echo [ > deploy/db/broken.yaml && commit Move",
+    );
+    expect(
+        terminal,
+        "! tombolo source sync web",
+        "may have moved to Source default/db",
+    );
+    terminal.run("rm deploy/db/broken.yaml && commit Repair");
+    terminal.until("tombolo source sync web", &["Repair"]);
+    terminal.run("sed -i 's|name: data|&, annotations: {kustomize.toolkit.fluxcd.io/prune: disabled}|' deploy/db/data.yaml && commit Guard");
+    terminal.until(
+        "tombolo source sync db && member 2 get pvc data -o yaml",
+        &["apps.tombolo.io/keep"],
+    );
+    terminal.run("tombolo delete source db");
+    assert_eq!(terminal.run(uid), before);
 }
