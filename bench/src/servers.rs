@@ -224,7 +224,7 @@ fn start_up(scratch: &Path, more: &[&str]) -> anyhow::Result<(Vec<Process>, Path
     let data = scratch.join("tombolo");
     let mut command = Command::new(tombolo()?);
     command
-        .args(["up", "--members", "0", "--listen", "127.0.0.1:17190"])
+        .args(["up", "--listen", "127.0.0.1:17190"])
         .args(more)
         .arg("--data-dir")
         .arg(&data);
