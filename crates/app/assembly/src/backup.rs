@@ -215,6 +215,24 @@ pub async fn backup(
     Ok(contents)
 }
 
+/// Like [`backup`], for a control plane in this process. Blocks. Until the file is complete, its name starts with
+/// `partial_prefix`.
+pub(crate) fn write_local(plane: &ControlPlane, path: &Path, partial_prefix: &str) -> Result<(), Error> {
+    let failed = |source| Error::File {
+        path: path.to_owned(),
+        source,
+    };
+    let dir = path.parent().unwrap_or(Path::new("."));
+    let mut file = NamedTempFile::with_prefix_in(partial_prefix, dir).map_err(failed)?;
+    let out = io::BufWriter::new(file.reopen().map_err(failed)?);
+    write_archive(out, plane.keys.as_ref(), |disk| plane.store.backup(disk))
+        .map_err(|error| failed(io::Error::other(error)))?;
+    file.as_file().sync_all().map_err(failed)?;
+    verify(file.as_file_mut(), path)?;
+    file.persist(path).map_err(|error| failed(error.error))?;
+    data_dir::sync_dir(dir).map_err(failed)
+}
+
 /// Verifies that a file is a complete backup.
 fn verify(file: &mut File, path: &Path) -> Result<Contents, Error> {
     file.rewind().map_err(|source| Error::File {

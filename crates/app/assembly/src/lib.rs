@@ -3,6 +3,7 @@
 
 mod audit;
 mod backup;
+mod backup_schedule;
 mod certificates;
 mod data_dir;
 mod demo;
@@ -26,6 +27,7 @@ pub use apiserver::audit::{Policy as AuditPolicy, Rotation};
 pub use apiserver::authn::{OidcConfig, SigningAlgorithm};
 pub use audit::AuditSettings;
 pub use backup::{BACKUP_PATH, BackupSource, ExistingFile, Restored, backup, restore};
+pub use backup_schedule::BackupSchedule;
 pub use data_dir::DataDir;
 pub use ensure::{EnsureCounts, ensure};
 pub use error::Error;

@@ -17,6 +17,7 @@ use runtime::{CancellationToken, Supervisor};
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::backup_schedule::{self, BackupSchedule};
 use crate::demo::{self, Watcher, format_duration};
 use crate::demo_edge::{self, EdgeDemo};
 use crate::hub_roles::Role;
@@ -62,6 +63,7 @@ pub struct UpConfig {
     /// The controller of Sources.
     pub sources: Option<std::sync::Arc<dyn controllers::Extension>>,
     pub search: SearchConfig,
+    pub backups: Option<BackupSchedule>,
     /// The console, which the caller serves.
     pub console: Option<ConsoleAccess>,
 }
@@ -74,8 +76,8 @@ pub const CONSOLE_FILE: &str = "console.json";
 pub struct ConsoleAccess {
     /// The content of [`CONSOLE_FILE`].
     pub file: String,
-    /// Creates a URL with a one-time login.
-    pub login: Arc<dyn Fn() -> String + Send + Sync>,
+    /// Creates a URL with a one-time login. `None` if the output must not hold one.
+    pub login: Option<Arc<dyn Fn() -> String + Send + Sync>>,
 }
 
 impl std::fmt::Debug for ConsoleAccess {
@@ -251,10 +253,10 @@ fn serve_state(plane: &ControlPlane) {
 }
 
 fn console_line(config: &UpConfig) -> Option<String> {
-    config
-        .console
-        .as_ref()
-        .map(|it| format!("console: {}", (it.login)()))
+    Some(match &config.console.as_ref()?.login {
+        Some(login) => format!("console: {}", login()),
+        None => "console: `tombolo console` prints a login link".to_owned(),
+    })
 }
 
 /// A failure is only logged, so that the hub starts on a full disk. `tombolo console` then runs its own server.
@@ -370,6 +372,9 @@ async fn start_roles(
             roles,
         )
         .await;
+    }
+    if let Some(schedule) = &config.backups {
+        backup_schedule::start(schedule, hub_plane, env, roles).await?;
     }
     Ok((counts, hub))
 }

@@ -48,7 +48,7 @@ pub(crate) async fn serve_for_up(args: &UpArgs) -> anyhow::Result<Option<Console
     tokio::spawn(console.clone().serve(listener));
     Ok(Some(ConsoleAccess {
         file: console.key_file(),
-        login: Arc::new(move || console.login_url()),
+        login: (!args.no_console_link).then(|| Arc::new(move || console.login_url()) as _),
     }))
 }
 

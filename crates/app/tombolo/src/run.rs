@@ -565,6 +565,7 @@ fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
         rotate_ca: args.rotate_ca,
         rotate_token_key: args.rotate_service_account_key,
         without: args.without.into_iter().filter_map(RoleName::role).collect(),
+        backups: args.backups.schedule(),
         console: None,
         sources: None,
         settings: args.plane.into(),

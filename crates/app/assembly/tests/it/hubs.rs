@@ -63,6 +63,7 @@ impl Hub {
             members: 0,
             demo: false,
             console: None,
+            backups: None,
             sources: None,
             exit_when_ready: false,
             without: Vec::new(),

@@ -1,7 +1,9 @@
 //! The flags of the commands that need no hub.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use api::install::HubClusterOptions;
 use clap::builder::RangedU64ValueParser;
@@ -38,6 +40,9 @@ pub(crate) struct UpArgs {
     /// The loopback address of the web console [default: 127.0.0.1:8480, or a free port if that is taken].
     #[arg(long, value_name = "ADDR:PORT", value_parser = super::console::loopback)]
     pub(crate) console_listen: Option<SocketAddr>,
+    /// Do not print the console's admin login link, for output that goes to a log. `tombolo console` prints one.
+    #[arg(long, conflicts_with = "demo")]
+    pub(crate) no_console_link: bool,
     /// Exit with 0 once everything is ready, or with 1 after 60 s.
     #[arg(long)]
     pub(crate) exit_when_ready: bool,
@@ -53,12 +58,47 @@ pub(crate) struct UpArgs {
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
     pub(crate) plane: ControlPlaneArgs,
+    #[command(flatten, next_help_heading = "Backups")]
+    pub(crate) backups: BackupScheduleArgs,
     #[command(flatten, next_help_heading = "Sources")]
     pub(crate) sources: super::SourceControllerArgs,
     #[command(flatten, next_help_heading = "Helm")]
     pub(crate) helm: tombolo_node::helm::HelmArgs,
     #[command(flatten, next_help_heading = "Search")]
     pub(crate) search: super::search::SearchArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupScheduleArgs {
+    /// Write scheduled backups to this directory. They hold the hub's keys.
+    #[arg(long = "backup-dir", env = "TOMBOLO_BACKUP_DIR")]
+    dir: Option<PathBuf>,
+    /// The time between two backups.
+    #[arg(
+        long = "backup-interval",
+        env = "TOMBOLO_BACKUP_INTERVAL",
+        value_name = "DURATION"
+    )]
+    #[arg(default_value = "6h", value_parser = backup_interval, requires = "dir")]
+    interval: Duration,
+    /// The number of backups to keep. Older ones are deleted once a new one is complete.
+    #[arg(long = "backup-keep", env = "TOMBOLO_BACKUP_KEEP", value_name = "N")]
+    #[arg(default_value = "28", requires = "dir")]
+    keep: NonZeroUsize,
+}
+
+impl BackupScheduleArgs {
+    pub(crate) fn schedule(self) -> Option<assembly::BackupSchedule> {
+        let Self { dir, interval, keep } = self;
+        dir.map(|dir| assembly::BackupSchedule { dir, interval, keep })
+    }
+}
+
+fn backup_interval(text: &str) -> Result<Duration, &'static str> {
+    machinery::cel::duration(text)
+        .and_then(|it| Duration::try_from(it).ok())
+        .filter(|it| it.as_secs() > 0)
+        .ok_or("must be a duration of at least 1s, such as 30m or 24h")
 }
 
 /// What a hub allows its members to do.
