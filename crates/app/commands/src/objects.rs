@@ -141,6 +141,9 @@ pub fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>
         .is_some_and(|stem| stem == "kustomization");
     let mut objects = Vec::new();
     for (index, document) in documents.map_err(failed)?.into_iter().enumerate() {
+        if api::overrides::is_override(&document) {
+            validate_override(&document, bytes, index).map_err(failed)?;
+        }
         for object in items(document) {
             let api_version = object["apiVersion"].as_str();
             if api_version.map_or(is_kustomization, |it| it.starts_with("kustomize.config.k8s.io/")) {
@@ -158,6 +161,26 @@ pub fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>
         }
     }
     Ok(objects)
+}
+
+/// The hub refuses an invalid Override too, but it does not have the file to point into.
+fn validate_override(object: &Value, file: &[u8], document: usize) -> Result<(), String> {
+    let Err(problem) = distribution::overrides::scoped::validate(object) else {
+        return Ok(());
+    };
+    let field = problem.split(": ").next().unwrap_or_default();
+    // A partial object is enough to delete one.
+    if field == "spec" {
+        return Ok(());
+    }
+    let position = codec::yaml::locate(&text::decode_text(file)?, document, &format!(".{field}"));
+    let position = position.map_or_else(String::new, |(line, column)| {
+        format!("line {line}, column {column}: ")
+    });
+    Err(format!(
+        "{position}Override {}: {problem}",
+        object["metadata"]["name"]
+    ))
 }
 
 /// Returns the items of a list, or the document itself. The items of a typed list such as `RoleList` may omit their
@@ -185,6 +208,33 @@ fn items(mut document: Value) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_invalid_override_is_located_in_its_file() {
+        for (spec, expected) in [
+            (
+                "patch:\n  - {op: remove, path: /a}\n  - op: ad\n    path: /b",
+                "line 12, column 5: Override \"o\": spec.patch[1]",
+            ),
+            ("patch: [{op: add}]", "line 10, column 11"),
+            ("patch: [{op: add, path: a, value: 1}]", "must start with /"),
+            ("patch: [{op: add, path: /a}]", "value is missing"),
+            (
+                "template: true\n  values: {a: 1, a.b: [x, '{{ if']}",
+                "line 11, column 27",
+            ),
+        ] {
+            let text = format!(
+                "---\n# empty\n---\n{{apiVersion: v1, kind: Secret}}\n---\napiVersion: apps.tombolo.io/v1alpha1\nkind: Override\nmetadata: {{name: o}}\nspec:\n  {spec}\n"
+            );
+            for saved in [format!("\u{feff}{}", text.replace('\n', "\r\n")), text] {
+                let error = parse("o.yaml", saved.as_bytes(), &|_| {})
+                    .unwrap_err()
+                    .to_string();
+                assert!(error.contains(expected), "{error}");
+            }
+        }
+    }
 
     #[test]
     fn splits_documents_and_flattens_lists() {

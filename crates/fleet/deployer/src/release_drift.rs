@@ -21,6 +21,8 @@ use crate::{Deployer, fields, finished, step};
 
 /// The annotation by which Helm recognizes the objects of a release.
 const RELEASE_NAME: &str = "meta.helm.sh/release-name";
+/// Argo Rollouts routes traffic by adding this key to selectors.
+const ARGO_ROLLOUTS_HASH: &str = "rollouts-pod-template-hash";
 
 /// The value of [`annotations::DRIFT`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +93,21 @@ fn remove_empty_ca_bundles(value: &mut Value) {
     }
 }
 
+/// Sets the keys that were added to a Service's selector to null, because each one deselects pods.
+fn exclude_added_selector_keys(object: &mut Value, live: &Value) {
+    if (meta::api_version(live), meta::kind(live)) == ("v1", "Service")
+        && let Some(Value::Object(selector)) = object.pointer_mut("/spec/selector")
+    {
+        let keys = live["spec"]["selector"]
+            .as_object()
+            .into_iter()
+            .flat_map(|it| it.keys());
+        for key in keys.filter(|it| *it != ARGO_ROLLOUTS_HASH) {
+            selector.entry(key).or_insert(Value::Null);
+        }
+    }
+}
+
 /// Returns whether an object now belongs to a Description or to another release.
 fn has_other_owner(desired: &Desired, live: &Value) -> bool {
     plan::owner(live).is_some()
@@ -119,6 +136,7 @@ impl Check<'_> {
                 .chain(fields::ignored(&self.desired.object))
                 .map(str::to_owned),
         );
+        exclude_added_selector_keys(&mut self.desired.object, &live);
         fields::copy_all(&mut self.desired.object, &live, &ignored);
         let before = drift::differences(&self.desired, &live);
         if before.is_empty() || has_other_owner(&self.desired, &live) {
@@ -127,6 +145,10 @@ impl Check<'_> {
         let (kind, patch) = self
             .patch
             .insert(step::client_side_patch(&self.desired.object, &live));
+        if before.iter().any(|(path, _)| path.starts_with(".spec.selector.")) {
+            // A diff drops nulls.
+            patch["spec"]["selector"] = self.desired.object["spec"]["selector"].clone();
+        }
         let repaired = match member
             .dry_run_patch(&self.resource, key.namespace(), &key.name, kind.clone(), patch)
             .await

@@ -78,8 +78,10 @@ pub fn validate(object: &Value) -> Result<(), String> {
             return Err("spec.valuesFrom: cannot be combined with spec.patch".to_owned());
         }
         (Value::Null, Value::Object(_)) | (Value::Object(_), Value::Null) => {}
-        (operations @ Value::Array(_), Value::Null) => {
-            super::check_operations(operations).map_err(|problem| format!("spec.patch: {problem}"))?;
+        (Value::Array(operations), Value::Null) => {
+            for (index, operation) in operations.iter().enumerate() {
+                validate_operation(operation).map_err(|problem| format!("spec.patch[{index}]: {problem}"))?;
+            }
         }
         (Value::String(_), _) => {
             return Err(
@@ -89,6 +91,22 @@ pub fn validate(object: &Value) -> Result<(), String> {
         _ => return Err("spec: needs either patch (an object or a list) or values (an object)".to_owned()),
     }
     expand(spec, &|_| Ok(Value::Null)).map(drop)
+}
+
+fn validate_operation(operation: &Value) -> Result<(), String> {
+    let pointers: &[&str] = match text(&operation["op"]) {
+        "add" | "replace" if operation.get("value").is_none() => return Err("value is missing".to_owned()),
+        "add" | "replace" | "test" | "remove" => &["path"],
+        "move" | "copy" => &["path", "from"],
+        other => return Err(format!("unsupported op {other:?}")),
+    };
+    pointers
+        .iter()
+        .try_for_each(|field| match operation[field].as_str() {
+            Some(it) if it.is_empty() || it.starts_with('/') || it.starts_with("{{") => Ok(()),
+            Some(it) => Err(format!("{field} {it:?} must start with /")),
+            None => Err(format!("{field} is missing")),
+        })
 }
 
 /// Validates an Override, and returns which of its Subscription's feeds it changes.

@@ -2,6 +2,7 @@
 //! converted to strings, and timestamps kept as strings. It is written with sorted keys and the quoting of `kubectl -o
 //! yaml`. Entry points: [`parse`] and [`to_string`].
 
+mod locate;
 mod read;
 mod scalar;
 mod write;
@@ -11,6 +12,7 @@ mod tests;
 
 use serde_json::Value;
 
+pub use self::locate::locate;
 use crate::MemoryBudget;
 
 /// Why a text is not YAML that Kubernetes takes.

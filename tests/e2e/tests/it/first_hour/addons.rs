@@ -167,6 +167,15 @@ fn repairs_and_upgrades_lose_nothing(terminal: &mut Terminal) {
 
     terminal.run(&format!(r#"{MEMBER} patch service db --type=json -p '[{{"op":"replace","path":"/spec/ports/0/port","value":81}}]' && tombolo sync db"#));
     terminal.until(&format!("{MEMBER} get service db"), &[" 80/TCP "]);
+    terminal.run(&format!(
+        r#"{MEMBER} patch service db -p '{{"spec":{{"selector":{{"stray":"x"}}}}}}'"#
+    ));
+    terminal.until("tombolo status db", &["differs in .spec.selector.stray"]);
+    terminal.run("tombolo sync db");
+    terminal.until(
+        &format!("{MEMBER} get service db -o jsonpath={{.spec.selector}}"),
+        &[r#"{"app":"db"}"#],
+    );
     terminal.run(&format!("{MEMBER} delete configmap precious && tombolo sync db"));
     terminal.until(&format!("{MEMBER} get configmap precious hook-2"), &[]);
 

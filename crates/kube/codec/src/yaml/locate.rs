@@ -1,0 +1,46 @@
+//! Finds a field's position in a text, for errors that arise after parsing.
+
+use granit_parser::{Event, Parser, Span};
+
+/// Returns the line and column, from 1, of a path such as `.spec.ports[0]`, or of its closest ancestor that is written out.
+/// `document` counts the documents that are collections, from 0.
+pub fn locate(text: &str, document: usize, path: &str) -> Option<(usize, usize)> {
+    let mut options = granit_parser::Options::default();
+    options.set_emit_comments(false);
+    let mut parser = Parser::new_from_str_with_options(text, options);
+    let mut events = std::iter::from_fn(|| parser.next_event()?.ok());
+    let mut found = None;
+    for _ in 0..=document {
+        let root = events.find(|it| matches!(it.0, Event::MappingStart(..) | Event::SequenceStart(..)))?;
+        found = search(&mut events, root, Some(path));
+    }
+    found.map(|span| (span.start.line(), span.start.col() + 1))
+}
+
+/// Consumes a node. `path` is relative to it, and `None` if the field is elsewhere.
+fn search<'a>(
+    events: &mut dyn Iterator<Item = (Event<'a>, Span)>,
+    (start, span): (Event<'a>, Span),
+    path: Option<&str>,
+) -> Option<Span> {
+    let mut found = path.map(|_| span);
+    if !matches!(start, Event::MappingStart(..) | Event::SequenceStart(..)) {
+        return found;
+    }
+    for index in 0_usize.. {
+        let next = events.next()?;
+        let (step, value) = match (&start, &next.0) {
+            (_, Event::MappingEnd | Event::SequenceEnd) => break,
+            (Event::MappingStart(..), Event::Scalar(key, ..)) => (format!(".{key}"), events.next()?),
+            _ => (format!("[{index}]"), next),
+        };
+        let rest = path.and_then(|it| it.strip_prefix(&step));
+        found = search(
+            events,
+            value,
+            rest.filter(|it| it.is_empty() || it.starts_with(['.', '['])),
+        )
+        .or(found);
+    }
+    found
+}
