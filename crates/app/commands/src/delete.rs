@@ -274,7 +274,6 @@ impl<'a> DeletePlan<'a> {
             if meta::annotation(subscription, api::sources::MANAGED).is_some()
                 && let Some(source) = crate::sources::of_subscription(hub, &key.parse()?).await?
                 && !meta::is_deleting(&source)
-                && !self.contains(&Feed::from_object(&source))
             {
                 rejections.record(Err(Error::Failed(format!("Source {key} would create its Subscription again, without the data; delete the Source instead"))))?;
             }

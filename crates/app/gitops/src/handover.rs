@@ -6,6 +6,7 @@ use std::path::Path;
 use api::feed::Feed;
 use api::sources::Spec;
 use commands::sources::Application;
+use commands::{Error, Hub};
 use kubeio::ObjectKey;
 use machinery::json::text;
 use machinery::meta;
@@ -14,12 +15,50 @@ use serde_json::Value;
 use crate::checkout::Checkout;
 use crate::controller::Reconciler;
 use crate::refs::HEADS;
+use crate::render::{checkout_root, render_checkout};
 use crate::status::Unsynced;
 
 pub(crate) const WAITING: &str = "WaitingForHandover";
 
 fn contains(feeds: &[Feed], feed: &Feed) -> bool {
     feeds.iter().any(|it| it.is_same(feed))
+}
+
+/// Returns whether `other` follows the same commits as `source`, whose ref resolves to `reference`.
+fn is_sibling(other: &Value, source: &Value, reference: &str) -> bool {
+    let [url, other_url] = [source, other].map(|it| {
+        text(&it["spec"]["url"])
+            .trim_end_matches('/')
+            .trim_end_matches(".git")
+    });
+    let is_same_branch =
+        reference.starts_with(HEADS) && other["status"]["revision"]["resolvedRef"] == reference;
+    url == other_url
+        && (is_same_branch || other["spec"]["ref"] == source["spec"]["ref"])
+        && meta::uid(other) != meta::uid(source)
+        && !meta::is_deleting(other)
+}
+
+/// Returns the feeds that a checkout gives to the Sources that can take over objects from `source`.
+///
+/// # Errors
+/// If the hub cannot be read.
+pub async fn sibling_feeds(
+    hub: &Hub,
+    source: &Value,
+    directory: &Path,
+) -> Result<Vec<(String, Vec<Feed>)>, Error> {
+    let root = checkout_root(source, directory).map_err(Error::Failed)?.0;
+    let mut found = Vec::new();
+    for other in commands::sources::of_same_team(hub, source).await? {
+        if is_sibling(&other, source, text(&source["status"]["revision"]["resolvedRef"]))
+            && let Ok(objects) = render_checkout(&other, &root).await
+            && let Ok(feeds) = Application::new(hub, &other).feeds(objects).await
+        {
+            found.push((meta::namespaced_name(&other), feeds));
+        }
+    }
+    Ok(found)
 }
 
 impl Reconciler {
@@ -65,19 +104,8 @@ impl Reconciler {
     }
 
     fn is_behind_on_same_ref(&self, other: &Value, source: &Value, checkout: &Checkout) -> bool {
-        let (revision, target) = (&other["status"]["revision"], &checkout.target);
-        let [url, other_url] = [source, other].map(|it| {
-            text(&it["spec"]["url"])
-                .trim_end_matches('/')
-                .trim_end_matches(".git")
-        });
-        let is_same_branch =
-            target.reference.starts_with(HEADS) && revision["resolvedRef"] == target.reference;
-        url == other_url
-            && (is_same_branch || other["spec"]["ref"] == source["spec"]["ref"])
-            && revision["id"] != target.id
-            && meta::uid(other) != meta::uid(source)
-            && !meta::is_deleting(other)
+        is_sibling(other, source, &checkout.target.reference)
+            && other["status"]["revision"]["id"] != checkout.target.id
             && self.team(meta::namespace(other)) == self.team(meta::namespace(source))
     }
 

@@ -28,6 +28,7 @@ use kubeio::{Cache, Client};
 use machinery::ApiResource;
 use tokio::net::TcpListener;
 
+pub use crate::handover::sibling_feeds;
 pub use crate::render::render_checkout;
 
 /// The controller's configuration.

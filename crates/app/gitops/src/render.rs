@@ -19,19 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// # Errors
 /// Names the file that cannot be read.
 pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Vec<Value>, String> {
-    let path: PathBuf = Path::new(api::sources::Spec::parse(source)?.path)
-        .iter()
-        .filter(|it| *it != ".")
-        .collect();
-    let directory = directory
-        .canonicalize()
-        .map_err(|error| format!("{}: {error}", directory.display()))?;
-    let is_root = directory.join(".git").exists() || !directory.ends_with(&path);
-    let depth = if is_root { 0 } else { path.iter().count() };
-    let (root, mut ignored) = (
-        directory.ancestors().nth(depth).unwrap_or(&directory),
-        String::new(),
-    );
+    let (root, path) = &checkout_root(source, directory)?;
+    let mut ignored = String::new();
     if root.join(".git").exists() {
         let arguments = [
             "-c",
@@ -49,10 +38,27 @@ pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Vec<Val
     }
     render(
         root,
-        &path,
+        path,
         ignored.split_terminator('\0').map(|it| root.join(it)).collect(),
     )
     .await
+}
+
+/// Returns the root of a checkout, and the Source's path in it.
+pub(crate) fn checkout_root(source: &Value, directory: &Path) -> Result<(PathBuf, PathBuf), String> {
+    let path: PathBuf = Path::new(api::sources::Spec::parse(source)?.path)
+        .iter()
+        .filter(|it| *it != ".")
+        .collect();
+    let directory = directory
+        .canonicalize()
+        .map_err(|error| format!("{}: {error}", directory.display()))?;
+    let is_root = directory.join(".git").exists() || !directory.ends_with(&path);
+    let depth = if is_root { 0 } else { path.iter().count() };
+    Ok((
+        directory.ancestors().nth(depth).unwrap_or(&directory).to_owned(),
+        path,
+    ))
 }
 
 /// `ignored` are the files and directories that a commit would not have.

@@ -69,6 +69,7 @@ pub(crate) fn desired(
         _ if reason == crate::handover::WAITING => (Health::Reconciling, &synced),
         _ if ![SYNCED, SUSPENDED].contains(&reason) => (Health::Stalled, &synced),
         _ if remaining_delay(revision, now).is_some() => (Health::Reconciling, &progressing),
+        Some((Health::Ready, _)) if reason == SUSPENDED => (Health::Stalled, &synced),
         Some((Health::Ready, _)) => (Health::Ready, &synced),
         Some((health, object)) if !object.is_null() => (
             health,

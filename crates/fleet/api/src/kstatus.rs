@@ -54,11 +54,16 @@ impl Health {
     }
 }
 
-/// Returns whether a template gets the status of its clusters. Tools wait for Namespaces and CRDs before they write the
-/// rest, so those are ready once they are stored.
+/// Returns whether a template gets the status of its clusters. Tools wait for Namespaces, CRDs, ClusterRoles and classes
+/// before they write the rest, so those are ready once they are stored.
 pub fn has_fleet_status(template: &Value) -> bool {
     !matches!(meta::kind(template), "Namespace" | "CustomResourceDefinition")
-        && builtin::schema(&meta::gvk(template)).is_none_or(|it| it.property("status").is_some())
+        && (has_status_field(template) || !meta::namespace(template).is_empty())
+}
+
+/// Is false for a ConfigMap and the other built-in kinds without a `status`.
+pub fn has_status_field(object: &Value) -> bool {
+    builtin::schema(&meta::gvk(object)).is_none_or(|it| it.property("status").is_some())
 }
 
 /// Returns the status that is stored on a Manifest for its template.

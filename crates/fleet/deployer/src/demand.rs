@@ -8,14 +8,17 @@
 mod reader;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use api::annotations::{KEEP, VERSION};
 use api::feed::Feed;
 use api::labels;
+use api::rollouts::{self, RolloutPhase};
 use api::teams::{Owner, Tenancy};
 use distribution::base::base_name;
 use futures::future::BoxFuture;
 use kubeio::ObjectKey;
+use machinery::json::text;
 use machinery::meta;
 use placement::{Cluster, Strategy, Subscriber, Subscription, model, taints};
 use serde::{Deserialize, Serialize};
@@ -59,6 +62,8 @@ pub(crate) struct Entry {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) excluded_by: Option<String>,
     pub(crate) base: Option<Base>,
+    /// Whether its Rollout may yet take the member back to another version.
+    pub(crate) may_roll_back: bool,
     /// The Subscription's objects and releases as feeds. Empty if the placement is `No`.
     pub(crate) objects: Vec<Value>,
 }
@@ -117,6 +122,8 @@ impl Demand {
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     subscriptions: Vec<SubscriptionInfo>,
+    /// The active Rollouts, by their Subscriptions.
+    rollouts: BTreeMap<ObjectKey, Arc<Value>>,
     tenancy: Tenancy,
 }
 
@@ -178,8 +185,37 @@ impl Snapshot {
         };
         Self {
             subscriptions: subscriptions.iter().map(info).collect(),
+            rollouts: BTreeMap::new(),
             tenancy,
         }
+    }
+
+    pub(crate) fn with_rollouts(mut self, all: Vec<Value>) -> Self {
+        for rollout in all {
+            let key = ObjectKey::new(meta::namespace(&rollout), text(&rollout["spec"]["subscription"]));
+            let candidates =
+                Vec::from_iter(self.rollouts.remove(&key).into_iter().chain([Arc::new(rollout)]));
+            self.rollouts
+                .extend(distribution::rollout::active(&candidates).map(|it| (key, Arc::clone(it))));
+        }
+        self
+    }
+
+    fn may_roll_back(&self, entry: &Entry) -> Option<bool> {
+        let rollout = self
+            .rollouts
+            .get(&ObjectKey::new(&*entry.namespace, &*entry.name))?;
+        let version = entry
+            .base
+            .as_ref()
+            .filter(|it| !it.terminating)?
+            .version
+            .as_deref()?;
+        let is_settled = matches!(
+            rollouts::phase(rollout),
+            Some(RolloutPhase::Complete | RolloutPhase::RolledBack)
+        );
+        Some(version != rollout["status"]["stableVersion"].as_str()? || !is_settled)
     }
 
     /// Returns the demand in a ManagedCluster, given the Bases in its namespace.
@@ -214,6 +250,7 @@ impl Snapshot {
                     terminating: meta::is_deleting(it),
                     version: meta::annotation(it, VERSION).map(str::to_owned),
                 });
+                entry.may_roll_back = self.may_roll_back(&entry) == Some(true);
                 if placement == Placement::No {
                     entry.objects.clear();
                 }

@@ -118,6 +118,10 @@ pub struct Needs {
     pub(crate) team_namespaces: Vec<String>,
     /// The Team whose bounds cause this removal. It may never have been set up in the member.
     pub(crate) excluded_by: Option<String>,
+    /// The Subscription, while a rollback may need its data again.
+    pub(crate) rollback: Option<String>,
+    /// Its objects that are removed by scheduling, and not by a new version.
+    pub(crate) moving: Vec<ObjectId>,
 }
 
 impl Needs {
@@ -183,6 +187,16 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
         return Disposal::Defer;
     }
     if let Some((_, subscription)) = demanded_by.or_else(|| needs.demanded.iter().find(|it| contains(&it.0)))
+    {
+        return Disposal::Hold(subscription.clone());
+    }
+    let holds_data = deletes_claims(live)
+        || id.is("", "Namespace")
+        || id.is("", "PersistentVolume")
+        || defined_kind(live).is_some();
+    if let Some(subscription) = &needs.rollback
+        && holds_data
+        && !needs.moving.iter().any(|it| it.is_same_object(&id))
     {
         return Disposal::Hold(subscription.clone());
     }

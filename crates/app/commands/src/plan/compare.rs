@@ -84,7 +84,22 @@ pub(super) struct ObjectChange {
 pub(super) enum ChangeKind {
     Added,
     Removed,
+    /// It stays in the cluster, for this other Subscription.
+    Moved(String),
     Changed(Vec<Field>),
+}
+
+/// Turns removals into moves in the clusters where another Subscription will deliver these feeds.
+pub(super) fn mark_moves(changes: &mut [ClusterChange], other: &Value, feeds: &[Feed]) {
+    let bound = BTreeSet::from_iter(api::apps::bound_namespaces(other));
+    let shared = changes
+        .iter_mut()
+        .filter(|it| bound.contains(&*it.cluster.namespace));
+    for change in shared.flat_map(|it| &mut it.objects) {
+        if change.kind == ChangeKind::Removed && feeds.iter().any(|it| it.is_same(&change.object)) {
+            change.kind = ChangeKind::Moved(meta::namespaced_name(other));
+        }
+    }
 }
 
 impl ClusterChange {

@@ -59,6 +59,8 @@ pub struct PlanOptions {
     pub now: Option<jiff::Timestamp>,
     /// The Subscription that `apply --subscription` or `delete --subscription` would write too.
     pub subscribe: Option<SubscriptionArgs>,
+    /// The feeds that other Subscriptions get from the same commit, by `NAMESPACE/NAME`.
+    pub siblings: Vec<(String, Vec<Feed>)>,
 }
 
 /// Prints what an edit would change for each affected Subscription: its clusters, replica counts and object fields.
@@ -352,7 +354,21 @@ impl Edits {
                 {
                     meta::set_annotation(&mut subscription, annotations::OVERRIDES_REVISION, "planned");
                 }
-                plans.push(simulate(&subscription, &live, &hub_objects, &config)?);
+                let mut plan = simulate(&subscription, &live, &hub_objects, &config)?;
+                for (name, feeds) in options
+                    .siblings
+                    .iter()
+                    .filter(|it| it.0 != meta::namespaced_name(&subscription))
+                {
+                    for sibling in hub_objects
+                        .subscriptions
+                        .iter()
+                        .filter(|it| meta::namespaced_name(it) == *name)
+                    {
+                        compare::mark_moves(&mut plan.clusters, sibling, feeds);
+                    }
+                }
+                plans.push(plan);
             }
         }
         Ok(Report { plans, notes, names })

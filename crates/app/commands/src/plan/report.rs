@@ -95,7 +95,7 @@ impl Report {
                 match &change.kind {
                     ChangeKind::Added => totals.added += 1,
                     ChangeKind::Removed => totals.removed += 1,
-                    ChangeKind::Changed(_) => totals.changed += 1,
+                    ChangeKind::Changed(_) | ChangeKind::Moved(_) => totals.changed += 1,
                 }
                 let replicas = cluster.replicas.iter().filter(|it| it.has_changes());
                 scaled -= replicas.filter(|it| it.feed.is_same(&change.object)).count();
@@ -262,6 +262,7 @@ fn print_object(change: &ObjectChange, out: &mut (dyn Write + Send)) -> Result<(
     let (sign, fields) = match &change.kind {
         ChangeKind::Added => ('+', &[] as &[Field]),
         ChangeKind::Removed => ('-', &[] as &[Field]),
+        ChangeKind::Moved(owner) => return Ok(writeln!(out, "  > {} moves to {owner}", change.object)?),
         ChangeKind::Changed(fields) => ('~', fields.as_slice()),
     };
     writeln!(out, "  {sign} {}", change.object)?;
@@ -316,6 +317,10 @@ fn changes_to_value(changes: &[ObjectChange]) -> Value {
         match &change.kind {
             ChangeKind::Added => value["change"] = json!("added"),
             ChangeKind::Removed => value["change"] = json!("removed"),
+            ChangeKind::Moved(owner) => {
+                value["change"] = json!("moved");
+                value["to"] = json!(owner);
+            }
             ChangeKind::Changed(fields) => {
                 value["change"] = json!("changed");
                 value["fields"] = fields.iter().map(Field::to_value).collect();

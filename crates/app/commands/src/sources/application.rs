@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::io::{Write, sink};
 
 use api::annotations::{HEALTH_CHECKS, KEEP};
+use api::apps::SUBSCRIPTIONS;
 use api::entry::Digest;
 use api::feed::Feed;
 use api::rollouts::{ROLLOUTS, RolloutPhase};
 use api::sources::{COMMIT, MANAGED, SOURCES};
-use kubeio::FieldValidation;
+use kubeio::{FieldValidation, Patch};
 use machinery::json::{items, list, strings};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -255,6 +256,21 @@ impl<'a> Application<'a> {
             .and_then(meta::controller)
             .is_some_and(|it| it.uid == meta::uid(self.source));
         if is_owned {
+            // Admission protects a Subscription that has this annotation.
+            let (name, patch) = (&self.name, json!({"metadata": {"annotations": {MANAGED: null}}}));
+            let released = self
+                .hub
+                .client
+                .patch(
+                    &SUBSCRIPTIONS,
+                    Some(&name.namespace),
+                    &name.name,
+                    None,
+                    Patch::Merge,
+                    &patch,
+                )
+                .await;
+            released.map_err(Error::hub(format!("cannot patch Subscription {name}")))?;
             let flags = DeleteFlags {
                 ignore_not_found: true,
                 subscription: Some(self.name.clone()),

@@ -3,6 +3,7 @@
 mod application;
 
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::sources::{self, FETCH, FORCE, SOURCES, SYNCED};
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 pub use self::application::Application;
 pub(crate) use self::application::check_exclusive;
 use crate::output::sanitize;
-use crate::{ClusterSelector, Error, Hub, SubscriptionName};
+use crate::{ClusterSelector, Error, Hub, Lister as _, SubscriptionName};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -47,6 +48,34 @@ pub async fn of_subscription(hub: &Hub, name: &SubscriptionName) -> Result<Optio
         Err(error) if error.is_forbidden() => Ok(None),
         found => found.map_err(Error::hub(format!("cannot get Source {name}"))),
     }
+}
+
+/// Lists the Sources of a Source's Team, or those outside Teams.
+///
+/// # Errors
+/// Returns an [`Error`] if the hub does not respond.
+pub async fn of_same_team(hub: &Hub, source: &Value) -> Result<Vec<Arc<Value>>, Error> {
+    let listed = match hub.client.objects(&SOURCES, None, "").await {
+        Err(error) if error.is_forbidden() => {
+            hub.client
+                .objects(&SOURCES, Some(meta::namespace(source)), "")
+                .await
+        }
+        listed => listed,
+    };
+    let mut all = match listed {
+        Err(error) if error.is_forbidden() => Vec::new(),
+        listed => listed.map_err(Error::hub("cannot list Sources"))?,
+    };
+    let tenancy = crate::teams::tenancy(&hub.client).await?;
+    let team = |it: &Value| {
+        tenancy
+            .owner(meta::namespace(it))
+            .team()
+            .map(|it| it.team.clone())
+    };
+    all.retain(|it| team(it) == team(source));
+    Ok(all)
 }
 
 /// Changes a Source and, for at most `wait`, waits until the controllers have acted on that.

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use crate::annotations::APPROVE;
 use crate::names::{HUB, SYSTEM_NAMESPACE};
 use crate::rollouts::GROUP;
+use crate::sources::MANAGED;
 
 const ADMISSION: &str = "admissionregistration.k8s.io";
 pub const POLICIES: ApiResource = ApiResource::cluster(
@@ -27,7 +28,7 @@ pub const WEBHOOK_PATH: &str = "/validate";
 
 /// Returns the ValidatingAdmissionPolicies and their bindings.
 pub fn policies() -> Vec<Value> {
-    [approvals(), values_sources(), sources()].concat()
+    [approvals(), values_sources(), sources(), source_subscriptions()].concat()
 }
 
 /// Any edit of the waves counts as removing a gate, because it can move clusters in front of one.
@@ -111,19 +112,37 @@ fn sources() -> [Value; 2] {
     )
 }
 
+/// A Source would create its Subscription again after the clusters have deleted the data.
+fn source_subscriptions() -> [Value; 2] {
+    let expression = format!(
+        "!oldObject.metadata.?annotations[?'{MANAGED}'].hasValue() || has(namespaceObject.metadata.deletionTimestamp) \
+         || !oldObject.metadata.?ownerReferences.orValue([]).exists(o, o.kind == 'Source')"
+    );
+    let message = format!(
+        "its Source would create it again, without the data; delete the Source instead, or first remove the annotation {MANAGED}"
+    );
+    let mut resources = resource_rules(&["subscriptions"], &["DELETE"]);
+    resources[0]["apiGroups"] = json!([crate::apps::SUBSCRIPTIONS.group]);
+    policy(
+        "tombolo-source-subscriptions",
+        &resources,
+        [(expression, message)],
+    )
+}
+
 fn resource_rules(resources: &[&str], operations: &[&str]) -> Value {
     json!([{"apiGroups": [GROUP], "apiVersions": ["*"], "operations": operations, "resources": resources, "scope": "*"}])
 }
 
 /// `rules` are expressions with their messages.
-fn policy(name: &str, resources: &Value, rules: [(String, String); 2]) -> [Value; 2] {
+fn policy<const N: usize>(name: &str, resources: &Value, rules: [(String, String); N]) -> [Value; 2] {
     let validations = rules.map(
         |(expression, message)| json!({"expression": expression, "message": message, "reason": "Forbidden"}),
     );
     let specs = [
         (
             POLICIES,
-            json!({"matchConstraints": {"resourceRules": resources}, "validations": validations}),
+            json!({"matchConstraints": {"resourceRules": resources}, "validations": validations[..]}),
         ),
         (
             BINDINGS,

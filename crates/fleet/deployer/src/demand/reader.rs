@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use api::rollouts::ROLLOUTS;
 use api::teams::{self, Tenancy};
 use api::{apps, clusters, kubernetes};
 use futures::future::BoxFuture;
@@ -42,6 +43,10 @@ impl Reader {
             .await
         {
             Ok(listed) => Ok(listed.items),
+            // A hub that was installed by an earlier version has no Rollouts, or may not list them.
+            Err(error) if *resource == ROLLOUTS && (error.is_not_found() || error.is_forbidden()) => {
+                Ok(Vec::new())
+            }
             Err(error) => Err(format!("cannot list {}: {}", resource.plural, Chain(&error))),
         }
     }
@@ -73,7 +78,10 @@ impl Reader {
             let charts = self.list(&apps::HELM_CHARTS, None).await?;
             *latest = (
                 number,
-                Arc::new(Snapshot::new(&subscriptions, &charts, self.tenancy().await?)),
+                Arc::new(
+                    Snapshot::new(&subscriptions, &charts, self.tenancy().await?)
+                        .with_rollouts(self.list(&ROLLOUTS, None).await?),
+                ),
             );
         }
         Ok(Arc::clone(&latest.1))

@@ -53,8 +53,8 @@ impl Removal<'_> {
         discovery: &Discovery,
     ) -> Result<RemovalResult, Problem> {
         let objects = stored.objects();
+        let needs = self.confirmed.clone().await.unwrap_or_default();
         if !release::uses_external_crds(&objects) {
-            let needs = self.confirmed.clone().await.unwrap_or_default();
             let others = needs.removing.iter().chain(self.ids);
             for other in others.filter(|it| release::is_release(it) && *it != id) {
                 let other_release = self
@@ -71,6 +71,9 @@ impl Removal<'_> {
             let object_id = ObjectId::from_object(object);
             match self.decide_object(id, &object_id, discovery).await? {
                 Disposal::Delete => {}
+                Disposal::Hold(it) if needs.rollback.as_ref() == Some(&it) => {
+                    return Ok(RemovalResult::Held(it));
+                }
                 Disposal::Wait(blocker) => return Ok(RemovalResult::Waiting(blocker)),
                 reason @ (Disposal::Release(_)
                 | Disposal::HandOver(_)

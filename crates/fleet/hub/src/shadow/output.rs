@@ -73,7 +73,11 @@ impl View {
             {
                 object["spec"]["clusterIP"] = json!(PLACEHOLDER_IP);
             }
-            object["status"] = status;
+            let is_ready = status == json!({"observedGeneration": meta::generation(manifest)});
+            // kstatus reads these fields on any kind.
+            if kstatus::has_status_field(&object) || self.is_scoped && !is_ready {
+                object["status"] = status;
+            }
         } else if self.is_scoped && kstatus::has_fleet_status(&object) {
             // kstatus takes an object without a status for ready.
             object["status"] = json!({"observedGeneration": 0});

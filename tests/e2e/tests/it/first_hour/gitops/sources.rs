@@ -5,6 +5,10 @@ use e2e::Site;
 use super::{PAGE, Terminal, expect};
 
 const IMAGE: &str = "member 2 get deployment web -o jsonpath={..image}";
+const CLAIM: &str = "apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}";
 const HEALTH: &str = "kubectl get source web -o json | argocd-health.sh";
 
 #[test]
@@ -89,6 +93,7 @@ fn an_undo_stays_until_the_objects_change(terminal: &mut Terminal) {
     terminal.until(IMAGE, &["1.29"]);
     terminal.run("tombolo source suspend web && setting prod one && commit 'Add a setting'");
     expect(terminal, "! tombolo source sync web", "suspended");
+    terminal.until("tombolo source list", &["False Suspended"]);
     terminal.run("tombolo source resume web");
     terminal.until(IMAGE, &["1.30"]);
 }
@@ -111,6 +116,7 @@ pid=$(jobs -p '%tombolo up'); kill -KILL $pid; ! wait $pid"#);
 }
 
 fn a_rollout_takes_a_bad_commit_back(terminal: &mut Terminal) {
+    terminal.run(&format!("echo '{CLAIM}' > deploy/prod/data.yaml"));
     terminal.run(
         r"echo 'apiVersion: apps.tombolo.io/v1alpha1
 kind: Rollout
@@ -119,6 +125,9 @@ spec: {subscription: web, progressDeadline: 10s, waves: [{count: 1}]}' > deploy/
 commit Waves && tombolo source sync web",
     );
     terminal.until(HEALTH, &["Healthy"]);
+    let claims = "for n in 1 2 3; do member $n get pvc -o jsonpath={..uid}{..deletionTimestamp}; done";
+    let before = terminal.run(claims);
+    assert_eq!(before.len(), 3 * 36);
     terminal.run(
         r"echo 'resources: [web.yaml, rollout.yaml]
 commonAnnotations: {members.tombolo.io/fail: NotReady}' > deploy/prod/kustomization.yaml
@@ -131,6 +140,7 @@ commit Fail && tombolo source sync web",
         "RolledBack",
     );
     terminal.run("member 1 get configmap prod && member 2 get configmap prod && member 3 get configmap prod");
+    assert_eq!(terminal.run(claims), before);
     for (edit, error) in [
         ("sed -i s/name:.web/name:\\ new/", "cannot be renamed"),
         ("truncate -s 0", "is not complete"),
@@ -141,25 +151,25 @@ commit Fail && tombolo source sync web",
             error,
         );
     }
-    terminal.run("git -C deploy checkout . && rm deploy/prod/kustomization.yaml && commit Repair && tombolo source sync web");
+    terminal.run("git -C deploy checkout . && rm deploy/prod/{kustomization,data}.yaml && commit Repair && tombolo source sync web");
+    terminal.until(&format!("test -z \"$({claims})\""), &[]);
     terminal.until(HEALTH, &["Healthy"]);
     terminal.run("rm deploy/prod/rollout.yaml && commit Direct && tombolo source sync web && ! kubectl get rollout web");
     terminal.until(HEALTH, &["Healthy"]);
 }
 
 fn a_claim_survives_a_move_and_a_guarded_removal(terminal: &mut Terminal) {
-    terminal.run("echo 'apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: data}
-spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}' > deploy/prod/data.yaml
-setting db one && commit Claim && tombolo source add db --url ~/deploy --path db --to-all && tombolo source sync web");
+    terminal.run(&format!("echo '{CLAIM}' > deploy/prod/data.yaml
+setting db one && commit Claim && tombolo source add db --url ~/deploy --path db --to-all && tombolo source sync web"));
     let uid = "member 2 get pvc data -o jsonpath={.metadata.uid}{.metadata.deletionTimestamp}";
     let before = terminal.until(uid, &[]);
-    expect(
-        terminal,
-        "! tombolo delete subscription web",
-        "delete the Source instead",
-    );
+    for tool in ["tombolo", "kubectl"] {
+        expect(
+            terminal,
+            &format!("! {tool} delete subscription web"),
+            "delete the Source instead",
+        );
+    }
     terminal.run("echo ignored.yaml > deploy/.gitignore && mv deploy/prod/{data,ignored}.yaml");
     expect(
         terminal,
@@ -167,9 +177,12 @@ setting db one && commit Claim && tombolo source add db --url ~/deploy --path db
         "3 removed",
     );
 
-    terminal.run(
-        "mv deploy/prod/ignored.yaml deploy/db/data.yaml && echo [ > deploy/db/broken.yaml && commit Move",
+    expect(
+        terminal,
+        "mv deploy/prod/ignored.yaml deploy/db/data.yaml && ! tombolo plan -f deploy --subscription web",
+        "data moves to default/db",
     );
+    terminal.run("echo [ > deploy/db/broken.yaml && commit Move");
     expect(
         terminal,
         "! tombolo source sync web",

@@ -74,6 +74,36 @@ fn tools_fail_with_one_bad_cluster() {
     terminal.run("tombolo rollout undo shop --to-revision 1");
     terminal.until("member 2 get deployment shop -o jsonpath={..image}", &["1.16.0"]);
     other_kinds(terminal);
+    a_config_map_waits_for_its_wave(terminal);
+}
+
+fn a_config_map_waits_for_its_wave(terminal: &mut Terminal) {
+    let wait = |value, timeout| {
+        format!(
+            "KUBECONFIG=conf fluxwait <(kubectl -n default create configmap conf --from-literal a={value} --dry-run=client -o yaml) {timeout}"
+        )
+    };
+    terminal.run("tombolo kubeconfig --templates --subscription conf --to-all > conf");
+    terminal.run(&format!("{} && member 3 get configmap conf", wait(1, "2m")));
+    terminal.run("echo 'apiVersion: apps.tombolo.io/v1alpha1
+kind: Rollout
+metadata: {name: conf}
+spec: {subscription: conf, waves: [{count: 1, approval: true}]}' | kubectl apply -f - && tombolo rollout status conf -w");
+    expect(terminal, &format!("! {}", wait(2, "4s")), "timeout waiting for");
+    // The status that is shown meanwhile can be sent back.
+    terminal.until(
+        "kubectl --kubeconfig conf get configmap conf -o yaml | kubectl --kubeconfig conf replace -f -",
+        &[],
+    );
+    terminal.until("tombolo rollout approve conf", &[]);
+    expect(
+        terminal,
+        &format!(
+            "{} && member 3 get configmap conf -o jsonpath=a={{.data.a}}",
+            wait(2, "2m")
+        ),
+        "a=2",
+    );
 }
 
 const OTHERS: &str = "pods='selector: {matchLabels: {app: $kind}}, template: {metadata: {labels: {app: $kind}}, spec: {containers: [{name: a, image: nginx}]}}'
