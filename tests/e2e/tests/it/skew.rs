@@ -1,0 +1,351 @@
+//! The version skew of docs/operate/upgrade.md: a hub and an agent of different releases, with a real member.
+//!
+//! `tests/e2e/skew.sh` builds the previous release and runs these tests. Without it they are skipped, also in CI.
+
+use std::time::Duration;
+
+use e2e::helm::{Charts, chart, subscription, values};
+use e2e::{Bench, ControlPlane, Kubectl, Process, Up, agent_in, contains, deployment, tombolo, wait_for};
+use serde_json::{Value, json};
+
+const LIMIT: Duration = Duration::from_secs(180);
+const KEEP: &str = "apps.tombolo.io/keep";
+
+/// Returns the previous release and the current one.
+fn releases() -> Option<(Bench, Bench)> {
+    let Some(binary) = std::env::var_os("TOMBOLO_PREVIOUS_BINARY") else {
+        testkit::skip("TOMBOLO_PREVIOUS_BINARY is not set; tests/e2e/skew.sh builds the previous release");
+        return None;
+    };
+    let new = Bench::find("skew")?;
+    let mut old = new.clone();
+    old.binary = binary.into();
+    Some((old, new))
+}
+
+fn until(kubectl: &Kubectl, line: &str, wanted: &str) {
+    wait_for(&format!("{line} shows {wanted:?}"), LIMIT, || {
+        let shown = kubectl.try_run(line)?;
+        shown.contains(wanted).then_some(()).ok_or(shown)
+    });
+}
+
+fn config_map(namespace: &str, name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": namespace, "name": name}})
+}
+
+struct Fleet {
+    agent: Option<Process>,
+    hub: Up,
+    plane: ControlPlane,
+    member: Kubectl,
+    charts: Charts,
+    mode: &'static str,
+}
+
+impl Fleet {
+    fn start(name: &str, hub: &Bench, agent: &Bench, mode: &'static str) -> Self {
+        let charts = Charts::start(hub, "helm4");
+        charts.publish("web", "1.0.0", None);
+        let plane = ControlPlane::start(
+            hub,
+            &format!("skew-{name}-{}", mode.to_lowercase()),
+            "api kcm scheduler kwok",
+        );
+        plane.add_nodes(1);
+        let mut hub = Up::start(hub, &[&charts.flag()]);
+        hub.stay_here(&[&charts.flag()]);
+        let member = plane.kubectl();
+        let mut fleet = Self {
+            agent: None,
+            hub,
+            plane,
+            member,
+            charts,
+            mode,
+        };
+        fleet.run_agent(agent);
+        fleet.apply(
+            "base",
+            &[json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "suite"}})],
+            &[],
+        );
+        until(&fleet.member, "get namespace suite", "Active");
+        fleet
+    }
+
+    /// Applies the `join` of a release, and replaces the agent with that release's.
+    fn run_agent(&mut self, release: &Bench) {
+        if let Some(mut agent) = self.agent.take() {
+            agent.stop(LIMIT).unwrap();
+        }
+        let admin = self.hub.kubectl();
+        let url = admin.run("config view -o jsonpath={.clusters[0].cluster.server}");
+        let mut join = tombolo(
+            release,
+            &["join", "--name=real", "--parent-url", &url, "--data-dir"],
+        );
+        let join = join.arg(self.hub.data()).output().unwrap();
+        assert!(join.status.success(), "{join:?}");
+        self.member
+            .with_input("apply -f -", &String::from_utf8_lossy(&join.stdout));
+        let flags = [
+            &self.charts.flag(),
+            &format!("--cluster-sync-mode={}", self.mode),
+            "--feature-gates=AppPusher=true",
+            "--cluster-status-update-frequency=20s",
+        ];
+        self.agent = Some(agent_in(
+            release,
+            &self.plane.kubeconfig(),
+            self.hub.folder.path(),
+            &flags,
+        ));
+        until(
+            &admin,
+            "wait mcls -A --all --for=condition=Ready --timeout=5s",
+            "real",
+        );
+    }
+
+    fn apply(&self, name: &str, objects: &[Value], flags: &[&str]) {
+        let file = self.hub.folder.path().join("objects.yaml");
+        let documents: Vec<_> = objects.iter().map(Value::to_string).collect();
+        std::fs::write(&file, format!("---\n{}", documents.join("\n---\n"))).unwrap();
+        let line = [
+            "apply",
+            "-f",
+            file.to_str().unwrap(),
+            "--to-all",
+            "--subscription",
+            name,
+        ];
+        self.hub.ours(&[&line, flags].concat());
+    }
+
+    /// Delivers a version of a Deployment, a Secret and a chart, and reads it back through the tunnel. No version
+    /// changes a pod template.
+    fn deliver(&self, name: &str, version: &str) {
+        let (admin, release) = (self.hub.kubectl(), format!("{name}-chart"));
+        let mut workload = deployment(name, 1, 1);
+        workload["metadata"]["labels"]["version"] = json!(version);
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "suite", "name": name},
+            "stringData": {"version": version}});
+        self.apply(name, &[workload, secret], &[]);
+        let documents = [
+            chart(&release, &self.charts.url, &json!({"targetNamespace": "suite"})),
+            values("", &release, &json!({"greeting": version})),
+            subscription(&release, &[&release]),
+        ];
+        admin.with_input("apply -f -", &documents.concat());
+        let tunnel = self.hub.member("real");
+        for (object, field) in [
+            (format!("deployment/{name}"), ".metadata.labels.version"),
+            (format!("secret/{name}"), ".data.version|base64decode"),
+            (format!("configmap/{release}"), ".data.greeting"),
+        ] {
+            until(
+                &tunnel,
+                &format!("-n suite get {object} -o go-template={{{{{field}}}}}"),
+                version,
+            );
+        }
+        admin.run(&format!(
+            "wait subscription {name} {release} --for=condition=Available --timeout=3m"
+        ));
+    }
+
+    fn delete(&self, name: &str) {
+        self.hub
+            .kubectl()
+            .run(&format!("delete subscription {name} {name}-chart --timeout=3m"));
+        wait_for("the objects are deleted", LIMIT, || {
+            let left = self
+                .member
+                .try_run("-n suite get deployments,pods,secrets,configmaps -o name")?;
+            (!left.contains(name)).then_some(()).ok_or(left)
+        });
+    }
+
+    /// Delivers, changes and deletes, and leaves the application `shop` running.
+    fn exercise(&self) {
+        self.deliver("shop", "first");
+        self.deliver("shop", "changed");
+        self.deliver("temporary", "first");
+        self.delete("temporary");
+    }
+
+    /// Returns the UIDs of the cluster and of the objects in it, except Helm's revisions.
+    fn uids(&self) -> String {
+        let columns = "-o custom-columns=KIND:.kind,NAME:.metadata.name,UID:.metadata.uid";
+        let objects = self.member.run(&format!(
+            "-n suite get deployments,pods,secrets,configmaps -l owner!=helm {columns}"
+        ));
+        contains(&objects, &["Deployment", "Pod", "Secret", "shop-chart"]);
+        objects + &self.hub.kubectl().run(&format!("get mcls -A {columns}"))
+    }
+}
+
+fn old_agent(mode: &'static str) {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("agent", &new, &old, mode);
+    fleet.exercise();
+    let uids = fleet.uids();
+    fleet.run_agent(&new);
+    fleet.deliver("shop", "upgraded");
+    assert_eq!(fleet.uids(), uids);
+    fleet.delete("shop");
+}
+
+fn old_hub(mode: &'static str) {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("hub", &old, &new, mode);
+    fleet.exercise();
+    let uids = fleet.uids();
+    fleet.hub.bench = new;
+    fleet.hub.restart();
+    fleet.deliver("shop", "upgraded");
+    assert_eq!(fleet.uids(), uids);
+    fleet.delete("shop");
+}
+
+#[test]
+fn an_old_agent_pulls_from_a_new_hub() {
+    old_agent("Pull");
+}
+
+#[test]
+fn a_new_hub_pushes_through_an_old_agent() {
+    old_agent("Push");
+}
+
+#[test]
+fn a_new_agent_pulls_from_an_old_hub() {
+    old_hub("Pull");
+}
+
+#[test]
+fn an_old_hub_pushes_through_a_new_agent() {
+    old_hub("Push");
+}
+
+#[test]
+fn a_fleet_is_upgraded_and_goes_back_as_the_guide_says() {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("guide", &old, &old, "Pull");
+    fleet.deliver("shop", "first");
+    let uids = fleet.uids();
+    let backup = fleet.hub.folder.path().join("hub.backup").display().to_string();
+    fleet.hub.ours(&["backup", &backup]);
+
+    fleet.hub.bench = new.clone();
+    fleet.hub.restart();
+    fleet.deliver("shop", "new-hub");
+    fleet.run_agent(&new);
+    fleet.deliver("shop", "new-agent");
+
+    fleet.hub.bench = old.clone();
+    fleet.hub.kill_and(|hub| {
+        std::fs::remove_dir_all(hub.data()).unwrap();
+        hub.ours(&["restore", &backup]);
+    });
+    until(
+        &fleet.member,
+        "-n suite get deployment shop --show-labels",
+        "version=first",
+    );
+    fleet.run_agent(&old);
+    fleet.deliver("shop", "back");
+    assert_eq!(fleet.uids(), uids);
+}
+
+#[test]
+fn newer_features_behave_as_documented_with_an_old_agent() {
+    let Some((old, new)) = releases() else { return };
+    let fleet = Fleet::start("features", &new, &old, "Pull");
+    let (admin, member) = (fleet.hub.kubectl(), &fleet.member);
+    let create = |kind: &str, name: &str, spec: Value| {
+        let object = json!({"apiVersion": "apps.tombolo.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec});
+        admin.with_input("create -f -", &object.to_string());
+    };
+    let is_absent = |what: &str| member.run(&format!("get {what} --ignore-not-found")).is_empty();
+
+    // Dependencies and Overrides need only the hub.
+    let mut kept = config_map("suite", "later");
+    kept["metadata"]["annotations"] = json!({KEEP: "true"});
+    fleet.apply("later", &[kept], &["--depends-on=shop"]);
+    until(
+        &admin,
+        "get subscription later -o jsonpath={.status}",
+        "InvalidDependencies",
+    );
+    assert!(is_absent("-n suite configmap later"));
+    fleet.deliver("shop", "first");
+    create(
+        "Override",
+        "patch",
+        json!({"subscription": "later", "target": {"kind": "ConfigMap", "name": "later"},
+        "template": true, "patch": {"data": {"cluster": "{{ .cluster.name }}"}}}),
+    );
+    until(
+        member,
+        "-n suite get configmap later -o jsonpath={.data.cluster}",
+        "real",
+    );
+
+    // `keep` works on a template, and orphaning is refused.
+    let orphan = fleet
+        .hub
+        .try_ours(&["delete", "--subscription=later", "--cascade=orphan"]);
+    contains(&orphan.unwrap_err(), &["would delete them; upgrade it"]);
+    admin.run("delete subscription later --timeout=3m");
+    assert!(!is_absent("-n suite configmap later"));
+
+    // The agent ignores `keep` on a Subscription and on a HelmChart, and Helm's policy on a template.
+    let mut policy = config_map("suite", "ignored");
+    policy["metadata"]["annotations"] = json!({"helm.sh/resource-policy": "keep"});
+    fleet.apply("policy", &[policy], &[]);
+    until(member, "-n suite get configmap ignored", "ignored");
+    admin.run("delete subscription policy --timeout=3m");
+    fleet.deliver("ignored", "first");
+    admin.run(&format!(
+        "annotate subscription/ignored helmchart/ignored-chart {KEEP}=true"
+    ));
+    until(&admin, "get hr -A -o yaml", KEEP);
+    fleet.delete("ignored");
+
+    // Drift of a template's object is repaired.
+    member.run("-n suite delete secret shop");
+    until(member, "-n suite get secret shop", "shop");
+
+    // Values from a Secret and Teams are refused.
+    admin.run("create secret generic values '--from-literal=values.yaml=greeting: private'");
+    create(
+        "Override",
+        "values",
+        json!({"subscription": "shop-chart",
+        "valuesFrom": [{"secretKeyRef": {"name": "values", "key": "values.yaml"}}]}),
+    );
+    until(
+        &admin,
+        "get subscription shop-chart -o jsonpath={.status}",
+        "does not support values from a Secret",
+    );
+    create(
+        "Team",
+        "blue",
+        json!({"namespaces": ["blue"], "clusterSelector": {}}),
+    );
+    until(&admin, "get team blue -o jsonpath={.status}", "--teams");
+    fleet.apply("blue/app", &[config_map("blue", "app")], &[]);
+    until(
+        &admin,
+        "-n blue get subscription app -o jsonpath={.status}",
+        "--teams",
+    );
+    assert!(is_absent("namespace blue"));
+
+    fleet.hub.ours(&["clusters", "remove", "real", "--keep-objects"]);
+    admin.run("wait mcls -A --all --for=delete --timeout=3m");
+    member.run("-n suite get deployment shop shop-chart");
+}
