@@ -1,65 +1,73 @@
-//! Release archives of both programs, with checksums.
+//! The files of a release: an archive and an SBOM of each program, the charts, and their checksums.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use sha2::{Digest as _, Sha256};
 
-use crate::shell;
+use crate::{glibc, sbom, shell};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PROGRAMS: [&str; 2] = ["tombolo", "tombolo-node"];
 
 pub(crate) fn run(target: Option<&str>) -> anyhow::Result<()> {
-    let programs = build(target)?;
-    let target = match target {
-        Some(target) => target.to_owned(),
-        None => rustc(&["--print", "host-tuple"])?,
-    };
+    let target = target.map_or_else(host, |target| Ok(target.to_owned()))?;
+    let programs = build(&target)?;
     let folder = shell::target().join("archives");
-    for file in pack(&programs, &target, &folder)? {
-        shell::say(&file.display().to_string());
+    pack(&shell::root(), &programs, &target, &folder)?;
+    for name in PROGRAMS {
+        let path = folder.join(format!("{name}-{VERSION}-{target}.cdx.json"));
+        fs::write(path, format!("{:#}\n", sbom::generate(name, &target)?))?;
+    }
+    write_checksums(&folder)?;
+    for name in file_names(&folder)? {
+        shell::say(&folder.join(name).display().to_string());
     }
     Ok(())
 }
 
 /// Builds `tombolo` and `tombolo-node` as they ship, and returns their paths.
-pub(crate) fn build(target: Option<&str>) -> anyhow::Result<[PathBuf; 2]> {
-    let mut folder = shell::target();
-    if let Some(target) = target {
-        let libraries = rustc(&["--print", "target-libdir", "--target", target]).with_context(|| {
-            format!("{target:?} is not a Rust target; arm64 is aarch64-unknown-linux-gnu")
-        })?;
-        if !Path::new(&libraries).exists() {
-            bail!(
-                "the Rust target {target} is not installed: run `rustup target add {target}`, and install a C \
-                 compiler for it (for arm64 on Debian: gcc-aarch64-linux-gnu)"
-            );
-        }
-        folder.push(target);
-    }
+pub(crate) fn build(target: &str) -> anyhow::Result<[PathBuf; 2]> {
+    let libraries = rustc(&["--print", "target-libdir", "--target", target])
+        .with_context(|| format!("{target:?} is not a Rust target; arm64 is aarch64-unknown-linux-gnu"))?;
+    ensure!(
+        Path::new(&libraries).exists(),
+        "the Rust target {target} is not installed: run `rustup target add {target}`"
+    );
+    // Zig links against any version of glibc. A static glibc could not safely load the host's NSS modules.
+    let (is_linux, uses_glibc) = (target.contains("-linux-"), target.contains("-linux-gnu"));
+    ensure!(
+        !is_linux || shell::has("cargo-zigbuild", "--version"),
+        "cargo-zigbuild is not on PATH: install it and Zig as docs/operate/build.md describes"
+    );
+    let subcommand = if is_linux { "zigbuild" } else { "build" };
+    let versioned = if uses_glibc {
+        &format!("{target}.{}", glibc::MINIMUM)
+    } else {
+        target
+    };
+    let programs = PROGRAMS.map(|name| shell::target().join(target).join("dist").join(name));
     // One at a time: together, tombolo-node would get the features that tombolo enables in their dependencies.
-    for program in PROGRAMS {
-        let mut command = shell::cargo(&["build", "--locked", "--profile", "dist", "--package", program]);
-        if let Some(target) = target {
-            command.args(["--target", target]).envs(cross_linker(target));
+    for (name, program) in PROGRAMS.iter().zip(&programs) {
+        let mut command = shell::cargo(&[subcommand, "--locked", "--profile", "dist"]);
+        command.args(["--package", name, "--target", versioned]);
+        shell::step(&format!("build {name}"), || shell::run(&mut command))?;
+        if uses_glibc {
+            glibc::check(program, glibc::MINIMUM)?;
         }
-        shell::step(&format!("build {program}"), || shell::run(&mut command))?;
     }
-    Ok(PROGRAMS.map(|program| folder.join("dist").join(program)))
+    Ok(programs)
 }
 
-/// The variable that makes cargo link with the target's GNU compiler, if that is installed and no linker is set.
-fn cross_linker(target: &str) -> Option<(String, String)> {
-    let variable = format!("CARGO_TARGET_{}_LINKER", target.to_uppercase().replace('-', "_"));
-    let compiler = format!("{}-gcc", target.replace("-unknown", ""));
-    (std::env::var_os(&variable).is_none() && shell::has(&compiler, "--version"))
-        .then_some((variable, compiler))
+/// This machine's Rust target.
+pub(crate) fn host() -> anyhow::Result<String> {
+    rustc(&["--print", "host-tuple"])
 }
 
 fn rustc(arguments: &[&str]) -> anyhow::Result<String> {
@@ -67,42 +75,65 @@ fn rustc(arguments: &[&str]) -> anyhow::Result<String> {
     Ok(output.trim().to_owned())
 }
 
-/// Writes an archive of each program into `folder`, and `SHA256SUMS` for all archives there. Returns what it wrote.
-fn pack(programs: &[PathBuf; 2], target: &str, folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+/// Writes an archive of each program, and of each chart of the checkout at `root`, into `folder`.
+fn pack(root: &Path, programs: &[PathBuf; 2], target: &str, folder: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(folder)?;
-    let mut written = Vec::new();
-    for (name, program) in PROGRAMS.iter().zip(programs) {
+    let create = |name: String| {
+        File::create(folder.join(name))
+            .map(|file| tar::Builder::new(GzEncoder::new(file, Compression::default())))
+    };
+    for (name, program) in PROGRAMS.into_iter().zip(programs) {
         let stem = format!("{name}-{VERSION}-{target}");
-        let path = folder.join(format!("{stem}.tar.gz"));
-        let mut archive = tar::Builder::new(GzEncoder::new(File::create(&path)?, Compression::default()));
+        let mut archive = create(format!("{stem}.tar.gz"))?;
         append_file(&mut archive, &format!("{stem}/{name}"), program, 0o755)?;
-        for file in ["LICENSE", "README.md", "CHANGELOG.md"] {
-            append_file(
-                &mut archive,
-                &format!("{stem}/{file}"),
-                &shell::root().join(file),
-                0o644,
-            )?;
+        let units = (name == "tombolo").then_some("deploy/systemd");
+        for path in ["LICENSE", "README.md", "CHANGELOG.md"].into_iter().chain(units) {
+            append_tree(&mut archive, &format!("{stem}/{path}"), &root.join(path))?;
         }
         archive.into_inner()?.finish()?;
-        written.push(path);
     }
-    let mut lines = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        if name.ends_with(".tar.gz") {
-            lines.push((sha256(&folder.join(&name))?, name));
+    let charts = root.join("deploy/charts");
+    for name in file_names(&charts)? {
+        let chart = charts.join(&name);
+        if chart.is_dir() {
+            let mut archive = create(format!("{name}-{VERSION}.tgz"))?;
+            append_tree(&mut archive, &name, &chart)?;
+            archive.into_inner()?.finish()?;
         }
     }
-    lines.sort_by(|a, b| a.1.cmp(&b.1));
-    let sums = folder.join("SHA256SUMS");
-    let lines: String = lines
-        .iter()
-        .map(|(sum, name)| format!("{sum}  {name}\n"))
-        .collect();
-    fs::write(&sums, lines)?;
-    written.push(sums);
-    Ok(written)
+    Ok(())
+}
+
+/// Writes `SHA256SUMS` for the release files in `folder`, including those of other targets.
+fn write_checksums(folder: &Path) -> anyhow::Result<()> {
+    let mut lines = Vec::new();
+    for name in file_names(folder)? {
+        if [".tar.gz", ".tgz", ".cdx.json"]
+            .iter()
+            .any(|end| name.ends_with(end))
+        {
+            lines.push(format!("{}  {name}\n", sha256(&folder.join(&name))?));
+        }
+    }
+    Ok(fs::write(folder.join("SHA256SUMS"), lines.concat())?)
+}
+
+fn file_names(folder: &Path) -> anyhow::Result<BTreeSet<String>> {
+    fs::read_dir(folder)
+        .with_context(|| format!("cannot read {}", folder.display()))?
+        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+        .collect()
+}
+
+/// Appends a file, or all files under a folder.
+fn append_tree(archive: &mut tar::Builder<impl io::Write>, name: &str, source: &Path) -> anyhow::Result<()> {
+    if !source.is_dir() {
+        return append_file(archive, name, source, 0o644);
+    }
+    for child in file_names(source)? {
+        append_tree(archive, &format!("{name}/{child}"), &source.join(&child))?;
+    }
+    Ok(())
 }
 
 /// A header without owner or time, so that equal files give equal archives.
@@ -152,16 +183,27 @@ mod tests {
             fs::write(&path, format!("#!/bin/sh\necho {name}\n")).unwrap();
             path
         });
+        let sh = |script: &str| {
+            shell::output(Command::new("sh").args(["-ec", script]).current_dir(&folder)).unwrap()
+        };
+        sh(
+            "touch LICENSE README.md CHANGELOG.md; mkdir -p out deploy/systemd deploy/charts/c/templates; \
+            touch out/a.cdx.json; cd deploy; touch systemd/a.service charts/README.md charts/c/templates/a.yaml",
+        );
         let out = folder.path().join("out");
         for target in ["a", "b"] {
-            pack(&programs, target, &out).unwrap();
+            pack(folder.path(), &programs, target, &out).unwrap();
+            write_checksums(&out).unwrap();
         }
-        let script = format!(
-            "sha256sum -c SHA256SUMS | wc -l; for f in *-a.tar.gz; do tar xzf $f; done; \
-             tombolo-{VERSION}-a/tombolo; tombolo-node-{VERSION}-a/tombolo-node; sha256sum --quiet -c SHA256SUMS"
+        let output = sh(&format!(
+            "cd out; sha256sum --quiet -c SHA256SUMS; wc -l <SHA256SUMS; for f in *-a.tar.gz; do tar xzf $f; done; \
+             tombolo-{VERSION}-a/tombolo; tombolo-node-{VERSION}-a/tombolo-node; \
+             ls tombolo-{VERSION}-a/deploy/systemd; tar tzf c-{VERSION}.tgz"
+        ));
+        assert_eq!(
+            output,
+            "6\ntombolo\ntombolo-node\na.service\nc/templates/a.yaml\n"
         );
-        let output = shell::output(Command::new("sh").args(["-ec", &script]).current_dir(&out)).unwrap();
-        assert_eq!(output, "4\ntombolo\ntombolo-node\n");
     }
 
     #[test]
@@ -173,7 +215,7 @@ mod tests {
                 "rustup target add sparc64-unknown-openbsd",
             ),
         ] {
-            let error = build(Some(target)).unwrap_err().to_string();
+            let error = build(target).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -1,5 +1,5 @@
 //! The container image, as an OCI archive. It has no base image: it holds the programs and this machine's copies of the
-//! libraries that they load.
+//! libraries that they load. So each architecture is built on a machine of its own, and `--merge` combines the archives.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, bail, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::dist::{self, VERSION, append_file, header, sha256};
-use crate::shell;
+use crate::dist::{self, VERSION, append_file, header};
+use crate::{oci, shell};
 
 const USAGE: &str = "cargo xtask image [OPTIONS]
 
@@ -23,6 +23,7 @@ const USAGE: &str = "cargo xtask image [OPTIONS]
   --helm FILE         [default: helm on PATH]
   --nft FILE          [default: nft on PATH]
   --kustomize FILE    [default: kustomize on PATH]
+  --merge FILE        build nothing, and combine archives into one index; repeat it for each architecture
 
 git and ssh come from PATH. If git, ssh or kustomize is missing, it is left out.
 ";
@@ -41,6 +42,7 @@ pub(crate) struct Options {
     pub(crate) helm: Option<PathBuf>,
     pub(crate) nft: Option<PathBuf>,
     pub(crate) kustomize: Option<PathBuf>,
+    pub(crate) merge: Vec<PathBuf>,
 }
 
 pub(crate) fn run(words: &[&str]) -> anyhow::Result<()> {
@@ -48,7 +50,9 @@ pub(crate) fn run(words: &[&str]) -> anyhow::Result<()> {
     let mut words = words
         .iter()
         .flat_map(|word| word.splitn(if word.starts_with("--") { 2 } else { 1 }, '='));
+    let mut builds = false;
     while let Some(flag) = words.next() {
+        builds |= !matches!(flag, "--tag" | "--output" | "--merge");
         let mut value = || words.next().with_context(|| format!("{flag} needs a value"));
         match flag {
             "--tag" => options.tag = Some(value()?.into()),
@@ -59,6 +63,7 @@ pub(crate) fn run(words: &[&str]) -> anyhow::Result<()> {
             "--helm" => options.helm = Some(value()?.into()),
             "--nft" => options.nft = Some(value()?.into()),
             "--kustomize" => options.kustomize = Some(value()?.into()),
+            "--merge" => options.merge.push(value()?.into()),
             "--help" | "-h" => {
                 shell::say(USAGE);
                 return Ok(());
@@ -66,16 +71,65 @@ pub(crate) fn run(words: &[&str]) -> anyhow::Result<()> {
             _ => bail!("unknown option {flag:?}\n\n{USAGE}"),
         }
     }
+    ensure!(
+        !builds || options.merge.is_empty(),
+        "--merge can be combined only with --tag and --output"
+    );
     build(options)
 }
 
-pub(crate) fn build(options: Options) -> anyhow::Result<()> {
+pub(crate) fn build(mut options: Options) -> anyhow::Result<()> {
     ensure!(cfg!(target_os = "linux"), "this needs Linux; use the Dockerfile");
     let name = reference(
         &options
             .tag
+            .take()
             .unwrap_or_else(|| format!("localhost/tombolo:{VERSION}")),
     )?;
+    let output = options
+        .output
+        .take()
+        .unwrap_or_else(|| shell::target().join("tombolo-image.tar"));
+    let output = std::path::absolute(output)?;
+    let folder = output.parent().context("--output is not a file name")?;
+    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    let work =
+        tempfile::tempdir_in(folder).with_context(|| format!("cannot write into {}", folder.display()))?;
+    let mut index = oci::Index::new(work.path())?;
+    for archive in &options.merge {
+        index
+            .merge(archive)
+            .with_context(|| format!("cannot merge {}", archive.display()))?;
+    }
+    if options.merge.is_empty() {
+        let (layer, rootfs) = (work.path().join("layer"), options.rootfs.take());
+        write_layer(&programs(options)?, &layer)?;
+        if let Some(rootfs) = rootfs {
+            fs::create_dir(&rootfs).with_context(|| format!("cannot create {}", rootfs.display()))?;
+            let mut archive = tar::Archive::new(File::open(layer)?);
+            archive.set_preserve_permissions(true);
+            return Ok(archive.unpack(rootfs)?);
+        }
+        let config = json!({
+            "User": USER, "Entrypoint": [format!("/{BIN}/tombolo")], "Env": [format!("PATH=/{BIN}")],
+            "Labels": {"org.opencontainers.image.version": VERSION},
+        });
+        index.add(architecture()?.0, &config, &layer)?;
+    }
+    fs::rename(index.write(&name)?, &output)?;
+    let (size, architectures) = (
+        fs::metadata(&output)?.len() >> 20,
+        index.architectures().join(", "),
+    );
+    shell::say(&format!(
+        "{}: {name} ({architectures}), {size} MiB",
+        output.display()
+    ));
+    Ok(())
+}
+
+/// Each program's path in the image, and on this machine. Builds ours unless they are given.
+fn programs(options: Options) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
     let mut programs = vec![
         (in_bin("helm"), tool("helm", options.helm, "Helm 4")?),
         (in_bin("nft"), tool("nft", options.nft, "nftables")?),
@@ -84,31 +138,13 @@ pub(crate) fn build(options: Options) -> anyhow::Result<()> {
     let (binary, node_binary) = match (options.binary, options.node_binary) {
         (Some(binary), node_binary) => (binary, node_binary),
         (None, Some(_)) => bail!("--node-binary needs --binary"),
-        (None, None) => dist::build(None).map(|[binary, node_binary]| (binary, Some(node_binary)))?,
+        (None, None) => {
+            dist::build(&dist::host()?).map(|[binary, node_binary]| (binary, Some(node_binary)))?
+        }
     };
     programs.push((in_bin("tombolo"), binary));
     programs.extend(node_binary.map(|path| (in_bin("tombolo-node"), path)));
-
-    let output = options
-        .output
-        .unwrap_or_else(|| shell::target().join("tombolo-image.tar"));
-    let output = std::path::absolute(output)?;
-    let folder = output.parent().context("--output is not a file name")?;
-    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    let work =
-        tempfile::tempdir_in(folder).with_context(|| format!("cannot write into {}", folder.display()))?;
-    let layer = work.path().join("layer");
-    write_layer(&programs, &layer)?;
-    if let Some(rootfs) = options.rootfs {
-        fs::create_dir(&rootfs).with_context(|| format!("cannot create {}", rootfs.display()))?;
-        let mut archive = tar::Archive::new(File::open(layer)?);
-        archive.set_preserve_permissions(true);
-        return Ok(archive.unpack(rootfs)?);
-    }
-    fs::rename(write_archive(&name, &layer, work.path())?, &output)?;
-    let size = fs::metadata(&output)?.len() >> 20;
-    shell::say(&format!("{}: {name}, {size} MiB", output.display()));
-    Ok(())
+    Ok(programs)
 }
 
 /// An image's name in the full form under which a kubelet looks for it.
@@ -302,56 +338,6 @@ fn write_layer(programs: &[(PathBuf, PathBuf)], layer: &Path) -> anyhow::Result<
     }
     archive.into_inner()?.into_inner()?;
     Ok(())
-}
-
-/// Writes an OCI image layout as a tar file into `folder`, and returns its path.
-fn write_archive(name: &str, layer: &Path, folder: &Path) -> anyhow::Result<PathBuf> {
-    let path = folder.join("archive");
-    let mut archive = tar::Builder::new(io::BufWriter::new(File::create(&path)?));
-    let mut blob = |file: &Path, media_type: &str| -> anyhow::Result<(Value, String)> {
-        let digest = sha256(file)?;
-        let place = format!("blobs/sha256/{digest}");
-        append_file(&mut archive, &place, file, 0o644)?;
-        let descriptor = json!({
-            "mediaType": format!("application/vnd.oci.image.{media_type}"),
-            "digest": format!("sha256:{digest}"), "size": fs::metadata(file)?.len(),
-        });
-        Ok((descriptor, place))
-    };
-    let saved = |document: Value| {
-        let file = folder.join("document");
-        fs::write(&file, document.to_string()).map(|()| file)
-    };
-    let (layer, layer_place) = blob(layer, "layer.v1.tar")?;
-    let config = json!({
-        "architecture": architecture()?.0, "os": "linux",
-        "config": {
-            "User": USER, "Entrypoint": [format!("/{BIN}/tombolo")], "Env": [format!("PATH=/{BIN}")],
-            "Labels": {"org.opencontainers.image.version": VERSION},
-        },
-        "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]},
-    });
-    let (config, config_place) = blob(&saved(config)?, "config.v1+json")?;
-    let manifest = json!({
-        "schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": config, "layers": [layer],
-    });
-    let (mut manifest, _) = blob(&saved(manifest)?, "manifest.v1+json")?;
-    manifest["annotations"] =
-        json!({"io.containerd.image.name": name, "org.opencontainers.image.ref.name": name});
-    for (file, document) in [
-        ("oci-layout", json!({"imageLayoutVersion": "1.0.0"})),
-        ("index.json", json!({"schemaVersion": 2, "manifests": [manifest]})),
-        // For `docker load` and crane.
-        (
-            "manifest.json",
-            json!([{"Config": config_place, "RepoTags": [name], "Layers": [layer_place]}]),
-        ),
-    ] {
-        append_file(&mut archive, file, &saved(document)?, 0o644)?;
-    }
-    archive.into_inner()?.into_inner()?;
-    Ok(path)
 }
 
 #[cfg(test)]

@@ -7,9 +7,12 @@ mod codegen;
 mod differential;
 mod dist;
 mod doctor;
+mod glibc;
 mod image;
 mod lints;
+mod oci;
 mod realkube;
+mod sbom;
 mod shell;
 mod skipped;
 mod test;
@@ -28,7 +31,7 @@ const USAGE: &str = "cargo xtask COMMAND
   differential [...]  10,000 random request sequences against kube-apiserver, and their page; `--help` for parts of it
   bench [NAME]        measures against etcd + kube-apiserver and a null server in one run
   screenshots         the console's pages in target/screenshots, and the README's picture
-  dist [--target T]   archives of both programs with checksums, in target/archives
+  dist [--target T]   archives and SBOMs of both programs, the charts and checksums, in target/archives
   image [...]         the container image as an OCI archive, without Docker; `--help` for its options
   codegen [NAME]      derives tables from the pinned Kubernetes, the CRDs, the command line's page and the
                       lints of crates that decide
