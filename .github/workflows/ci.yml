@@ -1,0 +1,130 @@
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The test of version skew builds an older commit.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+          init-shell: none
+      - name: Prepare the runner
+        run: |
+          # The build needs the disk space of these SDKs.
+          sudo rm -rf /usr/local/lib/android /usr/share/dotnet /usr/local/.ghcup
+          sudo modprobe -a br_netfilter vxlan
+          # The tests run sshd in a user namespace.
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # .ci/run installs Debian's packages, and its kubelets need namespaces and cgroups.
+      - name: Run .ci/run
+        run: |
+          docker run --rm --init --privileged --cgroupns=host -v "$PWD:/src" -w /src -v /lib/modules:/lib/modules:ro \
+            -v "$(go env GOROOT):/usr/local/go:ro" -v "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
+            rust:1.95-bookworm bash -ec '
+              git config --system safe.directory "*"
+              rustup component add clippy rustfmt
+              PATH=/usr/local/go/bin:$PATH exec .ci/run'
+
+  build:
+    if: github.ref_type == 'tag'
+    strategy:
+      matrix:
+        include:
+          - { arch: amd64, runner: ubuntu-24.04 }
+          - { arch: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Check that the tag is the workspace's version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Build
+        run: |
+          docker build --target build -t build .
+          docker run --rm -v "$PWD/out:/out" build sh -ec '
+            cargo xtask dist
+            cp -r target/archives /out
+            cargo xtask image --output /out/image.tar'
+      - name: Start the image's programs on glibc 2.28
+        run: |
+          docker cp "$(docker create build):/rootfs/usr/local/bin" programs
+          docker run --rm -v "$PWD/programs:/usr/local/bin:ro" almalinux:8 sh -ec 'tombolo --version; tombolo-node --version'
+      - uses: actions/upload-artifact@v5
+        with:
+          name: ${{ matrix.arch }}
+          path: out
+          retention-days: 7
+
+  # Separate from publish, so that no build script runs with a token that can write.
+  merge:
+    needs: build
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v6
+        with:
+          pattern: "*64"
+      - run: rustup toolchain install 1.95 --profile minimal
+      - name: Merge the architectures
+        run: |
+          cargo +1.95 xtask image --merge amd64/image.tar --merge arm64/image.tar --output out/image.tar
+          cp -r arm64/archives out
+          cp -r amd64/archives out
+          sort -u -k2 {amd64,arm64}/archives/SHA256SUMS >out/archives/SHA256SUMS
+          cd out/archives
+          sha256sum -c SHA256SUMS
+      - uses: actions/upload-artifact@v5
+        with:
+          name: release
+          path: out
+          retention-days: 7
+
+  publish:
+    needs: [test, merge]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/download-artifact@v6
+        with:
+          name: release
+      - name: Push the image and create the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
+          skopeo login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          skopeo copy --all oci-archive:image.tar "docker://$image"
+          gh release create "$GITHUB_REF_NAME" archives/* --repo "$GITHUB_REPOSITORY" --verify-tag --notes "Image: \`$image\`"
