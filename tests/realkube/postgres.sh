@@ -5,6 +5,7 @@
 # postgres.sh down PORT DIR    stop it; `crash` stops it without a checkpoint
 # For tests only: the user and the password are "postgres", and nothing is synced to disk.
 # If DIR holds server.crt and server.key at the first start, the server also speaks TLS.
+# Inside `node.sh site`, SITE_ADDRESS is a further address to listen on, for pods.
 set -euo pipefail
 
 find_programs() {
@@ -43,8 +44,9 @@ case $1 in
       echo postgres >"$dir/password"
       [ "$(id -u)" != 0 ] || chown -R postgres "$dir"
       run "$bin/initdb" -D "$dir/data" -U postgres -A scram-sha-256 --pwfile="$dir/password" -E UTF8 --locale=C --no-sync >/dev/null
-      printf '%s\n' "listen_addresses = '127.0.0.1'" "unix_socket_directories = ''" "fsync = off" "max_connections = 500" \
+      printf '%s\n' "listen_addresses = '127.0.0.1${SITE_ADDRESS:+,$SITE_ADDRESS}'" "unix_socket_directories = ''" "fsync = off" "max_connections = 500" \
         >>"$dir/data/postgresql.conf"
+      [ -z "${SITE_ADDRESS:-}" ] || echo "host all all $SITE_ADDRESS/16 scram-sha-256" >>"$dir/data/pg_hba.conf"
       if [ -f "$dir/server.key" ]; then
         chmod 600 "$dir/server.key"
         printf '%s\n' "ssl = on" "ssl_cert_file = '$dir/server.crt'" "ssl_key_file = '$dir/server.key'" >>"$dir/data/postgresql.conf"

@@ -19,7 +19,7 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 12] = [
+pub(crate) const PROGRAMS: [&str; 13] = [
     "agnhost",
     "sample-apiserver",
     "converter",
@@ -32,6 +32,7 @@ pub(crate) const PROGRAMS: [&str; 12] = [
     "fluxwait",
     "docker-registry",
     "git-server",
+    "prometheus",
 ];
 
 /// What runs on a real node.

@@ -195,8 +195,11 @@ impl Registry {
     }
 
     fn start(bench: &Bench, configure: impl FnOnce(&Path, &mut serde_json::Value) -> String) -> Self {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../realkube/registry.sh");
-        let program = run(Command::new("bash").arg(script).arg(&bench.realkube));
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../realkube/unpack.sh");
+        let program = run(Command::new("bash")
+            .arg(script)
+            .arg(&bench.realkube)
+            .arg("docker-registry"));
         let (folder, address) = (
             tempfile::tempdir().expect("a temporary folder"),
             format!("127.0.0.1:{}", free_ports()),

@@ -26,6 +26,7 @@ pub(crate) const MIN_UPTIME_BEFORE_ROTATION: SignedDuration = SignedDuration::fr
 pub(crate) struct CertificateRenewer {
     pub(crate) name: String,
     pub(crate) url: String,
+    pub(crate) metrics: rest::metrics::Metrics,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) env: Env,
     pub(crate) serving: Arc<ServingCertificate>,
@@ -90,8 +91,17 @@ impl CertificateRenewer {
         Ok(self.due(&pki))
     }
 
-    /// Publishes the kubeconfigs. The administrator's is written last, so that its presence implies the others.
+    /// Publishes the expiries and kubeconfigs. The administrator's is written last, so that its presence implies the others.
     pub(crate) fn publish_kubeconfigs(&self, pki: &Pki) -> Result<(), PkiError> {
+        for (name, pem) in [
+            ("ca", pki.ca.certificate_pem()),
+            ("serving", &pki.serving.certificate_pem),
+            ("admin", &pki.admin.certificate_pem),
+            ("front-proxy-ca", pki.front_proxy_ca.certificate_pem()),
+            ("front-proxy", &pki.front_proxy.certificate_pem),
+        ] {
+            self.metrics.set_certificate(name, pem);
+        }
         let admin = pki.admin_kubeconfig(&self.name, &self.url);
         let mut files = Files::new();
         if self.components == Components::Expected {
@@ -209,6 +219,7 @@ mod tests {
         trusted: watch::Sender<String>,
     ) -> CertificateRenewer {
         CertificateRenewer {
+            metrics: rest::metrics::Metrics::new(),
             name: "test".to_owned(),
             url: "https://127.0.0.1".to_owned(),
             disk: disk.clone(),

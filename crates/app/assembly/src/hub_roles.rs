@@ -138,11 +138,8 @@ pub(crate) fn start_roles(
         );
     }
     if !excluded.contains(&Role::Controllers) {
-        let metrics = controllers_config.metrics.clone();
-        plane
-            .server
-            .metrics()
-            .hook(move |text| text.push_str(&metrics.render()));
+        let metrics = controllers_config.metrics_renderer();
+        plane.server.metrics().hook(move |text| text.push_str(&metrics()));
         let client = plane.account(names::CONTROLLERS).with_server(&plane.url);
         tasks.spawn(
             Role::Controllers.name(),

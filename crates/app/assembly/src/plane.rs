@@ -135,6 +135,7 @@ impl ControlPlane {
         tasks.spawn(format!("{name}: store"), supervising);
         let (sender, kubeconfigs) = watch::channel(Files::new());
         let certificates = CertificateRenewer {
+            metrics: server.metrics().clone(),
             name: name.to_owned(),
             url: url.clone(),
             disk: keys.clone(),

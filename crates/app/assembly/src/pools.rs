@@ -59,6 +59,7 @@ pub(crate) async fn start(
         .client_service(UserInfo::service_account(NAMESPACE, SERVICE_ACCOUNT));
     let (registered, mut attempts) = watch::channel(false);
     let server = Server {
+        metrics: plane.server.metrics().clone(),
         config: Arc::new(config),
         manager: Manager {
             metrics: queues.clone(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use catalog::{Catalog, StorageConfig};
@@ -177,6 +177,24 @@ pub(crate) async fn start(
     let (server, shutdown) = (plane.server.clone(), tasks.shutdown().clone());
     let (config, data_dir, env) = (config.clone(), data_dir.to_owned(), env.clone());
     let (attempted, first_attempt) = tokio::sync::oneshot::channel::<()>();
+    let opened = Arc::<OnceLock<Weak<dyn Catalog>>>::default();
+    let database = Arc::clone(&opened);
+    server.metrics().hook(move |text| {
+        let is_up = database
+            .get()
+            .and_then(Weak::upgrade)
+            .is_some_and(|it| it.check().is_ok());
+        let mut gauges = rest::metrics::Gauges::default();
+        gauges.add(
+            [
+                "tombolo_search_database_up",
+                "Whether the search database is usable",
+            ],
+            &[],
+            u8::from(is_up),
+        );
+        text.push_str(&gauges.to_text());
+    });
     tasks.spawn("search", async move {
         let mut attempted = Some(attempted);
         let opening = async {
@@ -195,6 +213,7 @@ pub(crate) async fn start(
         };
         if let Some(search) = shutdown.run_until_cancelled(opening).await {
             server.add_group(search.api(&shutdown));
+            opened.get_or_init(|| Arc::downgrade(&search.catalog));
             drop(attempted);
             // A simulated member's address changes with each start, so wait for its agent to publish it.
             shutdown

@@ -60,8 +60,8 @@ pub struct UpConfig {
     pub settings: Settings,
     /// The Helm binary of the controllers and of the simulated members.
     pub helm: helm::Helm,
-    /// The controller of Sources.
-    pub sources: Option<std::sync::Arc<dyn controllers::Extension>>,
+    /// The controllers of Sources and of the fleet's metrics.
+    pub extensions: Vec<std::sync::Arc<dyn controllers::Extension>>,
     pub search: SearchConfig,
     pub backups: Option<BackupSchedule>,
     /// The console, which the caller serves.
@@ -353,7 +353,7 @@ async fn start_roles(
         profile_server: hub_plane.url.clone(),
         helm: config.helm.clone(),
         admin_namespaces: config.settings.admin_namespaces.clone(),
-        extension: config.sources.clone(),
+        extensions: config.extensions.clone(),
         ..controllers::Config::default()
     };
     let hub = hub_roles::start_roles(hub_plane, env, &config.without, controllers, roles);

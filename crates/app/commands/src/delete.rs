@@ -279,6 +279,10 @@ impl<'a> DeletePlan<'a> {
             }
             if is_orphaning {
                 rejections.record(check_orphaning(hub, subscription).await)?;
+            } else if is_kept(subscription)
+                && let Err(error @ Error::Failed(_)) = check_orphaning(hub, subscription).await
+            {
+                rejections.record(Err(error))?;
             } else if is_kept(subscription) {
                 hub.warn(&format!(
                     "subscription {key:?} is annotated {KEEP}: its objects stay in the member clusters"

@@ -142,6 +142,14 @@ impl Hub {
         }
     }
 
+    #[must_use]
+    pub fn in_all_namespaces(self) -> Self {
+        Self {
+            scope: Scope::new(Namespaces::All, "default".to_owned()),
+            ..self
+        }
+    }
+
     pub(crate) fn kubeconfig(&self) -> Result<&(Kubeconfig, ConfigOverrides), Error> {
         self.source.as_ref().ok_or(Error::NoHub)
     }

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::str::FromStr;
 
 use api::clusters::{REGISTRATION_REQUESTS, is_removed};
-use api::install::{AgentOptions, MemberOptions, agent, bootstrap_secret, member};
+
 use clock::Env;
 use http::Uri;
 use jiff::SignedDuration;
@@ -23,6 +23,12 @@ use crate::{Error, Hub};
 /// The hub's address as the member cluster sees it: an HTTPS URL with a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HubUrl(String);
+
+impl HubUrl {
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
 
 impl FromStr for HubUrl {
     type Err = Error;
@@ -64,18 +70,16 @@ pub struct JoinOptions {
     pub hub_url: HubUrl,
     /// The agent's image, if one was given.
     pub image: Option<String>,
-    /// The labels that its ManagedCluster gets when it registers, as `KEY=VALUE`.
-    pub labels: Vec<String>,
+
     /// How long the token is valid.
     pub token_lifetime: SignedDuration,
-    /// What the hub may deliver to the cluster.
-    pub permissions: MemberOptions,
+
     /// Whether to skip the checks of the hub and its URL.
     pub skip_checks: bool,
 }
 
-/// Creates the cluster's token on the hub, or extends its existing one, and prints the manifests for the member
-/// cluster. Safe to repeat.
+/// Creates the cluster's token on the hub, or extends its existing one, and prints what `render` makes of the
+/// token and the hub's CA. Safe to repeat.
 ///
 /// # Errors
 /// Returns an [`Error`] if a preflight check fails, before anything is written, or if the hub rejects the token.
@@ -83,6 +87,7 @@ pub async fn join(
     hub: &Hub,
     env: &Env,
     options: &JoinOptions,
+    render: impl FnOnce(&str, Option<&str>) -> Vec<serde_json::Value>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     machinery::names::is_dns1123_label(&options.name)
@@ -94,23 +99,7 @@ pub async fn join(
     };
     let ca = ca.as_deref().map(String::from_utf8_lossy);
     let token = Token::issue(hub, env, options).await?;
-    let mut objects = member(&options.permissions);
-    objects.push(bootstrap_secret(&token.text, ca.as_deref()));
-    let mut deployment = agent(&AgentOptions {
-        image: options.image.as_deref().unwrap_or("tombolo:latest"),
-        hub_url: &options.hub_url.0,
-        name: Some(&options.name),
-        sync_mode: None,
-        replicas: 1,
-        has_ca: ca.is_some(),
-    });
-    if !options.labels.is_empty()
-        && let Some(serde_json::Value::Array(args)) =
-            deployment.pointer_mut("/spec/template/spec/containers/0/args")
-    {
-        args.extend(["--cluster-labels".into(), options.labels.join(",").into()]);
-    }
-    objects.push(deployment);
+    let objects = render(&token.text, ca.as_deref());
     let printed = print(out, &objects).and_then(|()| Ok(out.flush()?));
     if printed.is_err() {
         token.revoke(hub).await?;

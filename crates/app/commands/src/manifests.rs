@@ -1,8 +1,8 @@
-//! The `install` and `crds` commands, and the RBAC manifests of a member.
+//! The `crds` command, and the RBAC manifests of a member.
 
 use std::io::Write;
 
-use api::install::{HubClusterOptions, MemberOptions, hub_cluster, member};
+use api::install::{MemberOptions, member};
 use serde_json::Value;
 
 use crate::Error;
@@ -16,22 +16,6 @@ pub fn print(out: &mut (dyn Write + Send), objects: &[Value]) -> Result<(), Erro
         write!(out, "---\n{}", codec::yaml::to_string(object))?;
     }
     Ok(())
-}
-
-/// Prints the manifests of each component whose options are given, for `kubectl apply --server-side -f -`.
-///
-/// # Errors
-/// Returns [`Error::Output`] if writing fails.
-pub fn install(
-    fleet: Option<&HubClusterOptions>,
-    search: Option<&search_api::install::Options>,
-    out: &mut (dyn Write + Send),
-) -> Result<(), Error> {
-    print(out, &fleet.map(hub_cluster).unwrap_or_default())?;
-    print(
-        out,
-        &search.map(search_api::install::manifests).unwrap_or_default(),
-    )
 }
 
 /// Prints the fleet's CRDs.

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use api::annotations::HOLD_ORPHANS;
 use api::clusters::{is_cordoned, is_removed};
 use api::reasons;
+use api::proxies::DEMAND_FEATURE;
+use distribution::sync;
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::Value;
@@ -126,12 +128,20 @@ pub(crate) fn check_members(
     }
 }
 
-/// Warns about running clusters that are cordoned or hold back orphaned objects.
+/// Warns about running clusters that need attention.
 pub(crate) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>) {
-    let (mut cordoned, mut holding) = (Group::default(), Group::default());
+    let [mut cordoned, mut holding, mut at_risk, mut outdated] = <[Group; 4]>::default();
     for cluster in members.values() {
         let name = meta::name(cluster);
-        if is_cordoned(cluster) {
+        if cluster["status"]["edgeNodesAtRisk"].as_u64() > Some(0) {
+            at_risk.add(cluster, name, "they may not survive a reboot while offline", None);
+        }
+        // Clusternet's agent announces no features.
+let features = machinery::json::list(&cluster["status"]["features"]);
+if !features.is_empty() && !features.contains(&DEMAND_FEATURE.into()) && sync::deployer_of(cluster) != sync::Deployer::Hub {
+outdated.add(cluster, name, "it ignores Helm drift and `keep` on Subscriptions and charts, and may recreate objects that move; upgrade it", None);
+}
+if is_cordoned(cluster) {
             cordoned.add(
                 cluster,
                 name,
@@ -144,7 +154,23 @@ pub(crate) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
             holding.add(cluster, name, reason, None);
         }
     }
-    let summary = ("cluster is cordoned", "clusters are cordoned");
+    let summary = (
+        "cluster has edge nodes at risk",
+        "clusters have edge nodes at risk",
+    );
+    if let Some(mut problem) =
+        at_risk.into_problem(Severity::Warning, "EdgeNodesAtRisk", "ManagedCluster", summary)
+    {
+        problem.hint(
+            "List them",
+            "tombolo find kind:node status.conditions.reason:OfflineCheckFailed,OfflineCheckIncomplete"
+                .to_owned(),
+        );
+        problems.push(problem);
+    }
+    let summary = ("cluster has an outdated agent", "clusters have outdated agents");
+problems.extend(outdated.into_problem(Severity::Warning, "AgentOutdated", "ManagedCluster", summary));
+let summary = ("cluster is cordoned", "clusters are cordoned");
     if let Some(mut problem) = cordoned.into_problem(Severity::Warning, "Cordoned", "ManagedCluster", summary)
     {
         problem.hint(

@@ -125,10 +125,16 @@ pub async fn client(cluster: &ClusterArgs) -> anyhow::Result<Client> {
         .context(names.join(":"))
 }
 
-/// Returns the leader election identity as client-go forms it: the host name and a random suffix.
+/// Returns the leader election identity as client-go forms it: the host name and a random suffix. In a pod the
+/// suffix is its UID, so that a restarted container need not wait for its own Lease to expire.
 pub fn identity(env: &Env) -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{}_{}", host.trim(), env.uuid())
+    let suffix = std::env::var("TOMBOLO_POD_UID").ok().filter(|it| !it.is_empty());
+    format!(
+        "{}_{}",
+        host.trim(),
+        suffix.unwrap_or_else(|| env.uuid().to_string())
+    )
 }
 
 /// Builds and validates the leader election configuration. `name` is the default Lease name.

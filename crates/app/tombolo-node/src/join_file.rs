@@ -34,7 +34,7 @@ impl JoinFile {
         // The parser's own message may quote the file.
         let mut objects = codec::yaml::parse(text)
             .map_err(|error| anyhow!("malformed YAML at line {}, column {}", error.line, error.column))?;
-        objects.retain(Value::is_object);
+        objects.retain(|it| it.is_object() && it["kind"] != "PodDisruptionBudget");
         let find = |kind: &str, name: &str| {
             let found = objects
                 .iter()

@@ -46,7 +46,7 @@ pub(crate) async fn run(args: PoolsArgs, shutdown: CancellationToken) -> Result<
     let mut status = JoinSet::new();
     for (flag, address, metrics) in [
         ("--health-probe-addr", args.health_probe_addr, None),
-        ("--metrics-addr", args.metrics_addr, Some(metrics)),
+        ("--metrics-addr", args.metrics_addr, Some(metrics.clone())),
     ] {
         if let Some(address) = address.0 {
             status.spawn(serve_status(
@@ -57,6 +57,7 @@ pub(crate) async fn run(args: PoolsArgs, shutdown: CancellationToken) -> Result<
         }
     }
     let server = Server {
+        metrics,
         config: Arc::new(config),
         manager,
         endpoint: args.endpoint(),

@@ -96,12 +96,29 @@ pub(crate) async fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> 
             .map(|name| (name, args.search_port)),
         args: args.search_arg.clone(),
         storage_secret: args.search_storage_secret.clone(),
+        volume_size: args.search_volume_size.clone(),
+        storage_class: args.search_storage_class.clone(),
         openshift: args.openshift,
     });
-    let edge = has(Component::Edge).then(|| pools::install::manifests(args.image.as_deref()));
-    let fleet = has(Component::Fleet).then(|| args.into());
-    commands::install(fleet.as_ref(), search.as_ref(), out)?;
-    Ok(commands::print_manifests(out, &edge.unwrap_or_default())?)
+    if args.workloads.replicas > Some(1)
+        && search
+            .as_ref()
+            .is_some_and(|it| it.storage_secret.is_none() || it.volume_size.is_some())
+    {
+        let _ignored = writeln!(
+            std::io::stderr(),
+            "warning: search has one replica on its volume; for more, give it a database with --search-storage-secret"
+        );
+    }
+    let hub = manifests::Hub {
+        search,
+        has_edge: has(Component::Edge),
+        image: args.image.clone(),
+        has_source_webhook: args.source_webhook,
+        workloads: (&args.workloads).into(),
+        fleet: has(Component::Fleet).then(|| args.into()),
+    };
+    Ok(commands::print_manifests(out, &hub.objects())?)
 }
 
 pub(crate) fn crds(args: &ComponentArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {

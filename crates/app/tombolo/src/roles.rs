@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
 use api::names;
@@ -126,21 +127,30 @@ fn scheduler_config(args: &SchedulerArgs, env: &Env) -> anyhow::Result<::schedul
     })
 }
 
+pub(crate) async fn extensions(
+    sources: &crate::cli::SourceControllerArgs,
+) -> Result<Vec<Arc<dyn ::controllers::Extension>>, Failure> {
+    Ok(vec![
+        crate::sources::controller(sources).await?,
+        Arc::new(monitoring::Exporter::default()),
+    ])
+}
+
 pub(crate) async fn controllers(args: ControllersArgs, shutdown: CancellationToken) -> Result<(), Failure> {
     let env = Env::system();
     let mut config = controllers_config(&args, &env).map_err(Failure::usage)?;
-    config.extension = Some(crate::sources::controller(&args.sources).await?);
+    config.extensions = extensions(&args.sources).await?;
     let client = client(&args.role.cluster).await?;
     let cluster_api = match &args.cluster_api_kubeconfig {
         Some(path) => Some(from_kubeconfig(path).await?),
         None => None,
     };
-    let (metrics, queues) = (config.metrics.clone(), config.queue_metrics.clone());
+    let (metrics, queues) = (config.metrics_renderer(), config.queue_metrics.clone());
     let status = StatusServer {
         name: names::CONTROLLERS,
         default_port: 10_660,
         client: client.clone(),
-        metrics: Box::new(move || metrics.render() + &queues.render()),
+        metrics: Box::new(move || metrics() + &queues.render()),
     };
     let clients = ::controllers::Clients {
         hub: client,

@@ -110,7 +110,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             let console = crate::console::serve_for_up(&args).await?;
             let config = UpConfig {
                 console,
-                sources: Some(crate::sources::controller(&args.sources).await?),
+                extensions: roles::extensions(&args.sources).await?,
                 ..up_config(*args).map_err(Failure::usage)?
             };
             let result = assembly::up(config, Env::system(), shutdown_on_signal()?, &mut out).await;
@@ -434,6 +434,7 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
     let mut options = PlanOptions {
         placement: roles::placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?,
         custom_kinds: args.replica_path,
+        siblings: Vec::new(),
         now: Some(Env::system().now()),
         subscribe: args.subscription.map(|name| commands::SubscriptionArgs {
             source_metadata: None,
@@ -464,6 +465,7 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             let objects = gitops::render_checkout(&source, directory)
                 .await
                 .map_err(commands::Error::Failed)?;
+            options.siblings = gitops::sibling_feeds(&hub, &source, directory).await?;
             return commands::sources::Application::new(&hub, &source)
                 .plan(objects, options, &args.output.output, out)
                 .await;
@@ -567,7 +569,7 @@ fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
         without: args.without.into_iter().filter_map(RoleName::role).collect(),
         backups: args.backups.schedule(),
         console: None,
-        sources: None,
+        extensions: Vec::new(),
         settings: args.plane.into(),
     })
 }
@@ -647,10 +649,25 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         name,
         hub_url,
         image: args.image,
-        labels: args.label,
         token_lifetime: SignedDuration::from_hours(24),
-        permissions,
         skip_checks: args.skip_checks,
     };
-    Ok(commands::join(&hub, &Env::system(), &options, out).await?)
+    let render = |token: &str, ca: Option<&str>| {
+        let agent = manifests::Agent {
+            image: options.image.as_deref().unwrap_or("tombolo:latest"),
+            name: &options.name,
+            hub_url: options.hub_url.as_str(),
+            token,
+            ca,
+            labels: &args.label,
+            permissions: &permissions,
+            workloads: &(&args.workloads).into(),
+        };
+        if args.helm_values {
+            vec![agent.helm_values()]
+        } else {
+            agent.objects()
+        }
+    };
+    Ok(commands::join(&hub, &Env::system(), &options, render, out).await?)
 }

@@ -196,15 +196,10 @@ fn deployment(image: &str) -> Value {
         "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
         "livenessProbe": probe("/healthz"), "readinessProbe": probe("/readyz"),
     });
-    // The API server must reach the webhooks, which it cannot on an edge node.
-    let in_cloud = json!({"key": edge_api::keys::EDGE_WORKER_LABEL, "operator": "NotIn", "values": ["true"]});
     let pod = json!({
         "serviceAccountName": SERVICE_ACCOUNT, "containers": [container], "priorityClassName": "system-cluster-critical",
         "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
         "tolerations": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}],
-        "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
-            "nodeSelectorTerms": [{"matchExpressions": [in_cloud]}],
-        }}},
     });
     let labels = json!({"app": SERVICE_ACCOUNT});
     json!({

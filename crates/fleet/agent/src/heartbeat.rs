@@ -340,6 +340,7 @@ impl Sample {
             [self.health.healthz, self.health.livez, self.health.readyz],
             self.version["gitVersion"],
             report::statistics(&self.nodes),
+            clusters::nodes_at_risk(&self.nodes).count(),
             report::sums(&self.nodes, "allocatable"),
             report::promote(&self.nodes, &promotion.prefixes, promotion.threshold),
         ])

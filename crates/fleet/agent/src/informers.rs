@@ -53,8 +53,8 @@ impl Informers {
 fn node_view(node: Value) -> Value {
     let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready: Vec<Value> = conditions
-        .filter(|condition| condition["type"] == "Ready")
-        .map(|condition| json!({"type": "Ready", "status": condition["status"]}))
+        .filter(|condition| condition["type"] == "Ready" || condition["type"] == "OfflineReady")
+        .map(|condition| json!({"type": condition["type"], "status": condition["status"]}))
         .collect();
     let mut view = capacity::node_view(&node);
     view["status"]["conditions"] = json!(ready);

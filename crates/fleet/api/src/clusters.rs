@@ -43,6 +43,13 @@ pub fn uses_tunnel(cluster: &Value) -> bool {
     cluster["status"]["useSocket"] == true
 }
 
+/// Returns the edge nodes whose proxy reports that they may not survive a reboot offline.
+pub fn nodes_at_risk(nodes: &[std::sync::Arc<Value>]) -> impl Iterator<Item = &Value> {
+    nodes.iter().map(|it| &**it).filter(|it| {
+        machinery::conditions::condition(it, "OfflineReady").is_some_and(|it| it["status"] != "True")
+    })
+}
+
 /// Returns a ManagedCluster's `spec.clusterId` if it matches the label of its namespace, which only the hub can write.
 pub fn trusted_id<'a>(cluster: &Value, namespace: Option<&'a Value>) -> Option<&'a str> {
     let id = meta::label(namespace?, labels::CLUSTER_ID)?;

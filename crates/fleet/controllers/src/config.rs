@@ -55,8 +55,8 @@ pub struct Config {
     pub admin_namespaces: Option<Vec<String>>,
     /// The Helm binary, which verifies charts and installs them in Push mode. Default none.
     pub helm: helm::Helm,
-    /// Runs beside the deployer. Default none.
-    pub extension: Option<std::sync::Arc<dyn crate::Extension>>,
+    /// These run beside the deployer. Default none.
+    pub extensions: Vec<std::sync::Arc<dyn crate::Extension>>,
     /// The leader election settings, or `None` for a single process. Default `None`.
     pub election: Option<ElectorConfig>,
     /// The metrics of pushing to members. Keep a clone to serve them.
@@ -81,7 +81,7 @@ impl Default for Config {
             profile_server: "https://kubernetes.default.svc".to_owned(),
             helm: helm::Helm::default(),
             election: None,
-            extension: None,
+            extensions: Vec::new(),
             admin_namespaces: None,
             metrics: ::deployer::Metrics::default(),
             queue_metrics: kubeio::controller::Metrics::default(),
@@ -90,6 +90,12 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns a function that renders the metrics of the deployer and the extensions.
+    pub fn metrics_renderer(&self) -> impl Fn() -> String + Send + Sync + use<> {
+        let (metrics, extensions) = (self.metrics.clone(), self.extensions.clone());
+        move || metrics.render() + &String::from_iter(extensions.iter().map(|it| it.metrics()))
+    }
+
     /// Applies the values of `--controllers`: `*` enables all, `NAME` enables one and `-NAME` disables one. An empty
     /// list keeps the current set, which is all by default.
     ///

@@ -14,5 +14,12 @@ pub trait Extension: fmt::Debug + Send + Sync {
     fn lead(&self, context: &Context, informer: &dyn Fn(&ApiResource) -> Cache) -> BoxFuture<'static, ()>;
 
     /// Runs in every replica.
-    fn serve(&self, client: Client, env: Env) -> BoxFuture<'static, ()>;
+    fn serve(&self, _client: Client, _env: Env) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
+    /// Returns its metrics in the Prometheus text format.
+    fn metrics(&self) -> String {
+        String::new()
+    }
 }

@@ -86,7 +86,7 @@ fn run_with_election(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), kubeio::Error>> {
     Box::pin(async move {
-        if let Some(extension) = &config.extension {
+        for extension in &config.extensions {
             tokio::spawn(
                 shutdown
                     .clone()
@@ -131,7 +131,7 @@ async fn run_controller(controller: Controller, config: &Config, clients: &Clien
                 () = stop.cancelled() => return,
                 sealer = Sealer::load(&shared.client, &shared.env) => Arc::new(sealer),
             };
-            if let Some(extension) = &config.extension {
+            for extension in &config.extensions {
                 let running = extension.lead(&shared.context, &|it| shared.cache(it).clone());
                 tokio::spawn(stop.clone().run_until_cancelled_owned(running));
             }

@@ -1,7 +1,7 @@
 //! Forwarding between hub replicas.
 //!
 //! Each replica advertises its address in a Lease and serves streams to the clusters whose tunnels it holds. A replica
-//! with no tunnel to a cluster tries the others in turn.
+//! with no tunnel to a cluster asks all others at once, so that a dead one delays nothing.
 //!
 //! Replicas use mutual TLS with certificates from the hub's CA, and each stream is an upgraded HTTP/1.1 request. A
 //! peer's request is never forwarded again, which prevents loops.
@@ -18,7 +18,9 @@ use api::labels::{CREATED_BY, CREATED_BY_HUB};
 use api::names::SYSTEM_NAMESPACE;
 use bytes::Bytes;
 use clock::Env;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::request::Builder;
 use http::{HeaderValue, Request, Response, StatusCode};
@@ -119,8 +121,13 @@ impl Peers {
 
     /// Opens a stream to an address in a cluster through the replica that holds its tunnel, if any does.
     pub(crate) async fn dial(&self, cluster_id: &str, address: &str) -> Option<BoxIo> {
-        for peer in (self.list_peers)() {
-            let stream = with_timeout(&peer, self.stream(&peer, cluster_id, address)).await;
+        let peers = (self.list_peers)();
+        let mut attempts = FuturesUnordered::from_iter(
+            peers
+                .iter()
+                .map(|peer| with_timeout(peer, self.stream(peer, cluster_id, address))),
+        );
+        while let Some(stream) = attempts.next().await {
             if let Some(stream) = stream.flatten() {
                 return Some(stream);
             }

@@ -22,8 +22,8 @@ const LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 const RESYNC: Duration = Duration::from_secs(60);
 /// The wait after a failure.
 const RETRY: Duration = Duration::from_secs(2);
-/// Reconciles between two serving certificates: about a month.
-const RESYNCS_PER_CERTIFICATE: u32 = 30 * 24 * 60;
+/// How long before its expiry a serving certificate is renewed.
+const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 60);
 
 const API_SERVICES: ApiResource =
     ApiResource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
@@ -137,6 +137,7 @@ pub struct Serving {
     env: Env,
     ca: CertificateAuthority,
     certificate: Arc<ServingCertificate>,
+    identity: Identity,
 }
 
 impl Serving {
@@ -155,8 +156,10 @@ impl Serving {
                 }
             }
         };
-        let certificate = ServingCertificate::new(&registration.issue(&ca, &env)?)?;
+        let identity = registration.issue(&ca, &env)?;
+        let certificate = ServingCertificate::new(&identity)?;
         Ok(Self {
+            identity,
             registration,
             client,
             env,
@@ -177,19 +180,24 @@ impl Serving {
 
     /// Keeps the certificate, the APIServices and the server's authentication settings current. Never returns.
     pub async fn run(mut self, server: Arc<Delegated>) {
-        let mut resyncs = 0_u32;
         loop {
             let authenticated = self.read_authentication(&server).await;
             let registered = match self.adopt_ca().await {
                 Ok(()) => self.publish_ca().await,
                 Err(error) => Err(error),
             };
-            resyncs += 1;
-            if resyncs.is_multiple_of(RESYNCS_PER_CERTIFICATE)
-                && let Err(error) = self.renew(&self.ca)
+            if self.identity.not_after().duration_since(self.env.now()) < RENEW_BEFORE
+                && let Err(error) = self
+                    .registration
+                    .issue(&self.ca, &self.env)
+                    .and_then(|it| self.replace(it))
             {
                 tracing::error!(error = %runtime::Chain(&error), "the serving certificate was not renewed");
             }
+            server.metrics().set_certificate("ca", self.ca.certificate_pem());
+            server
+                .metrics()
+                .set_certificate("serving", &self.identity.certificate_pem);
             let wait = match authenticated.and(registered) {
                 Ok(()) => RESYNC,
                 Err(error) => {
@@ -214,7 +222,7 @@ impl Serving {
             .load_ca(&self.client, &self.env, Some(&self.ca))
             .await?;
         if stored.certificate_pem() != self.ca.certificate_pem() {
-            self.renew(&stored)?;
+            self.replace(self.registration.issue(&stored, &self.env)?)?;
             self.ca = stored;
             tracing::warn!(
                 secret = self.registration.secret,
@@ -259,8 +267,10 @@ impl Serving {
         Ok(())
     }
 
-    fn renew(&self, ca: &CertificateAuthority) -> Result<(), PkiError> {
-        self.certificate.replace(&self.registration.issue(ca, &self.env)?)
+    fn replace(&mut self, identity: Identity) -> Result<(), PkiError> {
+        self.certificate.replace(&identity)?;
+        self.identity = identity;
+        Ok(())
     }
 }
 

@@ -1,7 +1,7 @@
 //! `/metrics`, with the metric names that Kubernetes dashboards expect. Label cardinality is bounded: unknown resources
 //! get empty labels.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -74,6 +74,7 @@ pub struct Metrics(Arc<Inner>);
 struct Inner {
     registry: Mutex<Registry>,
     hooks: Mutex<Vec<Hook>>,
+    certificates: Mutex<BTreeMap<&'static str, String>>,
     requests: Family<TotalLabels, Counter<u64, AtomicU64>>,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     in_flight: Gauge<i64, AtomicI64>,
@@ -104,6 +105,7 @@ impl Metrics {
         let inner = Inner {
             registry: Mutex::default(),
             hooks: Mutex::default(),
+            certificates: Mutex::default(),
             requests: Family::default(),
             durations: Family::new_with_constructor(durations),
             in_flight: Gauge::default(),
@@ -151,6 +153,11 @@ impl Metrics {
         self.0.hooks.locked().push(Box::new(write));
     }
 
+    /// Exports the expiry of a certificate that the process now uses.
+    pub fn set_certificate(&self, name: &'static str, pem: &str) {
+        self.0.certificates.locked().insert(name, pem.to_owned());
+    }
+
     /// Counts a request as in flight until the guard is dropped.
     #[must_use]
     pub fn begin(&self) -> InFlight {
@@ -195,6 +202,13 @@ impl Metrics {
     /// Returns all metrics in the OpenMetrics text format.
     pub fn to_text(&self) -> String {
         let mut text = to_text(&self.0.registry.locked());
+        let mut gauges = Gauges::default();
+        self.0
+            .certificates
+            .locked()
+            .iter()
+            .for_each(|(name, pem)| gauges.add_certificate(name, pem));
+        text.push_str(&gauges.to_text());
         for hook in self.0.hooks.locked().iter() {
             hook(&mut text);
         }
@@ -243,6 +257,58 @@ pub fn to_text(registry: &Registry) -> String {
     let mut text = String::new();
     encode_registry(&mut text, registry).expect("a String takes all text");
     text
+}
+
+/// Gauges that are computed together, so that the series of a deleted object disappears with it.
+#[derive(Debug, Default)]
+pub struct Gauges(BTreeMap<&'static str, String>);
+
+impl Gauges {
+    /// Adds a sample of the gauge with this name and help text.
+    pub fn add(
+        &mut self,
+        [name, help]: [&'static str; 2],
+        labels: &[(&str, &str)],
+        value: impl fmt::Display,
+    ) {
+        let escape = |text: &str| {
+            text.replace('\\', r"\\")
+                .replace('"', "\\\"")
+                .replace('\n', r"\n")
+        };
+        let labels = Vec::from_iter(
+            labels
+                .iter()
+                .map(|(key, value)| format!("{key}=\"{}\"", escape(value))),
+        )
+        .join(",");
+        let labels = if labels.is_empty() {
+            labels
+        } else {
+            format!("{{{labels}}}")
+        };
+        let text = self
+            .0
+            .entry(name)
+            .or_insert_with(|| format!("# HELP {name} {help}.\n# TYPE {name} gauge\n"));
+        text.push_str(&format!("{name}{labels} {value}\n"));
+    }
+
+    pub fn add_certificate(&mut self, name: &str, pem: &str) {
+        let gauge = [
+            "tombolo_certificate_expiration_timestamp_seconds",
+            "When a certificate of this process expires",
+        ];
+        self.add(
+            gauge,
+            &[("certificate", name)],
+            crate::pki::expiry::certificate(pem).unwrap_or(0),
+        );
+    }
+
+    pub fn to_text(&self) -> String {
+        self.0.values().map(String::as_str).collect()
+    }
 }
 
 /// Decrements a gauge when dropped.

@@ -26,7 +26,7 @@ use crate::progress::ProgressIo;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A session that lived this long was a good one: the next reconnect is quick again.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
+const STABLE_AFTER: Duration = Duration::from_secs(3);
 
 /// Gives the headers of one connection attempt, such as a fresh token's `Authorization`.
 pub type HeaderProvider = Arc<dyn Fn() -> BoxFuture<'static, Result<HeaderMap, BoxError>> + Send + Sync>;

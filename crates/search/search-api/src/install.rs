@@ -24,6 +24,9 @@ pub struct Options {
     pub args: Vec<String>,
     /// A Secret whose key `storage.yaml` is the storage configuration.
     pub storage_secret: Option<String>,
+    /// The size of SQLite's volume. By default it is 10Gi, and there is none with a storage configuration.
+    pub volume_size: Option<String>,
+    pub storage_class: Option<String>,
     /// The cluster assigns the volume's group itself, and refuses a fixed one.
     pub openshift: bool,
 }
@@ -138,8 +141,12 @@ fn binding(role: &str, namespace: Option<&str>) -> Value {
     })
 }
 
-/// One replica, on SQLite unless a storage configuration is given.
-fn workload(image: &str, options: &Options) -> [Value; 2] {
+/// Returns the Deployment, and the claim if it needs one.
+fn workload(image: &str, options: &Options) -> Vec<Value> {
+    let size = options
+        .volume_size
+        .as_deref()
+        .or(options.storage_secret.is_none().then_some("10Gi"));
     let mut args = Vec::from(
         [
             "search",
@@ -150,25 +157,30 @@ fn workload(image: &str, options: &Options) -> [Value; 2] {
         ]
         .map(str::to_owned),
     );
-    let mut mounts = vec![
-        json!({"name": "data", "mountPath": "/data"}),
-        json!({"name": "tmp", "mountPath": "/tmp"}),
-    ];
-    let mut volumes = vec![
-        json!({"name": "data", "persistentVolumeClaim": {"claimName": NAME}}),
-        json!({"name": "tmp", "emptyDir": {}}),
-    ];
+    let mut mounts = vec![json!({"name": "tmp", "mountPath": "/tmp"})];
+    let mut volumes = vec![json!({"name": "tmp", "emptyDir": {}})];
+    if size.is_some() {
+        mounts.insert(0, json!({"name": "data", "mountPath": "/data"}));
+        volumes.insert(
+            0,
+            json!({"name": "data", "persistentVolumeClaim": {"claimName": NAME}}),
+        );
+    }
     if let Some(secret) = &options.storage_secret {
         args.push("--storage-config=/etc/tombolo/storage.yaml".to_owned());
         mounts.push(json!({"name": "storage", "mountPath": "/etc/tombolo", "readOnly": true}));
         volumes.push(json!({"name": "storage", "secret": {"secretName": secret}}));
     }
     args.extend_from_slice(&options.args);
-    let probe = |path: &str| json!({"httpGet": {"path": path, "port": PORT, "scheme": "HTTPS"}});
-    let claim = json!({
+    let probe =
+        |path: &str| json!({"httpGet": {"path": path, "port": PORT, "scheme": "HTTPS"}, "timeoutSeconds": 5});
+    let mut claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata(),
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}},
     });
+    if let Some(class) = &options.storage_class {
+        claim["spec"]["storageClassName"] = json!(class);
+    }
     let container = json!({
         "name": "tombolo", "image": image, "args": args,
         "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
@@ -184,14 +196,17 @@ fn workload(image: &str, options: &Options) -> [Value; 2] {
     if !options.openshift {
         pod["securityContext"]["fsGroup"] = json!(65_532);
     }
+    // Spelled out, so that a later apply of `Recreate` removes the parameters.
+    let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
+    let strategy = size.map_or(rolling, |_| json!({"type": "Recreate"}));
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata(),
         "spec": {
-            "replicas": 1, "strategy": {"type": "Recreate"}, "selector": {"matchLabels": {"app": NAME}},
+            "replicas": 1, "strategy": strategy, "selector": {"matchLabels": {"app": NAME}},
             "template": {"metadata": {"labels": {"app": NAME}}, "spec": pod},
         },
     });
-    [claim, deployment]
+    size.map(|_| claim).into_iter().chain([deployment]).collect()
 }
 
 #[cfg(test)]

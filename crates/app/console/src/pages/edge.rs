@@ -166,13 +166,8 @@ fn name_cell(object: &Value, cluster: Option<&str>) -> Cell {
 
 /// The edge nodes of a pool whose proxy reports that they may not survive a reboot offline.
 fn nodes_at_risk(nodes: &[Arc<Value>], pool: &str) -> Vec<String> {
-    let nodes = nodes.iter().filter(|it| {
-        meta::label(it, NODE_POOL_LABEL) == Some(pool)
-            && matches!(
-                text(&condition(it, "OfflineReady")["status"]),
-                "False" | "Unknown"
-            )
-    });
+    let nodes =
+        api::clusters::nodes_at_risk(nodes).filter(|it| meta::label(it, NODE_POOL_LABEL) == Some(pool));
     nodes.map(|it| meta::name(it).to_owned()).collect()
 }
 

@@ -487,6 +487,11 @@ pub(crate) struct JoinArgs {
     /// Another ClusterRole that a Team's memberRole may name; may be repeated.
     #[arg(long, value_name = "NAME", requires = "teams")]
     pub(crate) team_role: Vec<String>,
+    /// Print the values of the chart tombolo-agent instead of manifests.
+    #[arg(long, requires = "image", conflicts_with_all = ["edge", "print_rights"])]
+    pub(crate) helm_values: bool,
+    #[command(flatten)]
+    pub(crate) workloads: super::workloads::WorkloadArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
     #[command(flatten)]

@@ -234,9 +234,21 @@ pub(crate) struct InstallArgs {
     /// A further argument of search's Deployment, such as --search-arg=--authorize-objects. May be repeated.
     #[arg(long, value_name = "ARG", allow_hyphen_values = true, requires = "image")]
     pub(crate) search_arg: Vec<String>,
-    /// A Secret in clusterpedia-system whose key storage.yaml is search's --storage-config.
+    /// A Secret in clusterpedia-system whose key storage.yaml is search's --storage-config. Search then has no volume, and
+    /// can have replicas.
     #[arg(long, value_name = "NAME", requires = "image")]
     pub(crate) search_storage_secret: Option<String>,
+    /// The size of search's volume for SQLite [default: 10Gi, or no volume with --search-storage-secret].
+    #[arg(long, value_name = "QUANTITY", requires = "image", value_parser = super::workloads::quantity)]
+    pub(crate) search_volume_size: Option<String>,
+    /// The StorageClass of search's volume [default: the cluster's].
+    #[arg(long, value_name = "NAME", requires = "image")]
+    pub(crate) search_storage_class: Option<String>,
+    /// Serve the webhook of Sources at the Service tombolo-source-webhook.
+    #[arg(long, requires = "image")]
+    pub(crate) source_webhook: bool,
+    #[command(flatten)]
+    pub(crate) workloads: super::workloads::WorkloadArgs,
     /// `tombolo hub` runs outside the cluster, at this DNS name that the cluster's API server can resolve. That server
     /// must not run with --enable-aggregator-routing=true, which refuses Services of type ExternalName.
     #[arg(long, value_name = "NAME")]

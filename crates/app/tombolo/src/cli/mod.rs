@@ -18,6 +18,7 @@ mod security;
 mod source;
 mod static_pod;
 mod status;
+mod workloads;
 mod write;
 
 use clap::{CommandFactory as _, Parser, Subcommand};

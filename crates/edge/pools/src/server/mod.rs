@@ -52,6 +52,8 @@ pub struct Server {
     pub endpoint: Endpoint,
     /// Who signs their certificate.
     pub ca: ServingCa,
+    /// Gets the expiry of the certificates.
+    pub metrics: rest::metrics::Metrics,
     /// Set after each attempt to register the webhooks: whether any has succeeded yet.
     pub registered: watch::Sender<bool>,
 }
@@ -115,6 +117,8 @@ impl Server {
                 LIFETIME,
                 env,
             )?;
+            self.metrics.set_certificate("webhook-ca", ca.certificate_pem());
+            self.metrics.set_certificate("webhook", &identity.certificate_pem);
             Ok((ca.certificate_pem().to_owned(), identity))
         };
         if let ServingCa::Own(ca) = &self.ca {

@@ -44,6 +44,8 @@ struct Server {
     nodes: Cache<route::Node>,
     access: Access,
     tunnels: Registry,
+    user_certificate: String,
+    serving: Current,
     backend_tls: tokio_rustls::TlsConnector,
     /// By status code.
     requests: Mutex<BTreeMap<u16, u64>>,
@@ -123,6 +125,8 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &Current) -> Result
             tunnels: Registry::new(agent.env.clone(), tunnel::Limits::default()),
             backend_tls: forward::tls(user)?,
             requests: Mutex::default(),
+            user_certificate: user.certificate_pem.clone(),
+            serving: serving.clone(),
             stop: CancellationToken::new(),
         });
         let _stop = server.stop.clone().drop_guard();
@@ -230,6 +234,13 @@ impl Server {
              # HELP raven_proxy_requests_total Proxied requests.\n# TYPE raven_proxy_requests_total counter\n",
             self.tunnels.metrics().sessions
         );
+        let mut gauges = rest::metrics::Gauges::default();
+        gauges.add_certificate("client", &self.user_certificate);
+        self.serving
+            .borrow()
+            .iter()
+            .for_each(|it| gauges.add_certificate("serving", &it.certificate_pem));
+        text.insert_str(0, &gauges.to_text());
         let requests = self.requests.locked();
         text.extend(
             requests

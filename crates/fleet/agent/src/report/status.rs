@@ -106,6 +106,9 @@ pub fn status(config: &Config, snapshot: &Snapshot<'_>) -> Value {
     if let Some(status) = status.as_object_mut() {
         status.retain(|_, value| !value.is_null());
     }
+    // Null removes the field, which Clusternet's CRD does not have.
+    status["edgeNodesAtRisk"] =
+        json!(Some(api::clusters::nodes_at_risk(all_nodes).count()).filter(|it| *it > 0));
     status
 }
 

@@ -134,6 +134,9 @@ pub struct ManagedClusterStatus {
     /// The X25519 public key, in base64, that Secrets in Descriptions are encrypted to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_key: Option<String>,
+    /// The number of nodes whose condition OfflineReady is False or Unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edge_nodes_at_risk: Option<i32>,
     /// Optional features that the agent supports, such as `payload-references`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub features: Vec<String>,

@@ -1,6 +1,7 @@
 //! The certificates and keys of an embedded control plane: created on the first start, loaded and renewed on later
 //! ones. Files go through [`clock::disk::Disk`], which gives them mode 0600. The entry type is [`Pki`].
 
+pub mod expiry;
 mod files;
 mod issue;
 mod kubeconfig;

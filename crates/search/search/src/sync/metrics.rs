@@ -3,9 +3,14 @@
 use std::time::Duration;
 
 use catalog::Written;
+use machinery::json::{items, text};
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use rest::pki::expiry;
+use serde_json::Value;
 
 /// What the synchronization counts. Clones share it.
 #[derive(Debug, Clone)]
@@ -16,6 +21,7 @@ pub struct Metrics {
     pub(super) failed: Counter,
     pub(super) dropped: Counter,
     durations: Histogram,
+    credentials: Family<[(&'static str, String); 2], Gauge>,
 }
 
 impl Default for Metrics {
@@ -26,6 +32,7 @@ impl Default for Metrics {
             deleted: Counter::default(),
             failed: Counter::default(),
             dropped: Counter::default(),
+            credentials: Family::default(),
             durations: Histogram::new([0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 1.0, 1.5, 3.0, 5.0, 8.0, 15.0]),
         }
     }
@@ -39,8 +46,46 @@ impl Metrics {
         self.durations.observe(elapsed.as_secs_f64());
     }
 
+    /// Exports when the credentials in a PediaCluster's kubeconfig expire. Null removes them.
+    pub(super) fn set_credentials(&self, cluster: &str, kubeconfig: &Value) {
+        let entry = |list: &str, name: &Value| {
+            items(&kubeconfig[list])
+                .find(|it| it["name"] == *name)
+                .unwrap_or(&Value::Null)
+        };
+        let context = &entry("contexts", &kubeconfig["current-context"])["context"];
+        let (user, server) = (
+            &entry("users", &context["user"])["user"],
+            &entry("clusters", &context["cluster"])["cluster"],
+        );
+        let pem = |data: &Value| super::endpoint::decode("", text(data)).unwrap_or_default();
+        for (credential, expires) in [
+            ("token", expiry::token(text(&user["token"]))),
+            (
+                "client-certificate",
+                expiry::certificate(&pem(&user["client-certificate-data"])),
+            ),
+            ("ca", expiry::bundle(&pem(&server["certificate-authority-data"]))),
+        ] {
+            let labels = [
+                ("name", cluster.to_owned()),
+                ("credential", credential.to_owned()),
+            ];
+            if let Some(expires) = expires {
+                self.credentials.get_or_create(&labels).set(expires);
+            } else {
+                self.credentials.remove(&labels);
+            }
+        }
+    }
+
     /// Adds them to a registry.
     pub fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "tombolo_search_credential_expiration_timestamp_seconds",
+            "When a credential of a PediaCluster expires",
+            self.credentials.clone(),
+        );
         let registry = registry.sub_registry_with_prefix("clustersynchro_resourcesynchro");
         registry.register("resource_added", "Objects added to storage", self.added.clone());
         registry.register(

@@ -207,6 +207,13 @@ impl Manager {
                 (Err(invalid), None)
             }
         };
+        if let Some(Running {
+            desired: (Endpoint::Kubeconfig(kubeconfig), _),
+            ..
+        }) = self.running().get(name)
+        {
+            self.shared.metrics.set_credentials(name, kubeconfig);
+        }
         let status = report::status(
             &cluster,
             shard,
@@ -315,6 +322,7 @@ impl Manager {
 
     /// Stops a cluster's task and waits for its last write.
     async fn halt(&self, name: &str) -> Option<Report> {
+        self.shared.metrics.set_credentials(name, &Value::Null);
         let running = self.running().remove(name)?;
         running.stop.cancel();
         if let Err(error) = running.task.await {

@@ -174,7 +174,7 @@ fn repairs_and_upgrades_lose_nothing(terminal: &mut Terminal) {
     terminal.run("tombolo sync db");
     terminal.until(
         &format!("{MEMBER} get service db -o jsonpath={{.spec.selector}}"),
-        &[r#"{"app":"db"}"#],
+        &[r#"/name":"db"}"#],
     );
     terminal.run(&format!("{MEMBER} delete configmap precious && tombolo sync db"));
     terminal.until(&format!("{MEMBER} get configmap precious hook-2"), &[]);

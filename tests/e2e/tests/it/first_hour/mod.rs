@@ -2,10 +2,12 @@
 //! and joining on platforms that differ from ours.
 
 mod addons;
+mod charts;
 mod examples;
 mod gitops;
 mod guide;
 mod platforms;
+mod production;
 mod readme;
 mod teams;
 mod terminal;

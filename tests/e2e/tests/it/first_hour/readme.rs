@@ -12,8 +12,8 @@ fn the_roles_run_as_pods() {
     let Some(site) = Site::enter_with_image("first_hour::readme::the_roles_run_as_pods", &[]) else {
         return;
     };
-    let mut terminal = Terminal::open(&site);
-    let [hub, _west, _east] = clusters(&site, &mut terminal, ["hub", "west", "east"], &[]);
+    let mut terminal = Terminal::with_charts(&site);
+    let [hub, _west, east] = clusters(&site, &mut terminal, ["hub", "west", "east"], &[]);
     terminal.run(&format!("export IMAGE={IMAGE}"));
     let ready = ["west True", "east True"];
     terminal.follow(
@@ -70,6 +70,7 @@ fn the_roles_run_as_pods() {
             assert!(!log.contains(sign), "{deployment}:\n{log}");
         }
     }
+    super::production::run(&site, &mut terminal, &hub, &east);
 }
 
 /// With a real kubelet's events and log.

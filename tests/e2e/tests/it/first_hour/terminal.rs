@@ -57,6 +57,17 @@ impl Terminal {
         }
     }
 
+    /// Adds the charts, and the programs and scripts of the tests. Helm warns of symbolic links.
+    pub(super) fn with_charts(site: &Site) -> Self {
+        let mut terminal = Self::open(site);
+        terminal.run(&format!(
+            "CHECKOUT={:?}; cp -r $CHECKOUT/deploy . && PATH=$PATH:{:?}/bin:$CHECKOUT/tests/realkube",
+            checkout(),
+            site.folder
+        ));
+        terminal
+    }
+
     /// Types the commands of a page that follow a heading, up to the next one of its level.
     /// A command must exit with 0, or with 1 if its comment says "exits with 1".
     pub(super) fn follow(&mut self, page: &str, heading: &str, expectations: &[Expectation<'_>]) {

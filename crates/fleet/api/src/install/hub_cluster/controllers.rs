@@ -134,6 +134,9 @@ fn deployer() -> Registration {
     ];
     let mut rules = vec![
         rule(&[APPS], &statuses, STATUS),
+        // For the fleet's metrics.
+        rule(&["cluster.clusterpedia.io"], &["pediaclusters"], &["list"]),
+        rule(&[""], &["nodes"], &["list"]),
         rule(&[TOMBOLO], &["payloads"], WRITE),
         rule(&[TOMBOLO], &["overrides"], READ),
         // Those that Overrides take values from.

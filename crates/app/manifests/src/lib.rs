@@ -1,0 +1,127 @@
+//! What `install` and `join` print: [`Hub`] and [`Agent`]. The Helm charts are generated from the same functions, by
+//! `cargo xtask codegen charts`.
+
+#[cfg(test)]
+mod chart;
+mod workload;
+
+use api::install::{
+    AgentOptions, HubClusterOptions, MemberOptions, agent, bootstrap_secret, hub_cluster, member,
+};
+use api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
+use serde_json::{Value, json};
+
+pub use crate::workload::Workloads;
+use crate::workload::{container, extend};
+
+const SOURCE_WEBHOOK_PORT: u16 = 9_292;
+
+/// The components of a hub cluster.
+#[derive(Debug, Default)]
+pub struct Hub {
+    pub fleet: Option<HubClusterOptions>,
+    pub search: Option<search_api::install::Options>,
+    pub has_edge: bool,
+    /// The image of the edge component.
+    pub image: Option<String>,
+    pub has_source_webhook: bool,
+    pub workloads: Workloads,
+}
+
+impl Hub {
+    /// Returns the objects in creation order.
+    pub fn objects(&self) -> Vec<Value> {
+        let mut objects = self.fleet.as_ref().map(hub_cluster).unwrap_or_default();
+        if self.has_source_webhook
+            && let Some(controllers) = objects
+                .iter_mut()
+                .find(|it| it["kind"] == "Deployment" && it["metadata"]["name"] == CONTROLLERS)
+        {
+            extend(
+                &mut container(controllers)["args"],
+                [json!(format!(
+                    "--source-webhook-address=0.0.0.0:{SOURCE_WEBHOOK_PORT}"
+                ))],
+            );
+            objects.push(json!({
+                "apiVersion": "v1", "kind": "Service", "metadata": {"name": "tombolo-source-webhook", "namespace": SYSTEM_NAMESPACE},
+                "spec": {"selector": {"app": CONTROLLERS}, "ports": [{"port": 80, "targetPort": SOURCE_WEBHOOK_PORT}]},
+            }));
+        }
+        objects.extend(self.search.iter().flat_map(search_api::install::manifests));
+        if self.has_edge {
+            objects.extend(pools::install::manifests(self.image.as_deref()));
+        }
+        self.workloads.configure(objects)
+    }
+}
+
+/// The agent of a member cluster.
+#[expect(missing_debug_implementations, reason = "holds a token")]
+pub struct Agent<'a> {
+    pub image: &'a str,
+    pub name: &'a str,
+    pub hub_url: &'a str,
+    pub token: &'a str,
+    /// The hub's CA in PEM, unless the system's CAs cover it.
+    pub ca: Option<&'a str>,
+    /// As `KEY=VALUE`.
+    pub labels: &'a [String],
+    pub permissions: &'a MemberOptions,
+    pub workloads: &'a Workloads,
+}
+
+impl Agent<'_> {
+    /// Returns the objects in creation order.
+    pub fn objects(&self) -> Vec<Value> {
+        let mut deployment = agent(&AgentOptions {
+            image: self.image,
+            hub_url: self.hub_url,
+            name: Some(self.name),
+            sync_mode: None,
+            replicas: 1,
+            has_ca: self.ca.is_some(),
+        });
+        if !self.labels.is_empty() {
+            extend(
+                &mut container(&mut deployment)["args"],
+                [json!("--cluster-labels"), json!(self.labels.join(","))],
+            );
+        }
+        let mut objects = member(self.permissions);
+        objects.extend([bootstrap_secret(self.token, self.ca), deployment]);
+        self.workloads.configure(objects)
+    }
+
+    /// Returns the values with which the agent's chart renders [`Self::objects`].
+    pub fn helm_values(&self) -> Value {
+        let MemberOptions {
+            allow,
+            allow_all,
+            team_roles,
+        } = self.permissions;
+        let Workloads {
+            replicas,
+            resources,
+            node_selector,
+            tolerations,
+            pull_secrets,
+        } = self.workloads;
+        let added = allow.iter().skip(MemberOptions::default().allow.len());
+        let allow = added.flat_map(|it| {
+            it.resources
+                .iter()
+                .map(|name| format!("{}/{name}", it.group).trim_start_matches('/').to_owned())
+        });
+        let all = json!({
+            "image": self.image, "name": self.name, "parentURL": self.hub_url, "token": self.token, "ca": self.ca, "labels": self.labels,
+            "allow": Vec::from_iter(allow), "allowAll": allow_all, "teams": team_roles.is_some(), "teamRoles": team_roles,
+            "replicas": replicas, "resources": resources, "nodeSelector": node_selector, "tolerations": tolerations, "imagePullSecrets": pull_secrets,
+        });
+        // Defaults are left out, so that they do not override another values file.
+        let fields = all.as_object().cloned().unwrap_or_default().into_iter();
+        fields
+            .filter(|(_, it)| ![json!(null), json!([]), json!(false)].contains(it))
+            .collect()
+    }
+}

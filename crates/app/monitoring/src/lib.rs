@@ -1,0 +1,145 @@
+//! Exports what `tombolo status` knows as Prometheus gauges, from the leader of the controllers. The entry type is
+//! [`Exporter`].
+
+mod gauges;
+
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use api::install::Controller;
+use api::kubernetes::{NAMESPACES, NODES, SECRETS};
+use clock::{Env, MutexExt as _};
+use commands::{Hub, Lister, Objects};
+use futures::future::BoxFuture;
+use kubeio::controller::Context;
+use kubeio::{Cache, CacheOptions, Client};
+use machinery::ApiResource;
+use runtime::Chain;
+use tokio::time::{Instant, sleep, timeout};
+
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_INTERVAL: Duration = Duration::from_mins(1);
+/// The pause is this many times as long as a collection took, which bounds its share of a core.
+const PAUSE_FACTOR: u32 = 100;
+
+#[derive(Debug, Default)]
+pub struct Exporter {
+    /// The term of leadership owns the text, so the gauges end with it.
+    latest: Mutex<Weak<Mutex<String>>>,
+}
+
+impl controllers::Extension for Exporter {
+    fn lead(&self, context: &Context, informer: &dyn Fn(&ApiResource) -> Cache) -> BoxFuture<'static, ()> {
+        let watches = [Controller::Deployer, Controller::Approver]
+            .into_iter()
+            .flat_map(|it| it.registration().watches);
+        let secrets = |field_selector: String| {
+            context.informer(
+                SECRETS,
+                CacheOptions {
+                    field_selector,
+                    project: gauges::expiries,
+                    ..CacheOptions::default()
+                },
+            )
+        };
+        let collector = Collector {
+            client: context.client().clone(),
+            env: context.env().clone(),
+            // Those two informers hold only some of their objects.
+            informers: watches
+                .filter(|it| ![SECRETS, NAMESPACES].contains(it))
+                .map(|it| informer(&it))
+                .collect(),
+            credentials: [
+                format!("metadata.name={}", api::names::CHILD_DEPLOYER_SECRET),
+                "type=bootstrap.kubernetes.io/token".to_owned(),
+            ]
+            .map(secrets),
+        };
+        let text = Arc::default();
+        *self.latest.locked() = Arc::downgrade(&text);
+        Box::pin(collector.run(text))
+    }
+
+    fn metrics(&self) -> String {
+        self.latest
+            .locked()
+            .upgrade()
+            .map(|it| it.locked().clone())
+            .unwrap_or_default()
+    }
+}
+
+struct Collector {
+    client: Client,
+    env: Env,
+    informers: Vec<Cache>,
+    credentials: [Cache; 2],
+}
+
+impl Collector {
+    async fn run(self, text: Arc<Mutex<String>>) {
+        loop {
+            let started = Instant::now();
+            // After a failure the last values stay, and their timestamp tells their age.
+            match timeout(MAX_INTERVAL, self.collect()).await {
+                Ok(Ok(collected)) => *text.locked() = collected,
+                Ok(Err(error)) => {
+                    tracing::warn!(error = %Chain(&error), "cannot collect the fleet's metrics")
+                }
+                Err(_) => tracing::warn!("collecting the fleet's metrics timed out"),
+            }
+            sleep((started.elapsed() * PAUSE_FACTOR).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
+        }
+    }
+
+    async fn collect(&self) -> Result<String, commands::Error> {
+        let hub = Hub::from_client(self.client.clone()).in_all_namespaces();
+        let mut snapshot = commands::read_snapshot(&hub, self, None, self.env.now()).await?;
+        // PediaClusters keep their conditions while search is down.
+        if !snapshot.pedia_clusters.is_empty() {
+            snapshot.hub.search_error = self
+                .client
+                .get_path("/apis/clusterpedia.io/v1beta1")
+                .await
+                .err()
+                .map(|it| it.to_string());
+        }
+        let nodes = self
+            .client
+            .objects(
+                &NODES,
+                None,
+                &format!("{}=true", edge_api::keys::EDGE_WORKER_LABEL),
+            )
+            .await;
+        snapshot
+            .skipped
+            .extend(nodes.is_err().then(|| "nodes".to_owned()));
+        let credentials = Vec::from_iter(self.credentials.iter().flat_map(Cache::list));
+        Ok(gauges::render(
+            &snapshot,
+            &credentials,
+            &nodes.unwrap_or_default(),
+        ))
+    }
+}
+
+impl Lister for Collector {
+    fn objects<'a>(
+        &'a self,
+        resource: &'a ApiResource,
+        namespace: Option<&'a str>,
+        selector: &'a str,
+    ) -> BoxFuture<'a, Result<Objects, kubeio::Error>> {
+        match self
+            .informers
+            .iter()
+            .find(|it| it.resource() == resource && it.is_ready())
+        {
+            Some(cache) if namespace.is_none() && selector.is_empty() => Box::pin(async { Ok(cache.list()) }),
+            _ => self.client.objects(resource, namespace, selector),
+        }
+    }
+}

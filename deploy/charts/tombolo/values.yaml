@@ -1,0 +1,54 @@
+# Required, such as registry.example.com/tombolo:0.1.0.
+image: ""
+# Such as [{name: registry}]. Each must exist in clusternet-system (fleet), clusterpedia-system (search) and kube-system (edge).
+imagePullSecrets: []
+# Replicas of each Deployment. With a number they are spread over nodes and get a PodDisruptionBudget.
+# With null there is one, or what you scaled the Deployment to.
+replicas: null
+# Merged into the default requests.
+resources: {}
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+# Leaves the group of search's volume to OpenShift.
+openshift: false
+
+fleet:
+  enabled: true
+  # Serves the webhook of Sources at the Service tombolo-source-webhook.
+  sourceWebhook: false
+  # As the flags of `tombolo install`.
+  adminNamespaces: []
+  childLabelPrefixes: [node.clusternet.io/]
+  compatAnonymousProxy: false
+
+search:
+  enabled: false
+  # A Secret in clusterpedia-system whose key storage.yaml configures PostgreSQL or MySQL.
+  # Without it, search is one replica on SQLite.
+  storageSecret: ""
+  # The volume for SQLite. By default 10Gi, or none with storageSecret.
+  volumeSize: ""
+  storageClass: ""
+  resources: {}
+  args: []
+  env: []
+
+edge:
+  enabled: false
+
+# Each role's own resources, further arguments and environment.
+hub: {resources: {}, args: [], env: []}
+scheduler: {resources: {}, args: [], env: []}
+controllers: {resources: {}, args: [], env: []}
+pools: {resources: {}, args: [], env: []}
+
+monitoring:
+  # A Service for each role's metrics, and the Secret tombolo-metrics with a token that may read them.
+  enabled: false
+  # With enabled: a ServiceMonitor and a PrometheusRule, which need the Prometheus Operator's CRDs.
+  operator: true
+  # Their labels, by which your Prometheus selects them.
+  labels: {}
+  # With enabled: a ConfigMap for Grafana's dashboard sidecar.
+  dashboard: true
