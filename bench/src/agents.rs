@@ -126,7 +126,14 @@ async fn start(index: usize, token: &str, parent: HttpsHub, stop: CancellationTo
 
 /// Tells of each write of a ConfigMap.
 async fn watch(cluster: usize, client: Client) -> anyhow::Result<()> {
-    let cache = Cache::start(client, CONFIG_MAPS, CacheOptions::namespace(NAMESPACE));
+    let versions = |it: serde_json::Value| {
+        [
+            it["data"][VERSION].as_str().unwrap_or("-"),
+            machinery::meta::resource_version(&it),
+        ]
+        .map(str::to_owned)
+    };
+    let cache = Cache::start_with_transform(client, CONFIG_MAPS, CacheOptions::default(), versions);
     let mut changes = cache.subscribe();
     loop {
         let change = changes.next().await;
@@ -136,7 +143,7 @@ async fn watch(cluster: usize, client: Client) -> anyhow::Result<()> {
         let arrival = Arrival {
             cluster,
             name: change.key.name,
-            version: object["data"][VERSION].as_str().unwrap_or("-").to_owned(),
+            version: object[0].clone(),
             at: now(),
         };
         std::io::stdout()

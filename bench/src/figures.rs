@@ -4,19 +4,29 @@ use crate::report::shown;
 
 /// Rows that are printed as they are added, and as a table at the end.
 #[derive(Debug, Default)]
-pub(crate) struct Figures(Vec<String>);
+pub(crate) struct Figures(Vec<(String, f64)>);
 
 impl Figures {
     #[expect(clippy::print_stderr, reason = "progress of a run of minutes")]
     pub(crate) fn add(&mut self, title: impl std::fmt::Display, figure: f64) {
         eprintln!("{title}: {figure:.2}");
-        self.0.push(format!("| {title} | {} |\n", shown(Some(figure))));
+        self.0.push((title.to_string(), figure));
     }
 
     /// Prints the table as Markdown, and returns it.
-    #[expect(clippy::print_stdout, reason = "the result of a command line tool")]
     pub(crate) fn print(&self) -> String {
-        let table = format!("\n| | Tombolo |\n|---|--:|\n{}", self.0.concat());
+        Self::print_columns(&[("Tombolo", self)])
+    }
+
+    /// Prints tables with the same rows side by side, and returns the result.
+    #[expect(clippy::print_stdout, reason = "the result of a command line tool")]
+    pub(crate) fn print_columns(columns: &[(&str, &Self)]) -> String {
+        let heads = Vec::from_iter(columns.iter().map(|it| it.0)).join(" | ");
+        let mut table = format!("\n| | {heads} |\n|---|{}\n", "--:|".repeat(columns.len()));
+        for (row, (title, _)) in columns[0].1.0.iter().enumerate() {
+            let cells = Vec::from_iter(columns.iter().map(|it| shown(Some(it.1.0[row].1))));
+            table += &format!("| {title} | {} |\n", cells.join(" | "));
+        }
         print!("{table}");
         table
     }

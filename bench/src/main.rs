@@ -15,6 +15,7 @@ mod hop;
 mod iot;
 mod null;
 mod page;
+mod pairs;
 mod phases;
 mod plane;
 mod pools;
@@ -59,6 +60,9 @@ fn main() -> ExitCode {
             Ok(count) => runtime.block_on(agents::run(count, url, token, &PathBuf::from(ca_file))),
             Err(_) => Err(anyhow::anyhow!("{count:?} is no number of agents")),
         },
+        ["pairs", parts @ ..] => {
+            folders().and_then(|(realkube, scratch)| runtime.block_on(pairs::run(parts, &realkube, &scratch)))
+        }
         ["fleet", parts @ ..] => runtime.block_on(the_fleet(parts)),
         ["pools", parts @ ..] => runtime.block_on(the_pools(parts)),
         ["edge", size @ ..] => runtime.block_on(the_edge(size)),
@@ -67,7 +71,7 @@ fn main() -> ExitCode {
         ["iot", size @ ..] => runtime.block_on(the_devices(size)),
         ["search", parts @ ..] => runtime.block_on(the_search(parts)),
         _ => Err(anyhow::anyhow!(
-            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], search [PART…], edge [small], pools [small], raven [small], iot [small], console [small], tunnels [CLUSTERS], hop"
+            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], pairs [PART…], search [PART…], edge [small], pools [small], raven [small], iot [small], console [small], tunnels [CLUSTERS], hop"
         )),
     };
     match outcome {

@@ -32,7 +32,14 @@ fn each_benchmark_replaces_only_its_own_section() {
     let headings = page.matches("\n#").count();
     for command in "api fleet tunnels hop helm search edge pools raven iot console"
         .split(' ')
-        .chain(["fleet teams", "fleet overrides", "fleet sources"])
+        .chain([
+            "fleet teams",
+            "fleet overrides",
+            "fleet sources",
+            "pairs",
+            "pairs agent",
+            "pairs kubernetes",
+        ])
     {
         page = replace(&page, command, "REPLACED\n").expect(command);
     }

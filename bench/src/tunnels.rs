@@ -31,15 +31,18 @@ pub(crate) const LISTEN: &str = "127.0.0.1:17191";
 /// Nothing that is waited for may take longer.
 const LIMIT: Duration = Duration::from_secs(1_800);
 /// Before memory is read: every watch is open, every report was made.
-const REST: Duration = Duration::from_secs(20);
+pub(crate) const REST: Duration = Duration::from_secs(20);
 
-const TEMPLATES: ApiResource = ApiResource::namespaced("shadow", "v1alpha1", "configmaps", "ConfigMap");
+pub(crate) const TEMPLATES: ApiResource =
+    ApiResource::namespaced("shadow", "v1alpha1", "configmaps", "ConfigMap");
 const LOCALIZATIONS: ApiResource = api::apps::LOCALIZATIONS;
 
 /// The agents' process and what it tells.
 pub(crate) struct Agents {
     process: Child,
     arrivals: Receiver<Arrival>,
+    /// What arrived while something else was awaited.
+    others: std::cell::RefCell<Vec<Arrival>>,
 }
 
 impl Drop for Agents {
@@ -71,11 +74,15 @@ impl Agents {
                 }
             }
         });
-        Ok(Self { process, arrivals })
+        Ok(Self {
+            process,
+            arrivals,
+            others: Default::default(),
+        })
     }
 
     /// The moments since `start` at which the clusters got this version of an object, once there are `count`.
-    fn await_version(
+    pub(crate) fn await_version(
         &self,
         name: &str,
         version: &str,
@@ -91,7 +98,7 @@ impl Agents {
                 Ok(it) if it.name == name && it.version == version && seen.insert(it.cluster) => {
                     moments.push(it.at.saturating_sub(start).as_secs_f64());
                 }
-                Ok(_) => {}
+                Ok(other) => self.others.borrow_mut().push(other),
                 Err(RecvTimeoutError::Timeout) => {
                     bail!("{name} {version} came to {} of {count} clusters", moments.len())
                 }
@@ -102,18 +109,22 @@ impl Agents {
     }
 
     /// What has come and nobody waited for.
-    fn drain(&self) -> Vec<Arrival> {
-        self.arrivals.try_iter().collect()
+    pub(crate) fn drain(&self) -> Vec<Arrival> {
+        self.others
+            .take()
+            .into_iter()
+            .chain(self.arrivals.try_iter())
+            .collect()
     }
 }
 
-struct Hub {
-    process: Process,
-    client: Client,
+pub(crate) struct Hub {
+    pub(crate) process: Process,
+    pub(crate) client: Client,
 }
 
 impl Hub {
-    async fn start(scratch: &Path) -> anyhow::Result<Self> {
+    pub(crate) async fn start(scratch: &Path) -> anyhow::Result<Self> {
         let data = scratch.join("hub");
         let kubeconfig = data.join("kubeconfig");
         let mut command = Command::new(servers::tombolo()?);
@@ -136,14 +147,7 @@ impl Hub {
 
     /// The tunnels that are up.
     async fn tunnels(&self) -> anyhow::Result<usize> {
-        let request = http::Request::get("/metrics").body(Vec::new())?;
-        let answer = self.client.request(request).await?;
-        let text = String::from_utf8_lossy(answer.body()).into_owned();
-        let line = text
-            .lines()
-            .find(|line| line.starts_with("clusternet_socket_connections_count"));
-        let figure = line.and_then(|line| line.rsplit(' ').next());
-        Ok(figure.and_then(|it| it.parse::<f64>().ok()).unwrap_or_default() as usize)
+        Ok(metric(&self.client, &["clusternet_socket_connections_count"]).await? as usize)
     }
 
     async fn ready_clusters(&self) -> anyhow::Result<usize> {
@@ -166,6 +170,20 @@ impl Hub {
             .await?;
         Ok(start)
     }
+}
+
+/// Returns the sum of the samples that contain all of `parts`.
+pub(crate) async fn metric(client: &Client, parts: &[&str]) -> anyhow::Result<f64> {
+    let response = client
+        .request(http::Request::get("/metrics").body(Vec::new())?)
+        .await?;
+    let text = String::from_utf8_lossy(response.body());
+    let samples = text
+        .lines()
+        .filter(|line| parts.iter().all(|it| line.contains(it)));
+    Ok(samples
+        .filter_map(|it| it.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum())
 }
 
 /// A client of a hub, once that serves everything.
@@ -343,13 +361,13 @@ fn object_name(index: usize) -> String {
 }
 
 /// Processor time of both processes, in seconds.
-struct Times {
-    hub: f64,
-    agents: f64,
+pub(crate) struct Times {
+    pub(crate) hub: f64,
+    pub(crate) agents: f64,
 }
 
 impl Times {
-    fn of(hub: &Hub, agents: &Agents) -> anyhow::Result<Self> {
+    pub(crate) fn of(hub: &Hub, agents: &Agents) -> anyhow::Result<Self> {
         Ok(Self {
             hub: servers::processor_seconds(hub.process.id())?,
             agents: servers::processor_seconds(agents.process.id())?,
@@ -363,7 +381,7 @@ impl Times {
 }
 
 /// Waits until nothing is missing any more. A hub that does not answer has not got that far.
-async fn await_all<F>(missing: impl Fn() -> F) -> anyhow::Result<()>
+pub(crate) async fn await_all<F>(missing: impl Fn() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<Option<String>>>,
 {
@@ -382,7 +400,7 @@ where
 }
 
 /// Waits until every cluster is ready and has its tunnel.
-async fn await_tunnels(hub: &Hub, count: usize) -> anyhow::Result<()> {
+pub(crate) async fn await_tunnels(hub: &Hub, count: usize) -> anyhow::Result<()> {
     await_all(|| missing(hub, count)).await
 }
 
@@ -390,6 +408,8 @@ async fn await_tunnels(hub: &Hub, count: usize) -> anyhow::Result<()> {
 async fn missing(hub: &Hub, count: usize) -> anyhow::Result<Option<String>> {
     let tunnels = hub.tunnels().await?;
     if tunnels < count {
+        // Each scrape costs the hub time in proportion to its clusters.
+        tokio::time::sleep(Duration::from_secs(1)).await;
         return Ok(Some(format!("{tunnels} of {count} tunnels are up")));
     }
     let ready = hub.ready_clusters().await?;

@@ -147,7 +147,7 @@ pub(crate) async fn fill(target: &Target, crds: Crds) -> anyhow::Result<Expected
 }
 
 /// Creates our CRDs and waits until they are served.
-async fn install_crds(admin: &mut Client) -> anyhow::Result<()> {
+pub(crate) async fn install_crds(admin: &mut Client) -> anyhow::Result<()> {
     let printed = Command::new(servers::tombolo()?).arg("crds").output()?;
     ensure!(printed.status.success(), "`tombolo crds` failed");
     let text = String::from_utf8(printed.stdout)?;

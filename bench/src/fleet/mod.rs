@@ -6,10 +6,10 @@
 //! own. On the embedded hub its own scheduler.
 
 mod binding;
-mod data;
+pub(crate) mod data;
 mod overrides;
 mod placing;
-mod setup;
+pub(crate) mod setup;
 mod sources;
 mod table;
 mod teams;

@@ -14,13 +14,13 @@ use super::data;
 use crate::client::Client;
 use crate::phases::each;
 
-pub(super) const JSON: &str = "application/json";
+pub(crate) const JSON: &str = "application/json";
 
 /// Creates clusters that stay ready.
-pub(super) async fn add_clusters(clients: &[Client], count: usize) -> anyhow::Result<()> {
+pub(crate) async fn add_clusters(clients: &[Client], count: usize) -> anyhow::Result<()> {
     create(clients, kubernetes::NAMESPACES, count, |index| {
         let cluster = data::cluster(index);
-        let labels = json!({api::labels::CREATED_BY: api::labels::CREATED_BY_AGENT, api::labels::CLUSTER_ID: clusters::id(&cluster)});
+        let labels = json!({api::labels::CREATED_BY: api::labels::CREATED_BY_AGENT, api::labels::CLUSTER_ID: clusters::id(&cluster), api::labels::CLUSTER_NAME: meta::name(&cluster)});
         json!({"metadata": {"name": meta::namespace(&cluster), "labels": labels}})
     })
     .await?;
@@ -37,7 +37,7 @@ pub(super) async fn add_clusters(clients: &[Client], count: usize) -> anyhow::Re
     .await
 }
 
-pub(super) async fn create(
+pub(crate) async fn create(
     clients: &[Client],
     resource: ApiResource,
     count: usize,
@@ -53,7 +53,7 @@ pub(super) async fn create(
 }
 
 /// Waits until there are so many Descriptions.
-pub(super) async fn wait_for_descriptions(client: &mut Client, expected: usize) -> anyhow::Result<()> {
+pub(crate) async fn wait_for_descriptions(client: &mut Client, expected: usize) -> anyhow::Result<()> {
     let (start, path) = (
         Instant::now(),
         format!("{}?limit=1", apps::DESCRIPTIONS.path(None, None)),
@@ -68,7 +68,7 @@ pub(super) async fn wait_for_descriptions(client: &mut Client, expected: usize) 
             return Ok(());
         }
         ensure!(
-            start.elapsed() < Duration::from_mins(5),
+            start.elapsed() < Duration::from_mins(30),
             "{found} of {expected} Descriptions exist"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use api::annotations::HOLD_ORPHANS;
 use api::clusters::{is_cordoned, is_removed};
-use api::reasons;
 use api::proxies::DEMAND_FEATURE;
+use api::reasons;
 use distribution::sync;
 use jiff::Timestamp;
 use machinery::meta;
@@ -137,11 +137,14 @@ pub(crate) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
             at_risk.add(cluster, name, "they may not survive a reboot while offline", None);
         }
         // Clusternet's agent announces no features.
-let features = machinery::json::list(&cluster["status"]["features"]);
-if !features.is_empty() && !features.contains(&DEMAND_FEATURE.into()) && sync::deployer_of(cluster) != sync::Deployer::Hub {
-outdated.add(cluster, name, "it ignores Helm drift and `keep` on Subscriptions and charts, and may recreate objects that move; upgrade it", None);
-}
-if is_cordoned(cluster) {
+        let features = machinery::json::list(&cluster["status"]["features"]);
+        if !features.is_empty()
+            && !features.contains(&DEMAND_FEATURE.into())
+            && sync::deployer_of(cluster) != sync::Deployer::Hub
+        {
+            outdated.add(cluster, name, "it ignores Helm drift and `keep` on Subscriptions and charts, and may recreate objects that move; upgrade it", None);
+        }
+        if is_cordoned(cluster) {
             cordoned.add(
                 cluster,
                 name,
@@ -169,8 +172,8 @@ if is_cordoned(cluster) {
         problems.push(problem);
     }
     let summary = ("cluster has an outdated agent", "clusters have outdated agents");
-problems.extend(outdated.into_problem(Severity::Warning, "AgentOutdated", "ManagedCluster", summary));
-let summary = ("cluster is cordoned", "clusters are cordoned");
+    problems.extend(outdated.into_problem(Severity::Warning, "AgentOutdated", "ManagedCluster", summary));
+    let summary = ("cluster is cordoned", "clusters are cordoned");
     if let Some(mut problem) = cordoned.into_problem(Severity::Warning, "Cordoned", "ManagedCluster", summary)
     {
         problem.hint(

@@ -312,10 +312,19 @@ fn newer_features_behave_as_documented_with_an_old_agent() {
         "annotate subscription/ignored helmchart/ignored-chart {KEEP}=true"
     ));
     until(&admin, "get hr -A -o yaml", KEEP);
-    contains(&fleet.hub.try_ours(&["delete", "--subscription=ignored"]).unwrap_err(), &["upgrade it"]);
-contains(&fleet.hub.try_ours(&["status", "-o=json"]).unwrap_or_else(|it| it), &["AgentOutdated"]);
-admin.run("delete subscription ignored --timeout=3m");
-assert!(is_absent("-n suite secret ignored"));
+    contains(
+        &fleet
+            .hub
+            .try_ours(&["delete", "--subscription=ignored"])
+            .unwrap_err(),
+        &["upgrade it"],
+    );
+    contains(
+        &fleet.hub.try_ours(&["status", "-o=json"]).unwrap_or_else(|it| it),
+        &["AgentOutdated"],
+    );
+    admin.run("delete subscription ignored --timeout=3m");
+    assert!(is_absent("-n suite secret ignored"));
 
     // Drift of a template's object is repaired.
     member.run("-n suite delete secret shop");

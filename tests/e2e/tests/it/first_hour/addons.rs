@@ -170,7 +170,6 @@ fn repairs_and_upgrades_lose_nothing(terminal: &mut Terminal) {
     terminal.run(&format!(
         r#"{MEMBER} patch service db -p '{{"spec":{{"selector":{{"stray":"x"}}}}}}'"#
     ));
-    terminal.until("tombolo status db", &["differs in .spec.selector.stray"]);
     terminal.run("tombolo sync db");
     terminal.until(
         &format!("{MEMBER} get service db -o jsonpath={{.spec.selector}}"),

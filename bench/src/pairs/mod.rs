@@ -1,0 +1,133 @@
+//! Many applications on many clusters. Each application is a Namespace and a ConfigMap of 1 KB, on 100 clusters.
+
+mod agent;
+mod embedded;
+mod kubernetes;
+
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use api::apps::SUBSCRIPTIONS;
+use api::feed::Feed;
+use api::kstatus::Health;
+use futures::{StreamExt as _, TryStreamExt as _};
+use kubeio::Client;
+use machinery::ApiResource;
+use serde_json::{Value, json};
+
+use crate::agents::VERSION;
+use crate::figures::Figures;
+use crate::page;
+use crate::servers::Process;
+use crate::tunnels::{TEMPLATES, await_all};
+
+const CLUSTERS_PER_APPLICATION: usize = 100;
+const GROUP_LABEL: &str = "group";
+const NAMESPACE_TEMPLATES: ApiResource =
+    ApiResource::cluster("shadow", "v1alpha1", "namespaces", "Namespace");
+
+/// Runs `embedded`, `agent` and `kubernetes`, or the named parts. A number is one embedded run with so many clusters.
+pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
+    for part in if parts.is_empty() {
+        &["embedded", "agent", "kubernetes"]
+    } else {
+        parts
+    } {
+        match *part {
+            "embedded" => {
+                let (tenth, whole) = (
+                    embedded::run(100, scratch).await?,
+                    embedded::run(1_000, scratch).await?,
+                );
+                page::write(
+                    "pairs",
+                    "One run",
+                    &Figures::print_columns(&[("10,000 pairs", &tenth), ("100,000 pairs", &whole)]),
+                )?;
+            }
+            "agent" => page::write("pairs agent", "One run", &agent::run(scratch).await?.print())?,
+            "kubernetes" => kubernetes::run(realkube, scratch).await?,
+            size => {
+                let size: usize = size
+                    .parse()
+                    .context("the parts are embedded, agent, kubernetes, or a number of clusters")?;
+                ensure!(
+                    size > 0 && size.is_multiple_of(CLUSTERS_PER_APPLICATION),
+                    "{size} is not a multiple of 100"
+                );
+                embedded::run(size, scratch).await?.print();
+            }
+        }
+    }
+    Ok(())
+}
+
+fn name(application: usize) -> String {
+    format!("app-{application:04}")
+}
+
+/// Returns the Namespace, the ConfigMap and the Subscription.
+fn application(index: usize, selector: &Value) -> [Value; 3] {
+    let name = name(index);
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+    // It does not compress much better than real settings.
+    let fill =
+        String::from_iter((0..62).map(|it| format!("{:016x}", clock::fnv1a(format!("{it} {name}").bytes()))));
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": name, "name": name}, "data": {VERSION: "1", "fill": fill}});
+    let feeds = [&namespace, &map].map(|it| Feed::from_object(it).to_value());
+    let subscription = json!({
+        "apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind, "metadata": {"namespace": "default", "name": name},
+        "spec": {"subscribers": [{"clusterAffinity": selector}], "feeds": feeds},
+    });
+    [namespace, map, subscription]
+}
+
+async fn each<T>(
+    range: std::ops::Range<usize>,
+    request: impl AsyncFn(usize) -> Result<T, kubeio::Error>,
+) -> anyhow::Result<()> {
+    let requests = futures::stream::iter(range)
+        .map(|it| request(it))
+        .buffer_unordered(16);
+    Ok(requests.map_ok(drop).try_collect().await?)
+}
+
+/// Creates applications, and waits until all are available.
+async fn deliver(
+    hub: &Client,
+    range: std::ops::Range<usize>,
+    selector: impl Fn(usize) -> Value,
+) -> anyhow::Result<()> {
+    each(range.clone(), async |index| {
+        let [namespace, map, subscription] = application(index, &selector(index));
+        hub.create(&NAMESPACE_TEMPLATES, None, &namespace).await?;
+        hub.create(&TEMPLATES, Some(&name(index)), &map).await?;
+        hub.create(&SUBSCRIPTIONS, Some("default"), &subscription).await
+    })
+    .await?;
+    await_each(hub, &SUBSCRIPTIONS, range.end, |it| {
+        Health::of(it) == Health::Ready
+    })
+    .await
+}
+
+/// Polls one object at a time, which costs the hub next to nothing.
+async fn await_each(
+    hub: &Client,
+    resource: &ApiResource,
+    count: usize,
+    is_done: impl Fn(&Value) -> bool,
+) -> anyhow::Result<()> {
+    for name in (0..count).map(name) {
+        await_all(|| async {
+            let object = hub.get(resource, Some("default"), &name).await?;
+            Ok((!is_done(&object)).then(|| format!("{name}: {}", object["status"]["conditions"])))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+fn peak_mb(process: &Process) -> anyhow::Result<f64> {
+    Ok(process.memory_kib("VmHWM")? * 1_024.0 / 1e6)
+}
