@@ -25,6 +25,17 @@ struct Entry<T> {
     /// The value and its load time. The running load holds the sender.
     value: watch::Receiver<Option<(T, Instant)>>,
     last_used: Instant,
+    is_pinned: bool,
+}
+
+impl<T> Default for Entry<T> {
+    fn default() -> Self {
+        Self {
+            value: watch::channel(None).1,
+            last_used: Instant::now(),
+            is_pinned: false,
+        }
+    }
 }
 
 pub(crate) struct RefreshCache<T>(Mutex<BTreeMap<String, Entry<T>>>);
@@ -55,6 +66,11 @@ impl<T: Clone + Send + Sync + 'static> RefreshCache<T> {
         fresh.ok()?.ok()?.as_ref().map(|(value, _)| value.clone())
     }
 
+    /// Keeps a value however long it is unused.
+    pub(crate) fn pin(&self, key: &str) {
+        self.0.locked().entry(key.to_owned()).or_default().is_pinned = true;
+    }
+
     fn refresh<F>(
         &self,
         key: String,
@@ -65,11 +81,8 @@ impl<T: Clone + Send + Sync + 'static> RefreshCache<T> {
         F: Future<Output = T> + Send + 'static,
     {
         let mut entries = self.0.locked();
-        entries.retain(|_, entry| entry.last_used.elapsed() < IDLE_TIMEOUT);
-        let entry = entries.entry(key).or_insert_with(|| Entry {
-            value: watch::channel(None).1,
-            last_used: Instant::now(),
-        });
+        entries.retain(|_, entry| entry.is_pinned || entry.last_used.elapsed() < IDLE_TIMEOUT);
+        let entry = entries.entry(key).or_default();
         entry.last_used = Instant::now();
         let is_loading = entry.value.has_changed().is_ok();
         let last = entry.value.borrow().clone();

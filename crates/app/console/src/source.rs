@@ -34,6 +34,21 @@ const POLL: Duration = Duration::from_millis(250);
 /// The byte limits for one member response and for all cached member data.
 const MEMBER_LIMITS: (usize, usize) = (16 << 20, 256 << 20);
 
+/// The hub's resources that stay cached while nobody visits.
+const OVERVIEW: [ApiResource; 11] = [
+    MANAGED_CLUSTERS,
+    REGISTRATION_REQUESTS,
+    PEDIA_CLUSTERS,
+    SUBSCRIPTIONS,
+    ROLLOUTS,
+    GLOBALIZATIONS,
+    LOCALIZATIONS,
+    SOCKETS,
+    api::teams::TEAMS,
+    api::overrides::OVERRIDES,
+    api::sources::SOURCES,
+];
+
 /// `None` while it is being loaded.
 pub(crate) type Loaded<T> = Option<Result<T, ApiError>>;
 
@@ -91,6 +106,16 @@ fn timed_out() -> ApiError {
 /// Drops the fields that no page shows, which for a Node is nearly all of them.
 fn project(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("managedFields");
+    for feed in object
+        .pointer_mut("/status/aggregatedStatuses")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        if let Some(Value::Array(details)) = feed.get_mut("feedStatusDetails") {
+            details.retain(|it| it["available"] != true);
+        }
+    }
     if meta::kind(&object) == "Node" {
         let ready = condition(&object, "Ready");
         let ready = json!({"type": "Ready", "status": ready["status"], "lastTransitionTime": ready["lastTransitionTime"]});
@@ -144,20 +169,7 @@ impl Source {
             causes: RefreshCache::default(),
             explanations: RefreshCache::default(),
         });
-        let overview = [
-            MANAGED_CLUSTERS,
-            REGISTRATION_REQUESTS,
-            PEDIA_CLUSTERS,
-            SUBSCRIPTIONS,
-            ROLLOUTS,
-            GLOBALIZATIONS,
-            LOCALIZATIONS,
-            SOCKETS,
-            api::teams::TEAMS,
-            api::overrides::OVERRIDES,
-            api::sources::SOURCES,
-        ];
-        for resource in overview {
+        for resource in OVERVIEW {
             let source = source.clone();
             tokio::spawn(async move { source.visible(&resource).await });
         }
@@ -207,6 +219,9 @@ impl Source {
             "{} {path} {} {}",
             server.id, options.label_selector, options.field_selector
         );
+        if server.id.is_empty() && OVERVIEW.contains(resource) && key.trim() == resource.path(None, None) {
+            self.lists.pin(&key);
+        }
         let interval = if *resource == SOCKETS { POLL } else { RECHECK };
         let (client, resource, options) = (
             server.client.clone(),

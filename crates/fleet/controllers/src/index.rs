@@ -1,9 +1,6 @@
 //! Indexes of cached objects by what they belong to or use.
 
-use std::sync::Arc;
-
 use api::entry::Digest;
-use serde_json::Value;
 
 /// Something that an object belongs to or uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,4 +20,4 @@ pub(crate) enum IndexKey {
 }
 
 /// The objects of an informer by [`IndexKey`].
-pub(crate) type Index<V = Arc<Value>> = kubeio::controller::Index<IndexKey, V>;
+pub(crate) type Index = kubeio::controller::Index<IndexKey>;

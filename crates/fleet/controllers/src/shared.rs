@@ -138,7 +138,18 @@ fn informer_options(resource: &ApiResource, config: &Config) -> CacheOptions {
     };
     let is_payload = *resource == payloads::PAYLOADS;
     let project = if is_payload { project_payload } else { project };
-    CacheOptions { project, ..selected }
+    // There is one of each for every application in every cluster.
+    let is_packed = [
+        api::apps::BASES,
+        api::apps::DESCRIPTIONS,
+        api::apps::HELM_RELEASES,
+    ]
+    .contains(resource);
+    CacheOptions {
+        project,
+        is_packed,
+        ..selected
+    }
 }
 
 /// Drops a chunk's data, because only its existence matters.

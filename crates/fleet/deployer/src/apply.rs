@@ -229,6 +229,7 @@ impl Applier {
             self.metrics
                 .count_action(write_action(desired, before, description));
         }
+        self.watches.expect(&desired.id, &written.object);
         let view = drift::view(written.object);
         let record = Record::new(desired, &view, written.warnings, self.env.now());
         result.record = Some(record.after_write(result.record.as_ref(), conflict));

@@ -124,7 +124,13 @@ impl Deployer {
             descriptions: Cache::start(
                 config.hub.clone(),
                 apps::DESCRIPTIONS,
-                kubeio::CacheOptions::namespace(config.namespace.clone()),
+                kubeio::CacheOptions {
+                    project: |mut it| {
+                        meta::ensure_metadata(&mut it).remove("managedFields");
+                        it
+                    },
+                    ..kubeio::CacheOptions::namespace(config.namespace.clone())
+                },
             ),
             applier: Applier {
                 member: config.member.clone(),

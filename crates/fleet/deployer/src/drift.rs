@@ -64,7 +64,7 @@ pub(crate) fn view(live: Value) -> Value {
 /// Returns a hash of a value that is stable within this process.
 pub(crate) fn hash_of(value: &Value) -> u64 {
     let mut hasher = DefaultHasher::new();
-    value.to_string().hash(&mut hasher);
+    value.hash(&mut hasher);
     hasher.finish()
 }
 

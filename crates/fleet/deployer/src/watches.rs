@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
+use kubeio::controller::Index;
 use kubeio::{Cache, CacheOptions, CancellationToken, Client, ObjectKey, Queue};
-use machinery::{ApiResource, Gvk};
+use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 use tokio_util::sync::DropGuard;
 
@@ -32,7 +33,10 @@ type Statuses = Mutex<BTreeMap<ObjectKey, Value>>;
 struct Watched {
     cache: Cache,
     statuses: Arc<Statuses>,
+    by_owner: Index<ObjectKey>,
     users: BTreeSet<ObjectKey>,
+    /// The resource versions of the deployer's own writes, whose events need no reconcile.
+    written: Arc<Mutex<BTreeMap<ObjectKey, String>>>,
     /// Stops the task that enqueues owners.
     _stop: DropGuard,
 }
@@ -102,9 +106,12 @@ impl Watches {
         };
         let cache = Cache::start_with_transform(self.member.clone(), resource, options, transform);
         let mut changes = cache.subscribe();
+        let by_owner = Index::new(&cache, |it| Vec::from_iter(plan::owner(it)));
         let queue = self.queue.clone();
         let stop = CancellationToken::new();
         let stopped = stop.clone();
+        let written = Arc::<Mutex<BTreeMap<ObjectKey, String>>>::default();
+        let own = Arc::clone(&written);
         tokio::spawn(async move {
             loop {
                 let change = tokio::select! {
@@ -117,7 +124,14 @@ impl Watches {
                     .into_iter()
                     .flatten()
                     .filter_map(|object| plan::owner(object));
-                for owner in owners.collect::<BTreeSet<_>>() {
+                let (owners, version) = (BTreeSet::from_iter(owners), own.locked().remove(&change.key));
+                if owners.len() == 1
+                    && version.is_some()
+                    && version.as_deref() == change.new.as_deref().map(meta::resource_version)
+                {
+                    continue;
+                }
+                for owner in owners {
                     queue.add_after(owner, DEBOUNCE);
                 }
             }
@@ -125,8 +139,25 @@ impl Watches {
         Watched {
             cache,
             statuses,
+            by_owner,
             users: BTreeSet::new(),
+            written,
             _stop: stop.drop_guard(),
+        }
+    }
+
+    /// Records the result of a write, which the current pass reports itself.
+    pub(crate) fn expect(&self, id: &ObjectId, written: &Value) {
+        if let Some(watched) = self
+            .watched
+            .locked()
+            .get(&id.kind)
+            .filter(|_| !finished::runs_once(id))
+        {
+            watched
+                .written
+                .locked()
+                .insert(id.key.clone(), meta::resource_version(written).to_owned());
         }
     }
 
@@ -160,11 +191,10 @@ impl Watches {
     /// Returns the cached objects that name a Description as their owner.
     pub(crate) fn owned(&self, description: &ObjectKey) -> Vec<ObjectId> {
         let watched = self.watched.locked();
-        let objects = watched.values().flat_map(|watched| watched.cache.list());
-        objects
-            .filter(|object| plan::owner(object).as_ref() == Some(description))
-            .map(|object| ObjectId::from_object(&object))
-            .collect()
+        let objects = watched
+            .values()
+            .flat_map(|watched| watched.by_owner.find(description));
+        objects.map(|object| ObjectId::from_object(&object)).collect()
     }
 
     /// Returns whether the watches of all kinds that a Description uses have synced. If not, drift must be polled for.

@@ -369,7 +369,7 @@ fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
             object: object.clone(),
         });
         let note = format!("Description {name} created");
-        plan.push(Action::normal(view.base, reasons::DESCRIPTION_CREATED, note));
+        plan.push(Action::routine(view.base, reasons::DESCRIPTION_CREATED, note));
         return;
     };
     if meta::is_deleting(current) {
@@ -393,7 +393,7 @@ fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
     if let Some(patch) = patch {
         plan.push(Action::patch(&apps::DESCRIPTIONS, current, patch));
         let note = format!("Description {name} updated");
-        plan.push(Action::normal(view.base, reasons::DESCRIPTION_UPDATED, note));
+        plan.push(Action::routine(view.base, reasons::DESCRIPTION_UPDATED, note));
     }
 }
 

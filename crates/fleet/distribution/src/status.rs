@@ -131,7 +131,7 @@ pub fn plan(view: &View<'_>) -> Plan {
             "{} of {} cluster(s) have everything available",
             aggregate.completed, aggregate.bound
         );
-        plan.push(Action::normal(subscription, reasons::AGGREGATE_STATUS, note));
+        plan.push(Action::routine(subscription, reasons::AGGREGATE_STATUS, note));
     }
     plan
 }

@@ -155,7 +155,7 @@ fn plan_base(view: &View<'_>, namespace: &str, bases: Vec<&Arc<Value>>, plan: &m
                 object,
             });
             let note = format!("Base {namespace}/{name} created");
-            plan.push(Action::normal(subscription, reasons::BASE_CREATED, note));
+            plan.push(Action::routine(subscription, reasons::BASE_CREATED, note));
         }
         return;
     };
@@ -169,7 +169,7 @@ fn plan_base(view: &View<'_>, namespace: &str, bases: Vec<&Arc<Value>>, plan: &m
     if let Some(patch) = base_patch(view, base, &cluster_namespace) {
         plan.push(Action::patch(&apps::BASES, base, patch));
         let note = format!("Base {namespace}/{} updated", meta::name(base));
-        plan.push(Action::normal(subscription, reasons::BASE_UPDATED, note));
+        plan.push(Action::routine(subscription, reasons::BASE_UPDATED, note));
     }
 }
 

@@ -6,21 +6,27 @@
 //! ([`Cache::start_with_transform`]). In that case only the output takes memory, and fields that it omits cause no
 //! change.
 
+mod changes;
 mod options;
+mod packed;
 mod reflector;
 
 use std::collections::{BTreeMap, btree_map};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
+use std::sync::{Arc, Mutex, RwLock, Weak};
 
 use clock::{MutexExt as _, RwLockExt as _};
 use machinery::ApiResource;
 use serde_json::Value;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub use changes::{Change, Changes};
+use changes::{Pending, States};
 pub use options::CacheOptions;
+use packed::Packer;
+pub(crate) use packed::Stored;
 use reflector::{MemoryUsage, Reflector};
 
 use crate::client::Client;
@@ -37,58 +43,14 @@ pub(crate) enum Freshness {
     Stale,
 }
 
-/// An object's change since its last notification. At least one of the two states is set.
-#[derive(Debug, PartialEq)]
-pub struct Change<T = Value> {
-    pub key: ObjectKey,
-    /// The state at the last notification, or `None` if the object did not exist.
-    pub old: Option<Arc<T>>,
-    /// The current state, or `None` if the object was deleted.
-    pub new: Option<Arc<T>>,
-}
-
-impl<T> Clone for Change<T> {
-    fn clone(&self) -> Self {
-        Self {
-            key: self.key.clone(),
-            old: self.old.clone(),
-            new: self.new.clone(),
-        }
-    }
-}
-
-impl<T> Change<T> {
-    /// Returns the states that are set, the old one first.
-    pub fn states(&self) -> impl Iterator<Item = &T> {
-        self.old.iter().chain(&self.new).map(|state| &**state)
-    }
-
-    /// Returns the new state, or the old one after a deletion.
-    pub fn object(&self) -> &Arc<T> {
-        self.new
-            .as_ref()
-            .or(self.old.as_ref())
-            .expect("a change has at least one state")
-    }
-}
-
 type Objects<T> = BTreeMap<ObjectKey, Entry<T>>;
 
 struct Entry<T> {
-    object: Arc<T>,
+    object: Stored<T>,
     /// The resource version, if it is an integer.
     revision: Option<u64>,
     /// The estimated size in bytes, or 0 if the cache is unbounded.
     size: usize,
-}
-
-impl<T> Clone for Entry<T> {
-    fn clone(&self) -> Self {
-        Self {
-            object: Arc::clone(&self.object),
-            ..*self
-        }
-    }
 }
 
 /// The cached objects and their subscribers.
@@ -108,47 +70,9 @@ impl<T> Default for Store<T> {
     }
 }
 
-struct Pending<T> {
-    changes: Mutex<BTreeMap<ObjectKey, Change<T>>>,
-    notify: Notify,
-}
-
-impl<T> Default for Pending<T> {
-    fn default() -> Self {
-        Self {
-            changes: Mutex::default(),
-            notify: Notify::default(),
-        }
-    }
-}
-
-impl<T: PartialEq> Pending<T> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, Change<T>>> {
-        self.changes.locked()
-    }
-
-    fn push(&self, change: Change<T>) {
-        let mut changes = self.lock();
-        match changes.entry(change.key.clone()) {
-            btree_map::Entry::Vacant(slot) => {
-                slot.insert(change);
-            }
-            btree_map::Entry::Occupied(mut slot) => {
-                slot.get_mut().new = change.new;
-                let merged = slot.get();
-                if merged.old == merged.new {
-                    slot.remove();
-                }
-            }
-        }
-        drop(changes);
-        self.notify.notify_one();
-    }
-}
-
 impl<T: PartialEq> Store<T> {
-    fn snapshot(&self) -> Objects<T> {
-        self.objects.read_locked().clone()
+    fn revision(&self, key: &ObjectKey) -> Option<u64> {
+        self.objects.read_locked().get(key)?.revision
     }
 
     /// Inserts an object if `precondition` accepts the cached revision. Returns the size of the replaced entry.
@@ -158,7 +82,7 @@ impl<T: PartialEq> Store<T> {
         entry: Entry<T>,
         precondition: impl Fn(Option<u64>) -> bool,
     ) -> Option<usize> {
-        let new = Arc::clone(&entry.object);
+        let new = entry.object.clone();
         // Hold the subscribers' lock throughout, so that changes are delivered in write order.
         let subscribers = self.subscribers.locked();
         let mut objects = self.objects.write_locked();
@@ -169,9 +93,8 @@ impl<T: PartialEq> Store<T> {
         drop(objects);
         let size = old.as_ref().map_or(0, |it| it.size);
         let old = old.map(|it| it.object);
-        if old.as_deref() != Some(&*new) {
-            let new = Some(new);
-            broadcast(&subscribers, &Change { key, old, new });
+        if old.as_ref() != Some(&new) {
+            broadcast(&subscribers, &key, &[old, Some(new)]);
         }
         Some(size)
     }
@@ -189,7 +112,7 @@ impl<T: PartialEq> Store<T> {
         let old = slot.remove();
         drop(objects);
         let (size, old) = (old.size, Some(old.object));
-        broadcast(&subscribers, &Change { key, old, new: None });
+        broadcast(&subscribers, &key, &[old, None]);
         Some(size)
     }
 
@@ -197,39 +120,21 @@ impl<T: PartialEq> Store<T> {
     fn replace_all(&self, new: Objects<T>) {
         self.list_count.fetch_add(1, Ordering::SeqCst);
         let subscribers = self.subscribers.locked();
-        let old = std::mem::replace(&mut *self.objects.write_locked(), new.clone());
-        for change in diff(&old, &new) {
-            broadcast(&subscribers, &change);
+        let old = std::mem::replace(&mut *self.objects.write_locked(), new);
+        let new = self.objects.read_locked();
+        for key in old.keys().filter(|it| !new.contains_key(it)).chain(new.keys()) {
+            let states = [&old, &*new].map(|it| it.get(key).map(|it| it.object.clone()));
+            if states[0] != states[1] {
+                broadcast(&subscribers, key, &states);
+            }
         }
     }
 }
 
-fn broadcast<T: PartialEq>(subscribers: &[Weak<Pending<T>>], change: &Change<T>) {
+fn broadcast<T: PartialEq>(subscribers: &[Weak<Pending<T>>], key: &ObjectKey, states: &States<T>) {
     for subscriber in subscribers.iter().filter_map(Weak::upgrade) {
-        subscriber.push(change.clone());
+        subscriber.push(key.clone(), states.clone());
     }
-}
-
-fn diff<T: PartialEq>(old: &Objects<T>, new: &Objects<T>) -> Vec<Change<T>> {
-    let mut changes = Vec::new();
-    for (key, deleted) in old.iter().filter(|(key, _)| !new.contains_key(*key)) {
-        changes.push(Change {
-            key: key.clone(),
-            old: Some(deleted.object.clone()),
-            new: None,
-        });
-    }
-    for (key, entry) in new {
-        let before = old.get(key).map(|entry| &entry.object);
-        if before != Some(&entry.object) {
-            changes.push(Change {
-                key: key.clone(),
-                old: before.cloned(),
-                new: Some(entry.object.clone()),
-            });
-        }
-    }
-    changes
 }
 
 /// Converts a projected object into its cached form.
@@ -281,6 +186,7 @@ impl WeakCache {
 struct EntryBuilder<T> {
     project: fn(Value) -> Value,
     transform: Arc<Transform<T>>,
+    packer: Option<Arc<Packer<T>>>,
     is_bounded: bool,
 }
 
@@ -288,6 +194,7 @@ impl<T> Clone for EntryBuilder<T> {
     fn clone(&self) -> Self {
         Self {
             transform: Arc::clone(&self.transform),
+            packer: self.packer.clone(),
             ..*self
         }
     }
@@ -297,14 +204,20 @@ impl<T> EntryBuilder<T> {
     fn entry(&self, object: Value) -> Entry<T> {
         let revision = parse_revision(&object);
         let object = (self.project)(object);
+        let size = if self.is_bounded {
+            estimate_size(&object)
+        } else {
+            0
+        };
+        let object = Arc::new((self.transform)(object));
+        let object = match &self.packer {
+            Some(packer) => packer.pack(&object),
+            None => Stored::Plain(object),
+        };
         Entry {
+            object,
             revision,
-            size: if self.is_bounded {
-                estimate_size(&object)
-            } else {
-                0
-            },
-            object: Arc::new((self.transform)(object)),
+            size,
         }
     }
 }
@@ -352,7 +265,8 @@ impl<T> fmt::Debug for Cache<T> {
 impl Cache {
     /// Starts a cache on the current runtime.
     pub fn start(client: Client, resource: ApiResource, options: CacheOptions) -> Self {
-        Self::start_with_transform(client, resource, options, |object| object)
+        let packer = options.is_packed.then(Packer::json);
+        Self::spawn(client, resource, options, Arc::new(|object| object), packer)
     }
 
     pub(crate) fn downgrade(&self) -> WeakCache {
@@ -374,12 +288,23 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         options: CacheOptions,
         transform: impl Fn(Value) -> T + Send + Sync + 'static,
     ) -> Self {
+        Self::spawn(client, resource, options, Arc::new(transform), None)
+    }
+
+    fn spawn(
+        client: Client,
+        resource: ApiResource,
+        options: CacheOptions,
+        transform: Arc<Transform<T>>,
+        packer: Option<Arc<Packer<T>>>,
+    ) -> Self {
         let store = Arc::new(Store::default());
         let (synced, receiver) = watch::channel(Freshness::Empty);
         let token = CancellationToken::new();
         let builder = EntryBuilder {
             project: options.project,
-            transform: Arc::new(transform),
+            transform,
+            packer,
             is_bounded: client.bounds().total_bytes < usize::MAX,
         };
         let reflector = Reflector {
@@ -418,13 +343,13 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
 
     pub fn get_key(&self, key: &ObjectKey) -> Option<Arc<T>> {
         let objects = self.store.objects.read_locked();
-        objects.get(key).map(|entry| entry.object.clone())
+        objects.get(key).map(|entry| entry.object.get())
     }
 
     /// Returns all objects, ordered by namespace and name.
     pub fn list(&self) -> Vec<Arc<T>> {
         let objects = self.store.objects.read_locked();
-        objects.values().map(|entry| entry.object.clone()).collect()
+        objects.values().map(|entry| entry.object.get()).collect()
     }
 
     /// Returns the objects of one namespace, ordered by name.
@@ -435,7 +360,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
             .read_locked()
             .range(first..)
             .take_while(|(key, _)| key.namespace == namespace)
-            .map(|(_, entry)| entry.object.clone())
+            .map(|(_, entry)| entry.object.get())
             .collect()
     }
 
@@ -469,16 +394,15 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
 
     /// Subscribes to changes, starting with an addition for each cached object.
     pub fn subscribe(&self) -> Changes<T> {
-        let pending = Arc::new(Pending::default());
         let mut subscribers = self.store.subscribers.locked();
         subscribers.retain(|subscriber| subscriber.strong_count() > 0);
-        for (key, entry) in self.store.snapshot() {
-            pending.push(Change {
-                key,
-                old: None,
-                new: Some(entry.object),
-            });
-        }
+        let objects = self.store.objects.read_locked();
+        let pending = Arc::new(Pending::new(
+            objects
+                .iter()
+                .map(|(key, it)| (key.clone(), [None, Some(it.object.clone())]))
+                .collect(),
+        ));
         subscribers.push(Arc::downgrade(&pending));
         Changes { pending }
     }
@@ -490,39 +414,11 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
             return;
         }
         let key = ObjectKey::from_object(&object);
-        let entry = self.builder.entry(object);
-        let new = entry.revision;
-        self.store
-            .apply(key, entry, |cached| cached.is_some() && cached < new);
-    }
-}
-
-/// A subscriber's pending changes.
-pub struct Changes<T = Value> {
-    pending: Arc<Pending<T>>,
-}
-
-impl<T: PartialEq> fmt::Debug for Changes<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Changes")
-            .field("pending", &self.pending.lock().len())
-            .finish()
-    }
-}
-
-impl<T: PartialEq> Changes<T> {
-    /// Waits for the next change. This is cancellation safe.
-    pub async fn next(&mut self) -> Change<T> {
-        loop {
-            if let Some(change) = self.try_next() {
-                return change;
-            }
-            self.pending.notify.notified().await;
+        let new = parse_revision(&object);
+        let is_newer = |cached: Option<u64>| cached.is_some() && cached < new;
+        if is_newer(self.store.revision(&key)) {
+            self.store.apply(key, self.builder.entry(object), is_newer);
         }
-    }
-
-    pub fn try_next(&mut self) -> Option<Change<T>> {
-        self.pending.lock().pop_first().map(|(_, change)| change)
     }
 }
 

@@ -15,6 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::controller::QueueMetrics;
 
+/// While the queue is busy, one in so many items comes from the backlog.
+const BACKLOG_SHARE: u64 = 8;
+
 /// Back-off of failing items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueOptions {
@@ -71,6 +74,10 @@ struct Shared<K> {
 struct State<K> {
     /// Waiting for a worker, in order.
     ready: VecDeque<K>,
+    /// Items that yield to those in `ready`.
+    backlog: VecDeque<K>,
+    /// The number of items taken so far.
+    taken: u64,
     /// Items in `ready` or re-added during processing, with the time they were added.
     dirty: BTreeMap<K, Instant>,
     /// Items being processed, with their start time.
@@ -130,6 +137,13 @@ impl<K: Ord + Clone> State<K> {
     }
 
     fn take(&mut self) -> Option<K> {
+        self.taken += 1;
+        let mut is_due = self.taken.is_multiple_of(BACKLOG_SHARE);
+        while (std::mem::take(&mut is_due) || self.ready.is_empty())
+            && let Some(item) = self.backlog.pop_front()
+        {
+            self.add(item);
+        }
         let item = self.ready.pop_front()?;
         let now = Instant::now();
         if let (Some(added), Some(metrics)) = (self.dirty.remove(&item), &self.metrics) {
@@ -166,6 +180,8 @@ impl<K: Ord + Clone> Queue<K> {
                 options,
                 state: Mutex::new(State {
                     ready: VecDeque::new(),
+                    backlog: VecDeque::new(),
+                    taken: 0,
                     dirty: BTreeMap::new(),
                     processing: BTreeMap::new(),
                     delayed: BTreeMap::new(),
@@ -187,6 +203,30 @@ impl<K: Ord + Clone> Queue<K> {
     /// Adds an item unless it is already queued. An item being processed is requeued when it is done.
     pub fn add(&self, item: K) {
         self.state().add(item);
+        self.shared.changed.notify_waiters();
+    }
+
+    /// Moves those of `items` that are queued to a backlog, in this order, so that what is added later does not wait for
+    /// all of them.
+    pub fn defer(&self, items: impl IntoIterator<Item = K>) {
+        let state = &mut *self.state();
+        for item in items {
+            let was_delayed = state
+                .delayed_at
+                .remove(&item)
+                .and_then(|it| state.delayed.remove(&it))
+                .is_some();
+            let was_ready = state.dirty.remove(&item).is_some();
+            state
+                .metrics
+                .iter()
+                .filter(|_| was_ready)
+                .for_each(QueueMetrics::removed);
+            if was_delayed || was_ready {
+                state.backlog.push_back(item);
+            }
+        }
+        state.ready.retain(|it| state.dirty.contains_key(it));
         self.shared.changed.notify_waiters();
     }
 
@@ -234,7 +274,10 @@ impl<K: Ord + Clone> Queue<K> {
     /// Returns whether no item is ready, delayed or being processed.
     pub fn is_idle(&self) -> bool {
         let state = self.state();
-        state.ready.is_empty() && state.delayed.is_empty() && state.processing.is_empty()
+        state.ready.is_empty()
+            && state.backlog.is_empty()
+            && state.delayed.is_empty()
+            && state.processing.is_empty()
     }
 
     /// Closes the queue: pending and future [`Queue::get`] calls return `None`, and additions are ignored.
@@ -305,6 +348,8 @@ impl<K: Ord + Clone> Queue<K> {
                     }
                 }
                 self.done(&item);
+                // A long run of items without a request must not starve the handlers.
+                tokio::task::consume_budget().await;
             }
         };
         futures::future::join_all((0..workers.max(1)).map(|_| worker())).await;
@@ -314,6 +359,22 @@ impl<K: Ord + Clone> Queue<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn deferred_items_yield_without_starving_or_getting_lost() {
+        let queue = Queue::default();
+        (1..=3).for_each(|it| queue.add(it));
+        queue.add_after(4, Duration::from_secs(1));
+        queue.defer([4, 3, 9, 1]);
+        let mut order = Vec::new();
+        for _ in 0..5 * BACKLOG_SHARE {
+            queue.add(0);
+            order.extend(queue.get().await.inspect(|it| queue.done(it)));
+        }
+        assert_eq!(order[..3], [2, 0, 0]);
+        order.retain(|it| *it != 0);
+        assert_eq!(order, [2, 4, 3, 1]);
+    }
 
     async fn timed_get(queue: &Queue<&'static str>) -> (Option<&'static str>, Duration) {
         let start = Instant::now();

@@ -1,12 +1,15 @@
 //! Records core/v1 Events in the background without blocking the caller.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use jiff::Timestamp;
 use machinery::ApiResource;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::options::Patch;
@@ -17,6 +20,9 @@ const NOTE_LIMIT: usize = 1_024;
 const BACKLOG: usize = 256;
 /// How many events are remembered so that a repeat only increments a count.
 const MAX_RECENT: usize = 512;
+/// After a burst of routine events with one reason, one is recorded in each interval.
+const ROUTINE_BURST: u32 = 10;
+const ROUTINE_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EventType {
@@ -37,6 +43,8 @@ impl EventType {
 #[derive(Debug, Clone)]
 pub struct Recorder {
     sender: mpsc::Sender<Entry>,
+    /// For each reason of routine events, when its allowance is whole again.
+    refilled_at: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
 /// Identifies repeats of an event.
@@ -69,7 +77,20 @@ impl Recorder {
             order: VecDeque::new(),
         };
         tokio::spawn(writer.run(receiver));
-        Self { sender }
+        Self {
+            sender,
+            refilled_at: Arc::default(),
+        }
+    }
+
+    /// Records a normal event, unless there have been many with its reason lately.
+    pub fn record_routine(&self, object: &Value, reason: &str, note: &str) {
+        let (now, mut all) = (Instant::now(), self.refilled_at.locked());
+        let refilled_at = all.entry(reason.to_owned()).or_insert(now);
+        if *refilled_at < now + ROUTINE_INTERVAL * ROUTINE_BURST {
+            *refilled_at = now.max(*refilled_at) + ROUTINE_INTERVAL;
+            self.record(object, EventType::Normal, reason, note);
+        }
     }
 
     /// Records an event about an object, of which the kind, namespace, name and UID are read. Never blocks: the event

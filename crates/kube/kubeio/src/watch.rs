@@ -62,10 +62,7 @@ impl Lines {
     /// Returns the next complete, non-blank line, without its terminator.
     pub(crate) fn next_line(&mut self) -> Option<Result<Bytes, TooLong>> {
         loop {
-            let Some(end) = self.buffer[self.searched..]
-                .iter()
-                .position(|byte| *byte == b'\n')
-            else {
+            let Some(end) = memchr::memchr(b'\n', &self.buffer[self.searched..]) else {
                 self.searched = self.buffer.len();
                 return (self.buffer.len() > MAX_LINE).then_some(Err(TooLong));
             };

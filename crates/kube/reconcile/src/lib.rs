@@ -30,6 +30,8 @@ impl Target {
 pub enum EventKind {
     /// All is well.
     Normal,
+    /// Like `Normal`, for what happens once for each cluster. A burst of these is sampled.
+    Routine,
     /// Somebody should look.
     Warning,
 }
@@ -109,6 +111,10 @@ impl Action {
 
     pub fn normal(regarding: &Value, reason: &str, note: impl Into<String>) -> Self {
         Self::event(regarding, EventKind::Normal, reason, note.into())
+    }
+
+    pub fn routine(regarding: &Value, reason: &str, note: impl Into<String>) -> Self {
+        Self::event(regarding, EventKind::Routine, reason, note.into())
     }
 
     pub fn warning(regarding: &Value, reason: &str, note: impl Into<String>) -> Self {

@@ -59,6 +59,8 @@ pub struct Config {
     pub describe: Option<Describe>,
     /// Refuses changes that rights alone would allow, if anybody does.
     pub guard: Option<Guard>,
+    /// Resources, as `GROUP/PLURAL`, whose objects have no `managedFields` until somebody applies to them.
+    pub untracked: &'static [&'static str],
 }
 
 /// Takes a user name, a kind as `GROUP/PLURAL` (core: `PLURAL`), the old object (null for a create) and the new one.
@@ -80,6 +82,7 @@ impl Config {
             namespaces_must_exist: true,
             describe: None,
             guard: None,
+            untracked: &[],
         }
     }
 }

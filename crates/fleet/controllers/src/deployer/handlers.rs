@@ -67,6 +67,44 @@ impl Deployer {
             .on_change(cache(payloads::PAYLOADS), |it| self.on_payload(it))
             .on_change(cache(rollouts::ROLLOUTS), |it| self.on_rollout(it))
             .on_change(cache(kubernetes::SECRETS), |it| self.on_revision(it))
+            .alongside(async { self.defer_replay() })
+    }
+
+    /// The caches replay every object at the start, and nearly all of those jobs change nothing. They yield to new edits,
+    /// and run by Subscription, the most recently written first.
+    fn defer_replay(&self) {
+        let mut indexes = self.indexes();
+        let mut groups = Vec::new();
+        for subscription in self.shared.cache(&apps::SUBSCRIPTIONS).list() {
+            let templates = Vec::from_iter(
+                indexes
+                    .templates_of(&Feed::all_from_spec(&subscription))
+                    .into_iter()
+                    .filter_map(|it| it.1),
+            );
+            let written = templates
+                .iter()
+                .chain([&subscription])
+                .filter_map(|it| meta::resource_version(it).parse::<u64>().ok())
+                .max();
+            let (key, bases) = (
+                ObjectKey::from_object(&subscription),
+                indexes
+                    .bases
+                    .keys(&[IndexKey::Uid(meta::uid(&subscription).to_owned())]),
+            );
+            let mut jobs = vec![Job::Subscription(key.clone())];
+            jobs.extend(bases.into_iter().map(Job::Base));
+            jobs.extend([Job::Status(key.clone()), Job::Rollout(key)]);
+            jobs.extend(
+                templates
+                    .iter()
+                    .flat_map(|it| [template_job(it), Job::TemplateStatus(ObjectKey::from_object(it))]),
+            );
+            groups.push((written, jobs));
+        }
+        groups.sort_by_key(|it| it.0);
+        self.queue.defer(groups.into_iter().rev().flat_map(|it| it.1));
     }
 
     fn on_subscription(&self, change: &Change) {
@@ -103,7 +141,8 @@ impl Deployer {
             self.enqueue_rollouts([change.key.clone()]);
         } else if changed(change, &AGGREGATED_STATUS) || differs(change, api::change_set::is_frozen) {
             // A write that got no response may land late and overwrite a newer status.
-            self.enqueue_batched(change.object(), Job::Status);
+            self.queue
+                .add_after(Job::Status(change.key.clone()), summary_delay(change.object()));
         }
         if is_edit || changed(change, &BINDING) {
             self.enqueue_bases(change.object());
@@ -149,14 +188,17 @@ impl Deployer {
     }
 
     fn on_base(&self, change: &Change) {
-        let view = |it: &Value| {
-            let mut metadata = it["metadata"].clone();
-            if let Some(metadata) = metadata.as_object_mut() {
-                metadata.remove("resourceVersion");
-            }
-            (metadata, it["spec"].clone())
-        };
-        if differs(change, view) {
+        fn view(base: &Value) -> impl PartialEq + use<'_> {
+            let metadata = machinery::json::entries(&base["metadata"])
+                .filter(|it| it.0 != "resourceVersion" && it.0 != "labels");
+            let labels = meta::labels(base)
+                .into_iter()
+                .flatten()
+                .filter(|it| it.0 != meta::uid(base));
+            (Vec::from_iter(metadata.chain(labels)), &base["spec"])
+        }
+        let lacks_own_label = meta::label(change.object(), meta::uid(change.object())).is_none();
+        if lacks_own_label || differs(change, view) {
             self.wake_waiting(change.object());
             self.queue.add(Job::Base(change.key.clone()));
             self.enqueue_subscription(change.object(), Job::Subscription);
@@ -168,7 +210,7 @@ impl Deployer {
         {
             self.enqueue_subscription(change.object(), Job::Status);
         }
-        if differs(change, |it| it["spec"]["feeds"].clone()) {
+        if changed(change, &["/spec/feeds"]) {
             self.enqueue_templates(change);
         }
     }
@@ -180,7 +222,7 @@ impl Deployer {
         let owner = uid_key(change.object(), labels::SUBSCRIPTION_UID);
         let mut indexes = self.indexes();
         let subscription = indexes.subscriptions.find(&owner).pop();
-        let delay = subscription.map_or(Duration::ZERO, |it| batch_delay(&it));
+        let delay = subscription.map_or(Duration::ZERO, |it| summary_delay(&it));
         for template in indexes.templates_of(&feeds).into_iter().filter_map(|(_, it)| it) {
             self.queue.add_after(template_job(&template), delay);
         }
@@ -636,7 +678,10 @@ impl Deployer {
     fn enqueue_subscription(&self, object: &Value, job: fn(ObjectKey) -> Job) {
         let owner = uid_key(object, labels::SUBSCRIPTION_UID);
         for subscription in self.indexes().subscriptions.find(&owner) {
-            self.enqueue_batched(&subscription, job);
+            self.queue.add_after(
+                job(ObjectKey::from_object(&subscription)),
+                summary_delay(&subscription),
+            );
         }
     }
 
@@ -668,6 +713,12 @@ fn batch_delay(subscription: &Value) -> Duration {
     BATCH_DELAY_PER_CLUSTER.saturating_mul(u32::try_from(bound).unwrap_or(u32::MAX))
 }
 
+/// Like [`batch_delay`], for jobs that only summarize the clusters: 1 ms for 3, and 1 s from 100 on.
+pub(super) fn summary_delay(subscription: &Value) -> Duration {
+    let bound = apps::binding_clusters(subscription).len().min(100) as u64;
+    batch_delay(subscription).max(Duration::from_micros(100 * bound * bound))
+}
+
 fn uid_key(object: &Value, key: &str) -> IndexKey {
     IndexKey::Uid(meta::label(object, key).unwrap_or_default().to_owned())
 }
@@ -693,9 +744,11 @@ fn template_job(template: &Value) -> Job {
 /// Returns whether any of these fields, given as JSON pointers, changed.
 fn changed(change: &Change, fields: &[&str]) -> bool {
     match (&change.old, &change.new) {
-        (Some(old), Some(new)) => fields
-            .iter()
-            .any(|field| old.pointer(field) != new.pointer(field)),
+        (Some(old), Some(new)) => fields.iter().any(|field| {
+            let [old, new] =
+                [old, new].map(|it| field.split('/').skip(1).try_fold(&**it, |it, key| it.get(key)));
+            old != new
+        }),
         (None, _) | (_, None) => true,
     }
 }
@@ -707,7 +760,7 @@ fn annotated(change: &Change, keys: &[&str]) -> bool {
 }
 
 /// Returns whether `view` differs between the old and the new object.
-fn differs<T: PartialEq>(change: &Change, view: impl Fn(&Value) -> T) -> bool {
+fn differs<'a, T: PartialEq>(change: &'a Change, view: impl Fn(&'a Value) -> T) -> bool {
     match (&change.old, &change.new) {
         (Some(old), Some(new)) => view(old) != view(new),
         (None, _) | (_, None) => true,

@@ -1,6 +1,6 @@
 //! The informer indexes that relate the deployer's objects to each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use api::overrides::{self, OVERRIDES};
@@ -21,7 +21,7 @@ pub(crate) struct Indexes {
     /// By their own UID, their Subscription's UID and feed.
     pub(crate) bases: Index,
     /// By referenced payload, and by the Base and Subscription UID labels, which the member can modify.
-    pub(crate) descriptions: Index<Arc<ReplicaCounts>>,
+    pub(crate) descriptions: Index,
     /// By the Description's uid.
     pub(crate) releases: Index,
     /// By feed.
@@ -42,16 +42,25 @@ pub(crate) struct Indexes {
     templates: FeedIndex,
     manifests: Changes,
     charts: Changes,
+    recent: VecDeque<Recent>,
 }
+
+/// Keeps the objects of a Subscription parsed, because each of its Bases reads all of them while replicas move.
+struct Recent {
+    uid: IndexKey,
+    _bases: Vec<Arc<Value>>,
+    counts: Vec<Arc<ReplicaCounts>>,
+}
+
+const RECENT_SUBSCRIPTIONS: usize = 4;
 
 impl Indexes {
     pub(crate) fn new(shared: &Shared) -> Self {
         Self {
             subscriptions: Index::new(shared.cache(&apps::SUBSCRIPTIONS), subscription_keys),
             bases: Index::new(shared.cache(&apps::BASES), base_keys),
-            descriptions: Index::with_values(shared.cache(&apps::DESCRIPTIONS), description_keys, |it| {
-                Arc::new(ReplicaCounts::new(it))
-            }),
+            descriptions: Index::new(shared.cache(&apps::DESCRIPTIONS), description_keys),
+            recent: VecDeque::new(),
             releases: Index::new(shared.cache(&apps::HELM_RELEASES), release_keys),
             localizations: Index::new(shared.cache(&apps::LOCALIZATIONS), policy_keys),
             globalizations: Index::new(shared.cache(&apps::GLOBALIZATIONS), policy_keys),
@@ -114,12 +123,34 @@ impl Indexes {
 
     /// Returns the replica counts of a Subscription's Descriptions in the namespaces of its Bases. Descriptions
     /// elsewhere have forged labels.
-    pub(crate) fn replica_counts(&self, subscription: &Value) -> Vec<Arc<ReplicaCounts>> {
+    pub(crate) fn replica_counts(&mut self, subscription: &Value) -> Vec<Arc<ReplicaCounts>> {
         let uid = IndexKey::Uid(meta::uid(subscription).to_owned());
         let bases = self.bases.find(&uid);
         let namespaces: BTreeSet<&str> = bases.iter().map(|base| meta::namespace(base)).collect();
-        let mut counts = self.descriptions.find(&uid);
-        counts.retain(|it| namespaces.contains(meta::namespace(it.description())));
+        let earlier = self
+            .recent
+            .iter()
+            .filter(|it| it.uid == uid)
+            .flat_map(|it| &it.counts);
+        let earlier = BTreeMap::from_iter(earlier.map(|it| (Arc::as_ptr(it.description()), it)));
+        let count = |it: Arc<Value>| {
+            earlier
+                .get(&Arc::as_ptr(&it))
+                .map_or_else(|| Arc::new(ReplicaCounts::new(&it)), |it| Arc::clone(it))
+        };
+        let own = self
+            .descriptions
+            .find(&uid)
+            .into_iter()
+            .filter(|it| namespaces.contains(meta::namespace(it)));
+        let counts = Vec::from_iter(own.map(count));
+        self.recent.retain(|it| it.uid != uid);
+        self.recent.push_front(Recent {
+            uid,
+            _bases: bases,
+            counts: counts.clone(),
+        });
+        self.recent.truncate(RECENT_SUBSCRIPTIONS);
         counts
     }
 

@@ -105,15 +105,11 @@ impl Deployer {
     /// the label or add it in another namespace.
     pub(super) fn descriptions_of(&self, base: &Value) -> Vec<Arc<Value>> {
         let namespace = meta::namespace(base);
-        let counts = self
+        let mut found = self
             .indexes()
             .descriptions
             .find(&IndexKey::Uid(meta::uid(base).to_owned()));
-        let found = counts.iter().map(|it| it.description());
-        let mut found: Vec<Arc<Value>> = found
-            .filter(|it| meta::namespace(it) == namespace)
-            .cloned()
-            .collect();
+        found.retain(|it| meta::namespace(it) == namespace);
         let all = self.shared.cache(&apps::DESCRIPTIONS);
         for name in base::description_names(meta::name(base)) {
             let is_known = found.iter().any(|it| meta::name(it) == name);

@@ -25,7 +25,7 @@ use super::{Deployer, Job};
 use crate::index::IndexKey;
 
 /// The number of versions cached in memory.
-const VERSION_CACHE_SIZE: usize = 64;
+const VERSION_CACHE_SIZE: usize = 256;
 
 /// The content that a Base is rendered from.
 pub(super) enum BaseSource {

@@ -86,7 +86,10 @@ impl Deployer {
         if Feed::all_from_spec(subscription) == Feed::all_from_spec(base) && self.rendering.finish(&key)
             || is_new
         {
-            self.enqueue_batched(subscription, Job::Status);
+            self.queue.add_after(
+                Job::Status(ObjectKey::from_object(subscription)),
+                super::handlers::summary_delay(subscription),
+            );
         }
     }
 

@@ -43,7 +43,7 @@ pub(super) async fn run(shared: &Shared, workers: usize) {
                 meta::is_deleting(secret).then(|| Job::Credential(meta::namespace(secret).to_owned())),
             )
         })
-        .watches_changes(descriptions, |change| {
+        .watches_keys(descriptions, |change| {
             Vec::from_iter(
                 change
                     .new

@@ -23,7 +23,7 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
     let (members, heartbeats) = (shared.cache(&clusters::MANAGED_CLUSTERS), Heartbeats::default());
     // A terminating cluster waits for its last Base and Description to go, and an initializing one for its first to
     // arrive.
-    let waiting = |change: &Change| {
+    let waiting = |change: &Change<()>| {
         let is_add_or_delete = change.old.is_none() || change.new.is_none();
         let mut found = members.list_namespace(&change.key.namespace);
         found.retain(|member| shared.cluster_init || (is_add_or_delete && meta::is_deleting(member)));
@@ -40,8 +40,8 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
             }
             vec![change.key.clone()]
         })
-        .watches_changes(shared.cache(&apps::BASES), waiting)
-        .watches_changes(shared.cache(&apps::DESCRIPTIONS), waiting)
+        .watches_keys(shared.cache(&apps::BASES), waiting)
+        .watches_keys(shared.cache(&apps::DESCRIPTIONS), waiting)
         .on_error(|key, error| {
             if let Some(cluster) = members.get_key(key) {
                 shared

@@ -62,15 +62,22 @@ impl DeliveryErrors {
     }
 
     pub(super) async fn reconcile(&self, key: ObjectKey) -> Outcome {
-        let Some(description) = self.shared.cache(&apps::DESCRIPTIONS).get_key(&key) else {
-            return Outcome::Done;
-        };
         let members = self
             .shared
             .cache(&clusters::MANAGED_CLUSTERS)
             .list_namespace(&key.namespace);
         let deployer = members.first().map(|cluster| sync::deployer_of(cluster));
         let error = self.errors.locked().get(&key.namespace).cloned();
+        if deployer.is_none_or(|it| {
+            [false, true]
+                .iter()
+                .all(|deleting| delivery_error(it, error.clone(), *deleting).is_none())
+        }) {
+            return Outcome::Done;
+        }
+        let Some(description) = self.shared.cache(&apps::DESCRIPTIONS).get_key(&key) else {
+            return Outcome::Done;
+        };
         let Some(message) =
             deployer.and_then(|deployer| delivery_error(deployer, error, meta::is_deleting(&description)))
         else {

@@ -40,6 +40,7 @@ pub(crate) async fn run(shared: &Shared, config: &Config) {
         shared.cache(&clusters::MANAGED_CLUSTERS),
         shared.cache(&apps::DESCRIPTIONS),
     );
+    let setups = Index::new(descriptions, set_up_team);
     let mut controller = Controller::new("team", context)
         .watches_changes(all, |change| vec![change.key.name.clone()])
         .watches(&shared.team_namespaces, |namespace| {
@@ -53,18 +54,22 @@ pub(crate) async fn run(shared: &Shared, config: &Config) {
                 Bounds::from_status(team).is_ok_and(|bounds| change.states().any(|it| bounds.selects(it)))
             })
         })
-        .watches(descriptions, set_up_team)
+        .watches(descriptions, |it| {
+            setups.catch_up();
+            set_up_team(it)
+        })
         .on_error(|name, error| {
             if let Some(team) = all.get(None, name) {
                 context.record_error(&team, reasons::FAILED_SYNCED, error);
             }
         });
-    let mut indexes = vec![Index::new(descriptions, set_up_team)];
+    let mut indexes = Vec::new();
     for resource in plan::HUB_RESOURCES {
         let informer = context.informer(resource, CacheOptions::labels(teams::LABEL));
         controller = controller.watches(&informer, labelled_team);
         indexes.push(Index::new(&informer, labelled_team));
     }
+    let indexes = Vec::from_iter([&setups].into_iter().chain(&indexes));
     controller
         .run(|name| reconcile(shared, config, &indexes, name))
         .await;
@@ -73,7 +78,7 @@ pub(crate) async fn run(shared: &Shared, config: &Config) {
 async fn reconcile(
     shared: &Shared,
     config: &Config,
-    indexes: &[Index<String>],
+    indexes: &[&Index<String>],
     name: String,
 ) -> Result<Plan, Error> {
     let team = shared

@@ -28,8 +28,8 @@ struct Pass {
     states: BTreeMap<ObjectId, ObjectState>,
     problems: Vec<Problem>,
     warnings: Vec<String>,
-    /// Whether some object has not appeared in its watch yet.
-    unwatched: bool,
+    /// The objects that have not appeared in their watches yet.
+    unwatched: Vec<ObjectId>,
 }
 
 impl Deployer {
@@ -101,11 +101,15 @@ impl Deployer {
             self.config.metrics.count_problem(problem.reason());
         }
         self.config.metrics.observe_pass(started.elapsed());
+        let is_unwatched = pass
+            .unwatched
+            .iter()
+            .any(|id| finished::runs_once(id) || self.applier.watches.get(id).flatten().is_none());
         if let Outcome::After(delay) = removal {
             self.queue.add_after(key.clone(), delay);
         }
         Ok(
-            if !problems.is_empty() || removal == Outcome::Retry || (pass.unwatched && self.config.recovery) {
+            if !problems.is_empty() || removal == Outcome::Retry || (is_unwatched && self.config.recovery) {
                 Outcome::Retry
             } else if !held && !has_shared && self.applier.watches.is_synced(key) {
                 Outcome::After(RESYNC_PERIOD)
@@ -253,7 +257,7 @@ impl Deployer {
                         "{id}: was cleaned up before its result was seen; it runs again when its template changes"
                     ));
                 }
-                pass.unwatched |= result.unwatched;
+                pass.unwatched.extend(result.unwatched.then(|| id.clone()));
                 pass.problems.extend(result.problem);
                 pass.states.insert(id.clone(), result.state);
                 records.extend(result.record.map(|record| (id.clone(), record)));

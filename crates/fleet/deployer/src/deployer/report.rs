@@ -21,6 +21,8 @@ pub(super) struct Reported {
     hash: u64,
     /// The number of times another writer has overwritten it.
     overwritten: u32,
+    /// While a write is in flight, events still show the status before it.
+    is_pending: bool,
 }
 
 impl Deployer {
@@ -55,7 +57,14 @@ impl Deployer {
         let mut reported = self.reported.locked();
         if reported.get(key).is_none_or(|it| it.hash != hash) {
             let overwritten = 0;
-            reported.insert(key.clone(), Reported { hash, overwritten });
+            reported.insert(
+                key.clone(),
+                Reported {
+                    hash,
+                    overwritten,
+                    is_pending: false,
+                },
+            );
         }
     }
 
@@ -64,7 +73,9 @@ impl Deployer {
     pub(super) fn delay_if_overwritten(&self, key: &ObjectKey, description: &Value) -> Option<Duration> {
         let mut reported = self.reported.locked();
         let hash = hash_of(&description["status"]["manifestStatuses"]);
-        let reported = reported.get_mut(key).filter(|it| it.hash != hash)?;
+        let reported = reported
+            .get_mut(key)
+            .filter(|it| it.hash != hash && !it.is_pending)?;
         let delay = OVERWRITTEN_DELAY.saturating_mul(1 << reported.overwritten.min(16));
         reported.overwritten += 1;
         Some(delay.min(RESYNC_PERIOD))
@@ -73,6 +84,13 @@ impl Deployer {
     pub(super) async fn patch_status(&self, key: &ObjectKey, patch: &Value) -> Result<(), kubeio::Error> {
         // Remember it first, because the watch event may arrive before the response.
         self.record_reported(key, patch);
+        let set_pending = |is_pending| {
+            self.reported
+                .locked()
+                .get_mut(key)
+                .map(|it| it.is_pending = is_pending)
+        };
+        set_pending(true);
         let response = self
             .config
             .hub
@@ -84,8 +102,16 @@ impl Deployer {
                 Patch::Merge,
                 patch,
             )
-            .await?;
-        self.descriptions.put(response);
+            .await;
+        set_pending(false);
+        self.descriptions.put(response?);
+        if let Some(delay) = self
+            .descriptions
+            .get_key(key)
+            .and_then(|it| self.delay_if_overwritten(key, &it))
+        {
+            self.queue.add_after(key.clone(), delay);
+        }
         Ok(())
     }
 
@@ -113,12 +139,8 @@ impl Deployer {
             return;
         }
         if problems.is_empty() {
-            self.recorder.record(
-                description,
-                EventType::Normal,
-                reasons::SUCCESSFULLY_DEPLOYED,
-                &text,
-            );
+            self.recorder
+                .record_routine(description, reasons::SUCCESSFULLY_DEPLOYED, &text);
         } else {
             self.recorder.record(
                 description,

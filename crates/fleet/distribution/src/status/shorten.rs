@@ -48,7 +48,7 @@ impl Detail<'_> {
 
 /// Returns the size of a value's JSON in bytes.
 pub(super) fn size(value: &Value) -> usize {
-    value.to_string().len()
+    serde_json::to_vec(value).map_or(0, |it| it.len())
 }
 
 /// Returns the aggregated statuses in at most [`BUDGET`] bytes, and a description of what was omitted.

@@ -13,6 +13,8 @@ pub struct CacheOptions {
     pub field_selector: String,
     /// Reduces an object to the fields that readers need.
     pub project: fn(Value) -> Value,
+    /// Keeps objects as text and parses them when they are read, for kinds with very many. A transform disables it.
+    pub is_packed: bool,
 }
 
 impl Default for CacheOptions {
@@ -22,6 +24,7 @@ impl Default for CacheOptions {
             label_selector: String::new(),
             field_selector: String::new(),
             project: unchanged,
+            is_packed: false,
         }
     }
 }
@@ -40,6 +43,7 @@ impl CacheOptions {
             label_selector,
             field_selector,
             project,
+            is_packed: _,
         } = self;
         *namespace == other.namespace
             && *label_selector == other.label_selector

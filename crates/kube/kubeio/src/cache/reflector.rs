@@ -243,6 +243,14 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         match event {
             WatchEvent::Added(object) | WatchEvent::Modified(object) => {
                 let key = ObjectKey::from_object(&object);
+                if self.builder.packer.is_some()
+                    && self
+                        .store
+                        .revision(&key)
+                        .is_some_and(|it| Some(it) == parse_revision(&object))
+                {
+                    return Ok(());
+                }
                 let entry = self.builder.entry(object);
                 let (new, size) = (entry.revision, entry.size);
                 match self.store.apply(key, entry, |cached| !is_older(new, cached)) {

@@ -95,11 +95,11 @@ async fn slow_subscriber_sees_only_the_latest_state() {
         let entry = Entry {
             revision: parse_revision(&object),
             size: 0,
-            object: Arc::new(object.clone()),
+            object: Stored::Plain(Arc::new(object.clone())),
         };
         store.apply(ObjectKey::from_object(&object), entry, |_| true);
     };
-    let pending = Arc::new(Pending::default());
+    let pending = Arc::new(Pending::new(BTreeMap::new()));
     store.subscribers.lock().unwrap().push(Arc::downgrade(&pending));
     let mut changes = Changes { pending };
     for version in ["1", "2", "3"] {
@@ -272,7 +272,7 @@ async fn put_does_not_undo_a_concurrent_event() {
         let entry = Entry {
             revision: Some(9),
             size: 0,
-            object: Arc::new(object("a", "x", "9")),
+            object: Stored::Plain(Arc::new(object("a", "x", "9"))),
         };
         store.apply(ObjectKey::new("a", "x"), entry, |_| true);
     };

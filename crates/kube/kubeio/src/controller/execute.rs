@@ -50,6 +50,7 @@ impl Context {
     pub fn record(&self, object: &Value, kind: EventKind, reason: &str, note: &str) {
         let kind = match kind {
             EventKind::Normal => EventType::Normal,
+            EventKind::Routine => return self.recorder.record_routine(object, reason, note),
             EventKind::Warning => EventType::Warning,
         };
         self.recorder.record(object, kind, reason, note);

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use clock::MutexExt as _;
 use serde_json::Value;
 
+use crate::cache::Stored;
 use crate::{Cache, Changes, ObjectKey};
 
 /// The objects of an informer by their index keys. It catches up at each lookup, so it never lags behind the informer.
@@ -19,7 +20,45 @@ pub struct Index<K, V = Arc<Value>> {
 
 struct State<K, V> {
     changes: Changes,
-    objects: BTreeMap<K, BTreeMap<ObjectKey, V>>,
+    objects: BTreeMap<K, Bucket<Item<V>>>,
+}
+
+#[derive(Clone)]
+enum Item<V> {
+    Derived(V),
+    /// Derived at each lookup, so that the index holds no tree.
+    Packed(Stored<Value>),
+}
+
+/// Most keys have one object, for which a map would allocate a whole node.
+enum Bucket<V> {
+    One(ObjectKey, V),
+    Many(BTreeMap<ObjectKey, V>),
+}
+
+impl<V: Clone> Bucket<V> {
+    fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &V)> {
+        let (one, many) = match self {
+            Self::One(key, value) => (Some((key, value)), None),
+            Self::Many(all) => (None, Some(all)),
+        };
+        one.into_iter().chain(many.into_iter().flatten())
+    }
+
+    fn insert(&mut self, key: ObjectKey, value: V) {
+        match self {
+            Self::One(first, its) => *self = Self::Many([(first.clone(), its.clone()), (key, value)].into()),
+            Self::Many(all) => drop(all.insert(key, value)),
+        }
+    }
+
+    /// Returns whether that was the last object.
+    fn remove(&mut self, key: &ObjectKey) -> bool {
+        match self {
+            Self::One(only, _) => only == key,
+            Self::Many(all) => all.remove(key).is_some() && all.is_empty(),
+        }
+    }
 }
 
 impl<K, V> fmt::Debug for Index<K, V> {
@@ -58,7 +97,13 @@ impl<K: Ord, V: Clone> Index<K, V> {
     pub fn find(&self, key: &K) -> Vec<V> {
         let state = self.current();
         let found = state.objects.get(key).into_iter();
-        found.flat_map(BTreeMap::values).cloned().collect()
+        found
+            .flat_map(Bucket::iter)
+            .map(|(_, item)| match item {
+                Item::Derived(value) => value.clone(),
+                Item::Packed(object) => (self.derive)(&object.get()),
+            })
+            .collect()
     }
 
     pub fn has(&self, key: &K) -> bool {
@@ -69,26 +114,29 @@ impl<K: Ord, V: Clone> Index<K, V> {
     pub fn keys(&self, keys: &[K]) -> BTreeSet<ObjectKey> {
         let state = self.current();
         let found = keys.iter().filter_map(|key| state.objects.get(key));
-        found.flat_map(BTreeMap::keys).cloned().collect()
+        found.flat_map(Bucket::iter).map(|it| it.0.clone()).collect()
     }
 
     fn current(&self) -> MutexGuard<'_, State<K, V>> {
         let mut state = self.state.locked();
-        while let Some(change) = state.changes.try_next() {
-            for key in change.old.iter().flat_map(|old| (self.keys)(old)) {
-                if let Some(objects) = state.objects.get_mut(&key) {
-                    objects.remove(&change.key);
-                    if objects.is_empty() {
-                        state.objects.remove(&key);
-                    }
+        while let Some((name, [old, new])) = state.changes.pop() {
+            for key in old.iter().flat_map(|old| (self.keys)(&old.get())) {
+                if state.objects.get_mut(&key).is_some_and(|it| it.remove(&name)) {
+                    state.objects.remove(&key);
                 }
             }
-            if let Some(new) = &change.new {
-                let value = (self.derive)(new);
-                for key in (self.keys)(new) {
-                    let objects = state.objects.entry(key).or_default();
-                    objects.insert(change.key.clone(), value.clone());
-                }
+            let Some(new) = new else { continue };
+            let keys = (self.keys)(&new.get());
+            let item = match new {
+                Stored::Plain(object) => Item::Derived((self.derive)(&object)),
+                Stored::Packed(_) => Item::Packed(new),
+            };
+            for key in keys {
+                state
+                    .objects
+                    .entry(key)
+                    .and_modify(|it| it.insert(name.clone(), item.clone()))
+                    .or_insert_with(|| Bucket::One(name.clone(), item.clone()));
             }
         }
         state

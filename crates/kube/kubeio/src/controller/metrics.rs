@@ -133,6 +133,10 @@ impl QueueMetrics {
         self.0.depth.inc();
     }
 
+    pub(crate) fn removed(&self) {
+        self.0.depth.dec();
+    }
+
     pub(crate) fn retried(&self) {
         self.0.retries.inc();
     }

@@ -112,7 +112,7 @@ impl<K, E> fmt::Debug for Controller<'_, K, E> {
 impl<E> Controller<'_, ObjectKey, E> {
     /// Reconciles each object of an informer when it is added, updated or deleted.
     pub fn reconciles(self, informer: &Cache) -> Self {
-        self.watches_changes(informer, |change| vec![change.key.clone()])
+        self.watches_keys(informer, |change| vec![change.key.clone()])
     }
 
     /// Reconciles the controlling owner of each object that changes, if it is of the resource `owner`.
@@ -169,6 +169,18 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
         let queue = self.queue.clone();
         let enqueue = move |change: Change<T>| map(&change).into_iter().for_each(|key| queue.add(key));
         self.waits_for(informer).on_event(changes(informer), enqueue)
+    }
+
+    /// Like [`Controller::watches_changes`] for a `map` that reads no object, so a packed informer parses none.
+    pub fn watches_keys(self, informer: &Cache, map: impl Fn(&Change<()>) -> Vec<K> + Send + 'a) -> Self {
+        let (queue, state) = (self.queue.clone(), (informer.subscribe(), informer.clone()));
+        let next = |mut state: (Changes, Cache)| async move {
+            Some((state.0.next_as(|_| Arc::new(())).await, state))
+        };
+        self.waits_for(informer)
+            .on_event(stream::unfold(state, next), move |it| {
+                map(&it).into_iter().for_each(|key| queue.add(key))
+            })
     }
 
     /// Starts only once an informer has synced.

@@ -15,6 +15,15 @@ use crate::registry::Served;
 
 /// Notes that what differs from before is the writer's.
 pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut Value) {
+    if call
+        .server
+        .config
+        .untracked
+        .contains(&call.served.storage.as_str())
+        && old.into_iter().chain([&*new]).all(|it| entries(it).is_empty())
+    {
+        return;
+    }
     let live = old.unwrap_or_else(|| empty_of(&call.served));
     let tracked = |new| with_writer(call, part, live, |writer| managed::update(live, new, &writer));
     if update::is_lossy(&call.served) {

@@ -11,7 +11,7 @@ const MAX_DELETED_UIDS: usize = 4_096;
 /// Dependents by owner, and objects that wait for theirs.
 #[derive(Debug, Default)]
 pub(super) struct Graph {
-    dependents: BTreeMap<SmolStr, BTreeSet<Key>>,
+    dependents: BTreeSet<(SmolStr, Key)>,
     owners: BTreeMap<Key, Box<[SmolStr]>>,
     deleting: BTreeMap<SmolStr, Key>,
     deleted: BTreeSet<SmolStr>,
@@ -27,10 +27,7 @@ impl Graph {
         if owners != old {
             self.unlink(key);
             for owner in &owners {
-                self.dependents
-                    .entry(owner.clone())
-                    .or_default()
-                    .insert(key.clone());
+                self.dependents.insert((owner.clone(), key.clone()));
             }
             if !owners.is_empty() {
                 self.owners.insert(key.clone(), owners);
@@ -89,10 +86,12 @@ impl Graph {
 
     /// The objects that name an owner.
     pub(super) fn dependents_of(&self, uid: &str) -> Vec<Key> {
+        let first = (SmolStr::new(uid), Key::new(&"".into(), "", ""));
         self.dependents
-            .get(uid)
-            .map(|keys| keys.iter().cloned().collect())
-            .unwrap_or_default()
+            .range(first..)
+            .take_while(|it| it.0 == uid)
+            .map(|it| it.1.clone())
+            .collect()
     }
 
     /// The owners of an object that are being deleted, and theirs in turn.
@@ -116,12 +115,7 @@ impl Graph {
             return;
         };
         for owner in &owners {
-            if let Some(keys) = self.dependents.get_mut(owner) {
-                keys.remove(key);
-                if keys.is_empty() {
-                    self.dependents.remove(owner);
-                }
-            }
+            self.dependents.remove(&(owner.clone(), key.clone()));
         }
     }
 }

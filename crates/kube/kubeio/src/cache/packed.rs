@@ -1,0 +1,127 @@
+//! Keeps cached objects as JSON text, which takes a fifth of the memory of a tree, and parses them on demand.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, Weak};
+
+use clock::MutexExt as _;
+use serde_json::Value;
+
+/// The trees of this much recently written or parsed text stay in memory.
+const RECENT_BYTES: usize = 1 << 20;
+
+/// One state of an object.
+pub(crate) enum Stored<T> {
+    Plain(Arc<T>),
+    Packed(Arc<Packed<T>>),
+}
+
+pub(crate) struct Packed<T> {
+    text: Box<str>,
+    /// Readers share a tree for as long as one of them has it.
+    tree: Mutex<Weak<T>>,
+    packer: Arc<Packer<T>>,
+}
+
+pub(super) struct Packer<T> {
+    encode: fn(&T) -> Box<str>,
+    decode: fn(&str) -> T,
+    recent: Mutex<Recent<T>>,
+}
+
+#[derive(Default)]
+struct Recent<T> {
+    trees: VecDeque<(Arc<T>, usize)>,
+    bytes: usize,
+}
+
+impl Packer<Value> {
+    pub(super) fn json() -> Arc<Self> {
+        Arc::new(Self {
+            // Copied, because an allocator may not shrink in place.
+            encode: |it| {
+                serde_json::to_string(it)
+                    .expect("a tree can be serialized")
+                    .as_str()
+                    .into()
+            },
+            decode: |it| serde_json::from_str(it).expect("the object has been parsed before"),
+            recent: Mutex::default(),
+        })
+    }
+}
+
+impl<T> Packer<T> {
+    pub(super) fn pack(self: &Arc<Self>, tree: &Arc<T>) -> Stored<T> {
+        let text = (self.encode)(tree);
+        self.retain(tree, text.len());
+        Stored::Packed(Arc::new(Packed {
+            text,
+            tree: Mutex::new(Arc::downgrade(tree)),
+            packer: Arc::clone(self),
+        }))
+    }
+
+    fn retain(&self, tree: &Arc<T>, bytes: usize) {
+        let mut recent = self.recent.locked();
+        while recent.bytes > RECENT_BYTES
+            && let Some((_, bytes)) = recent.trees.pop_front()
+        {
+            recent.bytes -= bytes;
+        }
+        recent.trees.push_back((Arc::clone(tree), bytes));
+        recent.bytes += bytes;
+    }
+}
+
+impl<T> Stored<T> {
+    pub(crate) fn get(&self) -> Arc<T> {
+        let Packed { text, tree, packer } = match self {
+            Self::Plain(object) => return Arc::clone(object),
+            Self::Packed(packed) => &**packed,
+        };
+        let mut tree = tree.locked();
+        tree.upgrade().unwrap_or_else(|| {
+            let parsed = Arc::new((packer.decode)(text));
+            *tree = Arc::downgrade(&parsed);
+            packer.retain(&parsed, text.len());
+            parsed
+        })
+    }
+}
+
+impl<T> Clone for Stored<T> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Plain(object) => Self::Plain(Arc::clone(object)),
+            Self::Packed(packed) => Self::Packed(Arc::clone(packed)),
+        }
+    }
+}
+
+impl<T: PartialEq> PartialEq for Stored<T> {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Packed(one), Self::Packed(other)) => one.text == other.text,
+            _ => self.get() == other.get(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tree_is_shared_while_in_use_and_parsed_again_after_eviction() {
+        let value = serde_json::json!({"a": [0.1, 1.0, u64::MAX, null, "\"\u{0}é"], "b": {}});
+        let (packer, tree) = (Packer::json(), Arc::new(value.clone()));
+        let (stored, weak) = (packer.pack(&tree), Arc::downgrade(&tree));
+        for _ in 0..2 {
+            assert!(packer.pack(&Arc::new("x".repeat(RECENT_BYTES).into())) != stored);
+        }
+        assert!(Arc::ptr_eq(&stored.get(), &tree));
+        drop(tree);
+        assert!(weak.upgrade().is_none());
+        assert_eq!(*stored.get(), value);
+    }
+}
