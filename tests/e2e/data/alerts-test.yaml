@@ -12,6 +12,15 @@ tests:
         exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: No leader reports on the whole fleet}}]
   - interval: 1m
     input_series:
+      - {series: 'tombolo_problems{reason="NoLeader"}', values: '1x30'}
+      - {series: 'tombolo_problems{job="fine",reason="Cordoned"}', values: '1x30'}
+    alert_rule_test:
+      - {alertname: TomboloSchedulerDown, eval_time: 4m}
+      - alertname: TomboloSchedulerDown
+        eval_time: 5m
+        exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: The scheduler is not running}}]
+  - interval: 1m
+    input_series:
       - {series: 'tombolo_cluster_tunnel_connected{namespace="a",name="b"}', values: '0x30'}
       - {series: 'tombolo_cluster_tunnel_connected{name="fine"}', values: '1x30'}
     alert_rule_test:

@@ -34,6 +34,7 @@ pub(crate) async fn start(
     plane: &ControlPlane,
     env: &Env,
     roles: &mut Supervisor,
+    last_error: tokio::sync::watch::Sender<Option<String>>,
 ) -> Result<(), Error> {
     let system = plane.admin_client().get(&NAMESPACES, None, "kube-system").await?;
     let backups = Arc::new(Backups::new(schedule.clone(), meta::uid(&system)));
@@ -46,9 +47,12 @@ pub(crate) async fn start(
     let run = async move {
         loop {
             let (backups, plane, now) = (backups.clone(), plane.clone(), env.now());
+            let last_error = last_error.clone();
             let check = tokio::task::spawn_blocking(move || {
                 let write = |path: &Path| backup::write_local(&plane, path, &backups.partial_prefix());
-                backups.reconcile(now, write).unwrap_or_else(|error| {
+                let result = backups.reconcile(now, write);
+                last_error.send_replace(result.as_ref().err().map(|it| Chain(it).to_string()));
+                result.unwrap_or_else(|error| {
                     tracing::error!(error = %Chain(&error), "scheduled backup failed");
                     backups.schedule.interval
                 })

@@ -1,7 +1,7 @@
 //! Runs the search API and its sync and import controllers in one process, in `up` or as an aggregated API server.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -40,6 +40,8 @@ pub struct SearchConfig {
     pub search: search::Config,
     /// The database; by default SQLite in the data directory.
     pub storage: Option<StorageConfig>,
+    /// The file that `storage` was read from.
+    pub storage_file: Option<PathBuf>,
     /// The parts that run elsewhere.
     pub without: Vec<SearchPart>,
     /// Whether members of the fleet are left out unless a policy imports them.
@@ -276,6 +278,9 @@ pub async fn serve_search(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     config.search.watch_limit = AGGREGATED_WATCH_LIMIT;
+    let file = config.storage_file.clone();
+    let read_file = move || std::fs::read(file.as_ref()?).ok();
+    let loaded = read_file();
     let search = Search::open(&config, data_dir, &client, &env).await?;
     let has_api = !config.without.contains(&SearchPart::Api);
     let registration = Registration {
@@ -311,6 +316,18 @@ pub async fn serve_search(
                 result => result.map_err(|error| error.to_string()),
             };
             Box::pin(std::future::ready(result))
+        });
+    // The kubelet then restarts the process with a rotated password, and a wrong edit stops no working replica.
+    let catalog = search.catalog.clone();
+    server
+        .health()
+        .add("storage-config", rest::health::Kind::Live, move || {
+            let is_outdated = catalog.check().is_err() && read_file() != loaded;
+            Box::pin(std::future::ready(if is_outdated {
+                Err("the database fails, and --storage-config has changed".to_owned())
+            } else {
+                Ok(())
+            }))
         });
     let queues = controller::Metrics::default();
     let metrics = queues.clone();

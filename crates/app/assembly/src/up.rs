@@ -167,7 +167,7 @@ async fn start(
         hub_plane.url
     ))?;
     backup::serve(&hub_plane);
-    serve_state(&hub_plane);
+
     let admin = hub_plane.admin_client();
     let members_ready = CancellationToken::new();
     let (counts, hub) = start_roles(config, &hub_plane, dir, env, &members_ready, &mut tasks.roles).await?;
@@ -241,12 +241,12 @@ async fn start(
 }
 
 /// Serves what `tombolo status` cannot learn from objects, since a hub with a full disk may be unable to write any.
-fn serve_state(plane: &ControlPlane) {
+fn serve_state(plane: &ControlPlane, backup_error: tokio::sync::watch::Receiver<Option<String>>) {
     let store = plane.store.clone();
     let handler = move || {
         rest::respond::json(
             http::StatusCode::OK,
-            &json!({"diskFull": store.stats().read_only}),
+            &json!({"diskFull": store.stats().read_only, "backupError": *backup_error.borrow()}),
         )
     };
     plane.server.add_path(HUB_STATE_PATH, Arc::new(handler));
@@ -341,6 +341,8 @@ async fn start_roles(
         let products = products.into_iter().flatten().flatten();
         hub_roles::manifests().into_iter().chain(products).collect()
     };
+    let backup_error = tokio::sync::watch::Sender::default();
+    serve_state(hub_plane, backup_error.subscribe());
     let counts = hub_roles::install(&hub_plane.admin_client(), manifests, roles).await?;
     let queues = kubeio::controller::Metrics::default();
     let metrics = queues.clone();
@@ -374,7 +376,7 @@ async fn start_roles(
         .await;
     }
     if let Some(schedule) = &config.backups {
-        backup_schedule::start(schedule, hub_plane, env, roles).await?;
+        backup_schedule::start(schedule, hub_plane, env, roles, backup_error).await?;
     }
     Ok((counts, hub))
 }

@@ -129,7 +129,7 @@ async fn readmit(hub: &Hub, name: &str) -> Result<(), kubeio::Error> {
             .delete(&REGISTRATION_REQUESTS, None, meta::name(request), &options)
             .await?;
         hub.warn(&format!(
-            "cluster {name:?} was removed earlier: if its agent still runs, it joins again now"
+            "cluster {name:?} was removed earlier: if its agent still runs, it joins again within minutes"
         ));
     }
     Ok(())

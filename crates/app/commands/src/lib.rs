@@ -82,7 +82,7 @@ pub use rollout::{
 };
 pub use scale::scale;
 pub use scope::Namespaces;
-pub use status::{Causes, StatusOptions, UnavailableItems, member_client, read_snapshot, status};
+pub use status::{Causes, StatusOptions, UnavailableItems, hub_state, member_client, read_snapshot, status};
 pub use subscription::{ClusterSelector, SubscriptionArgs, SubscriptionName};
 pub use sync::sync;
 pub use text::decode_text;

@@ -123,7 +123,7 @@ pub(crate) fn render(snapshot: &Snapshot, credentials: &[Arc<Value>], nodes: &[A
     if report.search.is_some() {
         gauges.add(SEARCH, &[], u8::from(snapshot.hub.search_error.is_none()));
     }
-    for cluster in &snapshot.pedia_clusters {
+    for cluster in snapshot.pedia_clusters.iter().filter(|_| report.search.is_some()) {
         let since = overview::search_lag(cluster).and_then(|it| {
             it.1.map(Timestamp::as_second)
                 .or_else(|| seconds(meta::creation_timestamp(cluster)))

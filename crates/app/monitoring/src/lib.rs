@@ -97,15 +97,7 @@ impl Collector {
     async fn collect(&self) -> Result<String, commands::Error> {
         let hub = Hub::from_client(self.client.clone()).in_all_namespaces();
         let mut snapshot = commands::read_snapshot(&hub, self, None, self.env.now()).await?;
-        // PediaClusters keep their conditions while search is down.
-        if !snapshot.pedia_clusters.is_empty() {
-            snapshot.hub.search_error = self
-                .client
-                .get_path("/apis/clusterpedia.io/v1beta1")
-                .await
-                .err()
-                .map(|it| it.to_string());
-        }
+        snapshot.hub = commands::hub_state(&self.client, Some("/apis/clusterpedia.io/v1beta1")).await;
         let nodes = self
             .client
             .objects(

@@ -113,7 +113,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
             bound.map(|cluster| (qualified_name(cluster), cluster)).collect()
         }
     };
-    hub::check(&snapshot.hub, &mut problems);
+    hub::check(&snapshot.hub, snapshot.now, &mut problems);
     let counts = clusters::check_members(&covered, snapshot.tunnels.as_ref(), &mut problems);
     clusters::check_warnings(&covered, &mut problems);
     teams::check(snapshot, &mut problems);
@@ -123,7 +123,12 @@ pub fn report(snapshot: &Snapshot) -> Report {
     replicas::check(snapshot, &members, &mut problems);
     overrides::check(snapshot, &mut problems);
     clusters::check_requests(&snapshot.requests, &mut problems);
-    let mut search = clusters::check_search(&snapshot.pedia_clusters, &mut problems);
+    let searched = if snapshot.hub.is_search_missing {
+        &[]
+    } else {
+        &*snapshot.pedia_clusters
+    };
+    let mut search = clusters::check_search(searched, &mut problems);
     if let Some(search) = search.as_mut().filter(|_| snapshot.hub.search_error.is_some()) {
         // The conditions are stale: they date from when search last ran.
         search.synced = 0;

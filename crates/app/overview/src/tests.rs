@@ -524,6 +524,7 @@ fn hub_problems_are_listed_first() {
     snapshot.hub = HubState {
         is_disk_full: true,
         search_error: Some("not a database".into()),
+        ..HubState::default()
     };
     let patch = json!({
         "metadata": {"annotations": {api::annotations::HOLD_ORPHANS: "restored from a backup"}},

@@ -400,7 +400,8 @@ impl Agent {
                 Err(error) if error.is_forbidden() && existed => tracing::warn!(
                     cluster = %cluster_id, name = %cluster_name, remedy = %identity::clone_remedy(config),
                     "the cluster id is already used by a registration request that this token may not read: another \
-                     cluster's, or an earlier one of this cluster that is not approved yet; waiting"
+                     cluster's, or an earlier one of this cluster that is not approved yet or was removed under \
+                     another name (on the hub, see `kubectl get clsrr` and delete a denied one); waiting"
                 ),
                 Err(error) if error.is_forbidden() => {
                     if polls.len() == 0 {

@@ -46,7 +46,8 @@ pub fn uses_tunnel(cluster: &Value) -> bool {
 /// Returns the edge nodes whose proxy reports that they may not survive a reboot offline.
 pub fn nodes_at_risk(nodes: &[std::sync::Arc<Value>]) -> impl Iterator<Item = &Value> {
     nodes.iter().map(|it| &**it).filter(|it| {
-        machinery::conditions::condition(it, "OfflineReady").is_some_and(|it| it["status"] != "True")
+        machinery::conditions::condition(it, "OfflineReady")
+            .is_some_and(|it| it["status"] == "False" || it["status"] == "Unknown")
     })
 }
 

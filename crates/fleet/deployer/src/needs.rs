@@ -154,8 +154,9 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
             None => base.version.is_some(),
         };
         if is_intended {
-            let is_outdated =
-                description.is_some_and(|it| meta::annotation(it, VERSION) != base.version.as_deref());
+            let is_outdated = description.is_some_and(|it| {
+                !meta::is_deleting(it) && meta::annotation(it, VERSION) != base.version.as_deref()
+            });
             if entry.may_roll_back || is_outdated && base.version.is_some() {
                 needs.rollback = Some(format!("{}/{}", entry.namespace, entry.name));
                 needs.moving.extend(

@@ -219,8 +219,8 @@ mod tests {
             image: Some("tombolo".into()),
             args: vec!["--authorize-objects".into()],
             storage_secret: Some("db".into()),
-            external: None,
             openshift: true,
+            ..Options::default()
         });
         let deployment = objects.iter().find(|it| it["kind"] == "Deployment").unwrap();
         let pod = &deployment["spec"]["template"]["spec"];
@@ -232,7 +232,8 @@ mod tests {
                 "--authorize-objects"
             ]
         );
-        assert_eq!(pod["volumes"][2]["secret"]["secretName"], "db");
+        assert_eq!(pod["volumes"][1]["secret"]["secretName"], "db");
+        assert!(!json!(objects).to_string().contains("VolumeClaim"));
         assert!(!pod.to_string().contains("65532"), "{pod}");
     }
 

@@ -378,7 +378,7 @@ spec:
   {{- end }}
   template:
     metadata:
-      annotations: {{ .Values.podAnnotations | toJson }}
+      annotations: {{ merge (dict `checksum/bootstrap` (print .Values.token .Values.ca | sha256sum)) .Values.podAnnotations | toJson }}
       labels:
         app: "clusternet-agent"
     spec:
@@ -513,4 +513,8 @@ spec:
     matchLabels:
       app: "clusternet-agent"
   unhealthyPodEvictionPolicy: "AlwaysAllow"
+{{- end }}
+{{- $live := lookup `apps/v1` `Deployment` `clusternet-system` `clusternet-agent` }}
+{{- if and $live (not (dig `metadata` `annotations` `meta.helm.sh/release-name` `` $live)) }}
+{{- fail `Helm must create the Deployment itself; its pods keep running after: kubectl -n clusternet-system delete deployment clusternet-agent --cascade=orphan` }}
 {{- end }}

@@ -7,6 +7,11 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations: {summary: "No leader reports on the whole fleet"}
+      - alert: TomboloSchedulerDown
+        expr: max by (job) (tombolo_problems{reason="NoLeader"})
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "The scheduler is not running"}
       - alert: TomboloTunnelLost
         expr: max without (instance, pod) (tombolo_cluster_tunnel_connected) == 0
         for: 1m

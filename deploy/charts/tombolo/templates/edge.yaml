@@ -902,4 +902,8 @@ spec:
       app: "tombolo-pools"
   unhealthyPodEvictionPolicy: "AlwaysAllow"
 {{- end }}
+{{- $live := lookup `apps/v1` `Deployment` `kube-system` `tombolo-pools` }}
+{{- if and $live (not (dig `metadata` `annotations` `meta.helm.sh/release-name` `` $live)) }}
+{{- fail `Helm must create the Deployment itself; its pods keep running after: kubectl -n kube-system delete deployment tombolo-pools --cascade=orphan` }}
+{{- end }}
 {{- end }}

@@ -166,6 +166,8 @@ rules:
   - apiGroups: [""]
     resources: ["nodes"]
     verbs: ["list"]
+  - nonResourceURLs: ["/tombolo/state"]
+    verbs: ["get"]
   - apiGroups: ["apps.tombolo.io"]
     resources: ["payloads"]
     verbs: ["get","list","watch","create","update","patch","delete"]
@@ -1464,5 +1466,17 @@ spec:
     matchLabels:
       app: "clusternet-controller-manager"
   unhealthyPodEvictionPolicy: "AlwaysAllow"
+{{- end }}
+{{- $live := lookup `apps/v1` `Deployment` `clusternet-system` `clusternet-hub` }}
+{{- if and $live (not (dig `metadata` `annotations` `meta.helm.sh/release-name` `` $live)) }}
+{{- fail `Helm must create the Deployment itself; its pods keep running after: kubectl -n clusternet-system delete deployment clusternet-hub --cascade=orphan` }}
+{{- end }}
+{{- $live := lookup `apps/v1` `Deployment` `clusternet-system` `clusternet-scheduler` }}
+{{- if and $live (not (dig `metadata` `annotations` `meta.helm.sh/release-name` `` $live)) }}
+{{- fail `Helm must create the Deployment itself; its pods keep running after: kubectl -n clusternet-system delete deployment clusternet-scheduler --cascade=orphan` }}
+{{- end }}
+{{- $live := lookup `apps/v1` `Deployment` `clusternet-system` `clusternet-controller-manager` }}
+{{- if and $live (not (dig `metadata` `annotations` `meta.helm.sh/release-name` `` $live)) }}
+{{- fail `Helm must create the Deployment itself; its pods keep running after: kubectl -n clusternet-system delete deployment clusternet-controller-manager --cascade=orphan` }}
 {{- end }}
 {{- end }}

@@ -408,4 +408,8 @@ spec:
 {{- end }}
 {{- end }}
 {{- end }}
+{{- $live := lookup `apps/v1` `Deployment` `clusterpedia-system` `tombolo-search` }}
+{{- if and $live (not (dig `metadata` `annotations` `meta.helm.sh/release-name` `` $live)) }}
+{{- fail `Helm must create the Deployment itself; its pods keep running after: kubectl -n clusterpedia-system delete deployment tombolo-search --cascade=orphan` }}
+{{- end }}
 {{- end }}

@@ -64,7 +64,7 @@ impl Hub {
             demo: false,
             console: None,
             backups: None,
-            sources: None,
+            extensions: Vec::new(),
             exit_when_ready: false,
             without: Vec::new(),
             rotate_ca,

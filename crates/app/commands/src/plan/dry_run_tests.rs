@@ -182,6 +182,7 @@ fn lines_of_changes(plan: &SubscriptionPlan) -> Vec<String> {
         for change in &cluster.objects {
             match &change.kind {
                 ChangeKind::Added => words.push(format!("+{}", change.object.kind)),
+                ChangeKind::Moved(_) => unreachable!("a simulation has no moves"),
                 ChangeKind::Removed => words.push(format!("-{}", change.object.kind)),
                 ChangeKind::Changed(fields) => words.extend(fields.iter().map(Field::to_line)),
             }

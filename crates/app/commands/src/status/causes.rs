@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api::names::HUB_STATE_PATH;
+use api::kubernetes::LEASES;
+use api::names::{CONTROLLERS, HUB_STATE_PATH, SCHEDULER, SYSTEM_NAMESPACE};
 use api::reasons::AVAILABLE;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use kubeio::Client;
 use machinery::meta;
 use overview::{FailingPod, HubState, Probe, Scope, Snapshot, condition};
 
@@ -63,16 +65,10 @@ impl UnavailableItems {
                 revertible.insert(meta::uid(&subscription).to_owned());
             }
         }
-        // A hub on Kubernetes has no such path.
-        let state = hub.client.get_path(HUB_STATE_PATH).await;
-        let hub = HubState {
-            is_disk_full: state.is_ok_and(|it| it["diskFull"] == true),
-            search_error: if self.covers_search {
-                search_error(hub).await
-            } else {
-                None
-            },
-        };
+        let probe = self
+            .covers_search
+            .then(|| search_path(&[("onlyMetadata", "true"), ("limit", "1")]));
+        let hub = hub_state(&hub.client, probe.as_deref()).await;
         Causes {
             pods,
             revertible,
@@ -81,17 +77,39 @@ impl UnavailableItems {
     }
 }
 
-/// Returns the error with which search fails, unless it is not installed or the user may not use it. PediaClusters do
-/// not show this, because their conditions stay unchanged while search is down.
-async fn search_error(hub: &Hub) -> Option<String> {
-    let path = search_path(&[("onlyMetadata", "true"), ("limit", "1")]);
-    let Ok(response) = tokio::time::timeout(SEARCH_DEADLINE, hub.client.get_path(&path)).await else {
-        return Some(format!(
-            "no response within {}s: check its database",
-            SEARCH_DEADLINE.as_secs()
-        ));
-    };
-    Some(response.err()?.api().filter(|it| it.code >= 500)?.message.clone())
+/// Reads the hub's own state. `search_probe` is a path of the search API; PediaClusters do not show that it is down,
+/// because their conditions stay unchanged.
+pub async fn hub_state(client: &Client, search_probe: Option<&str>) -> HubState {
+    let mut state = HubState::default();
+    // Only the embedded control plane has this path, and its own roles elect no leader.
+    if let Ok(embedded) = client.get_path(HUB_STATE_PATH).await {
+        state.is_disk_full = embedded["diskFull"] == true;
+        state.backup_error = embedded["backupError"].as_str().map(str::to_owned);
+    } else {
+        for role in [SCHEDULER, CONTROLLERS] {
+            state
+                .leases
+                .extend(client.get(&LEASES, Some(SYSTEM_NAMESPACE), role).await);
+        }
+    }
+    let Some(path) = search_probe else { return state };
+    match tokio::time::timeout(SEARCH_DEADLINE, client.get_path(path)).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => {
+            state.is_search_missing = error.is_not_found();
+            state.search_error = error
+                .api()
+                .filter(|it| it.code >= 500)
+                .map(|it| it.message.clone());
+        }
+        Err(_) => {
+            state.search_error = Some(format!(
+                "no response within {}s: check its database",
+                SEARCH_DEADLINE.as_secs()
+            ))
+        }
+    }
+    state
 }
 
 impl Causes {

@@ -20,7 +20,7 @@ use runtime::Chain;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
-pub use self::causes::{Causes, UnavailableItems};
+pub use self::causes::{Causes, UnavailableItems, hub_state};
 pub use self::members::member_client;
 use self::text::Detail;
 use crate::output::print_objects;

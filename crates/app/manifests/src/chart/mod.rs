@@ -129,7 +129,12 @@ fn for_helm(mut object: Value) -> Value {
     if object["kind"] == "Namespace" {
         object[ACTION] = json!(format!("if ne .Release.Namespace {:?}", meta::name(&object)));
     } else if object["kind"] == "Deployment" {
-        object["spec"]["template"]["metadata"]["annotations"] = json!("{{ .Values.podAnnotations }}");
+        object["spec"]["template"]["metadata"]["annotations"] = json!(match meta::name(&object) {
+            // The agent reads these once.
+            api::names::AGENT =>
+                "{{ merge (dict `checksum/bootstrap` (print .Values.token .Values.ca | sha256sum)) .Values.podAnnotations }}",
+            _ => "{{ .Values.podAnnotations }}",
+        });
         let container = container(&mut object);
         let (role, resources) = match text(&container["args"][0]) {
             "agent" => (".Values".to_owned(), ".Values.resources".to_owned()),
@@ -152,6 +157,24 @@ fn for_helm(mut object: Value) -> Value {
     object
 }
 
+/// Helm could never remove a field that kubectl owns too, such as search's volume.
+fn adoption_guards(objects: &[Value]) -> String {
+    let guard = |it: &Value| {
+        let (namespace, name) = (meta::namespace(it), meta::name(it));
+        format!(
+            "{{{{- $live := lookup `apps/v1` `Deployment` `{namespace}` `{name}` }}}}\n\
+             {{{{- if and $live (not (dig `metadata` `annotations` `meta.helm.sh/release-name` `` $live)) }}}}\n\
+             {{{{- fail `Helm must create the Deployment itself; its pods keep running after: kubectl -n {namespace} delete deployment {name} --cascade=orphan` }}}}\n\
+             {{{{- end }}}}\n"
+        )
+    };
+    objects
+        .iter()
+        .filter(|it| it["kind"] == "Deployment")
+        .map(guard)
+        .collect()
+}
+
 fn check_component<const N: usize>(name: &str, conditions: [&str; N], build: impl Fn([bool; N]) -> Hub) {
     let split = |case| -> (Vec<_>, Vec<_>) {
         build(case)
@@ -169,7 +192,7 @@ fn check_component<const N: usize>(name: &str, conditions: [&str; N], build: imp
     let start = format!(
         "{{{{- if .Values.{name}.enabled }}}}\n{{{{- range .Files.Lines {crds:?} | compact }}}}\n---\n{{{{ fromJson . | toYaml }}}}\n{{{{- end }}}}\n"
     );
-    let body = generate(conditions, |case| split(case).1);
+    let body = generate(conditions, |case| split(case).1) + &adoption_guards(&split([false; N]).1);
     check(
         &format!("tombolo/templates/{name}.yaml"),
         &[HEADER, &start, &body, "{{- end }}\n"].concat(),
@@ -227,7 +250,10 @@ fn the_charts_are_current() {
         ],
         agent,
     );
-    check("tombolo-agent/templates/agent.yaml", &[HEADER, &body].concat());
+    check(
+        "tombolo-agent/templates/agent.yaml",
+        &[HEADER, &body, &adoption_guards(&agent([false; 5]))].concat(),
+    );
     for (name, description) in [
         ("tombolo", "Tombolo's hub, search and node pools"),
         ("tombolo-agent", "Joins a cluster to a Tombolo hub"),

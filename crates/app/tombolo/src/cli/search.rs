@@ -95,13 +95,13 @@ pub(crate) struct SearchArgs {
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     allowed_proxy_subresources: Vec<String>,
     /// Proxy requests below /clusters/NAME/proxy to the cluster.
-    #[arg(long, default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     enable_proxy_path_for_forward_request: bool,
     /// Also forward requests about resources that are not synchronized.
-    #[arg(long, default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_forward_unsync_resource_request: bool,
     /// Use the PediaCluster's credential for forwarded requests that have none.
-    #[arg(long, default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_pediacluster_config_for_proxy_request: bool,
 }
 
@@ -123,6 +123,7 @@ impl SearchArgs {
             cluster_credential: self.allow_pediacluster_config_for_proxy_request,
         };
         Ok(SearchConfig {
+            storage_file: self.storage_config.clone(),
             search: search::Config {
                 gates: search::Gates::parse(&self.feature_gates)?,
                 allow_unsafe_kubeconfigs: self.allow_unsafe_kubeconfigs,

@@ -193,7 +193,18 @@ fn deletes_a_feed_that_a_description_drops_on_purpose() {
             live.clone(),
             "hold",
         ),
-        ("pruned by a rollback", version("1"), live.clone(), "delete"),
+        (
+            "pruned by a rollback",
+            version("1"),
+            merged(version("1"), &live),
+            "delete",
+        ),
+        (
+            "its version is not rendered yet",
+            version("1"),
+            merged(version("2"), &live),
+            "hold",
+        ),
         ("renamed by an override", json!({}), overridden, "delete"),
     ] {
         let mut hub = Hub::new(&[subscription("a", "b", &json!({}))]);

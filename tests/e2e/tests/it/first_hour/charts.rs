@@ -11,14 +11,14 @@ const FLAGS: &str = "--replicas 3 --requests cpu=1 --limits memory=1Gi --node-se
 const VALUES: &str = "replicas: 3, resources: {requests: {cpu: \"1\"}, limits: {memory: 1Gi}}, nodeSelector: {pool: \"true\"}, \
     tolerations: [{key: a, operator: Exists, effect: NoSchedule}], imagePullSecrets: [{name: pull}]";
 
-/// Removes Helm's resource policy, and the empty fields that it leaves for unset values.
+/// Removes the charts' annotations, and the empty fields that it leaves for unset values.
 fn normalize(value: &mut Value) {
     if let Some(fields) = value.as_object_mut() {
         fields.values_mut().for_each(normalize);
         fields.retain(|key, it| {
-            key != "helm.sh/resource-policy"
-                && !it.is_null()
-                && !(["annotations", "nodeSelector"].contains(&&**key) && *it == json!({}))
+            let is_unset =
+                it.is_null() || ["annotations", "nodeSelector"].contains(&&**key) && *it == json!({});
+            !is_unset && !["helm.sh/resource-policy", "checksum/bootstrap"].contains(&&**key)
         });
     }
     value.as_array_mut().into_iter().flatten().for_each(normalize);
@@ -101,6 +101,7 @@ fn charts_render_what_the_commands_print() {
             &[field],
         );
     }
+    adoption_leaves_no_field_to_kubectl(terminal);
     every_alert_is_tested_and_documented(terminal);
     terminal.follow("docs/operate/monitoring.md", "# Monitoring", &[]);
     let url = "$(kubectl config view --minify -o jsonpath={..server})/metrics";
@@ -109,6 +110,27 @@ fn charts_render_what_the_commands_print() {
         &["tombolo_clusters{ready=\"true\"} 1", "unreadable_resources 0", "database_up 1", "\"serving\"", "\"webhook-ca\"", "\"join-token\""],
     );
     terminal.run("promtool check metrics < metrics");
+}
+
+fn adoption_leaves_no_field_to_kubectl(terminal: &mut Terminal) {
+    let join = "tombolo join --name old --parent-url https://127.0.0.1:1 --skip-checks --image i:1";
+    let adopt = format!(
+        "{join} --helm-values | helm install agent deploy/charts/tombolo-agent -n clusternet-system -f - --take-ownership --force-conflicts"
+    );
+    terminal.run(&format!(
+        "{join} --node-selector stale=yes | kubectl apply --server-side -f -"
+    ));
+    let refusal = terminal.run(&format!("! {adopt}"));
+    terminal.run(&format!(
+        "{} && {adopt}",
+        refusal.split_once("after: ").unwrap().1.lines().next().unwrap()
+    ));
+    assert_eq!(
+        terminal.run(
+            "kubectl -n clusternet-system get deployment clusternet-agent -o jsonpath={..nodeSelector.stale}"
+        ),
+        ""
+    );
 }
 
 fn every_alert_is_tested_and_documented(terminal: &mut Terminal) {

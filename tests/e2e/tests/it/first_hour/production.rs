@@ -172,6 +172,9 @@ fn an_outage_fires_its_alert(terminal: &mut Terminal, east: &Cluster) {
     terminal.until("prometheus --config.file prometheus.yaml --storage.tsdb.path tsdb --web.listen-address 127.0.0.1:9090 &", &["ready to receive"]);
     terminal.until("query 'sum(up) == 10 and count(tombolo_clusters) == 2 and count(tombolo_cluster_credential_expiration_timestamp_seconds) == 8 and absent(ALERTS)'", &["value"]);
 
+    // Meanwhile, the database's password is rotated.
+    terminal.run("sed -i s/:postgres@/:rotated@/ storage.yaml && kubectl create secret generic database --from-file storage.yaml --dry-run=client -o yaml | kubectl -n clusterpedia-system replace -f -");
+    terminal.run("psql $url -c \"alter user postgres password 'rotated'\" -c 'select pg_terminate_backend(pid) from pg_stat_activity where pid != pg_backend_pid()'");
     east.node.cut();
     terminal.run("tombolo source add broken --url http://127.0.0.1:1/none --to-all --wait=false");
     let firing = terminal.until(
@@ -179,6 +182,7 @@ fn an_outage_fires_its_alert(terminal: &mut Terminal, east: &Cluster) {
         &["TomboloTunnelLost", "\"east\""],
     );
     assert_eq!(firing.matches("alertname").count(), 1, "{firing}");
+    terminal.until("tombolo find kind:pod ns:hello", &["west"]);
     let dashboard: Value = serde_json::from_slice(
         &fs::read(terminal.home.join("deploy/charts/tombolo/files/dashboard.json")).unwrap(),
     )

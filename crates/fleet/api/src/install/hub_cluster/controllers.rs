@@ -137,6 +137,7 @@ fn deployer() -> Registration {
         // For the fleet's metrics.
         rule(&["cluster.clusterpedia.io"], &["pediaclusters"], &["list"]),
         rule(&[""], &["nodes"], &["list"]),
+        serde_json::json!({"nonResourceURLs": [names::HUB_STATE_PATH], "verbs": ["get"]}),
         rule(&[TOMBOLO], &["payloads"], WRITE),
         rule(&[TOMBOLO], &["overrides"], READ),
         // Those that Overrides take values from.
