@@ -80,27 +80,35 @@ impl Visitor {
             .trim()
             .parse()
             .context("no login")?;
+        Self::follow(&url, String::new()).await.map(|it| it.0)
+    }
+
+    /// Signs a user in at the test provider.
+    pub(crate) async fn sign_in(address: &str, user: &str) -> anyhow::Result<Self> {
+        let (pending, provider) =
+            Self::follow(&format!("http://{address}/login").parse()?, String::new()).await?;
+        let (_, callback) = Self::follow(&format!("{provider}&user={user}").parse()?, String::new()).await?;
+        Self::follow(&callback.parse()?, pending.cookie)
+            .await
+            .map(|it| it.0)
+    }
+
+    /// Returns a visitor with the first cookie that a URL sets, and where it redirects to.
+    async fn follow(url: &http::Uri, cookie: String) -> anyhow::Result<(Self, String)> {
         let mut visitor = Self {
             address: url.authority().context("no host")?.to_string(),
-            cookie: String::new(),
+            cookie,
         };
         let response = visitor
             .get(url.path_and_query().context("no path")?.as_str(), "text/html")
             .await?;
-        let cookie = response
-            .headers()
-            .get(header::SET_COOKIE)
-            .context("no cookie")?
-            .to_str()?;
-        cookie
-            .split(';')
-            .next()
-            .unwrap_or_default()
-            .clone_into(&mut visitor.cookie);
-        Ok(visitor)
+        let text = |name| response.headers().get(name).and_then(|it| it.to_str().ok());
+        let cookie = text(header::SET_COOKIE).and_then(|it| it.split(';').next());
+        cookie.unwrap_or_default().clone_into(&mut visitor.cookie);
+        Ok((visitor, text(header::LOCATION).context("no redirect")?.to_owned()))
     }
 
-    async fn get(&self, path: &str, accept: &str) -> anyhow::Result<Response<Incoming>> {
+    pub(crate) async fn get(&self, path: &str, accept: &str) -> anyhow::Result<Response<Incoming>> {
         let stream = TokioIo::new(TcpStream::connect(&self.address).await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
         tokio::spawn(connection);
@@ -189,7 +197,7 @@ fn typed(mut subscription: serde_json::Value) -> serde_json::Value {
 }
 
 /// A row for each page, after it has been complete once.
-async fn pages(visitor: &Visitor, pages: &[(&str, &str, &str)]) -> anyhow::Result<String> {
+pub(crate) async fn pages(visitor: &Visitor, pages: &[(&str, &str, &str)]) -> anyhow::Result<String> {
     let mut text = String::new();
     for (title, path, expected) in pages {
         let start = Instant::now();
@@ -286,7 +294,7 @@ async fn changes(visitor: &Visitor, hub: &Client, searched: &Members) -> anyhow:
 
 /// Measures 1,000 clusters and writes its section of the performance page. `small` measures 50, and writes nothing.
 #[expect(clippy::print_stdout, reason = "the figures are the output")]
-pub(crate) async fn run(parts: &[&str], scratch: &Path) -> anyhow::Result<()> {
+pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     let clusters = match parts {
         [] => 1_000,
         ["small"] => 50,
@@ -306,6 +314,7 @@ pub(crate) async fn run(parts: &[&str], scratch: &Path) -> anyhow::Result<()> {
     let visitor = Visitor::log_in(&scratch.join("hub")).await?;
     let mut text = "\n| page, ms | median | 9 of 10 | first view |\n|---|--:|--:|--:|\n".to_owned();
     text += &pages(&visitor, &PAGES).await?;
+    let shared = crate::console_users::measure(&hub, realkube, scratch).await?;
     let changes = changes(&visitor, &hub, &searched).await?;
     // The last changes have left the application with feeds that have no template.
     sleep(SETTLING).await;
@@ -319,6 +328,7 @@ pub(crate) async fn run(parts: &[&str], scratch: &Path) -> anyhow::Result<()> {
     )
     .await?;
     text += &changes;
+    text += &shared;
     writeln!(
         text,
         "\n| `up --demo` | |\n|---|--:|\n| until its last line, ms | {:.0} |\n| peak memory with the console open, MB | {megabytes:.0} |",

@@ -7,6 +7,7 @@
 mod agents;
 mod client;
 mod console;
+mod console_users;
 mod demo;
 mod edge;
 mod figures;
@@ -129,8 +130,8 @@ async fn the_pod_network(parts: &[&str]) -> anyhow::Result<()> {
 }
 
 async fn the_console(size: &[&str]) -> anyhow::Result<()> {
-    let (_, scratch) = folders()?;
-    console::run(size, &scratch).await
+    let (realkube, scratch) = folders()?;
+    console::run(size, &realkube, &scratch).await
 }
 
 async fn the_tunnels(count: usize) -> anyhow::Result<()> {

@@ -82,11 +82,11 @@ pub(crate) fn applications(files: &[&str]) -> anyhow::Result<()> {
 pub(crate) fn screenshots() -> anyhow::Result<()> {
     build()?;
     let (directory, folder) = (
-        realkube::build(&realkube::CLUSTER)?,
+        realkube::build(&["kubectl", "helm4", "oidc-provider"])?,
         shell::target().join("screenshots"),
     );
     std::fs::create_dir_all(&folder)?;
-    let mut test = end_to_end(&directory, &["--test", "end_to_end", "console::browser"]);
+    let mut test = end_to_end(&directory, &["--test", "end_to_end", "console::"]);
     shell::run(test.env("TOMBOLO_SCREENSHOTS", &folder))?;
     let copied = std::fs::copy(
         folder.join("overview-1280-light.png"),

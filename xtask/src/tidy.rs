@@ -64,6 +64,8 @@ const DUPLICATES: &[(&str, &str)] = &[
     ("rand_core", GOTATUN_IS_BEHIND),
     ("thiserror", GOTATUN_IS_BEHIND),
     ("thiserror-impl", GOTATUN_IS_BEHIND),
+    ("rand_chacha", "oauth2 is behind; ends with its next release"),
+    ("sha2", "oauth2 is behind; ends with its next release"),
     (
         "synstructure",
         "x509-parser's macros are behind those of url; ends with its next release",

@@ -37,6 +37,25 @@ search:
 edge:
   enabled: false
 
+# The web console with single sign-on, at the Service tombolo-console. It may impersonate any user and group.
+console:
+  enabled: false
+  # Required: where browsers reach it, such as https://fleet.example.com. The redirect URL is this with /callback.
+  url: ""
+  # Required: your OpenID Connect provider, and the console's client there.
+  issuerURL: ""
+  clientID: ""
+  # The name of a Secret in clusternet-system with the key client-secret, unless the client is public.
+  clientSecret: ""
+  # The name of a ConfigMap there with the key ca.crt, if the issuer has a private CA.
+  issuerCA: ""
+  # The name of a TLS Secret there. Without one the Service is plain HTTP, for an Ingress that terminates TLS.
+  tlsSecret: ""
+  resources: {}
+  # Such as ["--oidc-groups-prefix=oidc:"].
+  args: []
+  env: []
+
 # Each role's own resources, further arguments and environment.
 hub: {resources: {}, args: [], env: []}
 scheduler: {resources: {}, args: [], env: []}

@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::apps::SUBSCRIPTIONS;
 use api::clusters::MANAGED_CLUSTERS;
 use api::kubernetes::CONFIG_MAPS;
+use api::teams::TEAMS;
 use hub::Hub;
 use kubeio::{Cache, CacheOptions, Changes, Client};
 use machinery::json::text;
@@ -21,11 +22,15 @@ use crate::fleet::{Row, is_ready, rows};
 /// The interval for polling the tunnels, which send no notification when they connect.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How long the demo waits for the controllers to accept its Team.
+const TEAM_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The label that the sample Subscription selects.
 pub(crate) const LABEL: (&str, &str) = ("demo", "nginx");
 
 const TEMPLATES: &str = include_str!("../../../../examples/nginx/nginx.yaml");
 const SUBSCRIPTION: &str = include_str!("../../../../examples/nginx/subscription.yaml");
+const TEAM: &str = include_str!("../../../../examples/demo/team.yaml");
 
 pub(crate) fn documents(text: &str) -> Vec<Value> {
     codec::yaml::parse(text).expect("the sample application is valid YAML")
@@ -74,7 +79,13 @@ pub(crate) async fn create_sample(admin: &Client) -> Result<Sample, Error> {
             "Deployment",
             ApiResource::namespaced(SHADOW, "v1alpha1", "deployments", "Deployment"),
         ),
+        (
+            "ConfigMap",
+            ApiResource::namespaced(SHADOW, "v1alpha1", "configmaps", "ConfigMap"),
+        ),
         ("Subscription", SUBSCRIPTIONS),
+        ("Team", TEAMS),
+        ("Override", api::overrides::OVERRIDES),
     ]
     .into();
     let marker_error = |source| Error::Object {
@@ -112,6 +123,7 @@ pub(crate) async fn create_sample(admin: &Client) -> Result<Sample, Error> {
         }
     }
     if !sample.was_stored {
+        create_team(admin, &resources).await?;
         let marker = json!({"metadata": {"name": MARKER_CONFIG_MAP, "namespace": "kube-system"}});
         admin
             .create(&CONFIG_MAPS, Some("kube-system"), &marker)
@@ -119,6 +131,24 @@ pub(crate) async fn create_sample(admin: &Client) -> Result<Sample, Error> {
             .map_err(marker_error)?;
     }
     Ok(sample)
+}
+
+/// Stores the Team and, once the controllers have given it its namespace, its application. Without them it waits in vain.
+async fn create_team(admin: &Client, resources: &BTreeMap<&str, ApiResource>) -> Result<(), Error> {
+    for object in documents(TEAM) {
+        let namespace = Some(meta::namespace(&object)).filter(|it| !it.is_empty());
+        let resource = &resources[meta::kind(&object)];
+        let mut live = admin.create_or_get(resource, namespace, &object).await?;
+        let deadline = Instant::now() + TEAM_TIMEOUT;
+        while *resource == TEAMS && live["status"]["namespaces"][0].is_null() {
+            if Instant::now() > deadline {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            live = admin.get(&TEAMS, None, meta::name(&object)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the number of replicas that a feed's template requests in each cluster.

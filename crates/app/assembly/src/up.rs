@@ -23,7 +23,9 @@ use crate::demo_edge::{self, EdgeDemo};
 use crate::hub_roles::Role;
 use crate::member::{MemberConfig, start_member};
 use crate::search::{self, SearchConfig};
-use crate::{ControlPlane, DataDir, Error, HttpsHub, Settings, backup, data_dir, hub_roles, plane, pools};
+use crate::{
+    ControlPlane, DataDir, Error, HttpsHub, Settings, backup, data_dir, demo_source, hub_roles, plane, pools,
+};
 
 /// How long the roles may take to stop and release their Leases.
 const ROLES_DEADLINE: Duration = Duration::from_secs(4);
@@ -203,6 +205,9 @@ async fn start(
     if config.demo {
         let sample = demo::create_sample(&admin).await?;
         print_line(format!("{:>8}  {sample}", format_duration(started.elapsed())))?;
+        if let Some(line) = demo_source::ensure(&admin, &config.data_dir, !sample.was_stored).await? {
+            print_line(format!("{:>8}  {line}", format_duration(started.elapsed())))?;
+        }
         has_sample = sample.deleted.is_empty();
         watcher.set_templates(sample.objects);
     }

@@ -23,6 +23,8 @@ use crate::{Error, Hub};
 /// The maximum number of clusters that a line names.
 const MAX_NAMED_CLUSTERS: usize = 3;
 
+pub(crate) const HEADING: &str = "This deletes from the member clusters, with their data:";
+
 /// All Subscriptions before and after a command.
 #[derive(Clone)]
 pub(crate) struct DataLoss<'a> {
@@ -152,6 +154,11 @@ impl<'a> DataLoss<'a> {
         if confirm == Confirm::Skip {
             return Ok(());
         }
+        confirm.ask(HEADING, &self.lines(hub).await?)
+    }
+
+    /// Describes what would be lost, and where.
+    pub(crate) async fn lines(&self, hub: &Hub) -> Result<Vec<String>, Error> {
         // If the user may not list clusters, a changed selector is assumed to lose all of them.
         let options = ListOptions::default();
         let clusters = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
@@ -174,7 +181,7 @@ impl<'a> DataLoss<'a> {
             }
             lines.push(format!("{} (in {})", describe(&feed), names.join(", ")));
         }
-        confirm.ask("This deletes from the member clusters, with their data:", &lines)
+        Ok(lines)
     }
 }
 

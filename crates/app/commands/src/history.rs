@@ -4,6 +4,8 @@
 //! it](applied). As in Helm, each revision is stored in a Secret, which here the Subscription owns. A Rollout keeps its
 //! own versions and does not use this history.
 
+mod log;
+
 use std::io::{Read as _, Write};
 
 use api::annotations::FEED_PROTECTION;
@@ -17,21 +19,21 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use futures::{StreamExt as _, TryStreamExt as _};
-use jiff::Timestamp;
 use kubeio::{DeleteOptions, ListOptions, Patch};
 use machinery::json::items;
-use machinery::meta;
 use machinery::patch::merge_diff;
+use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::{Value, json};
 
+pub use self::log::{ObjectChange, revision_changes, revision_log};
+pub(crate) use self::log::{changes, print};
 use crate::applied::{self, contains_feed, is_override};
 use crate::data_loss::DataLoss;
 use crate::desired::DesiredObject;
 use crate::hold::{self, Hold, PlannedWrites};
-use crate::output::{print_objects, print_table};
 use crate::resolve::ApiDiscovery;
-use crate::{Confirm, DryRunMode, Error, Format, Hub, SubscriptionName, apply};
+use crate::{Confirm, DryRunMode, Error, Hub, Preview, SubscriptionName, apply};
 
 /// The type of the Secrets, which identifies the format: gzipped JSON with `feeds`, `templates` and `overrides` under
 /// [`KEY`]. Revisions written by earlier releases have no `overrides`, and match any.
@@ -42,6 +44,14 @@ const OWNER: &str = "apps.tombolo.io/history-of";
 const NUMBER: &str = "apps.tombolo.io/history-revision";
 /// On a revision that a rollback created, the annotation with the number of the restored revision.
 const RESTORED: &str = "apps.tombolo.io/history-restored";
+/// The annotation with the user who applied or restored a revision. The client writes it, so it is no audit record.
+const AUTHOR: &str = "apps.tombolo.io/history-author";
+const SELF_REVIEWS: ApiResource = ApiResource::cluster(
+    "authentication.k8s.io",
+    "v1",
+    "selfsubjectreviews",
+    "SelfSubjectReview",
+);
 /// The annotation with a revision's [`resolutions`]. They are known only after the apply, so the next command records
 /// them.
 const RESOLVED: &str = "apps.tombolo.io/history-resolved";
@@ -249,12 +259,12 @@ fn find<'a>(content: &'a Value, object: &Value) -> Option<&'a Value> {
 }
 
 /// Stores `content` as a new revision, unless it equals the newest one, and deletes the oldest revisions. `origin`
-/// is the annotation that says where it came from.
+/// has the annotations that say where it came from.
 async fn append(
     hub: &Hub,
     subscription: &Value,
     content: &Value,
-    origin: Option<(&str, &str)>,
+    origin: &[(&str, Option<&str>)],
     all: &mut Vec<Revision>,
 ) -> Result<(), Error> {
     let resolved = Some(resolutions(hub, subscription).await?.to_string()).filter(|it| it != "[]");
@@ -291,7 +301,7 @@ async fn append(
         },
         "data": {KEY: encode(content)},
     });
-    if let Some((key, value)) = origin {
+    for (key, value) in origin.iter().filter_map(|it| Some((it.0, it.1?))) {
         meta::set_annotation(&mut secret, key, value);
     }
     if let Some(resolved) = &resolved {
@@ -349,15 +359,24 @@ impl HistoryRecorder {
             }
         }
         let recorder = Self(names);
-        recorder.record(hub, None).await;
+        recorder.record_from(hub, None, None).await;
         recorder
     }
 
-    /// Records the current state, with the `commit` of the named Subscription.
+    /// Records the state after an apply, with the `commit` of the named Subscription, or else the user.
+    pub(crate) async fn record(&self, hub: &Hub, commit: Option<&str>) {
+        let author = match commit {
+            None if !self.0.is_empty() => current_user(hub).await,
+            Some(_) | None => None,
+        };
+        self.record_from(hub, commit, author.as_deref()).await;
+    }
+
     /// A failure is only a warning and does not affect the apply.
-    pub(crate) async fn record(&self, hub: &Hub, mut commit: Option<&str>) {
+    async fn record_from(&self, hub: &Hub, mut commit: Option<&str>, author: Option<&str>) {
         for (namespace, name) in &self.0 {
-            if let Err(error) = record_revision(hub, namespace, name, commit.take()).await {
+            let origin = [(COMMIT, commit.take()), (AUTHOR, author)];
+            if let Err(error) = record(hub, namespace, name, &origin).await {
                 hub.warn(&format!(
                     "`tombolo rollout undo` will not know this revision of Subscription {namespace}/{name}: {}",
                     Chain(&error)
@@ -377,6 +396,23 @@ pub async fn record_revision(
     name: &str,
     commit: Option<&str>,
 ) -> Result<(), Error> {
+    record(hub, namespace, name, &[(COMMIT, commit)]).await
+}
+
+async fn current_user(hub: &Hub) -> Option<String> {
+    let review = json!({"apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind});
+    let review = hub.client.create(&SELF_REVIEWS, None, &review).await.ok()?;
+    review["status"]["userInfo"]["username"]
+        .as_str()
+        .map(str::to_owned)
+}
+
+async fn record(
+    hub: &Hub,
+    namespace: &str,
+    name: &str,
+    origin: &[(&str, Option<&str>)],
+) -> Result<(), Error> {
     let Some(subscription) = get(hub, namespace, name)
         .await?
         .filter(|it| !meta::is_deleting(it) && held_by(it).is_none())
@@ -385,14 +421,7 @@ pub async fn record_revision(
     };
     let mut all = revisions(hub, &subscription).await?;
     let content = read_content(hub, &hub.discover().await?, &subscription).await?;
-    append(
-        hub,
-        &subscription,
-        &content,
-        commit.map(|it| (COMMIT, it)),
-        &mut all,
-    )
-    .await
+    append(hub, &subscription, &content, origin, &mut all).await
 }
 
 /// Whether a rollback is worth suggesting: there is a revision before the current state, and that state is not itself
@@ -450,78 +479,17 @@ fn no_history_error(subscription: &Value) -> Error {
     ))
 }
 
-/// Describes the changes between two revisions, such as `changed Deployment shop/web (nginx:1.29)`.
-fn changes(before: &Value, after: &Value) -> Vec<String> {
-    fn images(template: &Value) -> Vec<&str> {
-        let containers = items(&template["spec"]["template"]["spec"]["containers"]);
-        containers.filter_map(|it| it["image"].as_str()).collect()
-    }
-    let mut changes = Vec::new();
-    for template in objects(after) {
-        let old = find(before, template);
-        let verb = match old {
-            None => "added",
-            Some(old) if old != template => "changed",
-            Some(_) => continue,
-        };
-        let (old_images, images) = (old.map(images).unwrap_or_default(), images(template));
-        let images = if images.is_empty() || images == old_images {
-            String::new()
-        } else {
-            format!(" ({})", images.join(", "))
-        };
-        changes.push(format!("{verb} {}{images}", Feed::from_object(template)));
-    }
-    let removed = objects(before).filter(|it| find(after, it).is_none());
-    changes.extend(removed.map(|it| format!("removed {}", Feed::from_object(it))));
-    changes
-}
-
-/// Prints the revisions of a Subscription.
-pub(crate) async fn print(
-    hub: &Hub,
-    subscription: &Value,
-    format: &Format,
-    now: Timestamp,
-    out: &mut (dyn Write + Send),
-) -> Result<(), Error> {
+/// Predicts what [`undo`] to a revision does.
+///
+/// # Errors
+/// Returns an [`Error`] if there is no such revision or the hub cannot be read.
+pub async fn preview_undo(hub: &Hub, subscription: &Value, number: u64) -> Result<Preview, Error> {
     let all = revisions(hub, subscription).await?;
-    if all.is_empty() {
-        return Err(no_history_error(subscription));
-    }
-    let (mut before, mut rows, mut documents) = (Value::Null, Vec::new(), Vec::new());
-    for revision in &all {
-        let (content, created) = (revision.content()?, meta::creation_timestamp(&revision.secret));
-        let (mut changes, commit) = (
-            changes(&before, &content),
-            meta::annotation(&revision.secret, COMMIT),
-        );
-        documents
-            .push(json!({"revision": revision.number, "creationTimestamp": created, "changes": changes, "restored": revision.restored(), "commit": commit}));
-        // Changes that name images are the most informative, so they come first.
-        changes.sort_by_key(|it| !it.ends_with(')'));
-        if *format != Format::Wide && changes.len() > 3 {
-            let more = changes.split_off(2).len();
-            changes.push(format!("{more} more"));
-        }
-        changes.splice(
-            ..0,
-            revision
-                .restored()
-                .map(|it| format!("rollback to {it}"))
-                .or(commit.map(str::to_owned)),
-        );
-        rows.push(vec![
-            revision.number.to_string(),
-            machinery::age::since(created, now),
-            changes.join(", "),
-        ]);
-        before = content;
-    }
-    if !matches!(format, Format::Table | Format::Wide) {
-        return print_objects(out, format, documents, false);
-    }
-    print_table(out, &["REVISION", "AGE", "CHANGES"].map(str::to_owned), &rows)
+    let target = all.iter().find(|it| it.number == number);
+    let target = target.ok_or_else(|| Error::Missing(format!("the history has no revision {number}")))?;
+    let live_content = read_content(hub, &hub.discover().await?, subscription).await?;
+    let content = content_to_restore(hub, subscription, target, &live_content).await?;
+    Preview::between(hub, subscription, &live_content, &content).await
 }
 
 /// Restores the templates, overrides and feeds of a revision as a new revision. The default is the revision before the
@@ -574,6 +542,48 @@ pub(crate) async fn undo_confirmed(
             "Subscription {namespace}/{name} has no {missing}: its history holds {available}"
         ))
     })?;
+    let number = target.number;
+    let content = content_to_restore(hub, subscription, target, &live_content).await?;
+    let rollback = Rollback {
+        hub,
+        discovery: &discovery,
+        subscription,
+        live_content: &live_content,
+        content: &content,
+    };
+    let after = rollback.run(number, confirm, &mut all).await?;
+    let restored = read_content(hub, &discovery, &after).await?;
+    let author = current_user(hub).await;
+    if let Err(error) = append(
+        hub,
+        subscription,
+        &restored,
+        &[(RESTORED, Some(&number.to_string())), (AUTHOR, author.as_deref())],
+        &mut all,
+    )
+    .await
+    {
+        hub.warn(&format!(
+            "the rollback is not recorded in the history: {}",
+            Chain(&error)
+        ));
+    }
+    for change in changes(&live_content, &restored) {
+        writeln!(out, "{}", crate::output::sanitize(&change.summary()))?;
+    }
+    Ok(writeln!(
+        out,
+        "subscription.{}/{name} rolled back to revision {number}",
+        SUBSCRIPTIONS.group
+    )?)
+}
+
+async fn content_to_restore(
+    hub: &Hub,
+    subscription: &Value,
+    target: &Revision,
+    live_content: &Value,
+) -> Result<Value, Error> {
     let (number, mut content) = (target.number, target.content()?);
     if !content["overrides"].is_array() {
         if live_content["overrides"] != json!([]) {
@@ -587,40 +597,10 @@ pub(crate) async fn undo_confirmed(
     pin(
         &mut content,
         &recorded.unwrap_or_default(),
-        &live_content,
+        live_content,
         &resolutions(hub, subscription).await?,
     );
-    let rollback = Rollback {
-        hub,
-        discovery: &discovery,
-        subscription,
-        live_content: &live_content,
-        content: &content,
-    };
-    let after = rollback.run(number, confirm, &mut all).await?;
-    let restored = read_content(hub, &discovery, &after).await?;
-    if let Err(error) = append(
-        hub,
-        subscription,
-        &restored,
-        Some((RESTORED, &number.to_string())),
-        &mut all,
-    )
-    .await
-    {
-        hub.warn(&format!(
-            "the rollback is not recorded in the history: {}",
-            Chain(&error)
-        ));
-    }
-    for change in changes(&live_content, &restored) {
-        writeln!(out, "{}", crate::output::sanitize(&change))?;
-    }
-    Ok(writeln!(
-        out,
-        "subscription.{}/{name} rolled back to revision {number}",
-        SUBSCRIPTIONS.group
-    )?)
+    Ok(content)
 }
 
 /// A rollback of a Subscription from its `live_content` to the `content` of a revision.
@@ -664,7 +644,7 @@ impl Rollback<'_> {
         }
         losses.confirm(hub, confirm).await?;
         if held_by(subscription).is_none()
-            && let Err(error) = append(hub, subscription, live_content, None, revisions).await
+            && let Err(error) = append(hub, subscription, live_content, &[], revisions).await
         {
             hub.warn(&format!(
                 "the state before the rollback is not kept: {}",
@@ -815,6 +795,10 @@ mod tests {
         }
     }
 
+    fn summaries(before: &Value, after: &Value) -> Vec<String> {
+        changes(before, after).iter().map(ObjectChange::summary).collect()
+    }
+
     #[test]
     fn lists_the_changes_of_a_revision() {
         let before =
@@ -822,7 +806,7 @@ mod tests {
         let after =
             json!({"templates": [deployment("a", "x:1"), deployment("b", "x:2"), deployment("d", "y")]});
         assert_eq!(
-            changes(&before, &after),
+            summaries(&before, &after),
             [
                 "changed Deployment shop/b (x:2)",
                 "added Deployment shop/d (y)",
@@ -836,7 +820,7 @@ mod tests {
         let (old, mut new) = (deployment("a", "x:1"), deployment("a", "x:1"));
         new["spec"]["replicas"] = json!(2);
         assert_eq!(
-            changes(&json!({"templates": [old]}), &json!({"templates": [new]})),
+            summaries(&json!({"templates": [old]}), &json!({"templates": [new]})),
             ["changed Deployment shop/a"]
         );
     }

@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use api::kubernetes::SELF_SUBJECT_ACCESS_REVIEWS;
 use clock::MutexExt as _;
 use kubeio::{Client, ConfigOverrides, FieldValidation, Kubeconfig};
+use machinery::ApiResource;
 use machinery::selector::LabelSelector;
+use serde_json::{Value, json};
 
 use crate::Error;
 use crate::output::sanitize;
@@ -61,6 +64,8 @@ impl HubLocation {
 pub struct Hub {
     /// A client of the hub's API server.
     pub client: Client,
+    /// The client that impersonates this connection's user, if one does.
+    pub(crate) impersonator: Option<Client>,
     pub(crate) views: Arc<Views>,
     pub(crate) scope: Scope,
     pub(crate) endpoint: Endpoint,
@@ -132,6 +137,7 @@ impl Hub {
                 ca: None,
             },
             client,
+            impersonator: None,
             views,
             scope: Scope::new(Namespaces::FromContext, "default".to_owned()),
             source: None,
@@ -150,6 +156,43 @@ impl Hub {
         }
     }
 
+    /// Returns a connection that acts as another user, in all namespaces.
+    #[must_use]
+    pub fn impersonating(&self, user: &str, groups: &[&str]) -> Self {
+        let own = &self.views.client;
+        Self {
+            impersonator: Some(own.clone()),
+            ..Self::from_client(own.impersonating(user, groups)).in_all_namespaces()
+        }
+    }
+
+    /// Returns whether the user may use a verb on a resource, whose plural may end in `/SUBRESOURCE`.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the hub does not respond.
+    pub async fn can(
+        &self,
+        verb: &str,
+        resource: &ApiResource,
+        namespace: Option<&str>,
+    ) -> Result<bool, Error> {
+        let (plural, subresource) = resource.plural.split_once('/').unwrap_or((&resource.plural, ""));
+        self.is_allowed(json!({
+            "verb": verb, "group": resource.group, "resource": plural, "subresource": subresource,
+            "namespace": namespace.unwrap_or_default(),
+        }))
+        .await
+    }
+
+    pub(crate) async fn is_allowed(&self, attributes: Value) -> Result<bool, Error> {
+        let reviews = SELF_SUBJECT_ACCESS_REVIEWS;
+        let review = json!({
+            "apiVersion": reviews.api_version(), "kind": reviews.kind, "spec": {"resourceAttributes": attributes},
+        });
+        let review = self.client.create(&reviews, None, &review).await;
+        Ok(review.map_err(Error::hub("cannot check the user's permissions"))?["status"]["allowed"] == true)
+    }
+
     pub(crate) fn kubeconfig(&self) -> Result<&(Kubeconfig, ConfigOverrides), Error> {
         self.source.as_ref().ok_or(Error::NoHub)
     }
@@ -166,6 +209,11 @@ impl Hub {
             client: self.client.with_warning_handler(move |text| warnings.warn(text)),
             ..self
         }
+    }
+
+    /// Returns the distinct warnings since [`Hub::with_warnings`].
+    pub fn warnings(&self) -> Vec<String> {
+        self.warn.iter().flat_map(|it| it.seen.locked().clone()).collect()
     }
 
     /// Sets how unknown fields are treated in every write (`--validate`).

@@ -34,6 +34,7 @@ mod node_kubeconfig;
 mod objects;
 mod output;
 mod plan;
+mod preview;
 mod resolve;
 mod rollout;
 mod scale;
@@ -57,11 +58,13 @@ pub use edit::edit;
 pub use error::Error;
 pub use explain::{Explanation, explain};
 pub use find::{
-    Coverage, FindOptions, History as FindHistory, Mode as FindMode, Output as FindOutput, cluster_of, find,
-    search_error, search_kubeconfig, search_path, short_status,
+    Coverage, FindOptions, History as FindHistory, Mode as FindMode, Output as FindOutput, cluster_of,
+    export, find, recent_changes, search_error, search_kubeconfig, search_path, short_status,
 };
 pub use get::{GetOptions, api_resources, get};
-pub use history::{record_revision, undo, undo_target};
+pub use history::{
+    ObjectChange, preview_undo, record_revision, revision_changes, revision_log, undo, undo_target,
+};
 pub use hub::{Hub, HubLocation};
 pub use import_test::{ImportFiles, import_test};
 pub use join::{HubUrl, JoinOptions, check_version, join};
@@ -76,11 +79,13 @@ pub use node_kubeconfig::node_kubeconfig;
 pub use objects::{Source, parse, read};
 pub use output::Format;
 pub use plan::{Intent, PlanOptions, changed_fields, plan, render};
+pub use preview::Preview;
 pub use resolve::{SelectBy, Selection, Target};
 pub use rollout::{
     Follow, RolloutOperation, rollout_action, rollout_approve, rollout_history, rollout_status,
+    undo_version_field,
 };
-pub use scale::scale;
+pub use scale::{ScalableTemplate, scale};
 pub use scope::Namespaces;
 pub use status::{Causes, StatusOptions, UnavailableItems, hub_state, member_client, read_snapshot, status};
 pub use subscription::{ClusterSelector, SubscriptionArgs, SubscriptionName};

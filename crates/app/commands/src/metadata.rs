@@ -76,6 +76,16 @@ impl MetadataChanges {
         Ok(change)
     }
 
+    /// Returns an object with these changes to its labels.
+    pub fn relabeled(&self, live: &Value, existing: ExistingValues) -> Value {
+        let (mut after, change) = (live.clone(), self.change(live, "labels", existing));
+        merge_patch(
+            &mut after,
+            &json!({"metadata": {"labels": change.unwrap_or_default()}}),
+        );
+        after
+    }
+
     /// Prompts if the new labels of the ManagedClusters in `objects` would delete data in those clusters.
     pub(crate) async fn confirm_labels(
         &self,
@@ -90,12 +100,7 @@ impl MetadataChanges {
         let subscriptions = applied::subscriptions(hub, None).await?;
         let mut data_loss = DataLoss::new(&subscriptions);
         for live in objects {
-            let (mut after, change) = (Value::clone(live), self.change(live, "labels", existing));
-            merge_patch(
-                &mut after,
-                &json!({"metadata": {"labels": change.unwrap_or_default()}}),
-            );
-            data_loss.write(Some(live), &after);
+            data_loss.write(Some(live), &self.relabeled(live, existing));
         }
         data_loss.confirm(hub, confirm).await
     }

@@ -6,20 +6,16 @@ use std::sync::Arc;
 use api::annotations::{APPROVE, RETRY, UNDO};
 use api::apps::SUBSCRIPTIONS;
 use api::feed::Feed;
-use api::kubernetes::SECRETS;
-use api::names::RESERVED_NAMESPACE;
 use api::reasons;
 use api::rollouts::{ROLLOUTS, RolloutPhase};
-use distribution::version::Version;
 use jiff::Timestamp;
 use kubeio::{ListOptions, Patch, WatchOptions};
 use machinery::conditions::condition;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::data_loss::DataLoss;
 use crate::output::{print_objects, print_table, sanitize};
-use crate::{Confirm, Error, Format, Hub, SubscriptionName, applied, confirm, explain, history};
+use crate::{Confirm, Error, Format, Hub, Preview, applied, confirm, data_loss, explain, history};
 
 /// Whether to wait until a Rollout has finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -158,49 +154,25 @@ async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
         meta::namespace(rollout),
         text(&rollout["spec"], "subscription")
     );
-    let name: SubscriptionName = key.parse()?;
-    let mut all = applied::subscriptions(hub, Some(&name)).await?;
-    let Some(subscription) = all.iter_mut().find(|it| meta::namespaced_name(it) == key) else {
+    let all = applied::subscriptions(hub, Some(&key.parse()?)).await?;
+    let Some(subscription) = all.iter().find(|it| meta::namespaced_name(it) == key) else {
         return Ok(());
     };
-    let options = ListOptions::default();
-    let secrets = hub
-        .client
-        .list_all(&SECRETS, Some(RESERVED_NAMESPACE), &options)
-        .await;
-    let secrets = secrets.unwrap_or_default().items;
-    let secret = |name: &str| {
-        secrets
-            .iter()
-            .find(|it| meta::name(it) == name)
-            .cloned()
-            .map(Arc::new)
-    };
-    let with_feeds_of = |field: &str| {
-        let version = Version::load(text(&rollout["status"], field), subscription, &secret).ok()?;
-        let mut it = subscription.clone();
-        it["spec"]["feeds"] = version.templates().map(|(feed, _)| feed.to_value()).collect();
-        Some(it)
-    };
-    let Some((current, restored)) =
-        with_feeds_of("targetVersion").zip(with_feeds_of(undo_version_field(rollout)))
-    else {
-        let feeds = Feed::all_from_spec(subscription)
-            .into_iter()
-            .filter(confirm::holds_data);
-        let feeds: Vec<String> = feeds.map(|it| confirm::describe(&it)).collect();
-        let heading =
-            "The earlier version cannot be read. If it lacks one of these, that is deleted with its data:";
-        return Confirm::Ask.ask(heading, &feeds);
-    };
-    *subscription = current;
-    let mut data_loss = DataLoss::new(&all);
-    data_loss.write(None, &restored);
-    data_loss.confirm(hub, Confirm::Ask).await
+    let [from, to] = ["targetVersion", undo_version_field(rollout)].map(|it| text(&rollout["status"], it));
+    if let Ok(preview) = Preview::of_versions(hub, subscription, from, to).await {
+        return Confirm::Ask.ask(data_loss::HEADING, &preview.losses);
+    }
+    let feeds = Feed::all_from_spec(subscription)
+        .into_iter()
+        .filter(confirm::holds_data);
+    let feeds: Vec<String> = feeds.map(|it| confirm::describe(&it)).collect();
+    let heading =
+        "The earlier version cannot be read. If it lacks one of these, that is deleted with its data:";
+    Confirm::Ask.ask(heading, &feeds)
 }
 
 /// Returns the status field that names the version that an undo restores.
-fn undo_version_field(rollout: &Value) -> &'static str {
+pub fn undo_version_field(rollout: &Value) -> &'static str {
     if rollout["status"]["stableVersion"] == rollout["status"]["targetVersion"] {
         "previousVersion"
     } else {

@@ -2,13 +2,15 @@
 
 use std::io::Write;
 
+use api::feed::Feed;
 use kubeio::Patch;
+use machinery::ApiResource;
 use serde_json::{Value, json};
 
 use crate::error::Failures;
 use crate::output::ResultPrinter;
-use crate::resolve::ObjectRef;
-use crate::{Error, Format, Hub, Selection};
+use crate::resolve::{ObjectRef, SHADOW};
+use crate::{Error, Format, Hub, Selection, applied};
 
 /// Sets the number of replicas of templates.
 ///
@@ -30,6 +32,38 @@ pub async fn scale(
     }
     results.finish(out)?;
     failures.finish()
+}
+
+/// The template of a feed that has replicas.
+pub struct ScalableTemplate {
+    object: ObjectRef,
+    pub replicas: u64,
+}
+
+impl ScalableTemplate {
+    /// # Errors
+    /// Returns an [`Error`] if the template is missing or cannot be read.
+    pub async fn read(hub: &Hub, feed: &Feed) -> Result<Self, Error> {
+        let object = applied::locate(&hub.discover().await?, feed)?;
+        let template = applied::read(hub, &object).await?;
+        let template = template.ok_or_else(|| Error::Missing(format!("{feed} has no template")))?;
+        let replicas = template["spec"]["replicas"].as_u64().unwrap_or(1);
+        Ok(Self { object, replicas })
+    }
+
+    /// The subresource that [`Self::scale`] patches, for a workload of the group `apps`.
+    pub fn subresource(feed: &Feed) -> ApiResource {
+        ApiResource {
+            plural: format!("{}s/scale", feed.kind.to_lowercase()).into(),
+            ..ApiResource::namespaced(SHADOW, hub::shadow::VERSION, "", "Scale")
+        }
+    }
+
+    /// # Errors
+    /// Returns an [`Error`] if the hub rejects it.
+    pub async fn scale(&self, hub: &Hub, replicas: u32) -> Result<(), Error> {
+        scale_one(hub, &self.object, replicas, None).await.map(drop)
+    }
 }
 
 /// Returns the scaled object if it is to be printed.

@@ -37,7 +37,8 @@ const MEMBERSHIP_TTL: Duration = Duration::from_secs(5);
 /// The views that RBAC grants the user, looked up on first use.
 #[derive(Debug)]
 pub(crate) struct Views {
-    client: Client,
+    /// It does not fall back.
+    pub(crate) client: Client,
     cached: Mutex<Option<(Instant, BTreeSet<String>)>>,
 }
 
@@ -134,6 +135,11 @@ impl Hub {
     /// parts of the hub by design, which is not worth reporting.
     pub async fn has_limited_role(&self) -> bool {
         !self.views.names().await.is_empty()
+    }
+
+    /// Returns the names of the views that RBAC grants the user.
+    pub async fn granted_views(&self) -> BTreeSet<String> {
+        self.views.names().await
     }
 
     /// Returns the views that the latest forbidden read was sent to. A watch cannot resume once they have changed.

@@ -44,6 +44,49 @@ pub(crate) fn object(value: &mut Value) {
     }
 }
 
+/// Whether the values of a kind's fields must not be shown without [`object`].
+pub(crate) fn may_hold_secrets(kind: &str) -> bool {
+    let others = ["Secret", "Manifest", "Override", "Globalization", "Localization"];
+    others.contains(&kind) || CREDENTIALS.iter().any(|it| it.0 == kind)
+}
+
+/// Like [`object`], and also hides what an override sets in a Secret or takes from one, and sensitive Helm values.
+pub(crate) fn template(value: &mut Value) {
+    object(value);
+    if !["Override", "Globalization", "Localization"].contains(&machinery::meta::kind(value)) {
+        return;
+    }
+    let Some(Value::Object(spec)) = value.get_mut("spec") else {
+        return;
+    };
+    // A target without a kind may be a Secret.
+    let kind = ["feed", "target"]
+        .iter()
+        .find_map(|it| spec.get(*it)?["kind"].as_str());
+    let may_be_secret = kind.is_none_or(|it| it == "Secret");
+    for (field, content) in spec {
+        match &**field {
+            "patch" if may_be_secret => hide(content),
+            "values" => helm_values(content),
+            "valuesFrom" | "overrides" => content
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .for_each(override_entry),
+            _ => {}
+        }
+    }
+}
+
+fn override_entry(entry: &mut Value) {
+    entry.get_mut("values").into_iter().for_each(hide);
+    if entry["type"] == "Helm" {
+        let parsed = codec::yaml::parse(entry["value"].as_str().unwrap_or_default());
+        entry["value"] = parsed.ok().and_then(|mut it| it.pop()).unwrap_or_default();
+        helm_values(&mut entry["value"]);
+    }
+}
+
 /// Hides those of a chart's values whose key suggests that they end up in a Secret.
 pub(crate) fn helm_values(values: &mut Value) {
     const SENSITIVE_WORDS: [&str; 6] = ["pass", "secret", "token", "key", "credential", "auth"];

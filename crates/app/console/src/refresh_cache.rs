@@ -8,8 +8,8 @@ use clock::MutexExt as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// An unused value is dropped after this long, along with any watch cache in it.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(3);
+/// By default an unused value is dropped after this long, when it would be too stale to show.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A value that is overdue by this long is not shown.
 const MAX_STALENESS: Duration = Duration::from_secs(15);
 
@@ -38,11 +38,23 @@ impl<T> Default for Entry<T> {
     }
 }
 
-pub(crate) struct RefreshCache<T>(Mutex<BTreeMap<String, Entry<T>>>);
+pub(crate) struct RefreshCache<T> {
+    entries: Mutex<BTreeMap<String, Entry<T>>>,
+    idle_timeout: Duration,
+}
+
+impl<T> RefreshCache<T> {
+    pub(crate) fn new(idle_timeout: Duration) -> Self {
+        Self {
+            entries: Mutex::default(),
+            idle_timeout,
+        }
+    }
+}
 
 impl<T> Default for RefreshCache<T> {
     fn default() -> Self {
-        Self(Mutex::default())
+        Self::new(IDLE_TIMEOUT)
     }
 }
 
@@ -68,7 +80,7 @@ impl<T: Clone + Send + Sync + 'static> RefreshCache<T> {
 
     /// Keeps a value however long it is unused.
     pub(crate) fn pin(&self, key: &str) {
-        self.0.locked().entry(key.to_owned()).or_default().is_pinned = true;
+        self.entries.locked().entry(key.to_owned()).or_default().is_pinned = true;
     }
 
     fn refresh<F>(
@@ -80,8 +92,8 @@ impl<T: Clone + Send + Sync + 'static> RefreshCache<T> {
     where
         F: Future<Output = T> + Send + 'static,
     {
-        let mut entries = self.0.locked();
-        entries.retain(|_, entry| entry.is_pinned || entry.last_used.elapsed() < IDLE_TIMEOUT);
+        let mut entries = self.entries.locked();
+        entries.retain(|_, entry| entry.is_pinned || entry.last_used.elapsed() < self.idle_timeout);
         let entry = entries.entry(key).or_default();
         entry.last_used = Instant::now();
         let is_loading = entry.value.has_changed().is_ok();
@@ -104,7 +116,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_load_runs_once_and_callers_time_out() {
-        let cache = RefreshCache::<u32>::default();
+        let cache = RefreshCache::<u32>::new(IDLE_TIMEOUT * 2);
         let get = async |max_wait| {
             let policy = RefreshPolicy {
                 interval: Duration::from_secs(1),
@@ -121,7 +133,7 @@ mod tests {
         assert_eq!(get(0).await, Some(1));
         sleep(MAX_STALENESS * 2).await;
         assert_eq!([get(0).await, get(6).await], [None, Some(3)]);
-        advance(IDLE_TIMEOUT).await;
+        advance(IDLE_TIMEOUT * 2).await;
         assert_eq!(get(6).await, Some(1));
     }
 }

@@ -14,21 +14,42 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::source::api_error;
+use crate::view::Status;
 
 const PAGE_SIZE: usize = 100;
 /// Outlasts the time for which the cache serves one set of results.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(25);
 
-#[derive(Debug, Default)]
-pub(crate) struct SearchResults {
-    pub(crate) objects: Vec<Value>,
+/// What a table shows of an object. Many users' results are kept, so whole objects would take too much memory.
+#[derive(Debug)]
+pub(crate) struct Row {
+    /// Cluster, namespace, name and kind, by which search sorts.
+    pub(crate) key: [String; 4],
+    pub(crate) api_version: String,
+    pub(crate) created: String,
+    pub(crate) status: Option<Status>,
+}
+
+impl From<&Value> for Row {
+    fn from(object: &Value) -> Self {
+        Self {
+            key: key(object).map(str::to_owned),
+            api_version: meta::api_version(object).to_owned(),
+            created: meta::creation_timestamp(object).to_owned(),
+            status: crate::pages::object_status(object),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct SearchResults<T = Row> {
+    pub(crate) objects: Vec<T>,
     /// The token of the next page; empty on the last.
     pub(crate) next: String,
     pub(crate) warnings: Vec<String>,
     resource_version: String,
 }
 
-/// Returns the key by which search sorts.
 fn key(object: &Value) -> [&str; 4] {
     [
         cluster_of(object),
@@ -38,7 +59,7 @@ fn key(object: &Value) -> [&str; 4] {
     ]
 }
 
-impl SearchResults {
+impl SearchResults<Value> {
     /// An invalid query is a 400, and a hub without search a 404.
     pub(crate) async fn list(client: &Client, parameters: &[(&str, &str)]) -> Result<Self, ApiError> {
         let warnings = Arc::new(Mutex::new(Vec::new()));
@@ -65,14 +86,22 @@ impl SearchResults {
             resource_version: meta::resource_version(&page).to_owned(),
         })
     }
+}
 
+impl SearchResults {
     /// Lists the page of a query that starts at `token`, and watches it for [`WATCH_TIMEOUT`].
     pub(crate) async fn follow(
         client: Client,
         query: String,
         token: String,
     ) -> Result<watch::Receiver<Self>, ApiError> {
-        let results = Self::list(&client, &[("q", &query), ("continue", &token)]).await?;
+        let listed = SearchResults::list(&client, &[("q", &query), ("continue", &token)]).await?;
+        let results = Self {
+            objects: listed.objects.iter().map(Row::from).collect(),
+            next: listed.next,
+            warnings: listed.warnings,
+            resource_version: listed.resource_version,
+        };
         let seconds = WATCH_TIMEOUT.as_secs().to_string();
         let path = search_path(&[
             ("q", &query),
@@ -108,14 +137,15 @@ impl SearchResults {
             WatchEvent::Deleted(object) => (object, true),
             WatchEvent::Bookmark(_) => return,
         };
+        let object = Row::from(&object);
         let is_on_page = |index: usize| {
             (is_first_page || index > 0) && (self.next.is_empty() || index < self.objects.len())
         };
-        match self.objects.iter().position(|it| key(it) == key(&object)) {
+        match self.objects.iter().position(|it| it.key == object.key) {
             Some(index) if is_deleted => drop(self.objects.remove(index)),
             Some(index) => self.objects[index] = object,
             None => {
-                let index = self.objects.partition_point(|it| key(it) < key(&object));
+                let index = self.objects.partition_point(|it| it.key < object.key);
                 if !is_deleted && is_on_page(index) && self.objects.len() < 2 * PAGE_SIZE {
                     self.objects.insert(index, object);
                 }
@@ -140,9 +170,10 @@ mod tests {
             (false, "more", "bcf"),
         ] {
             let mut results = SearchResults {
-                objects: ["b", "d", "f"].map(object).into(),
+                objects: ["b", "d", "f"].map(|it| Row::from(&object(it))).into(),
                 next: next.into(),
-                ..SearchResults::default()
+                warnings: Vec::new(),
+                resource_version: String::new(),
             };
             let changes = ["a", "c", "f", "g"].map(|it| WatchEvent::Modified(object(it)));
             for event in changes
@@ -152,7 +183,7 @@ mod tests {
                 results.apply(event, is_first);
             }
             assert_eq!(
-                results.objects.iter().map(meta::name).collect::<String>(),
+                results.objects.iter().map(|it| &*it.key[2]).collect::<String>(),
                 expected
             );
         }

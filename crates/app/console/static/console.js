@@ -5,6 +5,8 @@ const main = document.getElementById("main");
 const live = document.getElementById("live");
 /** @type {EventSource | null} */
 let events = null;
+let lastEvent = Date.now();
+let isHubResponding = true;
 let hasActed = location.hash === "#actions";
 
 /**
@@ -47,8 +49,6 @@ function update(old, fresh) {
     if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
     return;
   }
-  // A question that the user has opened was about the old target.
-  if (old.getAttribute("action") !== fresh.getAttribute("action")) old.querySelector("details")?.removeAttribute("open");
   for (const name of old.getAttributeNames()) {
     if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
   }
@@ -79,42 +79,60 @@ function showState(health, text) {
   live.textContent = text;
 }
 
+function showDisconnected() {
+  if (!live?.textContent?.startsWith("Disconnected")) showState("error", `Disconnected at ${new Date().toTimeString().slice(0, 5)}`);
+  main?.classList.add("stale");
+}
+
+// If the session has ended, a reload says how to log in. Any other error is a proxy's, and may pass.
+async function recover() {
+  const response = await fetch(location.href, { method: "HEAD" }).catch(() => null);
+  if (response?.status === 401) location.reload();
+  else setTimeout(connect, 3000);
+}
+
 // A browser has six connections to a host, so only visible tabs keep one.
 function connect() {
   events?.close();
   if (document.hidden) return;
+  lastEvent = Date.now();
+  let isFailing = false;
   const source = (events = new EventSource(location.href));
   source.onmessage = (event) => {
-    const { title, html, failing } = JSON.parse(event.data);
+    const { title, html, failing, responding } = JSON.parse(event.data);
+    lastEvent = Date.now();
+    isHubResponding = responding ?? isHubResponding;
+    isFailing = failing ?? isFailing;
+    main?.classList.toggle("stale", !isHubResponding && !isFailing);
+    if (!isHubResponding) showState("error", "The hub does not respond");
+    else showState(isFailing ? "warning" : "ok", isFailing ? "Retrying" : "Live");
+    if (html === undefined) return;
     const template = document.createElement("template");
     template.innerHTML = html;
     const buttons = document.querySelector("#actions");
     const hadFocus = hasActed || buttons?.contains(document.activeElement);
     if (main) morph(main, template.content);
     // Resume takes the place of Pause, and the keyboard goes on from there.
-    const first = document.querySelector("#actions :is(summary, button)");
+    const first = document.querySelector("#actions :is(a, button)");
     if (hadFocus && document.activeElement === document.body && first instanceof HTMLElement) first.focus();
     hasActed = false;
     document.title = title;
     showAges();
-    main?.classList.remove("stale");
-    showState(failing ? "warning" : "ok", failing ? "Retrying" : "Live");
   };
   source.onerror = () => {
-    if (!main?.classList.contains("stale")) showState("error", `Disconnected at ${new Date().toTimeString().slice(0, 5)}`);
-    main?.classList.add("stale");
-    // The session has ended, and the reload says how to log in.
-    if (source.readyState === EventSource.CLOSED) location.reload();
+    showDisconnected();
+    if (source.readyState === EventSource.CLOSED) recover();
   };
 }
 
 let typing = 0;
 document.addEventListener("input", ({ target }) => {
-  if (!(target instanceof HTMLInputElement)) return;
+  if (!(target instanceof HTMLInputElement) || !target.form) return;
+  const fields = [...target.form.querySelectorAll("input")].filter((field) => field.value);
   clearTimeout(typing);
   typing = setTimeout(() => {
-    const query = target.value ? `?${new URLSearchParams({ q: target.value })}` : "";
-    history.replaceState(null, "", location.pathname + query);
+    const query = new URLSearchParams(fields.map((field) => [field.name, field.value])).toString();
+    history.replaceState(null, "", location.pathname + (query && `?${query}`));
     connect();
   }, 250);
 });
@@ -129,6 +147,10 @@ document.addEventListener("keydown", (event) => {
 
 document.addEventListener("visibilitychange", connect);
 if (location.pathname === "/search" && !location.search) document.querySelector("input")?.focus();
-setInterval(showAges, 1000);
+setInterval(() => {
+  showAges();
+  // The console sends an event every 2 s, so silence means that it is frozen or cut off.
+  if (!document.hidden && Date.now() - lastEvent > 7000) showDisconnected();
+}, 1000);
 showAges();
 connect();

@@ -39,7 +39,7 @@ pub(crate) enum Job {
 
 pub(crate) struct Reconciler {
     pub(crate) context: Context,
-    pub(crate) allow_local: bool,
+    pub(crate) local: crate::LocalRepositories,
     pub(crate) queue: Queue<Job>,
     pub(crate) sources: Cache,
     pub(crate) subscriptions: Cache,
@@ -82,12 +82,12 @@ impl Reconciler {
     pub(crate) fn new(
         context: &Context,
         informer: &dyn Fn(&ApiResource) -> Cache,
-        allow_local: bool,
+        local: crate::LocalRepositories,
     ) -> Self {
         let subscriptions = informer(&apps::SUBSCRIPTIONS);
         Self {
             context: context.clone(),
-            allow_local,
+            local,
             queue: context.queue(
                 "source",
                 QueueOptions {

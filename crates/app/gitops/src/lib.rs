@@ -19,6 +19,7 @@ mod status;
 mod tool;
 mod webhook;
 
+use std::path::PathBuf;
 use std::sync::Mutex;
 
 use clock::{Env, MutexExt as _};
@@ -31,18 +32,33 @@ use tokio::net::TcpListener;
 pub use crate::handover::sibling_feeds;
 pub use crate::render::render_checkout;
 
+/// The repositories on this machine that Sources outside Teams may read.
+#[derive(Debug, Clone)]
+pub enum LocalRepositories {
+    All,
+    Only(Option<PathBuf>),
+}
+
+impl LocalRepositories {
+    fn allows(&self, url: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(path) => path.as_ref().is_some_and(|it| it.as_os_str() == url),
+        }
+    }
+}
+
 /// The controller's configuration.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Sources {
-    /// Whether Sources outside Teams may read repositories on this machine.
-    pub allow_local: bool,
+    pub local: LocalRepositories,
     /// The socket of the webhook, until it is served.
     pub webhooks: Mutex<Option<TcpListener>>,
 }
 
 impl controllers::Extension for Sources {
     fn lead(&self, context: &Context, informer: &dyn Fn(&ApiResource) -> Cache) -> BoxFuture<'static, ()> {
-        Box::pin(controller::Reconciler::new(context, informer, self.allow_local).run())
+        Box::pin(controller::Reconciler::new(context, informer, self.local.clone()).run())
     }
 
     fn serve(&self, client: Client, env: Env) -> BoxFuture<'static, ()> {

@@ -199,7 +199,7 @@ impl<'a> Pass<'a> {
         }
         let spec = Spec::parse(source).map_err(|problem| Unsynced::new("InvalidSpec", problem))?;
         if spec.transport == Transport::File
-            && (!reconciler.allow_local || reconciler.team(&key.namespace).is_some())
+            && (!reconciler.local.allows(spec.url) || reconciler.team(&key.namespace).is_some())
         {
             let problem = "spec.url: a local repository needs --allow-local-sources for `tombolo up` or `controllers`, and a namespace of no Team";
             return Err(Unsynced::new("InvalidSpec", problem));

@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod chart;
+mod console;
 mod workload;
 
 use api::install::{
@@ -11,6 +12,7 @@ use api::install::{
 use api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
 use serde_json::{Value, json};
 
+pub use crate::console::Console;
 pub use crate::workload::Workloads;
 use crate::workload::{container, extend};
 
@@ -22,7 +24,8 @@ pub struct Hub {
     pub fleet: Option<HubClusterOptions>,
     pub search: Option<search_api::install::Options>,
     pub has_edge: bool,
-    /// The image of the edge component.
+    pub console: Option<Console>,
+    /// The image of the edge component and the console.
     pub image: Option<String>,
     pub has_source_webhook: bool,
     pub workloads: Workloads,
@@ -52,6 +55,8 @@ impl Hub {
         if self.has_edge {
             objects.extend(pools::install::manifests(self.image.as_deref()));
         }
+        let image = self.image.as_deref().unwrap_or_default();
+        objects.extend(self.console.iter().flat_map(|it| it.objects(image)));
         self.workloads.configure(objects)
     }
 }

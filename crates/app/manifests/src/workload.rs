@@ -48,7 +48,7 @@ impl Workloads {
                 continue;
             }
             self.configure_pod(object);
-            // Search on a volume has one replica.
+            // Search on a volume and the console have one replica.
             if object["spec"]["strategy"]["type"] == "Recreate" {
                 continue;
             }

@@ -36,6 +36,9 @@ pub use model::{
 };
 pub use pods::{FailingPod, Probe, failing_pod, probes, workloads};
 
+/// Marks the Team that `up --demo` creates.
+const SAMPLE_LABEL: &str = "tombolo.io/sample";
+
 /// What a report covers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Scope {

@@ -56,7 +56,12 @@ pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
             ));
         }
     }
-    let mut statuses = snapshot.teams.iter().filter_map(|it| it.get("status"));
+    // The demo leaves all namespaces open for the examples.
+    let teams = snapshot
+        .teams
+        .iter()
+        .filter(|it| meta::label(it, crate::SAMPLE_LABEL).is_none());
+    let mut statuses = teams.filter_map(|it| it.get("status"));
     if is_fleet && !snapshot.has_limited_role && statuses.any(|it| it["adminNamespaces"].is_null()) {
         let summary = "Subscriptions are unconfined in every namespace that belongs to no Team";
         let cause = "whoever may create one there can deliver any Team's objects: set --admin-namespaces for \

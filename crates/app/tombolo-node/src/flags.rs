@@ -26,9 +26,9 @@ impl GlobalArgs {
     pub fn logging(&self, role: Option<&LogArgs>) -> (&str, LogFormat) {
         let by_level = match role.and_then(|role| role.v) {
             // Both hub and agent log that a cluster has joined. `up` is not a role, and the hub's line covers its
-            // simulated agents.
+            // simulated agents. The console logs sign-ins and actions.
             None if role.is_some() => "warn,joined=info",
-            None => "warn,joined::hub=info",
+            None => "warn,joined::hub=info,console=info",
             Some(0..=3) => "info",
             // The network libraries log every frame. A target is a prefix, so `hyper` covers `hyper_util`.
             Some(4..) => "debug,h2=info,hyper=info,rustls=info,tower=info",

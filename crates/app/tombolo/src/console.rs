@@ -2,9 +2,10 @@
 
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 
-use ::console::{Console, request_login};
+use ::console::{Config, Console, HubAccess, Tls, request_login};
 use anyhow::Context as _;
 use assembly::{CONSOLE_FILE, ConsoleAccess};
 use clock::Env;
@@ -12,7 +13,7 @@ use commands::HubLocation;
 use tokio::net::TcpListener;
 use tombolo_node::process::shutdown_on_signal;
 
-use crate::cli::{ConsoleArgs, RoleName, UpArgs};
+use crate::cli::{ConsoleArgs, RoleName, Serving, UpArgs};
 use crate::roles::placement_config;
 use crate::run::Failure;
 
@@ -29,25 +30,70 @@ async fn bind(address: Option<SocketAddr>) -> anyhow::Result<TcpListener> {
     listener.with_context(|| format!("the console cannot listen on {address}"))
 }
 
+/// A console that is ready to serve.
+struct Bound {
+    console: Console,
+    listener: TcpListener,
+    address: SocketAddr,
+    tls: Option<Tls>,
+}
+
+async fn prepare(
+    serving: Serving,
+    hub: HubAccess,
+    scheduler_config: Option<&Path>,
+) -> Result<Bound, Failure> {
+    let placement = placement_config(scheduler_config).map_err(Failure::usage)?;
+    serving.validate().map_err(Failure::usage)?;
+    let tls = serving.tls.map(|(certificate, key)| Tls::load(certificate, key));
+    let tls = tls.transpose().map_err(|error| Failure::usage(error.into()))?;
+    let listener = bind(serving.listen).await?;
+    let address = listener.local_addr().map_err(anyhow::Error::from)?;
+    let (url, oidc) = (serving.url.unwrap_or(address.into()), serving.oidc);
+    let console = Console::new(
+        Config {
+            hub,
+            placement,
+            url,
+            oidc,
+        },
+        Env::system(),
+    );
+    let console = console
+        .context("the console's sign-in cannot be set up")
+        .map_err(Failure::usage)?;
+    Ok(Bound {
+        console,
+        listener,
+        address,
+        tls,
+    })
+}
+
 /// Serves the console of an `up`, with its admin kubeconfig, for as long as the process lives.
-pub(crate) async fn serve_for_up(args: &UpArgs) -> anyhow::Result<Option<ConsoleAccess>> {
+pub(crate) async fn serve_for_up(args: &UpArgs) -> Result<Option<ConsoleAccess>, Failure> {
     if args.without.contains(&RoleName::Console) {
         return Ok(None);
     }
-    let location = HubLocation {
+    let hub = HubAccess::Kubeconfig(HubLocation {
         data_dir: Some(args.data_dir.clone()),
         ..HubLocation::default()
-    };
-    let listener = bind(args.console_listen).await?;
-    let console = Console::new(
-        location,
-        placement_config(None)?,
-        listener.local_addr()?,
-        Env::system(),
-    );
-    tokio::spawn(console.clone().serve(listener));
+    });
+    let Bound {
+        console,
+        listener,
+        mut address,
+        tls,
+    } = prepare((&args.console).into(), hub, None).await?;
+    if tls.is_some() || !address.ip().is_loopback() {
+        // `tombolo console` asks for logins in plain HTTP.
+        let local = bind(Some((Ipv4Addr::LOCALHOST, 0).into())).await?;
+        address = local.local_addr().map_err(anyhow::Error::from)?;
+        tokio::spawn(console.clone().serve(local, None));
+    }
+    tokio::spawn(console.clone().serve(listener, tls));
     Ok(Some(ConsoleAccess {
-        file: console.key_file(),
+        file: console.key_file(address),
         login: (!args.no_console_link).then(|| Arc::new(move || console.login_url()) as _),
     }))
 }
@@ -68,26 +114,45 @@ async fn login_from_up(location: &HubLocation) -> Option<String> {
 }
 
 pub(crate) async fn run(args: ConsoleArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
-    let location = HubLocation::from(&args.hub);
-    if args.listen.is_none()
+    let (location, serving) = (HubLocation::from(&args.hub), Serving::from(&args.serving));
+    let is_shared = serving.oidc.is_some();
+    if serving.listen.is_none()
+        && serving.url.is_none()
+        && !is_shared
         && args.scheduler_config.is_none()
         && let Some(url) = login_from_up(&location).await
     {
         return Ok(writeln!(out, "{url}").map_err(commands::Error::from)?);
     }
-    let placement = placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?;
-    let listener = bind(args.listen).await?;
-    let address = listener.local_addr().map_err(anyhow::Error::from)?;
-    let console = Console::new(location, placement, address, Env::system());
-    let (server, shutdown) = (console.check().await?, shutdown_on_signal()?);
-    let url = console.login_url();
-    let printed = writeln!(
-        out,
-        "{url}\nServing the console for {server}. The link logs in once; Ctrl-C stops."
-    );
-    printed
+    let in_pod = location
+        .files()
+        .is_err()
+        .then(kubeio::Client::in_cluster)
+        .and_then(Result::ok);
+    let hub = in_pod.map_or(HubAccess::Kubeconfig(location), HubAccess::Client);
+    let Bound {
+        console,
+        listener,
+        address,
+        tls,
+    } = prepare(serving, hub, args.scheduler_config.as_deref()).await?;
+    // A shared console prints no link, because its own identity may impersonate anybody. It starts during an outage.
+    let greeting = if is_shared {
+        format!(
+            "Serving the console for {} on {address}.",
+            console.server().await?
+        )
+    } else {
+        let server = console.check().await?;
+        format!(
+            "{}\nServing the console for {server}. The link logs in once; Ctrl-C stops.",
+            console.login_url()
+        )
+    };
+    let shutdown = shutdown_on_signal()?;
+    writeln!(out, "{greeting}")
         .and_then(|()| out.flush())
         .map_err(commands::Error::from)?;
-    shutdown.run_until_cancelled(console.serve(listener)).await;
+    shutdown.run_until_cancelled(console.serve(listener, tls)).await;
     Ok(())
 }

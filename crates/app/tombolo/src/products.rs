@@ -37,6 +37,8 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
     };
     let options = commands::FindOptions {
         terms,
+        query: None,
+        max_changes: None,
         mode,
         output: args.output,
         no_headers: args.no_headers,
@@ -112,6 +114,7 @@ pub(crate) async fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> 
     }
     let hub = manifests::Hub {
         search,
+        console: None,
         has_edge: has(Component::Edge),
         image: args.image.clone(),
         has_source_webhook: args.source_webhook,

@@ -110,7 +110,8 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             let console = crate::console::serve_for_up(&args).await?;
             let config = UpConfig {
                 console,
-                extensions: roles::extensions(&args.sources).await?,
+                extensions: roles::extensions(&args.sources, Some(assembly::demo_repository(&args.data_dir)))
+                    .await?,
                 ..up_config(*args).map_err(Failure::usage)?
             };
             let result = assembly::up(config, Env::system(), shutdown_on_signal()?, &mut out).await;

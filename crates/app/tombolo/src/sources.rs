@@ -6,19 +6,25 @@ use std::sync::Arc;
 use clock::Env;
 use commands::sources::Operation;
 use commands::{ClusterSelector, GetOptions, Target};
+use gitops::LocalRepositories;
 
 use crate::cli::{SourceCommand, SourceControllerArgs};
 use crate::run::{Failure, hub_in};
 
 pub(crate) async fn controller(
     args: &SourceControllerArgs,
+    demo_repository: Option<std::path::PathBuf>,
 ) -> Result<Arc<dyn controllers::Extension>, Failure> {
     let webhooks = match args.source_webhook_address {
         Some(address) => Some(tombolo_node::status::listen(address).await?),
         None => None,
     };
     Ok(Arc::new(gitops::Sources {
-        allow_local: args.allow_local_sources,
+        local: if args.allow_local_sources {
+            LocalRepositories::All
+        } else {
+            LocalRepositories::Only(demo_repository)
+        },
         webhooks: webhooks.into(),
     }))
 }

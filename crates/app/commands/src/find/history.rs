@@ -5,13 +5,13 @@ use std::io::Write;
 
 use api::annotations::{APPLIED_HASH, KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use machinery::meta;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::print::Printer;
 use super::{FindOptions, PAGE_SIZE, Search, continue_token, sort, take_items, unsupported};
 use crate::output::sanitize;
 use crate::plan::fields::{self, Field};
-use crate::{Error, Format};
+use crate::{Error, Format, Hub};
 
 /// The maximum number of fields in the FIELDS column, unless the table is wide.
 const MAX_FIELDS: usize = 3;
@@ -38,6 +38,7 @@ struct Change {
     /// Cluster, namespace, kind and name.
     key: [String; 4],
     uid: String,
+    api_version: String,
     /// `None` unless there is both an old and a new object.
     fields: Option<Vec<Field>>,
 }
@@ -68,6 +69,7 @@ impl Change {
         Self {
             key: [cluster, meta::namespace(&new), meta::kind(&new), meta::name(&new)].map(str::to_owned),
             uid: meta::uid(&new).to_owned(),
+            api_version: meta::api_version(&new).to_owned(),
             fields,
             item,
         }
@@ -130,7 +132,7 @@ pub(super) async fn history(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let mut printer = Printer::new(options);
-    let mut changes = read(search, filter, !printer.is_table()).await?;
+    let mut changes = read(search, filter, !printer.is_table(), options.max_changes).await?;
     // The limit keeps the newest.
     changes.reverse();
     sort::limit(search, options, &mut changes);
@@ -144,7 +146,35 @@ pub(super) async fn history(
     print(&mut printer, changes, filter.diff, out)
 }
 
-async fn read(search: &mut Search<'_>, filter: &History, keeps_objects: bool) -> Result<Vec<Change>, Error> {
+/// Returns the changes that match, newest first, each with a line for each changed field.
+///
+/// # Errors
+/// Returns an [`Error`] if the search fails.
+pub async fn recent_changes(hub: &Hub, options: &FindOptions, filter: &History) -> Result<Vec<Value>, Error> {
+    let changes = read(&mut Search::new(hub, options), filter, false, options.max_changes).await?;
+    if changes.iter().any(|change| change.item["late"] == true) {
+        hub.warn(LATE_WARNING);
+    }
+    let summary = |change: Change| {
+        let [cluster, namespace, kind, name] = &change.key;
+        let lines = change
+            .fields
+            .as_ref()
+            .map(|it| Vec::from_iter(it.iter().map(Field::to_line)));
+        json!({
+            "time": change.item["time"], "interval": change.time(), "action": change.item["action"], "fields": lines,
+            "cluster": cluster, "apiVersion": change.api_version, "kind": kind, "namespace": namespace, "name": name,
+        })
+    };
+    Ok(changes.into_iter().rev().map(summary).collect())
+}
+
+async fn read(
+    search: &mut Search<'_>,
+    filter: &History,
+    keeps_objects: bool,
+    max_changes: Option<usize>,
+) -> Result<Vec<Change>, Error> {
     let mut parameters = vec![("limit", PAGE_SIZE)];
     parameters.extend(filter.since.as_deref().map(|since| ("changedSince", since)));
     parameters.extend(filter.before.as_deref().map(|before| ("changedBefore", before)));
@@ -171,6 +201,11 @@ async fn read(search: &mut Search<'_>, filter: &History, keeps_objects: bool) ->
             if seen.insert((change.name(), change.uid.clone(), change.text("action"), versions)) {
                 changes.push(change);
             }
+        }
+        if let Some(max_changes) = max_changes.filter(|it| changes.len() > *it) {
+            return Err(Error::Usage(format!(
+                "there are more than {max_changes} changes: narrow the query or the period"
+            )));
         }
         token = continue_token(&page);
         if token.is_empty() {

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::print::Printer;
 use super::sort::{SortBy, limit};
-use super::{FindOptions, PAGE_SIZE, Search, cluster_of, continue_token, search_error, take_items};
+use super::{FindOptions, Output, PAGE_SIZE, Search, cluster_of, continue_token, search_error, take_items};
 use crate::output::sanitize;
 use crate::{Error, Format, Hub};
 
@@ -43,6 +43,41 @@ pub(super) async fn list(
         return Ok(());
     }
     print(&mut printer, env, None, objects, out)
+}
+
+/// Prints the results of a query as CSV, in the server's order. It holds one page of objects at a time.
+///
+/// # Errors
+/// Returns an [`Error`] if the search fails or has more than `max_rows` results.
+pub async fn export(
+    hub: &Hub,
+    query: &str,
+    max_rows: usize,
+    env: &Env,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let options = FindOptions {
+        query: Some(query.to_owned()),
+        output: Output::Csv,
+        ..FindOptions::default()
+    };
+    let (mut search, mut printer) = (Search::new(hub, &options), Printer::new(&options));
+    let (mut token, mut seen) = (String::new(), BTreeSet::new());
+    loop {
+        let mut page = search.get(&[("limit", PAGE_SIZE), ("continue", &token)]).await?;
+        let mut objects = take_items(&mut page);
+        objects.retain(|it| seen.insert(sort_key(it).join("/") + meta::uid(it)));
+        if seen.len() > max_rows {
+            return Err(Error::Usage(format!(
+                "the query has more than {max_rows} results: narrow it, or use `tombolo find -o csv`"
+            )));
+        }
+        print(&mut printer, env, None, objects, out)?;
+        token = continue_token(&page);
+        if token.is_empty() {
+            return Ok(());
+        }
+    }
 }
 
 /// Lists the objects, sorted by cluster, namespace, kind and name, and returns the list's resourceVersion. With

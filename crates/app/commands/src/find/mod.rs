@@ -16,7 +16,8 @@ use kubeio::query_string;
 use machinery::meta;
 use serde_json::Value;
 
-pub use self::history::History;
+pub use self::history::{History, recent_changes};
+pub use self::list::export;
 pub use self::print::Output;
 use crate::output::sanitize;
 use crate::{Error, Hub};
@@ -31,6 +32,8 @@ const PAGE_SIZE: &str = "500";
 pub struct FindOptions {
     /// The terms of the query.
     pub terms: Vec<String>,
+    /// A whole query, instead of `terms`.
+    pub query: Option<String>,
     /// What is reported about the objects that match.
     pub mode: Mode,
     pub output: Output,
@@ -40,6 +43,8 @@ pub struct FindOptions {
     pub sort_by: Option<String>,
     /// Whether the order is descending.
     pub reverse: bool,
+    /// The number of changes beyond which a history is refused instead of read into memory.
+    pub max_changes: Option<usize>,
     /// The maximum number of rows to print.
     pub limit: Option<usize>,
 }
@@ -95,11 +100,7 @@ pub async fn find(
     env: &Env,
     out: &mut (dyn Write + Send),
 ) -> Result<Option<Coverage>, Error> {
-    let mut search = Search {
-        hub,
-        query: query::find_query(&options.terms),
-        coverage: None,
-    };
+    let mut search = Search::new(hub, options);
     match &options.mode {
         Mode::List => list::list(&mut search, options, env, out).await?,
         Mode::Watch => list::watch(&mut search, options, env, out).await?,
@@ -118,7 +119,19 @@ struct Search<'a> {
     coverage: Option<Coverage>,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(hub: &'a Hub, options: &FindOptions) -> Self {
+        let query = options
+            .query
+            .clone()
+            .unwrap_or_else(|| query::find_query(&options.terms));
+        Self {
+            hub,
+            query,
+            coverage: None,
+        }
+    }
+
     fn path(&self, parameters: &[(&str, &str)]) -> String {
         search_path(&[&[("q", &*self.query)], parameters].concat())
     }

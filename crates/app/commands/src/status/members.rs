@@ -12,6 +12,7 @@ use machinery::selector::LabelSelector;
 use machinery::{ApiResource, meta};
 use overview::{FailingPod, Probe};
 use runtime::Chain;
+use serde_json::json;
 
 use crate::{Error, Hub};
 
@@ -46,7 +47,11 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
         response_bytes: MAX_RESPONSE_BYTES,
         ..Bounds::default()
     };
-    if secret.as_ref().is_err_and(kubeio::Error::is_forbidden) {
+    // Impersonation does not nest, so the impersonator sends the deployer's credential for a user who could.
+    let as_deployer = json!({"verb": "impersonate", "resource": "users", "name": "clusternet"});
+    if secret.as_ref().is_err_and(kubeio::Error::is_forbidden)
+        || hub.impersonator.is_some() && !hub.is_allowed(as_deployer).await?
+    {
         let path = api::proxies::as_caller_path(id);
         return Ok(hub
             .client
@@ -62,7 +67,8 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
     headers.insert("impersonate-user", HeaderValue::from_static("clusternet"));
     headers.insert("impersonate-extra-clusternet-token", token);
     let proxy = format!("{}/proxy/direct", api::proxies::SOCKETS.path(None, Some(id)));
-    Ok(hub.client.with_prefix(&proxy, headers).with_bounds(bounds))
+    let client = hub.impersonator.as_ref().unwrap_or(&hub.client);
+    Ok(client.with_prefix(&proxy, headers).with_bounds(bounds))
 }
 
 async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Error> {

@@ -1,24 +1,38 @@
-//! An application: its problems, its rollout, its readiness, its placement and its overrides.
+//! An application: its problems and their likely cause, its rollout, its clusters, its revisions and its placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
 use api::labels::SUBSCRIPTION_UID;
 use commands::{Explanation, Lister as _};
+use distribution::dependencies::direct;
+use machinery::json::list;
 use machinery::{ApiError, meta};
-use overview::Snapshot;
+use overview::{Snapshot, has_lost_tunnel, text};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
-use super::fleet::{self, Cluster, Filter};
-use super::{Location, ROWS, href, matrix, not_found, overrides, problems, rollout};
+use super::fleet::{self, Cluster};
+use super::listing::Filter;
+use super::matrix::{self, Delivery};
+use super::{
+    Location, ROWS, dependencies, health, names, not_found, overrides, problems, revisions, rollout,
+};
 use crate::actions;
 use crate::source::{Source, api_error};
 use crate::view::{Block, Health, Page, Section, link};
 
 const FILTER_FROM: usize = 10;
+
+pub(super) async fn find(source: &Source, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
+    let listed = source
+        .objects(&SUBSCRIPTIONS, Some(namespace), "")
+        .await
+        .map_err(|error| api_error(&error))?;
+    let subscription = listed.into_iter().find(|it| meta::name(it) == name);
+    subscription.ok_or_else(|| not_found(format!("Subscription {namespace}/{name} not found")))
+}
 
 pub(super) async fn load(
     source: &Arc<Source>,
@@ -26,26 +40,26 @@ pub(super) async fn load(
     name: &str,
     location: &Location,
 ) -> Result<Page, ApiError> {
-    let listed = source
-        .objects(&SUBSCRIPTIONS, Some(namespace), "")
-        .await
-        .map_err(|error| api_error(&error))?;
-    let subscription = listed.into_iter().find(|it| meta::name(it) == name);
-    let subscription =
-        subscription.ok_or_else(|| not_found(format!("Subscription {namespace}/{name} not found")))?;
-    let snapshot = source.snapshot(Some(subscription.clone())).await?;
+    let subscription = find(source, namespace, name).await?;
+    let selector = format!("{SUBSCRIPTION_UID}={}", meta::uid(&subscription));
+    let (descriptions, pedia_clusters) = (DESCRIPTIONS, PEDIA_CLUSTERS);
+    let (snapshot, explanation, descriptions, pedia_clusters, log) = tokio::join!(
+        source.snapshot(Some(subscription.clone())),
+        source.explanation(&subscription),
+        source.objects(&descriptions, None, &selector),
+        source.visible(&pedia_clusters),
+        revisions::read(source, &subscription),
+    );
+    let snapshot = snapshot?;
     let report = overview::report(&snapshot);
-    let status = problems::app_status(&report.subscriptions[0], &report, snapshot.now);
+    let status = health::applications(&snapshot, &report).remove(0).status;
     let unavailable = if status.health == Health::Busy {
         Health::Busy
     } else {
         Health::Error
     };
 
-    let (filter, pedia_clusters) = (
-        Filter::new(location.get("q")),
-        source.visible(&PEDIA_CLUSTERS).await,
-    );
+    let filter = Filter::new(location);
     let mut clusters = fleet::all(snapshot.clusters.as_deref().unwrap_or_default(), &pedia_clusters);
     clusters.retain(|it| it.member().is_some());
     let field = (clusters.len() >= FILTER_FROM || !filter.is_empty()).then(|| filter.field());
@@ -56,13 +70,25 @@ pub(super) async fn load(
         .filter(|it| keys.contains(&(meta::namespace(it.object), it.name())));
     let bound: Vec<Cluster<'_>> = bound.copied().collect();
 
-    let selector = format!("{SUBSCRIPTION_UID}={}", meta::uid(&subscription));
-    let readiness = match source.objects(&DESCRIPTIONS, None, &selector).await {
+    let explained = explanation.as_ref().and_then(|it| it.as_deref().ok());
+    let delivery = |cluster: &Value| {
+        let field = |get: for<'a> fn(&'a Explanation, &str) -> Option<&'a str>| {
+            explained
+                .and_then(|it| get(it, meta::namespace(cluster)))
+                .unwrap_or_default()
+        };
+        Delivery {
+            is_silent: has_lost_tunnel(cluster, snapshot.tunnels.as_ref()),
+            wave: field(Explanation::wave),
+            version: field(Explanation::version),
+            waiting: field(Explanation::waiting),
+        }
+    };
+    let groups = descriptions.map(|it| matrix::groups(&subscription, &bound, &it, delivery));
+    let readiness = match &groups {
         _ if keys.is_empty() => vec![Block::text("It is not scheduled to any cluster.")],
         Ok(_) if bound.is_empty() && !filter.is_empty() => vec![filter.no_match()],
-        Ok(descriptions) if !bound.is_empty() => {
-            matrix::blocks(&subscription, &bound, &descriptions, unavailable, location)
-        }
+        Ok(groups) if !bound.is_empty() => matrix::blocks(&subscription, groups, unavailable, location),
         Ok(_) | Err(_) => vec![
             matrix::totals(&report.subscriptions[0].feeds, unavailable),
             Block::text(
@@ -70,115 +96,133 @@ pub(super) async fn load(
             ),
         ],
     };
-    let explanation = source.explanation(&subscription).await;
-    let strategy = explanation
-        .as_ref()
-        .and_then(|it| it.as_ref().ok())
-        .map_or("", |it| it.strategy());
+    let failing = groups
+        .iter()
+        .flatten()
+        .filter(|it| it.is_failing() && unavailable == Health::Error);
+    let failing = failing
+        .flat_map(|it| &it.clusters)
+        .map(|it| meta::namespace(it.object));
+    let (suspects, overrides) =
+        overrides::blocks(&subscription, &bound, &failing.collect(), &snapshot, location);
+    let known_revisions = log.as_ref().and_then(|it| it.as_ref().ok()).map_or(&[][..], list);
+    let strategy = explained.map_or("", Explanation::strategy);
     Ok(Page {
         context: vec![
-            link("Applications", "/#applications".to_owned()).into(),
+            link("Applications", "/applications".to_owned()).into(),
             namespace.into(),
         ],
         title: name.to_owned(),
         status: Some(status),
+        actions: actions::application_buttons(source, &subscription, &snapshot, known_revisions).await,
         sections: vec![
             problems::section(&report, &snapshot, location),
-            snapshot.sources.first().map(|it| origin(it)).unwrap_or_default(),
-            history(source, &subscription, &snapshot).await,
+            Section::new("Likely cause", suspects).subtitled("overrides that apply only where it fails"),
+            snapshot
+                .rollout_of(&subscription)
+                .map(|it| rollout::section(&it))
+                .unwrap_or_default(),
             Section::new("Readiness", field.into_iter().chain(readiness)),
+            dependencies(source, &subscription, &snapshot).await,
+            snapshot.sources.first().map(|it| origin(it)).unwrap_or_default(),
+            revisions::section(&subscription, log),
+            Section::new("Overrides", overrides).subtitled("a later one wins"),
             Section::new(
                 "Placement",
-                super::blocks("the placement", explanation, |it| {
+                super::blocks("the placement", explanation.clone(), |it| {
                     placement(&it, &clusters, location)
                 }),
             )
             .subtitled(strategy),
-            Section::new(
-                "Overrides",
-                overrides::blocks(&subscription, &bound, &snapshot, location),
-            ),
         ],
     })
+}
+
+async fn dependencies(source: &Source, subscription: &Arc<Value>, snapshot: &Snapshot) -> Section {
+    let all = source.visible(&SUBSCRIPTIONS).await;
+    let edges = all.iter().flat_map(|it| direct(it));
+    let required = BTreeSet::from_iter(edges.chain(direct(subscription)));
+    let others = all.iter().filter(|it| {
+        meta::uid(it) != meta::uid(subscription)
+            && (direct(it).next().is_some() || required.contains(&(meta::namespace(it), meta::name(it))))
+    });
+    if direct(subscription).next().is_none()
+        && !required.contains(&(meta::namespace(subscription), meta::name(subscription)))
+    {
+        return Section::default();
+    }
+    let related = Snapshot {
+        subscriptions: others.chain([subscription]).cloned().collect(),
+        clusters: snapshot.clusters.clone(),
+        tunnels: snapshot.tunnels.clone(),
+        rollouts: source.visible(&api::rollouts::ROLLOUTS).await,
+        now: snapshot.now,
+        ..Snapshot::default()
+    };
+    dependencies::section(
+        subscription,
+        &health::applications(&related, &overview::report(&related)),
+    )
 }
 
 /// Names the commit that a Source has applied.
 fn origin(source: &Value) -> Section {
     let revision = &source["status"]["revision"];
-    Section::new("Source", [Block::text(api::sources::describe(revision))])
-        .subtitled(overview::text(&revision["url"]))
+    Section::new("Source", [Block::Paragraph(api::sources::describe(revision))])
+        .subtitled(text(&revision["url"]))
 }
 
-/// Shows the Rollout, or else an Undo button for the previous revision.
-async fn history(source: &Source, subscription: &Arc<Value>, snapshot: &Snapshot) -> Section {
-    if let Some(rollout) = snapshot.rollout_of(subscription) {
-        return rollout::section(subscription, &rollout);
-    }
-    let (hub, object) = (source.hub.clone(), subscription.clone());
-    let read = async move { Ok(commands::undo_target(&hub, &object).await.ok().flatten().into()) };
-    let key = format!("history {}", meta::uid(subscription));
-    let target = source
-        .poll(&source.hub_server(), &key, Duration::from_secs(3), |_| read)
-        .await;
-    let Some(revision) = target.and_then(|it| it.ok()?.as_u64()) else {
-        return Section::default();
-    };
-    let command = format!(
-        "tombolo rollout history {}",
-        overview::qualified_name(subscription)
-    );
-    let hint = Block::hint(
-        "Without a Rollout, a change reaches all clusters at once. The revisions:",
-        command,
-    );
-    Section::new(
-        "Rollout",
-        [hint, Block::Actions(vec![actions::undo(subscription, revision)])],
-    )
-}
-
+/// Clusters with the same verdict, reason and share are in one row.
 fn placement(explanation: &Explanation, clusters: &[Cluster<'_>], location: &Location) -> Vec<Block> {
-    let by_key: BTreeMap<_, _> = explanation
-        .rows
-        .iter()
-        .map(|it| ((&*it.cluster.namespace, &*it.cluster.name), it))
-        .collect();
-    let mut rows: Vec<_> = clusters
-        .iter()
-        .filter_map(|it| Some((it, *by_key.get(&(meta::namespace(it.object), it.name()))?)))
-        .collect();
-    rows.sort_by_key(|(_, row)| (row.verdict == "unmatched", row.verdict == "chosen"));
-    let (shown, pager) = location.paginate("placements", &rows, ROWS);
-    let cells = shown.iter().map(|(cluster, row)| {
-        let health = match row.verdict {
-            "chosen" => Health::Ok,
-            "rejected" | "leaving" => Health::Warning,
-            _ => Health::Neutral,
+    let by_key = BTreeMap::from_iter(
+        explanation
+            .rows
+            .iter()
+            .map(|it| ((&*it.cluster.namespace, &*it.cluster.name), it)),
+    );
+    let mut groups: BTreeMap<_, (Vec<_>, BTreeSet<_>)> = BTreeMap::new();
+    for cluster in clusters {
+        let Some(row) = by_key.get(&(meta::namespace(cluster.object), cluster.name())) else {
+            continue;
         };
-        let namespace = meta::namespace(cluster.object);
-        let why = match (&*row.message, &*row.remedy) {
-            ("", _) => "it matches a subscriber and passes all filters".to_owned(),
-            (why, "") => why.to_owned(),
-            (why, remedy) => format!("{why}. To change that: {remedy}"),
-        };
-        let share = explanation.share(&row.cluster);
-        vec![
-            link(cluster.name(), href::cluster(cluster.object)).into(),
-            health.status(row.verdict).into(),
-            why.into(),
-            row.total.map(|it| it.to_string()).unwrap_or_default().into(),
-            if share == "-" { "".into() } else { share.into() },
-            explanation.wave(namespace).unwrap_or_default().into(),
-            explanation.version(namespace).unwrap_or_default().into(),
-            explanation.waiting(namespace).unwrap_or_default().into(),
-        ]
-    });
-    let head = [
-        "Cluster", "Verdict", "Why", "Score", "Replicas", "Wave", "Version", "Delivery",
-    ]
-    .map(str::to_owned);
-    let table =
-        (!rows.is_empty()).then(|| Block::Table(head.into(), cells.collect()).without_empty_columns());
+        let rank = (row.verdict == "unmatched", row.verdict == "chosen");
+        let key = (rank, row.verdict, &*row.message, explanation.share(&row.cluster));
+        let (members, scores) = groups.entry(key).or_default();
+        members.push((cluster, &*row.remedy));
+        scores.extend(row.total);
+    }
+    let groups = Vec::from_iter(groups);
+    let (shown, pager) = location.paginate("placements", &groups, ROWS);
+    let rows = shown
+        .iter()
+        .map(|((_, verdict, message, share), (members, scores))| {
+            let health = match *verdict {
+                "chosen" => Health::Ok,
+                "rejected" | "leaving" => Health::Warning,
+                _ => Health::Neutral,
+            };
+            let why = match (*message, members[0]) {
+                ("", _) => "it matches a subscriber and passes all filters".to_owned(),
+                (why, (_, "")) => why.to_owned(),
+                (why, (first, remedy)) => format!("{why}. To change that for {}: {remedy}", first.name()),
+            };
+            let scores = BTreeSet::from_iter(scores.first().into_iter().chain(scores.last()));
+            [
+                names(members.iter().map(|it| it.0.link()).collect()),
+                health.status(*verdict).into(),
+                why.into(),
+                Vec::from_iter(scores.iter().map(ToString::to_string))
+                    .join(" to ")
+                    .into(),
+                if share == "-" {
+                    "".into()
+                } else {
+                    share.clone().into()
+                },
+            ]
+        });
+    let head = ["Clusters", "Verdict", "Why", "Score", "Replicas"];
+    let table = (!groups.is_empty()).then(|| Block::table(head, rows).without_empty_columns());
     let conclusion = explanation
         .conclusion
         .lines()

@@ -17,7 +17,7 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
 use super::fleet::{self, Cluster};
-use super::{Location, ROWS, edge, href, labels, matrix, not_found, number, time};
+use super::{Location, ROWS, count, edge, href, labels, matrix, not_found, number, time};
 use crate::source::{Source, api_error};
 use crate::view::{Block, Cell, Health, Page, Section, link};
 
@@ -49,14 +49,23 @@ pub(super) async fn load(
         facts.extend(search(cluster));
     }
     let mut sections = vec![Section::new("Connection", [Block::Facts(facts)]).half()];
-    let (status, mut edge) = (cluster.status(tunnels.as_ref()).note(""), Vec::new());
+    let (mut status, mut edge, mut actions) =
+        (cluster.status(tunnels.as_ref()).note(""), Vec::new(), Vec::new());
     if let Some(member) = cluster.member() {
+        actions = crate::actions::cluster_buttons(source, member).await;
         let descriptions = source
             .objects(&DESCRIPTIONS, Some(meta::namespace(member)), "")
             .await;
         let applications = match (source.objects(&SUBSCRIPTIONS, None, "").await, descriptions) {
             (Ok(subscriptions), Ok(descriptions)) => {
-                applications(member, &subscriptions, &descriptions, location)
+                let is_silent = has_lost_tunnel(member, tunnels.as_ref());
+                let (failing, blocks) =
+                    applications(member, is_silent, &subscriptions, &descriptions, location);
+                if failing > 0 && status.health > Health::Error {
+                    status = Health::Error
+                        .status(format!("{} not available", count(&failing.into(), "application")));
+                }
+                blocks
             }
             (Err(error), _) | (_, Err(error)) => vec![Block::failure("its applications", &api_error(&error))],
         };
@@ -79,7 +88,7 @@ pub(super) async fn load(
         };
     }
     let chips = labels(cluster.object)
-        .map(|it| link(&it, format!("/{}#clusters", query_string(&[("q", &it)]))).into());
+        .map(|it| link(&it, format!("/clusters{}", query_string(&[("q", &it)]))).into());
     let chips: Vec<Cell> = chips.collect();
     sections.push(Section::new(
         "Labels",
@@ -87,9 +96,10 @@ pub(super) async fn load(
     ));
     sections.extend(edge);
     Ok(Page {
-        context: vec![link("Clusters", "/#clusters".to_owned()).into()],
+        context: vec![link("Clusters", "/clusters".to_owned()).into()],
         title: cluster.name().to_owned(),
         status: Some(status),
+        actions,
         sections,
     })
 }
@@ -100,8 +110,8 @@ pub(super) async fn hub(source: &Source, location: &Location) -> Page {
     Page {
         context: vec![server.client.server().into()],
         title: "Hub".to_owned(),
-        status: None,
         sections: edge::sections(source, &server, None, location).await,
+        ..Page::default()
     }
 }
 
@@ -219,12 +229,14 @@ fn capacity(cluster: Cluster<'_>) -> Block {
     ])
 }
 
+/// Also returns how many are not available.
 fn applications(
     member: &Arc<Value>,
+    is_silent: bool,
     subscriptions: &[Arc<Value>],
     descriptions: &[Arc<Value>],
     location: &Location,
-) -> Vec<Block> {
+) -> (usize, Vec<Block>) {
     let key = qualified_name(member);
     let bound = subscriptions
         .iter()
@@ -246,7 +258,15 @@ fn applications(
             .filter_map(|(feed, it)| Some(format!("{feed}: {}", it.cause?)))
             .collect();
         let status = causes.first().map_or_else(
-            || Health::Ok.status("Available"),
+            || {
+                if is_silent {
+                    Health::Warning
+                        .status("Unknown")
+                        .note("available when last reported")
+                } else {
+                    Health::Ok.status("Available")
+                }
+            },
             |it| Health::Error.status("Not available").note(it),
         );
         (status, feeds.len() - causes.len(), feeds.len())
@@ -258,10 +278,13 @@ fn applications(
             api::labels::CLUSTER_NAME,
             meta::name(member)
         );
-        return vec![Block::hint(
-            "Nothing is delivered to this cluster. To deliver an application:",
-            command,
-        )];
+        return (
+            0,
+            vec![Block::hint(
+                "Nothing is delivered to this cluster. To deliver an application:",
+                command,
+            )],
+        );
     }
     all.sort_by_key(|(_, (status, ..))| status.health);
     let (shown, pager) = location.paginate("applications", &all, ROWS);
@@ -277,8 +300,11 @@ fn applications(
             ),
         ]
     });
-    [Block::table(["Subscription", "Status here", "Objects"], rows)]
+    let blocks = [Block::table(["Subscription", "Status here", "Objects"], rows)]
         .into_iter()
-        .chain(pager)
-        .collect()
+        .chain(pager);
+    (
+        all.iter().filter(|it| it.1.0.health == Health::Error).count(),
+        blocks.collect(),
+    )
 }

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use api::reasons::READY;
 use machinery::meta;
-use machinery::selector::LabelSelector;
 use overview::{condition, has_lost_tunnel, pluralize, search_lag, text};
 use serde_json::Value;
 
 use super::{href, number};
-use crate::view::{Block, Field, Health, Status, Tile, link};
+use crate::view::{Health, Link, Status, link};
 
 /// A ManagedCluster, its PediaCluster, or both.
 #[derive(Debug, Clone, Copy)]
@@ -113,6 +112,8 @@ impl<'a> Cluster<'a> {
             Health::Error.status("Not ready")
         } else if has_lost_tunnel(member, tunnels) {
             Health::Error.status("Tunnel lost")
+        } else if let Some(count) = nodes_at_risk(member) {
+            Health::Warning.status(pluralize(count, "edge node at risk", "edge nodes at risk"))
         } else if ready < nodes {
             Health::Warning.status(pluralize(
                 usize::try_from(nodes - ready).unwrap_or(0),
@@ -121,6 +122,8 @@ impl<'a> Cluster<'a> {
             ))
         } else if is_stale {
             Health::Warning.status("Search is stale")
+        } else if api::clusters::is_cordoned(member) {
+            Health::Warning.status("Cordoned")
         } else {
             Health::Ok.status("Ready")
         };
@@ -135,53 +138,15 @@ impl<'a> Cluster<'a> {
         )
     }
 
-    pub(super) fn tile(self, tunnels: Option<&BTreeSet<String>>) -> Tile {
-        Tile {
-            link: link(self.name(), href::cluster(self.object)),
-            status: self.status(tunnels),
-        }
+    pub(super) fn link(self) -> Link {
+        link(self.name(), href::cluster(self.object))
     }
 }
 
-/// A part of a cluster's name, or a label selector.
-pub(super) struct Filter<'a> {
-    text: &'a str,
-    selector: Option<LabelSelector>,
-}
-
-impl<'a> Filter<'a> {
-    pub(super) fn new(text: &'a str) -> Self {
-        Self {
-            text,
-            selector: LabelSelector::parse(text).ok(),
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.text.is_empty()
-    }
-
-    pub(super) fn matches(&self, cluster: &Value) -> bool {
-        let selects = |it: &LabelSelector| it.matches(|key| api::clusters::label(cluster, key));
-        meta::name(cluster).contains(self.text) || self.selector.as_ref().is_some_and(selects)
-    }
-
-    pub(super) fn field(&self) -> Block {
-        Block::Field(Field {
-            label: "Filter clusters",
-            placeholder: "Filter clusters: a name, or env=prod",
-            value: self.text.to_owned(),
-        })
-    }
-
-    pub(super) fn no_match(&self) -> Block {
-        let invalid = if self.selector.is_none() {
-            ", which is not a valid label selector"
-        } else {
-            ""
-        };
-        Block::text(format!("No cluster matches {:?}{invalid}.", self.text))
-    }
+pub(super) fn nodes_at_risk(cluster: &Value) -> Option<usize> {
+    usize::try_from(number(&cluster["status"]["edgeNodesAtRisk"]))
+        .ok()
+        .filter(|it| *it > 0)
 }
 
 #[cfg(test)]

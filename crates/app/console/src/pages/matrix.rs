@@ -1,4 +1,4 @@
-//! The readiness of each object of an application in each cluster. Pure.
+//! The readiness of each object of an application in each cluster, with equal clusters in one row. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use overview::FeedStatus;
 use serde_json::Value;
 
 use super::fleet::Cluster;
-use super::{Location, ROWS, href};
-use crate::view::{Block, Cell, Health, Status, link};
+use super::{Location, ROWS, href, names};
+use crate::view::{Block, Cell, Health, Status};
 
 const COLUMNS: usize = 8;
 /// The longest cause in a cell, in characters. The Problems section shows it in full.
@@ -80,36 +80,91 @@ fn title(feed: &Feed) -> String {
     format!("{}\n{}{separator}{}", feed.kind, feed.namespace, feed.name)
 }
 
-/// Clusters and objects that are not available come first, and workloads before other objects.
+pub(super) fn by_namespace(descriptions: &[Arc<Value>]) -> BTreeMap<&str, Vec<Arc<Value>>> {
+    let mut all: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
+    for description in descriptions {
+        all.entry(meta::namespace(description))
+            .or_default()
+            .push(description.clone());
+    }
+    all
+}
+
+/// Clusters in the same state.
+pub(super) struct Group<'a> {
+    pub(super) clusters: Vec<Cluster<'a>>,
+    states: Vec<FeedState>,
+    delivery: Delivery<'a>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Delivery<'a> {
+    /// Whether the tunnel is lost, so that the states are only the last that were reported.
+    pub(super) is_silent: bool,
+    pub(super) wave: &'a str,
+    pub(super) version: &'a str,
+    /// Why the newest content is not delivered.
+    pub(super) waiting: &'a str,
+}
+
+impl Group<'_> {
+    pub(super) fn is_failing(&self) -> bool {
+        self.states.iter().any(|it| it.cause.is_some())
+    }
+}
+
+/// Groups that are not available come first.
+pub(super) fn groups<'a>(
+    subscription: &Value,
+    clusters: &[Cluster<'a>],
+    descriptions: &[Arc<Value>],
+    delivery: impl Fn(&Value) -> Delivery<'a>,
+) -> Vec<Group<'a>> {
+    let (feeds, descriptions) = (Feed::all_from_spec(subscription), by_namespace(descriptions));
+    let (mut groups, mut indexes) = (Vec::new(), BTreeMap::new());
+    for cluster in clusters {
+        let own = descriptions
+            .get(meta::namespace(cluster.object))
+            .map_or(&[][..], |it| it);
+        let (states, delivery) = (
+            states(subscription, &feeds, cluster.object, own),
+            delivery(cluster.object),
+        );
+        let key = (
+            delivery,
+            Vec::from_iter(states.iter().map(|it| (it.replicas, it.cause.clone()))),
+        );
+        let index = *indexes.entry(key).or_insert_with(|| {
+            groups.push(Group {
+                clusters: Vec::new(),
+                states,
+                delivery,
+            });
+            groups.len() - 1
+        });
+        groups[index].clusters.push(*cluster);
+    }
+    groups.sort_by_key(|it| {
+        (
+            !it.is_failing(),
+            !it.delivery.is_silent,
+            it.delivery.waiting.is_empty(),
+        )
+    });
+    groups
+}
+
+/// Objects that are not available come first, and workloads before other objects.
 pub(super) fn blocks(
     subscription: &Value,
-    clusters: &[Cluster<'_>],
-    descriptions: &[Arc<Value>],
+    rows: &[Group<'_>],
     unavailable: Health,
     location: &Location,
 ) -> Vec<Block> {
     let feeds = Feed::all_from_spec(subscription);
-    let mut by_namespace: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
-    for description in descriptions {
-        by_namespace
-            .entry(meta::namespace(description))
-            .or_default()
-            .push(description.clone());
-    }
-    let row = |cluster: &Cluster<'_>| {
-        let matching = by_namespace.get(meta::namespace(cluster.object));
-        states(
-            subscription,
-            &feeds,
-            cluster.object,
-            matching.map_or(&[], |it| it),
-        )
-    };
-    let mut rows: Vec<(Cluster<'_>, Vec<FeedState>)> = clusters.iter().map(|it| (*it, row(it))).collect();
-    rows.sort_by_cached_key(|(_, states)| states.iter().all(|it| it.cause.is_none()));
     let mut columns: Vec<usize> = (0..feeds.len()).collect();
     columns.sort_by_cached_key(|index| {
-        let states = || rows.iter().map(|(_, states)| &states[*index]);
+        let states = || rows.iter().map(|it| &it.states[*index]);
         // If all objects fit on one page, keep their order stable.
         (feeds.len() > COLUMNS).then(|| {
             (
@@ -119,23 +174,44 @@ pub(super) fn blocks(
         })
     });
     let ((rows, more_rows), (columns, more_columns)) = (
-        location.paginate("clusters", &rows, ROWS),
+        location.paginate("rows", rows, ROWS),
         location.paginate("objects", &columns, COLUMNS),
     );
-    let head = ["Cluster".to_owned()]
+    let head = ["Clusters", "Wave", "Version", "Delivery"].map(str::to_owned);
+    let head = head
         .into_iter()
         .chain(columns.iter().map(|it| title(&feeds[*it])));
-    let rows = rows.iter().map(|(cluster, states)| {
-        let cells = columns
-            .iter()
-            .map(|it| cell(*cluster, &feeds[*it], status(&states[*it], unavailable)));
-        [link(cluster.name(), href::cluster(cluster.object)).into()]
-            .into_iter()
-            .chain(cells)
-            .collect()
-    });
+    let rows = rows.iter().map(
+        |Group {
+             clusters,
+             states,
+             delivery,
+         }| {
+            let cells = columns.iter().map(|it| {
+                let mut status = status(&states[*it], unavailable);
+                if delivery.is_silent {
+                    status = Health::Warning
+                        .status("Unknown")
+                        .note(format!("tunnel lost; last: {}", status.text));
+                }
+                cell(clusters[0], &feeds[*it], status)
+            });
+            let waiting = match delivery.waiting {
+                "" => "".into(),
+                cause => Health::Neutral
+                    .status("Waiting")
+                    .note(cause.trim_start_matches("waiting "))
+                    .into(),
+            };
+            let names = names(clusters.iter().map(|it| it.link()).collect());
+            [names, delivery.wave.into(), delivery.version.into(), waiting]
+                .into_iter()
+                .chain(cells)
+                .collect()
+        },
+    );
     [
-        Some(Block::Table(head.collect(), rows.collect())),
+        Some(Block::Table(head.map(Into::into).collect(), rows.collect()).without_empty_columns()),
         more_rows,
         more_columns,
     ]

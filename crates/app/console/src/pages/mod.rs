@@ -2,16 +2,23 @@
 
 mod application;
 mod cluster;
+mod dependencies;
 mod edge;
 mod fleet;
+mod health;
 pub(crate) mod href;
+mod listing;
+mod lists;
 mod matrix;
 mod network;
 mod object;
 mod overrides;
+mod pod;
 mod problems;
+mod revisions;
 mod rollout;
 mod search;
+mod search_views;
 mod summary;
 
 use std::sync::Arc;
@@ -23,20 +30,33 @@ use overview::Snapshot;
 use rest::query::{Query, decode};
 use serde_json::Value;
 
+pub(crate) use self::search::{export, status as object_status};
 use crate::source::{Loaded, Source};
-use crate::view::{Block, Cell, Page, link};
+use crate::view::{Block, Cell, Link, Page, link};
 
 const ROWS: usize = 50;
+/// The most names that a cell shows, and that it holds folded away.
+const NAMES: (usize, usize) = (4, 100);
 
 pub(crate) async fn load(source: &Arc<Source>, uri: &Uri) -> Result<Page, ApiError> {
     let location = Location::from_uri(uri);
     match location.segments()[..] {
         [] => summary::load(source, &location).await,
         ["hub"] => Ok(cluster::hub(source, &location).await),
+        ["clusters"] => lists::clusters(source, &location).await,
+        ["applications"] => lists::applications(source, &location).await,
         ["clusters", name] => cluster::load(source, None, name, &location).await,
         ["clusters", namespace, name] => cluster::load(source, Some(namespace), name, &location).await,
         ["applications", namespace, name] if is_name(namespace) => {
             application::load(source, namespace, name, &location).await
+        }
+        ["applications", namespace, name, "revisions", number] if is_name(namespace) => {
+            revisions::load(
+                source,
+                &*application::find(source, namespace, name).await?,
+                number,
+            )
+            .await
         }
         ["search"] => Ok(search::load(source, &location).await),
         ["object"] => object::load(source, &location).await,
@@ -80,10 +100,20 @@ impl Location {
     }
 
     /// The same URL with another value of one parameter.
-    fn with(&self, key: &str, value: &str) -> String {
+    pub(crate) fn with(&self, key: &str, value: &str) -> String {
         let others = self.query.pairs().iter().map(|(key, value)| (&**key, &**value));
         let pairs: Vec<(&str, &str)> = others.filter(|it| it.0 != key).chain([(key, value)]).collect();
         format!("{}{}", self.path, query_string(&pairs))
+    }
+
+    /// Those of these parameters that are set.
+    fn kept(&self, keys: &[&str]) -> Vec<(String, String)> {
+        self.query
+            .pairs()
+            .iter()
+            .filter(|it| keys.contains(&&*it.0))
+            .cloned()
+            .collect()
     }
 
     /// Returns the page of `items` that the parameter `key` selects, and a pager if there are several pages.
@@ -132,6 +162,29 @@ fn time(value: &Value) -> Cell {
 
 fn number(value: &Value) -> i128 {
     value.as_i64().unwrap_or(0).into()
+}
+
+/// Formats a number with its noun, such as `2 clusters`.
+pub(crate) fn count(value: &Value, noun: &str) -> String {
+    overview::pluralize(
+        usize::try_from(number(value)).unwrap_or(0),
+        noun,
+        &format!("{noun}s"),
+    )
+}
+
+/// Returns a cell with links to clusters.
+fn names(mut links: Vec<Link>) -> Cell {
+    let summary = if links.len() > NAMES.0 {
+        format!("{} clusters", links.len())
+    } else {
+        String::new()
+    };
+    if links.len() > NAMES.1 {
+        let more = links.split_off(NAMES.1).len();
+        links.push(link(format!("and {more} more"), String::new()));
+    }
+    Cell::Names(summary, links)
 }
 
 fn labels(object: &Value) -> impl Iterator<Item = String> {

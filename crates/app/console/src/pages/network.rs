@@ -129,6 +129,8 @@ fn drawing(gateways: &[&Gateway], tunnels: &Tunnels) -> Drawing {
         (positions[it.name()], state.health.status(it.name()).note(note))
     });
     Drawing {
+        label: "Gateways and their tunnels; the tables below have the same facts".to_owned(),
+        width: 720,
         height: positions.values().map(|it| it.1).max().unwrap_or(0) + 30,
         boxes: boxes.collect(),
         lines: lines.collect(),

@@ -17,11 +17,11 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
 use super::href::Object;
-use super::{Location, ROWS, blocks, fleet, is_name, labels, not_found, search, time};
+use super::{Location, ROWS, blocks, fleet, is_name, labels, not_found, pod, search, time};
 use crate::redact;
-use crate::search_results::SearchResults;
+use crate::search_results::{Row, SearchResults};
 use crate::source::{Loaded, Server, Source, api_error};
-use crate::view::{Block, Cell, Health, Page, Section, link};
+use crate::view::{Action, Block, Cell, Health, Page, Section, link};
 
 const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
 const POLL: Duration = Duration::from_millis(500);
@@ -78,6 +78,18 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
         logs(source, &member, target, &object, location),
     );
     page.status = search::status(&object);
+    let scope = if namespace.is_empty() {
+        String::new()
+    } else {
+        format!(" ns:{namespace}")
+    };
+    let query = super::href::search(&format!("kind:{}{scope} name:{name}", kind.to_lowercase()));
+    if [cluster, kind, name].into_iter().all(is_name) {
+        page.actions = vec![
+            Action::link("Compare across clusters", format!("{query}&compare=true")),
+            Action::link("History", format!("{query}+cluster:{cluster}&since=24h")),
+        ];
+    }
     let chips: Vec<Cell> = labels(&object)
         .map(|it| link(&it, super::href::search(&format!("label:{it}"))).into())
         .collect();
@@ -88,6 +100,11 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
                 .iter()
                 .map(|it| Block::Notice(Health::Warning.status(it))),
         ),
+        if (api_version, kind) == ("v1", "Pod") {
+            pod::section(cluster, &object)
+        } else {
+            Section::default()
+        },
         Section::new("Owners", owners).half(),
         Section::new("Labels", (!chips.is_empty()).then_some(Block::Chips(chips))).half(),
         Section::new("Dependents", dependents),
@@ -95,7 +112,7 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
         logs,
     ];
     meta::ensure_metadata(&mut object).remove("managedFields");
-    redact::object(&mut object);
+    redact::template(&mut object);
     page.sections.push(Section::new(
         "YAML",
         [Block::Yaml(codec::yaml::to_string(&object))],
@@ -110,7 +127,7 @@ async fn search_one(source: &Source, target: Object<'_>) -> Result<Option<(Value
         ("namespaces", target.namespace),
         ("names", target.name),
     ];
-    let found = SearchResults::list(&source.hub.client, &parameters).await?;
+    let found = SearchResults::<Value>::list(&source.hub.client, &parameters).await?;
     let group = |api_version| split_api_version(api_version).0;
     let is_target = |it: &&Value| {
         (meta::kind(it), meta::namespace(it), meta::name(it)) == (target.kind, target.namespace, target.name)
@@ -223,7 +240,7 @@ async fn dependents(source: &Source, cluster: &str, object: &Value) -> Vec<Block
             ("ownerUID", meta::uid(object)),
             ("ownerSeniority", depth),
         ];
-        match SearchResults::list(&source.hub.client, &parameters).await {
+        match SearchResults::<Value>::list(&source.hub.client, &parameters).await {
             Ok(found) if !found.objects.is_empty() => {
                 has_more |= !found.next.is_empty();
                 all.extend(found.objects);
@@ -232,10 +249,13 @@ async fn dependents(source: &Source, cluster: &str, object: &Value) -> Vec<Block
         }
     }
     let more = has_more.then(|| Block::text("There are more: search for their labels."));
-    [(!all.is_empty()).then(|| search::table(&all)), more]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        (!all.is_empty()).then(|| search::table(&Vec::from_iter(all.iter().map(Row::from)))),
+        more,
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 async fn events(source: &Source, member: &Member, cluster: &str, object: &Value) -> Vec<Block> {
@@ -258,7 +278,7 @@ async fn events(source: &Source, member: &Member, cluster: &str, object: &Value)
         }
         Some(loaded) => loaded.map(|it| it.map(|_| Vec::new())),
         // Search has the events if the PediaCluster syncs them.
-        None => match SearchResults::list(
+        None => match SearchResults::<Value>::list(
             &source.hub.client,
             &[
                 ("clusters", cluster),

@@ -1,6 +1,6 @@
 //! What each Override, Globalization and Localization changes in an application's objects. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::apps::{GLOBALIZATIONS, LOCALIZATIONS};
@@ -8,13 +8,13 @@ use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
 use distribution::overrides::{self, Applied, OverrideError, Overrides, scoped};
 use machinery::meta;
-use overview::{Snapshot, examples};
+use overview::Snapshot;
 use serde_json::{Value, json};
 
 use super::fleet::Cluster;
-use super::{Location, href, is_hidden};
+use super::{Location, is_hidden, names};
 use crate::redact;
-use crate::view::{Block, Cell, Health, link};
+use crate::view::{Block, Cell, Health};
 
 const PER_PAGE: usize = 20;
 const MAX_FIELDS: usize = 20;
@@ -89,12 +89,15 @@ fn changes(it: &AppliedOverride<'_>, template: Option<&Value>) -> Cell {
     }
 }
 
+/// Returns the overrides that apply only in `failing` clusters while others are fine, and then all of them. `failing`
+/// has cluster namespaces.
 pub(super) fn blocks(
     subscription: &Value,
     clusters: &[Cluster<'_>],
+    failing: &BTreeSet<&str>,
     snapshot: &Snapshot,
     location: &Location,
-) -> Vec<Block> {
+) -> (Option<Block>, Vec<Block>) {
     let mut feeds = Feed::all_from_spec(subscription);
     let globalizations = [
         &snapshot.globalizations[..],
@@ -156,39 +159,39 @@ pub(super) fn blocks(
         )
     });
     if entries.is_empty() {
-        return vec![hidden.unwrap_or_else(|| Block::text("No override changes these objects."))];
+        return (
+            None,
+            vec![hidden.unwrap_or_else(|| Block::text("No override changes these objects."))],
+        );
     }
     let mut entries: Vec<_> = entries.into_iter().collect();
     // In the order in which they are applied, so a later one wins.
     entries.sort_by_key(|((namespace, _), it)| (it.feed, !namespace.is_empty(), it.stack.len()));
+    let table = |entries: &[&((String, String), AppliedOverride<'_>)]| {
+        let rows = entries.iter().map(|((_, title), it)| {
+            let template = snapshot.templates.as_ref().and_then(|all| all.get(it.feed));
+            let clusters = names(it.clusters.iter().map(|it| it.link()).collect());
+            [
+                title.clone().into(),
+                it.feed.to_string().into(),
+                clusters,
+                changes(it, template.map(|it| &**it)),
+            ]
+        });
+        Block::table(["Override", "Object", "Clusters", "Changes"], rows)
+    };
+    let is_suspect = |it: &AppliedOverride<'_>| {
+        failing.len() < clusters.len()
+            && it
+                .clusters
+                .iter()
+                .all(|it| failing.contains(meta::namespace(it.object)))
+    };
+    let suspects = Vec::from_iter(entries.iter().filter(|it| is_suspect(&it.1)).take(PER_PAGE));
+    let entries = Vec::from_iter(&entries);
     let (shown, pager) = location.paginate("overrides", &entries, PER_PAGE);
-    let rows = shown.iter().map(|((_, title), it)| {
-        let clusters = match it.clusters[..] {
-            [one] => link(one.name(), href::cluster(one.object)).into(),
-            _ => examples(
-                &it.clusters
-                    .iter()
-                    .map(|it| it.name().to_owned())
-                    .collect::<Vec<_>>(),
-            )
-            .into(),
-        };
-        let template = snapshot.templates.as_ref().and_then(|all| all.get(it.feed));
-        [
-            title.clone().into(),
-            it.feed.to_string().into(),
-            clusters,
-            changes(it, template.map(|it| &**it)),
-        ]
-    });
-    [Block::table(
-        ["Override (a later one wins)", "Object", "Clusters", "Changes"],
-        rows,
-    )]
-    .into_iter()
-    .chain(pager)
-    .chain(hidden)
-    .collect()
+    let all = [table(shown)].into_iter().chain(pager).chain(hidden);
+    ((!suspects.is_empty()).then(|| table(&suspects)), all.collect())
 }
 
 #[cfg(test)]

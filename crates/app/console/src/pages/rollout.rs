@@ -1,4 +1,4 @@
-//! A Rollout: its waves, its failures and its buttons. Pure.
+//! A Rollout: its waves and its failures. Pure.
 
 use api::reasons::PROGRESSING;
 use api::rollouts::RolloutPhase;
@@ -8,7 +8,6 @@ use overview::{condition, text};
 use serde_json::Value;
 
 use super::{number, problems, time};
-use crate::actions;
 use crate::view::{Block, Cell, Health, Section, Status, Wave};
 
 pub(super) fn phase(phase: &str) -> Status {
@@ -22,7 +21,7 @@ pub(super) fn phase(phase: &str) -> Status {
     health.status(problems::humanize(phase))
 }
 
-fn wave(wave: &Value, phase: Option<RolloutPhase>) -> Wave {
+fn wave(wave: &Value, phase: Option<RolloutPhase>, unapproved: Option<&str>) -> Wave {
     let [clusters, updated, available, failed, unreachable] =
         ["clusters", "updated", "available", "failed", "unreachable"].map(|field| number(&wave[field]));
     let has_started = wave["startedAt"].is_string();
@@ -32,6 +31,7 @@ fn wave(wave: &Value, phase: Option<RolloutPhase>) -> Wave {
         Some(RolloutPhase::RolledBack) if has_started => Health::Neutral.status("Rolled back"),
         Some(RolloutPhase::Complete) => Health::Ok.status("Complete"),
         _ if wave["completedAt"].is_string() => Health::Ok.status("Complete"),
+        _ if unapproved == Some(text(&wave["name"])) => Health::Warning.status("Waiting for approval"),
         Some(RolloutPhase::Paused) if has_started => Health::Warning.status("Paused"),
         _ if has_started => Health::Busy.status("Progressing"),
         _ => Health::Neutral.status("Not started"),
@@ -52,7 +52,7 @@ fn wave(wave: &Value, phase: Option<RolloutPhase>) -> Wave {
     }
 }
 
-pub(super) fn section(subscription: &Value, rollout: &Value) -> Section {
+pub(super) fn section(rollout: &Value) -> Section {
     let status = &rollout["status"];
     let version = |field: &str| distribution::rollout::short_version(text(&status[field]));
     let versions = [
@@ -65,7 +65,13 @@ pub(super) fn section(subscription: &Value, rollout: &Value) -> Section {
         .filter(|it| status[it.1].is_string())
         .map(|(name, field)| format!("{name} {}", version(field)));
     let name = text(&status["phase"]);
-    let waves = items(&status["waves"]).map(|it| wave(it, RolloutPhase::parse(name)));
+    let waves = items(&status["waves"]).map(|it| {
+        wave(
+            it,
+            RolloutPhase::parse(name),
+            api::rollouts::unapproved_wave(rollout),
+        )
+    });
     let mut blocks = vec![
         Block::Facts(vec![
             (
@@ -89,6 +95,5 @@ pub(super) fn section(subscription: &Value, rollout: &Value) -> Section {
             "Paused: nothing new is delivered or retried until you resume it",
         )));
     }
-    blocks.push(Block::Actions(actions::for_rollout(subscription, rollout)));
     Section::new("Rollout", blocks).subtitled(meta::name(rollout))
 }

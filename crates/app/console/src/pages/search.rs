@@ -1,15 +1,17 @@
 //! Search: the query line of `tombolo find`, and its results.
 
-use commands::{Lister as _, cluster_of, short_status};
-use machinery::meta;
+use commands::{Lister as _, short_status};
+use kubeio::query_string;
+use machinery::ApiError;
 use overview::pluralize;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
+use super::search_views::{self, View};
 use super::{Location, href};
-use crate::search_results::SearchResults;
+use crate::search_results::{Row, SearchResults};
 use crate::source::Source;
-use crate::view::{Block, Cell, Field, Health, Page, Section, Status, link};
+use crate::view::{Action, Block, Cell, Field, Health, Page, Section, Status, link};
 
 const EXAMPLES: [&str; 6] = [
     "kind:deployment",
@@ -21,7 +23,7 @@ const EXAMPLES: [&str; 6] = [
 ];
 
 /// Returns the STATUS column of `tombolo find`, classified by health.
-pub(super) fn status(object: &Value) -> Option<Status> {
+pub(crate) fn status(object: &Value) -> Option<Status> {
     let text = short_status(object);
     let counts = text.strip_suffix(" ready").and_then(|it| it.split_once('/'));
     let health = match (&*text, counts) {
@@ -61,16 +63,23 @@ pub(super) fn status(object: &Value) -> Option<Status> {
     }))
 }
 
-pub(super) fn table(objects: &[Value]) -> Block {
+pub(super) fn table(objects: &[Row]) -> Block {
     let rows = objects.iter().map(|it| {
-        let cluster = cluster_of(it);
+        let [cluster, namespace, name, kind] = it.key.each_ref().map(String::as_str);
+        let object = href::Object {
+            cluster,
+            api_version: &it.api_version,
+            kind,
+            namespace,
+            name,
+        };
         [
-            link(meta::name(it), href::Object::new(cluster, it).href()).into(),
+            link(name, object.href()).into(),
             link(cluster, format!("/clusters/{cluster}")).into(),
-            status(it).map_or("".into(), Cell::from),
-            meta::kind(it).into(),
-            meta::namespace(it).into(),
-            Cell::Time(meta::creation_timestamp(it).to_owned()),
+            it.status.clone().map_or("".into(), Cell::from),
+            kind.into(),
+            namespace.into(),
+            Cell::Time(it.created.clone()),
         ]
     });
     Block::table(
@@ -84,12 +93,62 @@ fn query(line: &str) -> &str {
     line.strip_prefix("tombolo find ").unwrap_or(line).trim()
 }
 
+pub(crate) async fn export(source: &Source, location: &Location) -> Result<(Vec<u8>, Vec<String>), ApiError> {
+    search_views::export(source, query(location.get("q")), location).await
+}
+
+/// The links that switch between the views of a query, and between the variants of the current one.
+fn tabs(line: &str, location: &Location) -> Vec<Block> {
+    let href = |key, value| format!("/search{}", query_string(&[("q", line), (key, value)]));
+    let views = [
+        ("Objects", "", ""),
+        ("Counts", "count", "cluster"),
+        ("History", "since", "1h"),
+        ("Comparison", "compare", "true"),
+    ];
+    let (current, caption, variants) = match View::of(location) {
+        None => ("", "", &[][..]),
+        Some(View::Counts(_)) => (
+            "count",
+            "Count by",
+            &["cluster", "namespace", "kind", "status", "image"][..],
+        ),
+        Some(View::History(_)) => ("since", "In the last", &["10m", "1h", "24h", "7d"][..]),
+        Some(View::Comparison) => ("compare", "", &[][..]),
+    };
+    let views = views.map(|(title, key, value)| (link(title, href(key, value)), key == current));
+    let chosen = location.get(current);
+    let custom = (!caption.is_empty() && !variants.contains(&chosen)).then_some(chosen);
+    let variants = variants
+        .iter()
+        .copied()
+        .chain(custom)
+        .map(|it| (link(it, href(current, it)), it == chosen));
+    let variants = (!caption.is_empty()).then(|| Block::Tabs(caption, variants.collect()));
+    [Block::Tabs("Show", views.into())]
+        .into_iter()
+        .chain(variants)
+        .collect()
+}
+
+async fn run(source: &Source, query: &str, location: &Location) -> Result<Section, ApiError> {
+    Ok(match View::of(location) {
+        Some(view) => Section::new("Results", view.blocks(source, query, location).await?),
+        None => results(
+            &source.search(query, location.get("continue")).await?.borrow(),
+            location,
+        ),
+    })
+}
+
 pub(super) async fn load(source: &Source, location: &Location) -> Page {
-    let (line, token) = (location.get("q"), location.get("continue"));
+    let line = location.get("q");
     let field = Field {
         label: "Query",
         placeholder: "kind:pod image:nginx* cluster:edge-*",
+        name: "q",
         value: line.to_owned(),
+        kept: location.kept(&["count", "since", "compare"]),
     };
     let pedia_clusters = source.objects(&PEDIA_CLUSTERS, None, "").await;
     let results = match query(line) {
@@ -101,8 +160,9 @@ pub(super) async fn load(source: &Source, location: &Location) -> Page {
             )
         }
         "" => help(),
-        query => match source.search(query, token).await {
-            Ok(matches) => results(&matches.borrow(), location),
+        query => match run(source, query, location).await {
+            Ok(results) => results,
+            Err(error) if error.code == 409 => Section::new("Results", [Block::text(error.message)]),
             Err(error) if error.code == 400 => Section::new(
                 "Results",
                 [Block::Notice(
@@ -119,9 +179,22 @@ pub(super) async fn load(source: &Source, location: &Location) -> Page {
             ),
         },
     };
+    let tabs = if line.is_empty() {
+        Vec::new()
+    } else {
+        tabs(line, location)
+    };
+    let csv = location
+        .with("continue", "")
+        .replacen("/search", "/search.csv", 1);
+    let has_rows = !line.is_empty() && location.get("compare").is_empty();
     Page {
         title: "Search".to_owned(),
-        sections: vec![Section::new("", [Block::Field(field)]), results],
+        actions: Vec::from_iter(has_rows.then(|| Action::link("Download CSV", csv))),
+        sections: vec![
+            Section::new("", [Block::Field(field)].into_iter().chain(tabs)),
+            results,
+        ],
         ..Page::default()
     }
 }

@@ -5,37 +5,50 @@ use std::sync::Arc;
 use api::apps::SUBSCRIPTIONS;
 use api::clusters::MANAGED_CLUSTERS;
 use api::rollouts::ROLLOUTS;
+use kubeio::query_string;
 use machinery::{ApiError, ApiResource};
-use overview::{Report, Snapshot, SubscriptionStatus};
+use overview::{Report, Snapshot};
 use search_api::PEDIA_CLUSTERS;
 
-use super::fleet::{self, Filter};
-use super::{Location, ROWS, is_hidden, problems, rollout};
+use super::health::{self, Application, ClusterHealth};
+use super::listing::{self, Filter, Grouping};
+use super::{Location, fleet, is_hidden, problems, rollout};
 use crate::source::Source;
-use crate::view::{Block, Cell, Health, Page, Section, Tile, link};
+use crate::view::{Block, Health, Page, Section, Tile, link};
 
 /// Up to this many clusters, each has a named tile. In a larger fleet only the worst do.
 const NAMED_TILES: usize = 30;
 const WORST_TILES: usize = 10;
+const ROWS: usize = 10;
+/// The labels that the tiles are grouped by without being asked.
+const GROUP_LABELS: [&str; 5] = [
+    "env",
+    "environment",
+    "stage",
+    "region",
+    "topology.kubernetes.io/region",
+];
 
 pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Page, ApiError> {
     let snapshot = source.snapshot(None).await?;
     let report = overview::report(&snapshot);
+    let all = health::applications(&snapshot, &report);
+    let health = ClusterHealth::read(source, &snapshot, &all).await;
     Ok(Page {
-        context: Vec::new(),
         title: "Overview".to_owned(),
         status: Some(problems::overall(&report, snapshot.now)),
         sections: vec![
             problems::section(&report, &snapshot, location),
-            Section::new("", [figures(&report, &snapshot)]),
-            Section::new("Clusters", clusters(&snapshot, &Filter::new(location.get("q")))),
-            Section::new("Applications", applications(&report, &snapshot, location)).half(),
-            Section::new("Rollouts", rollouts(&report, &snapshot, location)).half(),
+            Section::new("", [figures(&report, &snapshot, &all)]),
+            Section::new("Clusters", clusters(&snapshot, &health, location)),
+            Section::new("Applications", applications(&all, &snapshot)).half(),
+            Section::new("Rollouts", rollouts(&all, &snapshot, location)).half(),
         ],
+        ..Page::default()
     })
 }
 
-fn figures(report: &Report, snapshot: &Snapshot) -> Block {
+fn figures(report: &Report, snapshot: &Snapshot, applications: &[Application<'_>]) -> Block {
     let figure = |title: &str,
                   href: &str,
                   resource: &ApiResource,
@@ -55,16 +68,13 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
                 .note(what),
         },
     };
-    let (clusters, applications) = (
-        report.clusters.map(|it| (it.ready, it.total)),
-        &report.subscriptions,
-    );
-    let worst = applications
-        .iter()
-        .map(|it| problems::app_status(it, report, snapshot.now).health)
-        .min();
+    let clusters = report.clusters.map(|it| (it.ready, it.total));
+    let worst = applications.first().map(|it| it.status.health);
     let available = (
-        applications.iter().filter(|it| it.healthy).count(),
+        applications
+            .iter()
+            .filter(|it| it.status.health == Health::Ok)
+            .count(),
         applications.len(),
     );
     let nodes = fleet::all(snapshot.clusters.as_deref().unwrap_or_default(), &[])
@@ -79,7 +89,7 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
     Block::Figures(vec![
         figure(
             "Member clusters",
-            "#clusters",
+            "/clusters",
             &MANAGED_CLUSTERS,
             clusters.unwrap_or_default(),
             Health::Error,
@@ -95,7 +105,7 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
         ),
         figure(
             "Applications",
-            "#applications",
+            "/applications",
             &SUBSCRIPTIONS,
             available,
             worst.unwrap_or_default(),
@@ -112,91 +122,120 @@ fn figures(report: &Report, snapshot: &Snapshot) -> Block {
     ])
 }
 
-fn clusters(snapshot: &Snapshot, filter: &Filter<'_>) -> Vec<Block> {
+pub(super) fn no_clusters(snapshot: &Snapshot) -> Block {
+    match snapshot.clusters {
+        Some(_) if snapshot.has_limited_role => Block::text("There is no cluster that you may see."),
+        Some(_) => Block::hint(
+            "No cluster has joined yet. To add one:",
+            "tombolo join --name NAME --parent-url URL --image IMAGE | kubectl --context NAME apply -f -",
+        ),
+        None => Block::text("This hub has no fleet, or you may not list its ManagedClusters."),
+    }
+}
+
+fn clusters(snapshot: &Snapshot, health: &ClusterHealth<'_>, location: &Location) -> Vec<Block> {
     let all = fleet::all(
         snapshot.clusters.as_deref().unwrap_or_default(),
         &snapshot.pedia_clusters,
     );
     if all.is_empty() {
-        return vec![match snapshot.clusters {
-            Some(_) => Block::hint(
-                "No cluster has joined yet. To add one:",
-                "tombolo join --name NAME --parent-url URL --image IMAGE | kubectl --context NAME apply -f -",
-            ),
-            None => Block::text("This hub has no fleet, or you may not list its ManagedClusters."),
-        }];
+        return vec![no_clusters(snapshot)];
     }
-    let tiles = all
-        .iter()
-        .filter(|it| filter.matches(it.object))
-        .map(|it| it.tile(snapshot.tunnels.as_ref()));
-    let mut named: Vec<Tile> = tiles.collect();
-    named.sort_by_key(|it| it.status.health);
-    let mut blocks = Vec::from_iter((all.len() > WORST_TILES || !filter.is_empty()).then(|| filter.field()));
-    if named.len() <= NAMED_TILES {
-        blocks.push(if named.is_empty() {
-            filter.no_match()
-        } else {
-            Block::Tiles(named)
-        });
-        return blocks;
-    }
-    let legend = [
-        (Health::Error, "not ready"),
-        (Health::Warning, "with a warning"),
-        (Health::Ok, "healthy"),
-    ];
-    let legend = legend.into_iter().filter_map(|(health, what)| {
-        let count = named.iter().filter(|it| it.status.health == health).count();
-        (count > 0).then(|| health.status(format!("{count} {what}")))
+    let (filter, objects) = (
+        Filter::new(location),
+        Vec::from_iter(all.iter().map(|it| &**it.object)),
+    );
+    let grouping = Grouping::new(&objects, &GROUP_LABELS, location);
+    let tiles = all.iter().filter(|it| filter.matches(it.object)).map(|it| {
+        let status = health.status(*it, snapshot.tunnels.as_ref());
+        (
+            &**it.object,
+            Tile {
+                link: it.link(),
+                status,
+            },
+        )
     });
-    let legend = legend.collect();
-    let worst = named
-        .iter()
-        .take(WORST_TILES)
-        .filter(|it| it.status.health < Health::Ok);
-    let worst: Vec<Tile> = worst.cloned().collect();
-    blocks.extend((!worst.is_empty()).then_some(Block::Tiles(worst)));
-    blocks.extend([Block::Legend(legend), Block::Dots(named)]);
+    let mut tiles = Vec::from_iter(tiles);
+    tiles.sort_by_key(|it| it.1.status.health);
+    let field = (all.len() > WORST_TILES || !filter.is_empty()).then(|| filter.field());
+    let mut blocks = Vec::from_iter(field.into_iter().chain(grouping.tabs()));
+    blocks.extend(tiles.is_empty().then(|| filter.no_match()));
+    let is_large = tiles.len() > NAMED_TILES;
+    if is_large {
+        let worst = tiles
+            .iter()
+            .take(WORST_TILES)
+            .filter(|it| it.1.status.health <= Health::Warning);
+        let worst = Vec::from_iter(worst.map(|it| it.1.clone()));
+        blocks.extend((!worst.is_empty()).then_some(Block::Tiles(worst)));
+        let legend = [
+            (Health::Error, "with an error"),
+            (Health::Warning, "with a warning"),
+            (Health::Busy, "updating"),
+            (Health::Neutral, "not checked"),
+            (Health::Ok, "healthy"),
+        ];
+        let legend = legend.into_iter().filter_map(|(health, what)| {
+            let count = tiles.iter().filter(|it| it.1.status.health == health).count();
+            (count > 0).then(|| health.status(format!("{count} {what}")))
+        });
+        blocks.push(Block::Legend(legend.collect()));
+    }
+    for (selector, group) in grouping.divide(tiles, |it| it.0) {
+        let tiles = Vec::from_iter(group.into_iter().map(|it| it.1));
+        blocks.extend((!selector.is_empty()).then(|| {
+            Block::Group(Tile {
+                link: link(
+                    listing::group_title(&selector),
+                    format!("/clusters{}", query_string(&[("q", &selector)])),
+                ),
+                status: listing::tally(&Vec::from_iter(tiles.iter().map(|it| it.status.health))),
+            })
+        }));
+        blocks.push(if is_large {
+            Block::Dots(tiles)
+        } else {
+            Block::Tiles(tiles)
+        });
+    }
     blocks
 }
 
-fn name(application: &SubscriptionStatus) -> Cell {
-    let name = format!("{}/{}", application.namespace, application.name);
-    link(&name, format!("/applications/{name}")).into()
+pub(super) fn no_applications(snapshot: &Snapshot) -> Block {
+    if is_hidden(snapshot, &SUBSCRIPTIONS) {
+        return Block::text("There is no Subscription that you may list.");
+    }
+    Block::hint(
+        "Nothing is delivered yet. To deliver an application:",
+        "tombolo apply -f app.yaml --subscription NAME --to-all",
+    )
 }
 
-fn applications(report: &Report, snapshot: &Snapshot, location: &Location) -> Vec<Block> {
-    if report.subscriptions.is_empty() && is_hidden(snapshot, &SUBSCRIPTIONS) {
-        return vec![Block::text("There is no Subscription that you may list.")];
-    } else if report.subscriptions.is_empty() {
-        return vec![Block::hint(
-            "Nothing is delivered yet. To deliver an application:",
-            "tombolo apply -f app.yaml --subscription NAME --to-all",
-        )];
+fn applications(all: &[Application<'_>], snapshot: &Snapshot) -> Vec<Block> {
+    if all.is_empty() {
+        return vec![no_applications(snapshot)];
     }
-    let (shown, pager) = location.paginate("applications", &report.subscriptions, ROWS);
-    let rows = shown.iter().map(|it| {
-        let (available, all) = (it.available_clusters, it.clusters);
-        let meter = Cell::Meter(available as i128, all as i128, format!("{available} of {all}"));
-        [
-            name(it),
-            problems::app_status(it, report, snapshot.now).into(),
-            meter,
-        ]
-    });
+    let rows = all
+        .iter()
+        .take(ROWS)
+        .map(|it| [it.link(), it.status.clone().into(), it.meter()]);
+    let more = link(
+        format!("All {} applications", all.len()),
+        "/applications".to_owned(),
+    );
+    let more = (all.len() > ROWS).then(|| Block::Pager(String::new(), vec![more]));
     [Block::table(["Subscription", "Status", "Clusters"], rows)]
         .into_iter()
-        .chain(pager)
+        .chain(more)
         .collect()
 }
 
-fn rollouts(report: &Report, snapshot: &Snapshot, location: &Location) -> Vec<Block> {
+fn rollouts(applications: &[Application<'_>], snapshot: &Snapshot, location: &Location) -> Vec<Block> {
     let all = || {
-        report
-            .subscriptions
+        applications
             .iter()
-            .filter_map(|it| Some((it, it.rollout.as_ref()?)))
+            .filter_map(|it| Some((it, it.summary.rollout.as_ref()?)))
     };
     let mut active: Vec<_> = all().filter(|(_, it)| it.phase != "Complete").collect();
     active.sort_by_key(|(_, it)| rollout::phase(&it.phase).health);
@@ -213,7 +252,7 @@ fn rollouts(report: &Report, snapshot: &Snapshot, location: &Location) -> Vec<Bl
     let (shown, pager) = location.paginate("rollouts", &active, ROWS);
     let rows = shown.iter().map(|(application, it)| {
         [
-            name(application),
+            application.link(),
             rollout::phase(&it.phase).into(),
             it.wave.clone().into(),
             it.updated.clone().into(),
@@ -244,12 +283,17 @@ mod tests {
             clusters: Some((0..5_000).map(cluster).collect()),
             ..Snapshot::default()
         };
+        let clusters = |filter: &str| {
+            let location =
+                Location::from_uri(&format!("/{}", query_string(&[("q", filter)])).parse().unwrap());
+            clusters(&snapshot, &ClusterHealth::default(), &location)
+        };
         let [
             Block::Field(_),
             Block::Tiles(worst),
             Block::Legend(legend),
             Block::Dots(dots),
-        ] = &clusters(&snapshot, &Filter::new(""))[..]
+        ] = &clusters("")[..]
         else {
             panic!("unexpected blocks");
         };
@@ -260,13 +304,13 @@ mod tests {
         assert_eq!(
             *legend,
             [
-                Health::Error.status("20 not ready"),
+                Health::Error.status("20 with an error"),
                 Health::Ok.status("4980 healthy")
             ]
         );
         for (filter, count) in [("row=7", 10), ("c-4999", 1)] {
             assert!(
-                matches!(&clusters(&snapshot, &Filter::new(filter))[1], Block::Tiles(tiles) if tiles.len() == count),
+                matches!(&clusters(filter)[1], Block::Tiles(tiles) if tiles.len() == count),
                 "{filter}"
             );
         }

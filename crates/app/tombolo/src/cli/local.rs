@@ -37,9 +37,6 @@ pub(crate) struct UpArgs {
         env = "TOMBOLO_LISTEN"
     )]
     pub(crate) listen: SocketAddr,
-    /// The loopback address of the web console [default: 127.0.0.1:8480, or a free port if that is taken].
-    #[arg(long, value_name = "ADDR:PORT", value_parser = super::console::loopback)]
-    pub(crate) console_listen: Option<SocketAddr>,
     /// Do not print the console's admin login link, for output that goes to a log. `tombolo console` prints one.
     #[arg(long, conflicts_with = "demo")]
     pub(crate) no_console_link: bool,
@@ -58,6 +55,8 @@ pub(crate) struct UpArgs {
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
     pub(crate) plane: ControlPlaneArgs,
+    #[command(flatten)]
+    pub(crate) console: super::console::UpConsoleArgs,
     #[command(flatten, next_help_heading = "Backups")]
     pub(crate) backups: BackupScheduleArgs,
     #[command(flatten, next_help_heading = "Sources")]

@@ -29,7 +29,7 @@ use tombolo_node::flags::GlobalArgs;
 use tombolo_node::iot::IotArgs;
 use tombolo_node::raven::RavenArgs;
 
-pub(crate) use self::console::ConsoleArgs;
+pub(crate) use self::console::{ConsoleArgs, Serving};
 pub(crate) use daemon::preprocess_args;
 pub(crate) use fleet::{
     BackupArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs, LeaveArgs,

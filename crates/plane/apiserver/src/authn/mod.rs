@@ -22,7 +22,7 @@ use crate::tokens::{TokenError, TokenKeys};
 
 pub(crate) use bearer::{LAST_USED, utc_date};
 pub use filter::AuthFilter;
-pub use oidc::{Oidc, OidcConfig, SigningAlgorithm};
+pub use oidc::{IdTokenError, Oidc, OidcConfig, SigningAlgorithm};
 
 #[derive(Debug)]
 pub struct Config {

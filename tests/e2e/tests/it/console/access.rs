@@ -1,52 +1,14 @@
 //! Who gets in, and with which permissions.
 
-use std::path::PathBuf;
-use std::process::Command;
-
 use e2e::{Bench, Process, Up, contains, tombolo, wait_for};
 use serde_json::json;
 
+use super::visitor::Visitor;
 use super::{LIMIT, apply, login_in};
 
-/// curl with a cookie jar.
-struct Visitor {
-    origin: String,
-    jar: PathBuf,
-}
-
 impl Visitor {
-    /// The response with its headers.
-    fn request(&self, path: &str, arguments: &[&str]) -> String {
-        let mut curl = Command::new("curl");
-        curl.args(["-si", "--noproxy", "*", "--max-time", "60"])
-            .args(arguments);
-        curl.arg("-b").arg(&self.jar).arg("-c").arg(&self.jar);
-        String::from_utf8(
-            curl.arg(format!("{}{path}", self.origin))
-                .output()
-                .unwrap()
-                .stdout,
-        )
-        .unwrap()
-    }
-
-    fn status(&self, path: &str, arguments: &[&str]) -> u16 {
-        self.request(path, arguments)
-            .split(' ')
-            .nth(1)
-            .unwrap()
-            .parse()
-            .unwrap()
-    }
-
     fn log_in(&self, url: &str) -> u16 {
-        self.status(url.strip_prefix(&self.origin).unwrap(), &[])
-    }
-
-    fn csrf(&self) -> String {
-        let page = self.request("/search", &[]);
-        let (_, rest) = page.split_once(r#"name="csrf" value=""#).unwrap();
-        format!("csrf={}", rest.split('"').next().unwrap())
+        self.status(url, &[])
     }
 }
 
@@ -123,7 +85,10 @@ fn writes_need_a_token_and_permission(up: &Up, admin: &Visitor) {
     ] {
         assert_eq!(admin.status(PAUSE, arguments), 403, "{arguments:?}");
     }
-    assert_eq!(admin.status(PAUSE, &[]), 404);
+    contains(
+        &admin.request(PAUSE, &[]),
+        &[" 200 ", "No further cluster is updated"],
+    );
     let stale = admin.request(
         "/applications/default/shop/undo?rollout=shop&version=old",
         &["-d", &csrf],

@@ -1,13 +1,12 @@
 //! A user's walk through the demo. With `TOMBOLO_SCREENSHOTS`, the pages are saved in that folder.
 
-use std::path::Path;
 use std::time::SystemTime;
 
 use e2e::{Bench, Browser, ENTER, Up, contains, wait_for};
 use serde_json::json;
 
 use super::hostile::{self, MARKUP};
-use super::{LIMIT, apply, login_in};
+use super::{LIMIT, apply, check_page, login_in};
 
 const TEMPLATES: &str = include_str!("../../../../../examples/rollout/templates.yaml");
 const SUBSCRIPTION: &str = include_str!("../../../../../examples/rollout/subscription.yaml");
@@ -24,30 +23,23 @@ impl Visit {
         self.browser.open(&format!("{}{path}", self.origin));
     }
 
-    /// Checks that the page fits both widths and has run no foreign script.
     fn check_page(&self, name: &str) {
-        self.browser.await_text("#live", "Live");
-        for (width, scheme) in [(400, "light"), (1280, "dark"), (1280, "light")] {
-            self.browser.emulate(width, scheme);
-            let overflow = self
-                .browser
-                .evaluate("document.documentElement.scrollWidth - innerWidth");
-            assert!(
-                overflow.as_i64().unwrap() <= 0,
-                "{name} is {overflow} pixels too wide at {width}"
-            );
-            if let Some(folder) = std::env::var_os("TOMBOLO_SCREENSHOTS") {
-                let file = Path::new(&folder).join(format!("{name}-{width}-{scheme}.png"));
-                std::fs::write(file, self.browser.screenshot()).unwrap();
-            }
-        }
-        assert_eq!(
+        check_page(&self.browser, name);
+    }
+
+    /// Reads the preview that a button leads to, and confirms it.
+    fn confirm(&self, button: &str, input: &str, expected: &str) {
+        self.browser.follow(button);
+        if !input.is_empty() {
+            self.browser.await_text("label", "");
             self.browser
-                .evaluate("document.querySelectorAll('main img, main script').length"),
-            0,
-            "{name}"
-        );
-        assert_eq!(self.browser.errors(), Vec::<serde_json::Value>::new(), "{name}");
+                .evaluate("document.querySelector('label input').value = ''");
+            self.browser.press("label input", &format!("{input}{ENTER}"));
+        }
+        self.browser.await_text("main:has(#confirm)", expected);
+        self.check_page(&button.to_lowercase());
+        self.browser.press("#confirm button", ENTER);
+        self.browser.await_text("#live", "Live");
     }
 }
 
@@ -74,10 +66,13 @@ fn a_user_undoes_a_broken_rollout_searches_and_sees_markup_as_text() {
 
     broken_rollout(&visit);
     search(&visit);
+    search_views(&visit);
+    lists_and_actions(&visit);
     edge(&visit);
     secrets_overrides_and_history(&visit);
     markup(&visit);
 
+    frozen_hub(&visit);
     restart_with_default_permissions(&mut visit);
     visit.browser.press("footer button", ENTER);
     visit.browser.await_text("h1", "Log in");
@@ -123,12 +118,12 @@ fn broken_rollout(visit: &Visit) {
     visit.open("/");
     browser.await_text("#problems", "ImagePullBackOff");
     browser.await_text("#rollouts .error", "Failed");
+    browser.await_text("#clusters .tiles .error", "1 application not available");
     visit.check_page("overview");
 
     browser.follow("Rollout default/shop failed");
     kubectl.run(r#"patch rollout shop --type=merge -p {"spec":{"progressDeadline":"10m"}}"#);
-    browser.press("#undo summary", ENTER);
-    browser.press("#undo button", ENTER);
+    visit.confirm("Undo", "", "image: nginx:1.82");
     browser.await_text("#rollout dd", "Rolled back");
     browser.await_text("#heading .ok", "Available");
     let image = "-n shop get deployment web -o jsonpath={.spec.template.spec.containers[0].image}";
@@ -161,9 +156,114 @@ fn search(visit: &Visit) {
     browser.press("#dependents tr:last-child a", ENTER);
     browser.await_text("#owners", "Deployment");
     browser.await_text("#logs", "simulated by tombolo");
+    browser.await_text("#summary", "nginx:1.29");
     visit.check_page("pod");
     visit.open("/search?q=staus.phase:Running");
     browser.await_text("#results .warning", "staus.phase");
+}
+
+fn search_views(visit: &Visit) {
+    let browser = &visit.browser;
+    visit.open("/search?q=kind:pod");
+    browser.follow("Counts");
+    browser.follow("image");
+    browser.await_text(".bars", "nginx:1.29\n9");
+    visit.check_page("counts");
+    let download = "fetch(document.querySelector('#download-csv').href).then(it => it.text())";
+    contains(
+        browser.evaluate(download).as_str().unwrap(),
+        &["IMAGE,COUNT\r\n", "nginx:1.29,9\r\n"],
+    );
+    visit.open("/search?q=kind:deployment+ns:web&since=1h");
+    browser.await_text(".timeline", "spec.replicas: 2 -> 3");
+    visit.check_page("history");
+    visit
+        .up
+        .member("member-2")
+        .run("-n web label deployment nginx local=yes");
+    visit.open("/object?cluster=member-1&apiVersion=apps/v1&kind=Deployment&namespace=web&name=nginx");
+    browser.follow("Compare");
+    browser.await_text("#results tr:has(.warning)", "member-2");
+    browser.await_text("#results tr:has(.warning)", "labels.local");
+    visit.check_page("comparison");
+}
+
+fn lists_and_actions(visit: &Visit) {
+    let (browser, kubectl) = (&visit.browser, visit.up.kubectl());
+    visit.open("/clusters/member-2");
+    browser.follow("Label");
+    browser.press("label input", &format!("demo-{ENTER}"));
+    browser.await_text("#changes tr:has(.warning)", "default/nginx");
+    browser.await_text("#effect .error", "Namespace web (in member-2)");
+    browser.press("label input", " more=input");
+    assert_eq!(
+        browser.evaluate("document.querySelector('#confirm').checkVisibility()"),
+        false
+    );
+    browser.follow("Cancel");
+    visit.confirm("Label", "env=prod", "labels.env");
+    visit.confirm("Cordon", "", "default/nginx");
+    visit.open("/clusters?group=env&sort=-name");
+    browser.await_text("tbody tr:first-child", "env=prod");
+    browser.await_text("tbody tr:nth-child(2)", "Cordoned");
+    browser.await_text("tbody tr:nth-child(4)", "member-3");
+    visit.check_page("clusters");
+    browser.follow("member-2");
+    visit.confirm("Uncordon", "", "placed here again");
+
+    visit.open("/applications");
+    browser.await_text("tr:has([href$=checkout]) .ok", "Available");
+    browser.await_text("tr:has([href$=baseline])", "Add the baseline");
+    assert_eq!(browser.evaluate("document.querySelectorAll('.tabs').length"), 0);
+    visit.check_page("applications");
+    browser.follow("default/baseline");
+    visit.confirm("Suspend", "", "Add the baseline");
+    assert_eq!(
+        kubectl.run("get source baseline -o jsonpath={.spec.suspend}"),
+        "true"
+    );
+    visit.confirm("Resume", "", "fetched now");
+    kubectl.run("annotate subscription nginx apps.tombolo.io/depends-on=baseline");
+    visit.open("/applications/default/nginx");
+    visit.confirm("Scale", "1", "from 3 to 1, in each of 3 clusters");
+    browser.await_text("#readiness tbody tr:only-child", "1/1 ready");
+    visit.confirm("Sync", "", "In 3 clusters");
+    contains(
+        &kubectl.run("get subscription nginx -o yaml"),
+        &["apps.tombolo.io/sync"],
+    );
+    assert_eq!(
+        browser.evaluate("document.querySelector('#dependencies svg').ariaLabel"),
+        "nginx depends on baseline"
+    );
+    visit.check_page("dependencies");
+}
+
+/// The console of `up` freezes with its hub. One in another process notices that the hub has.
+fn frozen_hub(visit: &Visit) {
+    let browser = &visit.browser;
+    let mut command = e2e::tombolo(
+        &visit.up.bench,
+        &["console", "--listen=127.0.0.1:0", "--data-dir"],
+    );
+    let separate = e2e::Process::start("console", command.arg(visit.up.data()), visit.up.folder.path());
+    let (login, _) = wait_for("its URL", LIMIT, || login_in(&separate.output()));
+    for (url, expected) in [
+        (&login, "The hub does not respond"),
+        (&visit.origin, "Disconnected"),
+    ] {
+        browser.open(url);
+        for (signal, state) in [("-CONT", "Live"), ("-STOP", expected), ("-CONT", "Live")] {
+            let mut kill = std::process::Command::new("kill");
+            assert!(
+                kill.args([signal, &visit.up.process.id().to_string()])
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+            browser.await_text("#live", state);
+        }
+    }
 }
 
 fn edge(visit: &Visit) {
@@ -274,13 +374,17 @@ fn secrets_overrides_and_history(visit: &Visit) {
     browser.await_text("#heading .ok", "Available");
     has_no_secret();
     visit.check_page("overrides");
-    browser.press("#undo summary", ENTER);
-    browser.await_text("#undo p", "Restore revision 1");
-    // Somebody else's change closes the question.
+    browser.await_text("#revisions", "admin");
+    browser.follow("Undo");
+    browser.await_text(".diff .added", "color: green");
     app("orange");
-    browser.await_text("#undo[action$='revision=2'] details:not([open])", "Undo");
-    browser.press("#undo summary", ENTER);
-    browser.press("#undo button", ENTER);
+    browser.press("#confirm button", ENTER);
+    browser.await_text("main", "has changed since the preview");
+    browser.follow("Back");
+    browser.follow("Revision 3");
+    browser.await_text(".diff .added", "color: orange");
+    browser.follow("settings");
+    visit.confirm("Undo", "", "color: purple");
     wait_for("the previous revision", LIMIT, || {
         let color = visit
             .up

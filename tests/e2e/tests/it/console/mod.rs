@@ -3,10 +3,13 @@
 mod access;
 mod browser;
 mod hostile;
+mod shared;
+mod visitor;
 
+use std::path::Path;
 use std::time::Duration;
 
-use e2e::Up;
+use e2e::{Browser, Up};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -22,4 +25,29 @@ fn apply(up: &Up, text: &str, flags: &[&str]) {
     let file = up.folder.path().join("app.yaml");
     std::fs::write(&file, text).unwrap();
     up.ours(&[&["apply", "-f", file.to_str().unwrap()], flags].concat());
+}
+
+/// Checks that the page fits both widths and has run no foreign script.
+fn check_page(browser: &Browser, name: &str) {
+    if browser.evaluate("document.scripts.length") != 0 {
+        browser.await_text("#live", "Live");
+    }
+    for (width, scheme) in [(400, "light"), (1280, "dark"), (1280, "light")] {
+        browser.emulate(width, scheme);
+        let overflow = browser.evaluate("document.documentElement.scrollWidth - innerWidth");
+        assert!(
+            overflow.as_i64().unwrap() <= 0,
+            "{name} is {overflow} pixels too wide at {width}"
+        );
+        if let Some(folder) = std::env::var_os("TOMBOLO_SCREENSHOTS") {
+            let file = Path::new(&folder).join(format!("{name}-{width}-{scheme}.png"));
+            std::fs::write(file, browser.screenshot()).unwrap();
+        }
+    }
+    assert_eq!(
+        browser.evaluate("document.querySelectorAll('main img, main script').length"),
+        0,
+        "{name}"
+    );
+    assert_eq!(browser.errors(), Vec::<serde_json::Value>::new(), "{name}");
 }

@@ -71,6 +71,11 @@ pub(super) fn run(site: &Site, terminal: &mut Terminal, hub: &Cluster, east: &Cl
     });
     print_outages(terminal);
 
+    // The pod reaches the hub as its ServiceAccount, and starts although its provider is down.
+    terminal.run(&format!("{UPGRADE} --set console.enabled=true,console.url=https://console.example.com,console.issuerURL=https://127.0.0.1:9,console.clientID=console"));
+    terminal.run("kubectl -n clusternet-system logs deployment/tombolo-console | grep 'Serving the console'");
+    terminal.run(&format!("{UPGRADE} --set console.enabled=false"));
+
     terminal.run("helm -n clusternet-system get values tombolo -o yaml > values.yaml && helm -n clusternet-system uninstall tombolo --wait && kubectl get subscription hello");
     terminal.until("! kubectl get pods -A | grep 'clusternet-\\|tombolo-'", &[]);
     terminal.run("helm install tombolo deploy/charts/tombolo -n clusternet-system -f values.yaml --wait");

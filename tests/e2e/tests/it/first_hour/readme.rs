@@ -8,6 +8,22 @@ use serde_json::json;
 use super::{Cluster, Terminal, clusters};
 
 #[test]
+fn the_first_commands_work_on_the_demo() {
+    let Some(site) = Site::enter("first_hour::readme::the_first_commands_work_on_the_demo", &[]) else {
+        return;
+    };
+    let expectations: [(&str, &[&str]); 6] = [
+        ("tombolo up", &["Ctrl-C stops everything"]),
+        ("tombolo status", &["payments/checkout", "Add the baseline"]),
+        ("tombolo console", &["/login?token="]),
+        ("tombolo render", &["checkout.member-2.example.com"]),
+        ("sed", &["nginx:1.29 -> nginx:1.30"]),
+        ("tombolo kubeconfig", &["nginx"]),
+    ];
+    Terminal::open(&site).follow("README.md", "## Try it", &expectations);
+}
+
+#[test]
 fn the_roles_run_as_pods() {
     let Some(site) = Site::enter_with_image("first_hour::readme::the_roles_run_as_pods", &[]) else {
         return;

@@ -44,7 +44,8 @@ pub(super) fn served(info: &RequestInfo) -> Option<&'static ApiResource> {
     all.find(|it| (&*it.group, &*it.version, &*it.plural) == (&*info.group, &*info.version, &*info.resource))
 }
 
-pub(super) fn can_hold_secrets(resource: &ApiResource) -> bool {
+/// Whether what a view shows of a resource depends on the caller's permission to read Secrets.
+pub fn can_hold_secrets(resource: &ApiResource) -> bool {
     WITH_SECRETS.contains(resource)
 }
 
@@ -163,7 +164,7 @@ fn feed_of(resource: &ApiResource, object: &Value) -> Option<Feed> {
 }
 
 /// Removes rendered objects, chart values and notes, and the content of Secrets and of custom resources.
-fn redact(resource: &ApiResource, object: &mut Value) {
+pub fn redact(resource: &ApiResource, object: &mut Value) {
     let feed = feed_of(resource, object);
     let is_public =
         |it: &Feed| it.kind != "Secret" && builtin::schema(&Gvk::new(&it.api_version, &it.kind)).is_some();

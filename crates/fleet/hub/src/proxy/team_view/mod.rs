@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, interval_at};
 
 use self::filter::{TeamScope, View};
+pub use self::filter::{can_hold_secrets, redact};
 use super::Proxy;
 
 /// The name of the view of the whole fleet. No Team can have it.

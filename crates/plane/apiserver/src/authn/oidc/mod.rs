@@ -7,6 +7,7 @@ mod keys;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use jsonwebtoken::Algorithm;
 use rest::user::UserInfo;
 use serde_json::Value;
@@ -58,7 +59,7 @@ pub struct OidcConfig {
 
 /// Why an ID token is not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum IdTokenError {
+pub enum IdTokenError {
     #[error("the token's algorithm, or an extension of its header, is not accepted")]
     Header,
     #[error("no known key of the provider signed the token")]
@@ -81,8 +82,16 @@ impl Oidc {
     /// If the issuer is no `https` URL, or the authorities are no certificates.
     pub fn new(config: OidcConfig, source: Arc<dyn ObjectSource>) -> Result<Self, outbound::Error> {
         let provider = Arc::new(Provider::new(&config, source)?);
-        let keys = KeySet::new(move || Box::pin(provider.clone().keys()));
-        Ok(Self { config, keys })
+        Ok(Self::with_keys(config, move || Box::pin(provider.clone().keys())))
+    }
+
+    /// Like [`Oidc::new`], for a caller that has its own client. `fetch` returns the provider's JWK set.
+    pub fn with_keys(
+        config: OidcConfig,
+        fetch: impl Fn() -> BoxFuture<'static, Option<Value>> + Send + Sync + 'static,
+    ) -> Self {
+        let keys = KeySet::new(fetch);
+        Self { config, keys }
     }
 
     pub(super) fn issuer(&self) -> &str {
@@ -91,6 +100,14 @@ impl Oidc {
 
     /// Whose a token is.
     pub(super) async fn user(&self, token: &str, now: jiff::Timestamp) -> Result<UserInfo, IdTokenError> {
+        Ok(self.verify(token, now).await?.0)
+    }
+
+    /// Returns a token's user and claims.
+    ///
+    /// # Errors
+    /// Returns the first check that the token fails.
+    pub async fn verify(&self, token: &str, now: jiff::Timestamp) -> Result<(UserInfo, Value), IdTokenError> {
         let header = jsonwebtoken::decode_header(token).map_err(|_| IdTokenError::Header)?;
         if header.crit.is_some() || !self.config.algorithms.contains(&SigningAlgorithm(header.alg)) {
             return Err(IdTokenError::Header);
@@ -101,7 +118,7 @@ impl Oidc {
             .await
             .ok_or(IdTokenError::Signature)?;
         self.config.check(&claims, now.as_duration().as_secs_f64())?;
-        self.config.user(&claims)
+        Ok((self.config.user(&claims)?, claims))
     }
 }
 

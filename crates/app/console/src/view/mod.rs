@@ -9,6 +9,8 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use machinery::ApiError;
 
+use crate::oidc::Identity;
+
 /// Worst first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Health {
@@ -96,6 +98,8 @@ pub(crate) enum Cell {
     Time(String),
     /// A progress bar: value, maximum and caption.
     Meter(i128, i128, String),
+    /// Links. With a summary they are folded away under it.
+    Names(String, Vec<Link>),
 }
 
 impl HtmlSafe for Cell {}
@@ -147,23 +151,98 @@ pub(crate) struct Wave {
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct Action {
-    pub(crate) label: &'static str,
-    pub(crate) href: String,
-    /// What the user must confirm first, if anything.
-    pub(crate) question: Option<String>,
+    label: &'static str,
+    href: String,
+    /// `link` leads to a page; `post` and `confirm` write.
+    kind: &'static str,
 }
 
-/// A text field that reloads its page with the parameter `q`.
+impl Action {
+    pub(crate) fn link(label: &'static str, href: String) -> Self {
+        Self {
+            label,
+            href,
+            kind: "link",
+        }
+    }
+
+    pub(crate) fn post(label: &'static str, href: String) -> Self {
+        Self {
+            label,
+            href,
+            kind: "post",
+        }
+    }
+
+    pub(crate) fn confirm(label: &'static str, href: String) -> Self {
+        Self {
+            label,
+            href,
+            kind: "confirm",
+        }
+    }
+
+    fn id(&self) -> String {
+        match self.kind {
+            "confirm" => self.kind.to_owned(),
+            _ => self.label.trim_end_matches('…').to_lowercase().replace(' ', "-"),
+        }
+    }
+}
+
+/// A text field that reloads its page with a parameter.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Field {
     pub(crate) label: &'static str,
+    pub(crate) name: &'static str,
     pub(crate) placeholder: &'static str,
     pub(crate) value: String,
+    /// The page's other parameters that stay.
+    pub(crate) kept: Vec<(String, String)>,
 }
 
-/// Gateways and the tunnels between them, in the coordinates of the SVG.
+impl Field {
+    /// A regular expression that matches only the value.
+    fn pattern(&self) -> String {
+        self.value
+            .chars()
+            .map(|it| it.escape_unicode().to_string())
+            .collect()
+    }
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Column {
+    /// A second line follows a newline.
+    pub(crate) title: String,
+    /// The page sorted by this column; empty if it cannot be.
+    pub(crate) href: String,
+    /// The value of `aria-sort`.
+    pub(crate) order: &'static str,
+}
+
+impl From<String> for Column {
+    fn from(title: String) -> Self {
+        Self {
+            title,
+            ..Self::default()
+        }
+    }
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Event {
+    pub(crate) time: Cell,
+    pub(crate) status: Status,
+    pub(crate) fields: Cell,
+}
+
+/// Boxes and the lines between them, in the coordinates of the SVG.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Drawing {
+    /// What a screen reader says.
+    pub(crate) label: String,
+    pub(crate) width: i32,
     pub(crate) height: i32,
     pub(crate) boxes: Vec<((i32, i32), Status)>,
     pub(crate) lines: Vec<Line>,
@@ -189,13 +268,26 @@ pub(crate) enum Block {
     Tiles(Vec<Tile>),
     /// Tiles for a large fleet.
     Dots(Vec<Tile>),
-    /// Column titles, whose second line follows a newline, and rows.
-    Table(Vec<String>, Vec<Vec<Cell>>),
+    /// A row with fewer cells than there are columns is the heading of a group.
+    Table(Vec<Column>, Vec<Vec<Cell>>),
+    Paragraph(String),
+    /// The heading of the blocks that follow.
+    Group(Tile),
+    /// A caption, and links of which one is the current page.
+    Tabs(&'static str, Vec<(Link, bool)>),
+    /// The longest value, and each bar's caption and value.
+    Bars(i128, Vec<(String, i128)>),
+    Timeline(Vec<Event>),
+    /// A title, and lines with their CSS class.
+    Diff(String, Vec<(&'static str, String)>),
+    /// The input of an action, which is previewed on submission.
+    Input(Field),
     Facts(Vec<(&'static str, Cell)>),
     Chips(Vec<Cell>),
     Legend(Vec<Status>),
     Waves(Vec<Wave>),
     Actions(Vec<Action>),
+    /// A filter or query, which applies as the user types.
     Field(Field),
     Drawing(Drawing),
     Yaml(String),
@@ -215,7 +307,7 @@ impl Block {
 
     pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [Cell; N]>) -> Self {
         Self::Table(
-            head.map(str::to_owned).into(),
+            head.map(|it| it.to_owned().into()).into(),
             rows.into_iter().map(Vec::from).collect(),
         )
     }
@@ -223,9 +315,14 @@ impl Block {
     pub(crate) fn without_empty_columns(mut self) -> Self {
         if let Self::Table(head, rows) = &mut self {
             for column in (0..head.len()).rev() {
-                if rows.iter().all(|row| row[column] == Cell::Text(String::new())) {
+                if rows
+                    .iter()
+                    .all(|row| row.get(column).is_none_or(|it| *it == "".into()))
+                {
                     head.remove(column);
-                    rows.iter_mut().for_each(|row| drop(row.remove(column)));
+                    rows.iter_mut()
+                        .filter(|row| row.len() > column)
+                        .for_each(|row| drop(row.remove(column)));
                 }
             }
         }
@@ -249,6 +346,8 @@ impl Block {
 pub(crate) struct Section {
     /// Empty for standalone blocks.
     pub(crate) title: &'static str,
+    /// Whether it has a frame even without a title.
+    is_card: bool,
     pub(crate) subtitle: String,
     /// Whether it shares a row with its neighbor on a wide screen.
     pub(crate) is_half: bool,
@@ -261,6 +360,13 @@ impl Section {
             title,
             blocks: blocks.into_iter().collect(),
             ..Self::default()
+        }
+    }
+
+    pub(crate) fn card(blocks: impl IntoIterator<Item = Block>) -> Self {
+        Self {
+            is_card: true,
+            ..Self::new("", blocks)
         }
     }
 
@@ -289,6 +395,7 @@ pub(crate) struct Page {
     pub(crate) context: Vec<Cell>,
     pub(crate) title: String,
     pub(crate) status: Option<Status>,
+    pub(crate) actions: Vec<Action>,
     /// Sections without blocks are omitted.
     pub(crate) sections: Vec<Section>,
 }
@@ -337,111 +444,8 @@ pub(crate) struct Document<'a> {
     /// The path of a page that updates itself; empty for a message.
     pub(crate) path: &'a str,
     pub(crate) server: &'a str,
+    pub(crate) user: Option<&'a Identity>,
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn markup_in_any_string_stays_text() {
-        const BAD: &str = "\"'><img src=x>";
-        let bad = || BAD.to_owned();
-        let status = || Health::Error.status(BAD).note(BAD).link(bad());
-        let tiles = || {
-            vec![Tile {
-                link: link(BAD, bad()),
-                status: status(),
-            }]
-        };
-        let cells = || {
-            vec![
-                BAD.into(),
-                Cell::Code(vec![bad()]),
-                link(BAD, bad()).into(),
-                status().into(),
-                Cell::Time(bad()),
-                Cell::Meter(1, 2, bad()),
-            ]
-        };
-        let line = Line {
-            from: (0, 0),
-            to: (1, 1),
-            caption_at: Some((0, 0)),
-            status: status(),
-        };
-        let blocks = [
-            Block::hint(BAD, BAD),
-            Block::Notice(status()),
-            Block::Problems(vec![Problem {
-                status: status(),
-                since: None,
-                causes: cells(),
-                hints: vec![(BAD, bad())],
-            }]),
-            Block::Figures(tiles()),
-            Block::Tiles(tiles()),
-            Block::Dots(tiles()),
-            Block::Table(vec![format!("{BAD}\n{BAD}")], vec![cells()]),
-            Block::Facts(vec![(BAD, BAD.into())]),
-            Block::Chips(cells()),
-            Block::Legend(vec![status()]),
-            Block::Waves(vec![Wave {
-                name: bad(),
-                status: status(),
-                progress: BAD.into(),
-            }]),
-            Block::Actions(vec![Action {
-                label: BAD,
-                href: bad(),
-                question: Some(bad()),
-            }]),
-            Block::Field(Field {
-                label: BAD,
-                placeholder: BAD,
-                value: bad(),
-            }),
-            Block::Drawing(Drawing {
-                height: 1,
-                boxes: vec![((0, 0), status())],
-                lines: vec![line],
-            }),
-            Block::Yaml(bad()),
-            Block::Log(bad()),
-            Block::Pager(bad(), vec![link(BAD, bad())]),
-        ];
-        for block in blocks {
-            let (name, sections) = (format!("{block:?}"), vec![Section::new("Title", [block])]);
-            let page = Page {
-                sections,
-                ..Page::default()
-            };
-            let html = Main {
-                page: &page,
-                csrf: "",
-            }
-            .to_string();
-            assert!(
-                html.contains("&#60;img") && !html.contains("<img") && !html.contains("\"'"),
-                "{name}: {html}"
-            );
-        }
-        let sections = vec![Section::new(BAD, [Block::loading()]).subtitled(BAD)];
-        let page = Page {
-            context: cells(),
-            title: bad(),
-            status: Some(status()),
-            sections,
-        };
-        let html = Document {
-            main: Main {
-                page: &page,
-                csrf: BAD,
-            },
-            path: BAD,
-            server: BAD,
-        }
-        .to_string();
-        assert!(!html.contains("<img src=x") && !html.contains("\"'"), "{html}");
-    }
-}
+mod tests;

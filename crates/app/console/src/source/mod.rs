@@ -1,4 +1,7 @@
-//! What pages read: watch caches of the hub and of members, which are started when a page needs them.
+//! What pages read for one identity: watch caches of the hub and of members, which are started when a page needs them.
+
+mod shared;
+mod sources;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +22,8 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+pub use self::sources::HubAccess;
+pub(crate) use self::sources::Sources;
 use crate::refresh_cache::{RefreshCache, RefreshPolicy};
 use crate::search_results::SearchResults;
 
@@ -29,8 +34,12 @@ const HUB_WAIT: Duration = LOAD_TIMEOUT.saturating_mul(2);
 /// A watch outlives the permission it was started with and does not notice a dead server, so a one-object list is
 /// repeated at this interval.
 const RECHECK: Duration = Duration::from_secs(5);
+/// How many times less often a signed-in user's data is reloaded, since there may be many of them.
+const USER_SLOWDOWN: u32 = 3;
 /// For data that cannot be watched.
 const POLL: Duration = Duration::from_millis(250);
+/// How long an unused watch cache is kept.
+const WATCH_RETENTION: Duration = Duration::from_mins(3);
 /// The byte limits for one member response and for all cached member data.
 const MEMBER_LIMITS: (usize, usize) = (16 << 20, 256 << 20);
 
@@ -65,11 +74,14 @@ pub(crate) struct Server {
     pub(crate) client: Client,
     /// Empty for the hub.
     id: String,
+    is_member: bool,
 }
 
 pub(crate) struct Source {
     pub(crate) hub: Hub,
     pub(crate) env: Env,
+    /// For a signed-in user, the console's own source, whose caches they share.
+    console: Option<Arc<Source>>,
     placement: placement::Config,
     lists: RefreshCache<Result<Listing, ApiError>>,
     members: RefreshCache<Result<Client, ApiError>>,
@@ -88,6 +100,19 @@ pub(crate) fn api_error(error: &(dyn std::error::Error + 'static)) -> ApiError {
         message: Chain(error).to_string(),
         ..status.cloned().unwrap_or_else(unavailable)
     }
+}
+
+/// Like [`api_error`], but keeps a command's own refusals apart from outages.
+pub(crate) fn command_error(error: commands::Error) -> ApiError {
+    use commands::Error::{Failed, Missing, UnknownCluster, Usage};
+    let reason = if matches!(error, Usage(_)) {
+        Reason::BadRequest
+    } else if matches!(error, Missing(_) | Failed(_) | UnknownCluster(_)) {
+        Reason::Conflict
+    } else {
+        return api_error(&error);
+    };
+    ApiError::new(reason, error.to_string())
 }
 
 async fn with_timeout<T>(load: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
@@ -157,13 +182,19 @@ async fn load_listing(
 
 impl Source {
     /// Starts the overview's caches concurrently, because a page would fill them sequentially.
-    pub(crate) fn start(hub: Hub, placement: placement::Config, env: Env) -> Arc<Self> {
+    pub(crate) fn start(
+        hub: Hub,
+        console: Option<Arc<Self>>,
+        placement: placement::Config,
+        env: Env,
+    ) -> Arc<Self> {
         let source = Arc::new(Self {
             hub,
             env,
+            console,
             placement,
-            lists: RefreshCache::default(),
-            members: RefreshCache::default(),
+            lists: RefreshCache::new(WATCH_RETENTION),
+            members: RefreshCache::new(WATCH_RETENTION),
             values: RefreshCache::default(),
             searches: RefreshCache::default(),
             causes: RefreshCache::default(),
@@ -180,6 +211,7 @@ impl Source {
         Server {
             client: self.hub.client.clone(),
             id: String::new(),
+            is_member: false,
         }
     }
 
@@ -205,10 +237,37 @@ impl Source {
             .members
             .get(key.clone(), policy, |_| with_timeout(connect))
             .await?;
-        Some(client.map(|client| Server { client, id: key }))
+        Some(client.map(|client| Server {
+            client,
+            id: key,
+            is_member: true,
+        }))
+    }
+
+    fn interval(&self, base: Duration) -> Duration {
+        if self.console.is_some() {
+            base * USER_SLOWDOWN
+        } else {
+            base
+        }
     }
 
     pub(crate) async fn list(
+        &self,
+        server: &Server,
+        resource: &ApiResource,
+        options: CacheOptions,
+    ) -> Loaded<Objects> {
+        let options = CacheOptions { project, ..options };
+        match &self.console {
+            Some(console) if !server.is_member && shared::is_shared(resource) => {
+                self.list_shared(console, resource, options).await
+            }
+            Some(_) | None => self.list_own(server, resource, options).await,
+        }
+    }
+
+    async fn list_own(
         &self,
         server: &Server,
         resource: &ApiResource,
@@ -222,12 +281,14 @@ impl Source {
         if server.id.is_empty() && OVERVIEW.contains(resource) && key.trim() == resource.path(None, None) {
             self.lists.pin(&key);
         }
-        let interval = if *resource == SOCKETS { POLL } else { RECHECK };
-        let (client, resource, options) = (
-            server.client.clone(),
-            resource.clone(),
-            CacheOptions { project, ..options },
-        );
+        let interval = match (*resource == SOCKETS, server.id.is_empty() || server.is_member) {
+            (true, true) => POLL,
+            (false, true) => self.interval(RECHECK),
+            // The hub filters a whole list for each request to a Team's view.
+            (true, false) => POLL * USER_SLOWDOWN,
+            (false, false) => RECHECK * USER_SLOWDOWN,
+        };
+        let (client, resource) = (server.client.clone(), resource.clone());
         let load = |last: Option<Result<Listing, _>>| {
             with_timeout(load_listing(
                 self.hub.clone(),
@@ -266,6 +327,20 @@ impl Source {
             .await
     }
 
+    /// Like [`Source::poll`], for a result that a page should not wait for.
+    pub(crate) async fn in_background(
+        &self,
+        key: String,
+        interval: Duration,
+        load: impl Future<Output = Result<Value, ApiError>> + Send + 'static,
+    ) -> Loaded<Value> {
+        let policy = RefreshPolicy {
+            interval: self.interval(interval),
+            max_wait: MEMBER_WAIT,
+        };
+        self.values.get(key, policy, |_| with_timeout(load)).await
+    }
+
     /// The current results of a query, from the page that `token` names.
     pub(crate) async fn search(
         &self,
@@ -296,7 +371,7 @@ impl Source {
         let snapshot = commands::read_snapshot(&self.hub, self, subscription, self.env.now()).await;
         let mut snapshot = snapshot.map_err(|error| api_error(&error))?;
         let policy = RefreshPolicy {
-            interval: Duration::from_secs(2),
+            interval: self.interval(Duration::from_secs(2)),
             max_wait: Duration::from_millis(20),
         };
         let inspect = |_| {
@@ -323,7 +398,7 @@ impl Source {
         };
         let is_dynamic = subscription["spec"]["dividingScheduling"]["type"] == "Dynamic";
         let policy = RefreshPolicy {
-            interval: if is_dynamic { RECHECK } else { POLL },
+            interval: self.interval(if is_dynamic { RECHECK } else { POLL }),
             max_wait: MEMBER_WAIT,
         };
         self.explanations
@@ -336,7 +411,7 @@ impl Source {
 
 impl Server {
     fn policy(&self, interval: Duration) -> RefreshPolicy {
-        let max_wait = if self.id.is_empty() { HUB_WAIT } else { MEMBER_WAIT };
+        let max_wait = if self.is_member { MEMBER_WAIT } else { HUB_WAIT };
         RefreshPolicy { interval, max_wait }
     }
 }

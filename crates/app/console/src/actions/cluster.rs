@@ -1,0 +1,241 @@
+//! The actions on a cluster, as `tombolo clusters label`, `cordon` and `uncordon`.
+
+use std::io::sink;
+use std::sync::Arc;
+
+use api::apps::{SUBSCRIPTIONS, bound_keys};
+use api::clusters::{MANAGED_CLUSTERS, is_cordoned};
+use commands::{Confirm, ExistingValues, MetadataChanges, Preview, Scheduling};
+use machinery::json::items;
+use machinery::selector::LabelSelector;
+use machinery::{ApiError, meta, names};
+use overview::{Snapshot, pluralize, qualified_name};
+use serde_json::Value;
+
+use super::{Plan, unknown};
+use crate::diff;
+use crate::pages::{Location, href};
+use crate::source::{Source, api_error, command_error};
+use crate::view::{Action, Block, Cell, Field, Health, link};
+
+pub(crate) async fn buttons(source: &Source, cluster: &Value) -> Vec<Action> {
+    if source
+        .can("patch", &MANAGED_CLUSTERS, Some(meta::namespace(cluster)))
+        .await
+        != Ok(true)
+    {
+        return Vec::new();
+    }
+    let scheduling = if is_cordoned(cluster) {
+        ("Uncordon…", "uncordon")
+    } else {
+        ("Cordon…", "cordon")
+    };
+    let button = |(label, verb)| Action::link(label, format!("{}/{verb}", href::cluster(cluster)));
+    [("Label…", "label"), scheduling].map(button).into()
+}
+
+pub(super) async fn plan<'a>(
+    source: &'a Source,
+    (namespace, name): (&'a str, &str),
+    verb: &str,
+    location: &Location,
+) -> Result<Plan<'a>, ApiError> {
+    let cluster = source
+        .hub
+        .client
+        .get(&MANAGED_CLUSTERS, Some(namespace), name)
+        .await;
+    let cluster = cluster.map_err(|error| api_error(&error))?;
+    let new = |button| {
+        Plan::new(
+            button,
+            format!("{button} {name}"),
+            ("patch", MANAGED_CLUSTERS, namespace),
+        )
+    };
+    let (mut plan, scheduling) = match verb {
+        "label" => return label(source, new("Label"), cluster, location).await,
+        "cordon" => (new("Cordon"), Scheduling::Cordoned),
+        "uncordon" => (new("Uncordon"), Scheduling::Uncordoned),
+        _ => return Err(unknown(verb)),
+    };
+    let (key, all) = (qualified_name(&cluster), source.visible(&SUBSCRIPTIONS).await);
+    let is_bound = |it: &Value| bound_keys(it).any(|it| it == key);
+    let concerned = Vec::from_iter(all.iter().filter(|it| match scheduling {
+        Scheduling::Cordoned => is_bound(it),
+        Scheduling::Uncordoned => !is_bound(it) && selects(it, &cluster),
+    }));
+    let count = pluralize(concerned.len(), "application", "applications");
+    plan.say(match scheduling {
+        Scheduling::Cordoned => format!("No new applications or replicas are placed here. What runs here stays, and gets updates: {count}."),
+        Scheduling::Uncordoned => format!("Applications and replicas are placed here again. Waiting for that: {count}."),
+    });
+    plan.effect.extend(
+        (!concerned.is_empty()).then(|| Block::Chips(concerned.into_iter().map(|it| name_of(it)).collect())),
+    );
+    Ok(plan.writing(async move { commands::cordon(&source.hub, &[key], scheduling, &mut sink()).await }))
+}
+
+fn name_of(object: &Value) -> Cell {
+    if meta::kind(object) == SUBSCRIPTIONS.kind {
+        return link(qualified_name(object), href::application(object)).into();
+    }
+    qualified_name(object).into()
+}
+
+/// Whether a Subscription, a Team or an override selects a cluster. An absent selector depends on no label.
+fn selects(object: &Value, cluster: &Value) -> bool {
+    let spec = &object["spec"];
+    let selectors = items(&spec["subscribers"]).map(|it| &it["clusterAffinity"]);
+    let selectors = selectors.chain([&spec["clusterSelector"], &spec["clusterAffinity"]]);
+    let mut selectors = selectors
+        .filter(|it| it.is_object())
+        .filter_map(|it| LabelSelector::from_value(it).ok());
+    selectors.any(|it| it.matches(|key| api::clusters::label(cluster, key)))
+}
+
+/// Lists the objects whose selectors match only one of the two states of a cluster, and the Overrides that use a
+/// changed label.
+fn affected(snapshot: &Snapshot, before: &Value, after: &Value) -> Vec<[Cell; 3]> {
+    let keys = [before, after]
+        .into_iter()
+        .flat_map(|it| meta::labels(it).into_iter().flatten())
+        .map(|it| it.0);
+    let changed = Vec::from_iter(keys.filter(|it| meta::label(before, it) != meta::label(after, it)));
+    let row = |it: &Arc<Value>| {
+        let spec = &it["spec"];
+        let uses_label = || {
+            let text = [&spec["patch"], &spec["values"]].map(Value::to_string).concat();
+            spec["template"] == true
+                && text.contains(".labels")
+                && changed.iter().any(|key| text.contains(*key))
+        };
+        let status = match [before, after].map(|cluster| selects(it, cluster)) {
+            [false, true] => Health::Ok.status("Starts to select the cluster"),
+            [true, false] => Health::Warning.status("No longer selects the cluster"),
+            _ if uses_label() => Health::Busy.status("Uses a changed label in its templates"),
+            _ => return None,
+        };
+        Some([meta::kind(it).into(), name_of(it), status.into()])
+    };
+    let all = [
+        &snapshot.teams,
+        &snapshot.subscriptions,
+        &snapshot.overrides,
+        &snapshot.globalizations,
+    ];
+    all.into_iter().flatten().filter_map(row).collect()
+}
+
+fn parse(input: &str) -> Result<MetadataChanges, String> {
+    let words = input
+        .split(|c: char| c == ',' || c.is_whitespace())
+        .filter(|it| !it.is_empty());
+    let words = Vec::from_iter(words.map(str::to_owned));
+    for (key, value) in words.iter().filter_map(|it| it.split_once('=')) {
+        let checked = names::validate_label_key(key).and_then(|()| names::validate_label_value(value));
+        checked.map_err(|problem| format!("{key}={value}: {problem}"))?;
+    }
+    MetadataChanges::parse(&words).map_err(|error| error.to_string())
+}
+
+async fn label<'a>(
+    source: &'a Source,
+    mut plan: Plan<'a>,
+    cluster: Value,
+    location: &Location,
+) -> Result<Plan<'a>, ApiError> {
+    let input = location.get("labels");
+    plan.effect.push(Block::Input(Field {
+        label: "Labels to set or remove",
+        name: "labels",
+        placeholder: "env=prod canary-",
+        value: input.to_owned(),
+        kept: Vec::new(),
+    }));
+    let changes = match parse(input) {
+        Ok(changes) => changes,
+        Err(_) if input.is_empty() => return Ok(plan),
+        Err(problem) => {
+            plan.warn(problem);
+            return Ok(plan);
+        }
+    };
+    let after = changes.relabeled(&cluster, ExistingValues::Replace);
+    let preview = Preview::of_labels(&source.hub, &cluster, &after)
+        .await
+        .map_err(command_error)?;
+    let rows = affected(&source.snapshot(None).await?, &cluster, &after);
+    let fields = commands::changed_fields(&cluster["metadata"], &after["metadata"]);
+    plan.precondition = format!("{fields:?} {rows:?} {:?}", preview.losses);
+    plan.effect.extend(diff::losses(&preview));
+    plan.changes = vec![Block::Facts(vec![("Labels", Cell::Code(fields))])];
+    if rows.is_empty() {
+        plan.say("No selector or template that you may see is affected.");
+    } else {
+        plan.say("An application is delivered to the clusters that it selects. It is deleted from one that it no longer selects, unless that is its last.");
+        plan.changes.push(Block::table(["Kind", "Name", "Effect"], rows));
+    }
+    Ok(plan.writing(async move {
+        let (names, existing) = ([qualified_name(&cluster)], ExistingValues::Replace);
+        commands::label_clusters(
+            &source.hub,
+            &names,
+            None,
+            &changes,
+            existing,
+            Confirm::Skip,
+            &mut sink(),
+        )
+        .await
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_label_affects_only_what_selects_by_it_or_uses_it() {
+        let object = |name: &str, spec: Value| {
+            Arc::new(json!({"kind": "K", "metadata": {"name": name}, "spec": spec}))
+        };
+        let env = |value: &str| json!({"matchLabels": {"env": value}});
+        let snapshot = Snapshot {
+            teams: vec![object("lost", json!({"clusterSelector": env("test")}))],
+            subscriptions: vec![
+                object(
+                    "gained",
+                    json!({"subscribers": [{"clusterAffinity": env("prod")}]}),
+                ),
+                object(
+                    "either",
+                    json!({"subscribers": [{"clusterAffinity": env("prod")}, {"clusterAffinity": env("test")}]}),
+                ),
+                object("all", json!({"subscribers": [{"clusterAffinity": {}}]})),
+            ],
+            overrides: vec![
+                object(
+                    "uses",
+                    json!({"template": true, "values": {"a": "{{ .cluster.labels.env }}"}}),
+                ),
+                object(
+                    "other",
+                    json!({"template": true, "values": {"a": "{{ .cluster.labels.zone }}"}}),
+                ),
+            ],
+            ..Snapshot::default()
+        };
+        let [before, after] =
+            ["test", "prod"].map(|it| json!({"metadata": {"labels": {"env": it, "zone": "a"}}}));
+        let names = Vec::from_iter(
+            affected(&snapshot, &before, &after)
+                .into_iter()
+                .map(|[_, name, _]| name),
+        );
+        assert_eq!(names, ["lost", "gained", "uses"].map(Cell::from));
+    }
+}

@@ -1,0 +1,145 @@
+//! The actions on a Rollout, as `tombolo rollout approve`, `pause`, `resume`, `undo` and `retry`.
+
+use api::rollouts::{ROLLOUTS, is_paused, unapproved_wave};
+use commands::{Preview, RolloutOperation};
+use distribution::rollout::short_version;
+use kubeio::query_string;
+use machinery::json::items;
+use machinery::{ApiError, meta};
+use overview::{qualified_name, text};
+use serde_json::Value;
+
+use super::{Plan, conflict, unknown};
+use crate::diff;
+use crate::pages::{Location, href};
+use crate::source::{Source, api_error};
+use crate::view::{Action, Block};
+
+const UNDO: RolloutOperation = RolloutOperation::Undo(None);
+
+/// Each button carries the version that the page showed.
+pub(super) async fn buttons(source: &Source, subscription: &Value, rollout: &Value) -> Vec<Action> {
+    let version = text(&rollout["status"]["targetVersion"]);
+    let query = query_string(&[("rollout", meta::name(rollout)), ("version", version)]);
+    let href = |verb: &str| format!("{}/{verb}{query}", href::application(subscription));
+    let can = async |verb| source.can(verb, &ROLLOUTS, Some(meta::namespace(rollout))).await == Ok(true);
+    if !can("patch").await {
+        return Vec::new();
+    }
+    let has_failed = RolloutOperation::Retry.applies_to(rollout);
+    let buttons = [
+        (unapproved_wave(rollout).is_some() && can("approve").await)
+            .then(|| Action::link("Approve…", href("approve"))),
+        // Stopping a bad version should take one click.
+        (!is_paused(rollout) && !has_failed).then(|| Action::post("Pause", href("pause"))),
+        is_paused(rollout).then(|| Action::post("Resume", href("resume"))),
+        UNDO.applies_to(rollout)
+            .then(|| Action::link("Undo…", href("undo"))),
+        has_failed.then(|| Action::link("Retry…", href("retry"))),
+    ];
+    buttons.into_iter().flatten().collect()
+}
+
+pub(super) async fn plan<'a>(
+    source: &'a Source,
+    subscription: &Value,
+    namespace: &'a str,
+    verb: &str,
+    location: &Location,
+) -> Result<Plan<'a>, ApiError> {
+    let (hub, name) = (&source.hub, meta::name(subscription));
+    let rollout = hub
+        .client
+        .get(&ROLLOUTS, Some(namespace), location.get("rollout"))
+        .await;
+    let rollout = rollout.map_err(|error| api_error(&error))?;
+    if api::rollouts::subscription(&rollout) != name {
+        return Err(conflict(
+            "the Rollout belongs to another Subscription; nothing was changed",
+        ));
+    }
+    let [target, stable, earlier] = [
+        "targetVersion",
+        "stableVersion",
+        commands::undo_version_field(&rollout),
+    ]
+    .map(|field| text(&rollout["status"][field]).to_owned());
+    if matches!(verb, "approve" | "undo" | "retry") && target != location.get("version") {
+        return Err(conflict(
+            "the Rollout has a newer version than the page showed; nothing was changed",
+        ));
+    }
+    let new = |button| {
+        Plan::new(
+            button,
+            format!("{button} the rollout of {name}"),
+            ("patch", ROLLOUTS, namespace),
+        )
+    };
+    let short = short_version(&target);
+    let (mut plan, operation) = match verb {
+        "approve" => {
+            let wave =
+                unapproved_wave(&rollout).ok_or_else(|| conflict("no wave is waiting for approval"))?;
+            let mut plan = Plan::new(
+                "Approve",
+                format!("Approve the wave “{wave}” of {name}"),
+                ("approve", ROLLOUTS, namespace),
+            );
+            let status = items(&rollout["status"]["waves"]).find(|it| it["name"] == wave);
+            let clusters = crate::pages::count(&status.unwrap_or(&Value::Null)["clusters"], "cluster");
+            plan.say(format!(
+                "Version {short} goes to this wave ({clusters}), and then on to the next approval or the end."
+            ));
+            plan.precondition = wave.to_owned();
+            compare(source, &mut plan, subscription, &stable, &target).await;
+            let name = qualified_name(&rollout);
+            return Ok(plan.writing(async move {
+                commands::rollout_approve(hub, &name, Some(&target), &mut std::io::sink()).await
+            }));
+        }
+        "undo" => (new("Undo"), UNDO),
+        "retry" => (new("Retry"), RolloutOperation::Retry),
+        "pause" => (new("Pause"), RolloutOperation::Pause),
+        "resume" => (new("Resume"), RolloutOperation::Resume),
+        _ => return Err(unknown(verb)),
+    };
+    match operation {
+        _ if !operation.applies_to(&rollout) => {
+            return Err(conflict(
+                "this does not apply to the Rollout in its current state",
+            ));
+        }
+        RolloutOperation::Undo(_) => {
+            plan.say(format!(
+                "Every cluster that has version {short} returns to {}. The templates keep the newer content, which is not \
+                 delivered again until it changes or you retry it.",
+                short_version(&earlier)
+            ));
+            compare(source, &mut plan, subscription, &target, &earlier).await;
+            plan.precondition = earlier;
+        }
+        RolloutOperation::Retry => {
+            plan.say(format!("Version {short}, which has failed, is rolled out again."));
+            compare(source, &mut plan, subscription, &stable, &target).await;
+        }
+        RolloutOperation::Pause => plan.say("No further cluster is updated, and failures are not evaluated."),
+        RolloutOperation::Resume => plan.say(format!("The rollout of version {short} continues.")),
+    }
+    Ok(plan.writing(async move { operation.send(hub, &rollout).await.map(drop) }))
+}
+
+/// A version that cannot be read must not prevent a rollback.
+async fn compare(source: &Source, plan: &mut Plan<'_>, subscription: &Value, from: &str, to: &str) {
+    match Preview::of_versions(&source.hub, subscription, from, to).await {
+        Ok(preview) => {
+            plan.effect.extend(diff::losses(&preview));
+            plan.changes = diff::blocks(&preview.changes);
+        }
+        Err(error) => {
+            plan.changes
+                .push(Block::failure("the versions", &api_error(&error)));
+            plan.warn("What only one of the versions has is created or deleted, with its data.");
+        }
+    }
+}
