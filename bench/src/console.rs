@@ -166,8 +166,8 @@ impl Visitor {
     }
 }
 
-/// Joins the members, delivers the application, and fills search.
-async fn fill(hub: &Client, clusters: usize, searched: &Members, scratch: &Path) -> anyhow::Result<Agents> {
+/// Joins the members, and delivers the application.
+pub(crate) async fn fill(hub: &Client, clusters: usize, scratch: &Path) -> anyhow::Result<Agents> {
     write_ca(&scratch.join("hub/kubeconfig"), &scratch.join("ca.pem"))?;
     let agents = Agents::start(clusters, &bootstrap_token(hub).await?, scratch)?;
     let mut feeds = Vec::new();
@@ -180,11 +180,6 @@ async fn fill(hub: &Client, clusters: usize, searched: &Members, scratch: &Path)
     hub.create(&SUBSCRIPTIONS, Some("default"), &typed(all)).await?;
     until("the delivery", async || {
         Ok(hub.get(&SUBSCRIPTIONS, Some("default"), "all").await?["status"]["completedReleases"] == clusters)
-    })
-    .await?;
-    import(hub, searched, clusters).await?;
-    until("search", async || {
-        Ok(count(hub).await == Some((clusters * PODS) as u64))
     })
     .await?;
     Ok(agents)
@@ -298,7 +293,8 @@ pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyh
     let clusters = match parts {
         [] => 1_000,
         ["small"] => 50,
-        _ => bail!("unknown part {parts:?}: the only one is small"),
+        ["users"] => return crate::console_users::run(realkube, scratch).await,
+        _ => bail!("unknown part {parts:?}: they are small and users"),
     };
     let (seconds, megabytes) = crate::demo::measure(scratch).await?;
     let mut command = Command::new(servers::tombolo()?);
@@ -310,11 +306,15 @@ pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyh
         await_ready(&scratch.join("hub/kubeconfig")).await?,
         Members::start(PODS).await?,
     );
-    let _agents = fill(&hub, clusters, &searched, scratch).await?;
+    let _agents = fill(&hub, clusters, scratch).await?;
+    import(&hub, &searched, clusters).await?;
+    until("search", async || {
+        Ok(count(&hub).await == Some((clusters * PODS) as u64))
+    })
+    .await?;
     let visitor = Visitor::log_in(&scratch.join("hub")).await?;
     let mut text = "\n| page, ms | median | 9 of 10 | first view |\n|---|--:|--:|--:|\n".to_owned();
     text += &pages(&visitor, &PAGES).await?;
-    let shared = crate::console_users::measure(&hub, realkube, scratch).await?;
     let changes = changes(&visitor, &hub, &searched).await?;
     // The last changes have left the application with feeds that have no template.
     sleep(SETTLING).await;
@@ -328,7 +328,6 @@ pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyh
     )
     .await?;
     text += &changes;
-    text += &shared;
     writeln!(
         text,
         "\n| `up --demo` | |\n|---|--:|\n| until its last line, ms | {:.0} |\n| peak memory with the console open, MB | {megabytes:.0} |",

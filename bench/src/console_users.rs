@@ -11,10 +11,12 @@ use http_body_util::BodyExt as _;
 use kubeio::Client;
 use serde_json::json;
 
-use crate::console::{Visitor, pages};
+use crate::console::{Visitor, fill, pages};
 use crate::search::until;
 use crate::servers::{self, Process};
+use crate::tunnels::Hub;
 
+const CLUSTERS: usize = 1_000;
 const USERS: usize = 50;
 const CONSOLE: &str = "127.0.0.1:18480";
 const PROVIDER_PORT: &str = "18481";
@@ -23,12 +25,11 @@ const GROUPS: [&str; 5] = ["fleet-admin", "fleet-viewer", "team-a", "team-b", "t
 /// Long enough for every cache and permission to be reloaded.
 const SETTLING: Duration = Duration::from_secs(40);
 /// Title, path, and what a complete page has in it.
-const PAGES: [(&str, &str, &str); 6] = [
+const PAGES: [(&str, &str, &str); 5] = [
     ("overview", "/", "member-7"),
     ("list of clusters", "/clusters?sort=name", "member-7"),
     ("list of applications", "/applications", "Applications"),
     ("cluster", "/clusters/member-7", "Connected"),
-    ("search: all pods", "/search?q=kind:pod", "Results"),
     (
         "application in all members",
         "/applications/default/all",
@@ -78,8 +79,11 @@ async fn visit(index: usize) -> anyhow::Result<Visitor> {
     Ok(visitor)
 }
 
-pub(crate) async fn measure(hub: &Client, realkube: &Path, scratch: &Path) -> anyhow::Result<String> {
-    grant(hub).await?;
+#[expect(clippy::print_stdout, reason = "the figures are the output")]
+pub(crate) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
+    let hub = Hub::start(scratch).await?;
+    let _agents = fill(&hub.client, CLUSTERS, scratch).await?;
+    grant(&hub.client).await?;
     let folder = scratch.join("shared-console");
     std::fs::create_dir_all(&folder)?;
     std::fs::write(folder.join("secret"), "console-secret")?;
@@ -121,5 +125,6 @@ pub(crate) async fn measure(hub: &Client, realkube: &Path, scratch: &Path) -> an
         megabytes[2],
         (megabytes[2] - megabytes[1]) / (USERS - GROUPS.len()) as f64,
     )?;
-    Ok(text)
+    print!("{text}");
+    crate::page::write("console users", "One run", &text)
 }

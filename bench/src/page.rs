@@ -39,6 +39,7 @@ fn each_benchmark_replaces_only_its_own_section() {
             "pairs",
             "pairs agent",
             "pairs kubernetes",
+            "console users",
         ])
     {
         page = replace(&page, command, "REPLACED\n").expect(command);
