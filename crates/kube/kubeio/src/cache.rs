@@ -10,6 +10,7 @@ mod changes;
 mod options;
 mod packed;
 mod reflector;
+mod strings;
 
 use std::collections::{BTreeMap, btree_map};
 use std::fmt;

@@ -119,6 +119,9 @@ impl Table {
             let slot = entry.older.pop_front();
             dropped.extend(slot.and_then(|slot| slot.object));
         }
+        if entry.older.is_empty() {
+            entry.older.shrink_to_fit();
+        }
         if entry.older.is_empty() && entry.newest.object.is_none() && entry.newest.revision <= revision {
             names.remove(key.name.as_str());
             if names.is_empty() {

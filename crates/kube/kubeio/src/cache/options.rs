@@ -13,7 +13,7 @@ pub struct CacheOptions {
     pub field_selector: String,
     /// Reduces an object to the fields that readers need.
     pub project: fn(Value) -> Value,
-    /// Keeps objects as text and parses them when they are read, for kinds with very many. A transform disables it.
+    /// Keeps objects encoded, with shared strings, and decodes them when they are read, for kinds with very many. A transform disables it.
     pub is_packed: bool,
 }
 

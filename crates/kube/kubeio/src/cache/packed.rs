@@ -1,4 +1,4 @@
-//! Keeps cached objects as JSON text, which takes a fifth of the memory of a tree, and parses them on demand.
+//! Keeps cached objects as [tokens](super::strings), and builds their trees on demand.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, Weak};
 use clock::MutexExt as _;
 use serde_json::Value;
 
-/// The trees of this much recently written or parsed text stay in memory.
+use super::strings::{Strings, Token};
+
+/// The trees of this much recently written or read JSON stay in memory.
 const RECENT_BYTES: usize = 1 << 20;
 
 /// One state of an object.
@@ -16,15 +18,18 @@ pub(crate) enum Stored<T> {
 }
 
 pub(crate) struct Packed<T> {
-    text: Box<str>,
+    tokens: Box<[Token]>,
+    /// About the size of its JSON.
+    bytes: usize,
     /// Readers share a tree for as long as one of them has it.
     tree: Mutex<Weak<T>>,
     packer: Arc<Packer<T>>,
 }
 
 pub(super) struct Packer<T> {
-    encode: fn(&T) -> Box<str>,
-    decode: fn(&str) -> T,
+    as_json: fn(&T) -> &Value,
+    from_json: fn(Value) -> T,
+    strings: Mutex<Strings>,
     recent: Mutex<Recent<T>>,
 }
 
@@ -37,14 +42,9 @@ struct Recent<T> {
 impl Packer<Value> {
     pub(super) fn json() -> Arc<Self> {
         Arc::new(Self {
-            // Copied, because an allocator may not shrink in place.
-            encode: |it| {
-                serde_json::to_string(it)
-                    .expect("a tree can be serialized")
-                    .as_str()
-                    .into()
-            },
-            decode: |it| serde_json::from_str(it).expect("the object has been parsed before"),
+            as_json: |it| it,
+            from_json: |it| it,
+            strings: Mutex::default(),
             recent: Mutex::default(),
         })
     }
@@ -52,10 +52,13 @@ impl Packer<Value> {
 
 impl<T> Packer<T> {
     pub(super) fn pack(self: &Arc<Self>, tree: &Arc<T>) -> Stored<T> {
-        let text = (self.encode)(tree);
-        self.retain(tree, text.len());
+        let mut tokens = Vec::with_capacity(256);
+        let bytes = self.strings.locked().encode((self.as_json)(tree), &mut tokens);
+        self.retain(tree, bytes);
         Stored::Packed(Arc::new(Packed {
-            text,
+            // Copied, because an allocator may not shrink in place.
+            tokens: tokens.as_slice().into(),
+            bytes,
             tree: Mutex::new(Arc::downgrade(tree)),
             packer: Arc::clone(self),
         }))
@@ -75,17 +78,29 @@ impl<T> Packer<T> {
 
 impl<T> Stored<T> {
     pub(crate) fn get(&self) -> Arc<T> {
-        let Packed { text, tree, packer } = match self {
+        let Packed {
+            tokens,
+            bytes,
+            tree,
+            packer,
+        } = match self {
             Self::Plain(object) => return Arc::clone(object),
             Self::Packed(packed) => &**packed,
         };
         let mut tree = tree.locked();
         tree.upgrade().unwrap_or_else(|| {
-            let parsed = Arc::new((packer.decode)(text));
-            *tree = Arc::downgrade(&parsed);
-            packer.retain(&parsed, text.len());
-            parsed
+            let decoded = packer.strings.locked().decode(&mut tokens.iter());
+            let decoded = Arc::new((packer.from_json)(decoded));
+            *tree = Arc::downgrade(&decoded);
+            packer.retain(&decoded, *bytes);
+            decoded
         })
+    }
+}
+
+impl<T> Drop for Packed<T> {
+    fn drop(&mut self) {
+        self.packer.strings.locked().release(&self.tokens);
     }
 }
 
@@ -101,7 +116,9 @@ impl<T> Clone for Stored<T> {
 impl<T: PartialEq> PartialEq for Stored<T> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Packed(one), Self::Packed(other)) => one.text == other.text,
+            (Self::Packed(one), Self::Packed(other)) if Arc::ptr_eq(&one.packer, &other.packer) => {
+                one.tokens == other.tokens
+            }
             _ => self.get() == other.get(),
         }
     }

@@ -32,12 +32,12 @@ enum Item<V> {
 
 /// Most keys have one object, for which a map would allocate a whole node.
 enum Bucket<V> {
-    One(ObjectKey, V),
-    Many(BTreeMap<ObjectKey, V>),
+    One(Arc<ObjectKey>, V),
+    Many(BTreeMap<Arc<ObjectKey>, V>),
 }
 
 impl<V: Clone> Bucket<V> {
-    fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &V)> {
+    fn iter(&self) -> impl Iterator<Item = (&Arc<ObjectKey>, &V)> {
         let (one, many) = match self {
             Self::One(key, value) => (Some((key, value)), None),
             Self::Many(all) => (None, Some(all)),
@@ -45,7 +45,7 @@ impl<V: Clone> Bucket<V> {
         one.into_iter().chain(many.into_iter().flatten())
     }
 
-    fn insert(&mut self, key: ObjectKey, value: V) {
+    fn insert(&mut self, key: Arc<ObjectKey>, value: V) {
         match self {
             Self::One(first, its) => *self = Self::Many([(first.clone(), its.clone()), (key, value)].into()),
             Self::Many(all) => drop(all.insert(key, value)),
@@ -55,7 +55,7 @@ impl<V: Clone> Bucket<V> {
     /// Returns whether that was the last object.
     fn remove(&mut self, key: &ObjectKey) -> bool {
         match self {
-            Self::One(only, _) => only == key,
+            Self::One(only, _) => **only == *key,
             Self::Many(all) => all.remove(key).is_some() && all.is_empty(),
         }
     }
@@ -114,7 +114,10 @@ impl<K: Ord, V: Clone> Index<K, V> {
     pub fn keys(&self, keys: &[K]) -> BTreeSet<ObjectKey> {
         let state = self.current();
         let found = keys.iter().filter_map(|key| state.objects.get(key));
-        found.flat_map(Bucket::iter).map(|it| it.0.clone()).collect()
+        found
+            .flat_map(Bucket::iter)
+            .map(|it| ObjectKey::clone(it.0))
+            .collect()
     }
 
     fn current(&self) -> MutexGuard<'_, State<K, V>> {
@@ -126,7 +129,7 @@ impl<K: Ord, V: Clone> Index<K, V> {
                 }
             }
             let Some(new) = new else { continue };
-            let keys = (self.keys)(&new.get());
+            let (keys, name) = ((self.keys)(&new.get()), Arc::new(name));
             let item = match new {
                 Stored::Plain(object) => Item::Derived((self.derive)(&object)),
                 Stored::Packed(_) => Item::Packed(new),
