@@ -343,6 +343,7 @@ pub(crate) async fn start_api_server(
         describe: Some(api::descriptions::describe),
         // They exist for every application in every cluster, and their managers would be two fifths of their size.
         untracked: &["apps.clusternet.io/bases", "apps.clusternet.io/descriptions"],
+        self_labelled: &["apps.clusternet.io/bases"],
         guard: Some(write_guard(settings.member_label_prefixes.clone())),
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(authorizer))
     };

@@ -61,6 +61,9 @@ pub struct Config {
     pub guard: Option<Guard>,
     /// Resources, as `GROUP/PLURAL`, whose objects have no `managedFields` until somebody applies to them.
     pub untracked: &'static [&'static str],
+    /// Resources, as `GROUP/PLURAL`, whose new objects get a label with their UID as its key and their kind as its
+    /// value. A client would need a second write for it.
+    pub self_labelled: &'static [&'static str],
 }
 
 /// Takes a user name, a kind as `GROUP/PLURAL` (core: `PLURAL`), the old object (null for a create) and the new one.
@@ -83,6 +86,7 @@ impl Config {
             describe: None,
             guard: None,
             untracked: &[],
+            self_labelled: &[],
         }
     }
 }

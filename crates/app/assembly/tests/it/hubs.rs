@@ -506,3 +506,17 @@ async fn an_unreachable_webhook_does_not_block_startup() {
     }
     hub.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_base_is_created_with_the_label_of_its_own_uid() {
+    let data = tempfile::tempdir().unwrap();
+    let hub = Hub::start(data.path(), ANY_PORT, false).await;
+    let bases = api::apps::BASES;
+    let base = json!({
+        "apiVersion": bases.api_version(), "kind": bases.kind, "metadata": {"name": "app"},
+        "spec": {"feeds": [{"apiVersion": "v1", "kind": "Namespace", "name": "web"}]},
+    });
+    let created = hub.client.create(&bases, Some("default"), &base).await.unwrap();
+    assert_eq!(meta::label(&created, meta::uid(&created)), Some("Base"));
+    hub.stop().await;
+}

@@ -82,6 +82,15 @@ pub(super) async fn create_object(
             }
         }
         prepare_create(&served, call.now(), call.server.env().uuid(), &mut object);
+        if call
+            .server
+            .config
+            .self_labelled
+            .contains(&served.storage.as_str())
+        {
+            let uid = text(&object, "uid");
+            meta::set_label(&mut object, &uid, &served.kind);
+        }
         call.server
             .check_writer(&served, call.user, &call.info.name, None, &mut object)
             .await?;
