@@ -225,6 +225,34 @@ pub fn add_health_checks(plan: &mut Plan, subscription: &Value) {
     }
 }
 
+/// Returns the only Description that a plan writes, as it will be stored, if the Base needs no reconcile after that.
+pub fn final_description(
+    plan: &Plan,
+    subscription: &Value,
+    descriptions: &[Arc<Value>],
+) -> Option<Arc<Value>> {
+    let mut writes = plan.actions.iter().filter(|action| match action {
+        Action::Create { resource, .. }
+        | Action::Apply { resource, .. }
+        | Action::Patch { resource, .. }
+        | Action::Delete { resource, .. } => *resource == apps::DESCRIPTIONS,
+        Action::Event { .. } => false,
+    });
+    let written = Arc::new(match (writes.next()?, writes.next(), &plan.next) {
+        (Action::Create { object, .. }, None, Next::Done) => object.clone(),
+        (Action::Patch { target, patch, .. }, None, Next::Done) => {
+            let mut object = Value::clone(descriptions.iter().find(|it| meta::name(it) == target.name)?);
+            machinery::patch::merge_patch(&mut object, patch);
+            object
+        }
+        _ => return None,
+    });
+    // A payload may be collected before the Description that references it is seen.
+    let is_final = entry::digests(&written).next().is_none()
+        && !plan_sync(subscription, std::slice::from_ref(&written)).has_writes();
+    is_final.then_some(written)
+}
+
 /// Truncates a message so that it fits in an annotation.
 fn truncate(mut message: String) -> String {
     if message.len() > TEXT_LIMIT {

@@ -449,3 +449,26 @@ fn moving_an_object_is_refused_in_a_teams_namespace_and_a_warning_elsewhere() {
         );
     }
 }
+
+#[test]
+fn predicts_the_description_that_ends_a_bases_reconciles() {
+    let mut world = World::default();
+    let syncing = json!({"metadata": {"annotations": {annotations::SYNC: "1"}}});
+    let mut feeds = Vec::new();
+    for name in ["created", "patched"] {
+        add_manifest(&mut world, "Service", name);
+        feeds.push(feed("Service", name));
+        set_base(&mut world, &feeds);
+        let (plan, before) = (reconcile(&world), world.list(&apps::DESCRIPTIONS));
+        assert_eq!(final_description(&plan, &syncing, &before), None, "{name}");
+        let predicted = final_description(&plan, &json!({}), &before).unwrap();
+        world.apply(&plan);
+        let after = world.list(&apps::DESCRIPTIONS);
+        assert_eq!(predicted["spec"], after[0]["spec"], "{name}");
+        assert_eq!(
+            final_description(&reconcile(&world), &json!({}), &after),
+            None,
+            "{name}"
+        );
+    }
+}

@@ -252,14 +252,17 @@ impl Deployer {
         let version = |it: &Value| meta::annotation(it, annotations::VERSION).map(str::to_owned);
         let metadata_changed = changed(change, &ownership) || differs(change, version);
         if metadata_changed || changed(change, &["/spec"]) {
-            let owner = uid_key(change.object(), labels::CONFIG_UID);
-            for key in self.indexes().bases.keys(&[owner]) {
-                self.queue.add(Job::Base(key));
-            }
             // The member can remove its labels and owner references, so also find the Base by name.
-            if let Some(base) = distribution::base::base_name(&change.key.name) {
-                self.queue
-                    .add(Job::Base(ObjectKey::new(&*change.key.namespace, base)));
+            let named = distribution::base::base_name(&change.key.name)
+                .map(|it| ObjectKey::new(&*change.key.namespace, it));
+            if !named
+                .as_ref()
+                .is_some_and(|it| self.rendering.take_expected(it, change.new.as_deref()))
+            {
+                let owner = uid_key(change.object(), labels::CONFIG_UID);
+                for key in self.indexes().bases.keys(&[owner]).into_iter().chain(named) {
+                    self.queue.add(Job::Base(key));
+                }
             }
         }
 

@@ -302,6 +302,9 @@ impl Deployer {
         }
         if let Some(subscription) = &subscription {
             base::add_health_checks(&mut plan, subscription);
+            if let Some(description) = base::final_description(&plan, subscription, &descriptions) {
+                self.rendering.expect(key, &description);
+            }
         }
         let outcome = self
             .execute(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)

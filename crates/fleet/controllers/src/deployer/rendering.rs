@@ -2,10 +2,12 @@
 //! earlier content.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Mutex, MutexGuard};
 
 use clock::MutexExt as _;
 use kubeio::ObjectKey;
+use serde_json::Value;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -26,6 +28,9 @@ pub(super) struct Rendering {
     generations: Mutex<BTreeMap<ObjectKey, i64>>,
     /// The [content](super::status::content_id) that each Base was last rendered from.
     pub(super) contents: Mutex<BTreeMap<ObjectKey, u64>>,
+    /// The fingerprint of the Description that a Base's latest reconcile wrote, until its watch event arrives.
+    expected: Mutex<BTreeMap<ObjectKey, u64>>,
+    hasher: RandomState,
 }
 
 impl Rendering {
@@ -42,9 +47,36 @@ impl Rendering {
 
     /// Records that a reconcile of a Base is about to read the caches.
     pub(super) fn begin(&self, base: &ObjectKey) {
+        self.expected.locked().remove(base);
         if let Some(state @ State::Edited) = self.states.locked().get_mut(base) {
             *state = State::Rendering;
         }
+    }
+
+    /// Records the Description that the reconcile is about to write.
+    pub(super) fn expect(&self, base: &ObjectKey, description: &Value) {
+        let fingerprint = self.fingerprint(description);
+        self.expected.locked().insert(base.clone(), fingerprint);
+    }
+
+    /// Returns, once, whether a Description is as the Base's latest reconcile wrote it. Another would change nothing.
+    pub(super) fn take_expected(&self, base: &ObjectKey, description: Option<&Value>) -> bool {
+        let expected = self.expected.locked().remove(base);
+        expected.is_some() && expected == description.map(|it| self.fingerprint(it))
+    }
+
+    /// Hashes the fields of a Description that rendering compares.
+    fn fingerprint(&self, description: &Value) -> u64 {
+        let fields = [
+            "name",
+            "labels",
+            "annotations",
+            "ownerReferences",
+            "finalizers",
+            "deletionTimestamp",
+        ];
+        let metadata = fields.map(|it| &description["metadata"][it]);
+        self.hasher.hash_one((metadata, &description["spec"]))
     }
 
     /// Records that the reconcile has written the Descriptions. Returns whether this made the Base current.
@@ -76,7 +108,41 @@ impl Rendering {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn only_the_latest_reconciles_own_write_is_expected() {
+        let (rendering, base) = (Rendering::default(), ObjectKey::new("ns", "app"));
+        let written =
+            json!({"metadata": {"name": "app-generic", "labels": {"a": "b"}}, "spec": {"raw": ["e30="]}});
+        for (change, is_expected) in [
+            (
+                json!({"metadata": {"uid": "u", "resourceVersion": "2"}, "status": {"phase": "Pending"}}),
+                true,
+            ),
+            (json!({"metadata": {"labels": {"a": null}}}), false),
+            (
+                json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+                false,
+            ),
+            (json!({"spec": {"raw": []}}), false),
+        ] {
+            let mut seen = written.clone();
+            machinery::patch::merge_patch(&mut seen, &change);
+            rendering.expect(&base, &written);
+            assert_eq!(
+                rendering.take_expected(&base, Some(&seen)),
+                is_expected,
+                "{change}"
+            );
+            assert!(!rendering.take_expected(&base, Some(&written)) && !rendering.take_expected(&base, None));
+        }
+        rendering.expect(&base, &written);
+        rendering.begin(&base);
+        assert!(!rendering.take_expected(&base, Some(&written)));
+    }
 
     #[test]
     fn an_edit_during_a_reconcile_needs_another() {
