@@ -264,7 +264,11 @@ impl Deployer {
     ) -> Result<RemovalCandidates, kubeio::Error> {
         let mut ids = self.applier.watches.owned(key);
         ids.extend(self.orphans.get(key));
-        let known = plan::managed_ids(description, []);
+        // The status usually lists them all, which spares decoding the entries.
+        let mut known = plan::recorded(description);
+        if !ids.iter().all(|id| known.contains(id)) {
+            known = plan::managed_ids(description, []);
+        }
         let is_known = |id: &ObjectId| known.iter().any(|known| known.is_same_object(id));
         let mut unknown: Vec<ObjectId> = ids.iter().filter(|id| !is_known(id)).cloned().collect();
         unknown.sort();

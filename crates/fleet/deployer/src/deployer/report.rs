@@ -134,8 +134,8 @@ impl Deployer {
         if previous.as_ref() == Some(&summary) {
             return;
         }
-        // Do not repeat the success event after a restart.
-        if previous.is_none() && problems.is_empty() && apps::is_success(description) {
+        // Do not repeat the success event after a restart or an edit, when all clusters would write one at once.
+        if problems.is_empty() && apps::is_success(description) {
             return;
         }
         if problems.is_empty() {
