@@ -52,18 +52,20 @@ pub(crate) async fn create(
     .await
 }
 
+/// Returns the number of Descriptions, or 0 if there is only one.
+pub(crate) async fn count_descriptions(client: &mut Client) -> anyhow::Result<u64> {
+    let path = format!("{}?limit=1", apps::DESCRIPTIONS.path(None, None));
+    let page: Value = serde_json::from_slice(&client.call(Method::GET, &path, JSON, Bytes::new()).await?)?;
+    Ok(page["metadata"]["remainingItemCount"]
+        .as_u64()
+        .map_or(0, |it| it + 1))
+}
+
 /// Waits until there are so many Descriptions.
 pub(crate) async fn wait_for_descriptions(client: &mut Client, expected: usize) -> anyhow::Result<()> {
-    let (start, path) = (
-        Instant::now(),
-        format!("{}?limit=1", apps::DESCRIPTIONS.path(None, None)),
-    );
+    let start = Instant::now();
     loop {
-        let page: Value =
-            serde_json::from_slice(&client.call(Method::GET, &path, JSON, Bytes::new()).await?)?;
-        let found = page["metadata"]["remainingItemCount"]
-            .as_u64()
-            .map_or(0, |it| it + 1);
+        let found = count_descriptions(client).await?;
         if found == expected as u64 {
             return Ok(());
         }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use api::apps::{MANIFESTS, SUBSCRIPTIONS};
 use api::kubernetes::{CONFIG_MAPS, NAMESPACES};
@@ -13,15 +13,22 @@ use serde_json::json;
 use super::{CLUSTERS_PER_APPLICATION, application, peak_mb};
 use crate::figures::Figures;
 use crate::fleet::data::install_crds;
-use crate::fleet::setup::{add_clusters, create, wait_for_descriptions};
+use crate::fleet::setup::{add_clusters, count_descriptions, create};
 use crate::servers::{self, Kind, Process, Server};
 
 const APPLICATIONS: usize = 100;
+/// A run ends after this long, even if Descriptions are missing.
+const LIMIT: Duration = Duration::from_mins(5);
+/// Counting costs etcd a scan of all Descriptions' keys.
+const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     let program = servers::tombolo()?;
     let ours = measure(
-        [(program.clone(), &["scheduler"]), (program, &["controllers"])],
+        [
+            (program.clone(), &["scheduler", "--secure-port=0"]),
+            (program, &["controllers", "--secure-port=0"]),
+        ],
         realkube,
         scratch,
     )
@@ -30,9 +37,24 @@ pub(super) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
         ours.print();
         return Ok(());
     };
-    let unlimited: &[&str] = &["--kube-api-qps=100000", "--kube-api-burst=100000"];
-    let programs =
-        ["clusternet-scheduler", "clusternet-controller-manager"].map(|it| (folder.join(it), unlimited));
+    let (qps, burst) = ("--kube-api-qps=100000", "--kube-api-burst=100000");
+    let programs: [(PathBuf, &[&str]); 2] = [
+        (
+            folder.join("clusternet-scheduler"),
+            &[qps, burst, "--secure-port=0"],
+        ),
+        // It does not start without a port.
+        (
+            folder.join("clusternet-controller-manager"),
+            &[
+                qps,
+                burst,
+                "--bind-address=127.0.0.1",
+                "--secure-port=17192",
+                "--feature-gates=Deployer=true",
+            ],
+        ),
+    ];
     let theirs = measure(programs, realkube, scratch).await?;
     crate::page::write(
         "pairs kubernetes",
@@ -74,18 +96,26 @@ async fn measure(
         let mut command = Command::new(program);
         command
             .args(arguments)
-            .args(["--leader-elect=false", "--secure-port=0", "--kubeconfig"])
+            .args(["--leader-elect=false", "--kubeconfig"])
             .arg(&server.kubeconfig);
         processes.push(Process::start(&mut command, scratch)?);
     }
-    wait_for_descriptions(&mut clients[0], APPLICATIONS * CLUSTERS_PER_APPLICATION).await?;
+    let mut found = 0;
+    while found < (APPLICATIONS * CLUSTERS_PER_APPLICATION) as u64 && start.elapsed() < LIMIT {
+        tokio::time::sleep(POLL_PERIOD).await;
+        found = count_descriptions(&mut clients[0]).await?;
+    }
     let (mut figures, sum) = (
         Figures::default(),
         |figure: fn(&Process) -> anyhow::Result<f64>| {
             processes.iter().map(figure).sum::<anyhow::Result<f64>>()
         },
     );
-    figures.add("10,000 Descriptions exist, s", start.elapsed().as_secs_f64());
+    figures.add(
+        "until 10,000 Descriptions exist, s (300 at most)",
+        start.elapsed().as_secs_f64(),
+    );
+    figures.add("Descriptions by then", found as f64);
     figures.add(
         "peak memory of the scheduler and the controllers, MB",
         sum(peak_mb)?,
