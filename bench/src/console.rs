@@ -85,12 +85,13 @@ impl Visitor {
 
     /// Signs a user in at the test provider.
     pub(crate) async fn sign_in(address: &str, user: &str) -> anyhow::Result<Self> {
-        let (pending, provider) =
+        let (mut visitor, mut url) =
             Self::follow(&format!("http://{address}/login").parse()?, String::new()).await?;
-        let (_, callback) = Self::follow(&format!("{provider}&user={user}").parse()?, String::new()).await?;
-        Self::follow(&callback.parse()?, pending.cookie)
-            .await
-            .map(|it| it.0)
+        while url.contains("code_challenge") {
+            let (_, callback) = Self::follow(&format!("{url}&user={user}").parse()?, String::new()).await?;
+            (visitor, url) = Self::follow(&callback.parse()?, visitor.cookie).await?;
+        }
+        Ok(visitor)
     }
 
     /// Returns a visitor with the first cookie that a URL sets, and where it redirects to.

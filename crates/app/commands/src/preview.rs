@@ -108,6 +108,7 @@ impl Preview {
 fn content(version: &Version, namespace: &str) -> Value {
     let templates = version.templates().map(|(feed, stored)| {
         let mut template = stored.get("template").unwrap_or(stored).clone();
+        meta::ensure_metadata(&mut template).remove("uid");
         meta::set_text(&mut template, "name", &feed.name);
         if !feed.namespace.is_empty() {
             meta::set_text(&mut template, "namespace", &feed.namespace);
@@ -118,6 +119,10 @@ fn content(version: &Version, namespace: &str) -> Value {
         let mut it = Value::clone(stored);
         it["metadata"] = json!({"name": meta::name(stored)});
         if api::overrides::is_override(&it) {
+            it["spec"]
+                .as_object_mut()
+                .into_iter()
+                .for_each(|spec| spec.retain(|_, it| !it.is_null()));
             meta::set_text(&mut it, "namespace", namespace);
         }
         it

@@ -179,7 +179,21 @@ pub fn feed_states(
                 .or(row.cause),
         }
     };
-    feeds.iter().map(state).collect()
+    let mut states: Vec<FeedState> = feeds.iter().map(state).collect();
+    // An object whose update was refused still reports its earlier, healthy state.
+    let refused = descriptions
+        .iter()
+        .filter(|it| !meta::is_deleting(it) && !apps::is_success(it));
+    let refusal = Vec::from_iter(refused.filter_map(|it| unapplied(it))).join("; ");
+    let is_named = |feed: &Feed| refusal.contains(&format!("{feed}: "));
+    let is_unexplained =
+        !refusal.is_empty() && !feeds.iter().any(is_named) && states.iter().all(|it| it.cause.is_none());
+    for (feed, state) in feeds.iter().zip(&mut states) {
+        if is_unexplained || is_named(feed) {
+            state.cause.get_or_insert_with(|| refusal.clone());
+        }
+    }
+    states
 }
 
 /// Reports in `Applied` and `Available` what the deletion is waiting for.

@@ -10,6 +10,7 @@ import (
 	"log"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"sync"
@@ -35,13 +36,29 @@ func main() {
 	mux := http.NewServeMux()
 	mux.HandleFunc(mockoidc.DiscoveryEndpoint, provider.Discovery)
 	mux.HandleFunc(mockoidc.JWKSEndpoint, provider.JWKS)
-	mux.HandleFunc(mockoidc.TokenEndpoint, provider.Token)
+	// As the standard has it, there is no refresh token without offline_access and prompt=consent.
+	mockoidc.ScopesSupported = append(mockoidc.ScopesSupported, "offline_access")
+	consented := map[string]bool{}
+	mux.HandleFunc(mockoidc.TokenEndpoint, func(w http.ResponseWriter, r *http.Request) {
+		response := httptest.NewRecorder()
+		provider.Token(response, r)
+		body := response.Body.String()
+		if session := provider.SessionStore.Store[r.FormValue("code")]; session != nil && !consented[session.OIDCNonce] {
+			body = strings.Replace(body, `"refresh_token"`, `"withheld"`, 1)
+		}
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(response.Code)
+		if _, err := fmt.Fprint(w, body); err != nil {
+			log.Print(err)
+		}
+	})
 	mux.HandleFunc(mockoidc.AuthorizationEndpoint, func(w http.ResponseWriter, r *http.Request) {
 		if r.FormValue("code_challenge_method") != "S256" {
 			http.Error(w, "PKCE is required", http.StatusBadRequest)
 			return
 		}
 		if name := r.FormValue("user"); name != "" {
+			consented[r.FormValue("nonce")] = r.FormValue("prompt") == "consent"
 			provider.QueueUser(user(name))
 			provider.Authorize(w, r)
 			return

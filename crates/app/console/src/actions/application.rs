@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api::apps::{SUBSCRIPTIONS, binding_clusters, is_dividing};
 use api::feed::Feed;
 use api::sources::SOURCES;
+use api::teams::{Owner, Tenancy};
 use commands::ScalableTemplate;
 use commands::sources::Operation;
 use kubeio::query_string;
@@ -169,8 +170,6 @@ impl<'a> Application<'a> {
         );
         self.warn_of_sharing(&mut plan, &feeds).await;
         plan.changes = diff::blocks(&preview.changes);
-        // Not the objects themselves, since a digest of a Secret can be guessed against.
-        plan.precondition = format!("{number} {:?} {:?}", plan.changes, preview.losses);
         Ok(plan.writing(async move { commands::undo(hub, &subscription, Some(number), &mut sink()).await }))
     }
 
@@ -184,6 +183,12 @@ impl<'a> Application<'a> {
             "In {}, changes made by hand are reverted and failed applies are retried, once and without backoff.",
             self.clusters
         ));
+        let tenancy = Tenancy::new(&self.snapshot.teams, &self.snapshot.team_namespaces);
+        if let Owner::Frozen(reason) = tenancy.owner(self.namespace) {
+            plan.warn(format!(
+                "This has no effect while the namespace is frozen: {reason}"
+            ));
+        }
         let drift = overview::condition(&self.subscription, api::reasons::DRIFTED);
         if drift["status"] == "True" {
             plan.warn(format!("This repairs: {}", text(&drift["message"])));
@@ -267,7 +272,6 @@ impl<'a> Application<'a> {
         }
         self.warn_of_source(&mut plan);
         self.warn_of_sharing(&mut plan, std::slice::from_ref(feed)).await;
-        plan.precondition = format!("{feed} {current}");
         Ok(plan.writing(async move { template.scale(hub, replicas).await }))
     }
 

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use api::apps::{SUBSCRIPTIONS, bound_keys};
 use api::clusters::{MANAGED_CLUSTERS, is_cordoned};
+use api::teams::Tenancy;
 use commands::{Confirm, ExistingValues, MetadataChanges, Preview, Scheduling};
 use machinery::json::items;
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, meta, names};
 use overview::{Snapshot, pluralize, qualified_name};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Plan, unknown};
 use crate::diff;
@@ -60,11 +61,12 @@ pub(super) async fn plan<'a>(
         "uncordon" => (new("Uncordon"), Scheduling::Uncordoned),
         _ => return Err(unknown(verb)),
     };
-    let (key, all) = (qualified_name(&cluster), source.visible(&SUBSCRIPTIONS).await);
+    let (key, snapshot) = (qualified_name(&cluster), source.snapshot(None).await?);
+    let tenancy = Tenancy::new(&snapshot.teams, &snapshot.team_namespaces);
     let is_bound = |it: &Value| bound_keys(it).any(|it| it == key);
-    let concerned = Vec::from_iter(all.iter().filter(|it| match scheduling {
+    let concerned = Vec::from_iter(snapshot.subscriptions.iter().filter(|it| match scheduling {
         Scheduling::Cordoned => is_bound(it),
-        Scheduling::Uncordoned => !is_bound(it) && selects(it, &cluster),
+        Scheduling::Uncordoned => !is_bound(it) && selects(it, &cluster, &tenancy),
     }));
     let count = pluralize(concerned.len(), "application", "applications");
     plan.say(match scheduling {
@@ -84,8 +86,12 @@ fn name_of(object: &Value) -> Cell {
     qualified_name(object).into()
 }
 
-/// Whether a Subscription, a Team or an override selects a cluster. An absent selector depends on no label.
-fn selects(object: &Value, cluster: &Value) -> bool {
+/// Whether a Subscription within its Team, a Team or an override selects a cluster. An absent selector depends on no label.
+fn selects(object: &Value, cluster: &Value, tenancy: &Tenancy) -> bool {
+    let owner = tenancy.owner(meta::namespace(object));
+    if object["spec"]["subscribers"].is_array() && owner.bounds().is_some_and(|it| !it.selects(cluster)) {
+        return false;
+    }
     let spec = &object["spec"];
     let selectors = items(&spec["subscribers"]).map(|it| &it["clusterAffinity"]);
     let selectors = selectors.chain([&spec["clusterSelector"], &spec["clusterAffinity"]]);
@@ -103,6 +109,7 @@ fn affected(snapshot: &Snapshot, before: &Value, after: &Value) -> Vec<[Cell; 3]
         .flat_map(|it| meta::labels(it).into_iter().flatten())
         .map(|it| it.0);
     let changed = Vec::from_iter(keys.filter(|it| meta::label(before, it) != meta::label(after, it)));
+    let tenancy = Tenancy::new(&snapshot.teams, &snapshot.team_namespaces);
     let row = |it: &Arc<Value>| {
         let spec = &it["spec"];
         let uses_label = || {
@@ -111,7 +118,7 @@ fn affected(snapshot: &Snapshot, before: &Value, after: &Value) -> Vec<[Cell; 3]
                 && text.contains(".labels")
                 && changed.iter().any(|key| text.contains(*key))
         };
-        let status = match [before, after].map(|cluster| selects(it, cluster)) {
+        let status = match [before, after].map(|cluster| selects(it, cluster, &tenancy)) {
             [false, true] => Health::Ok.status("Starts to select the cluster"),
             [true, false] => Health::Warning.status("No longer selects the cluster"),
             _ if uses_label() => Health::Busy.status("Uses a changed label in its templates"),
@@ -126,6 +133,22 @@ fn affected(snapshot: &Snapshot, before: &Value, after: &Value) -> Vec<[Cell; 3]
         &snapshot.globalizations,
     ];
     all.into_iter().flatten().filter_map(row).collect()
+}
+
+/// Whether a Subscription is in the middle of a rollout whose waves change between the two states of a cluster.
+fn is_gated(snapshot: &Snapshot, subscription: &Value, states: [&Value; 2]) -> bool {
+    let rollout = snapshot.rollout_of(subscription);
+    let Some(rollout) = rollout.filter(|it| it["status"]["targetVersion"] != it["status"]["stableVersion"])
+    else {
+        return false;
+    };
+    let tenancy = Tenancy::new(&snapshot.teams, &snapshot.team_namespaces);
+    let [before, after] = states.map(|cluster| {
+        let waves =
+            items(&rollout["spec"]["waves"]).map(|wave| selects(&json!({"spec": wave}), cluster, &tenancy));
+        selects(subscription, cluster, &tenancy).then(|| Vec::from_iter(waves))
+    });
+    before != after
 }
 
 fn parse(input: &str) -> Result<MetadataChanges, String> {
@@ -166,15 +189,27 @@ async fn label<'a>(
     let preview = Preview::of_labels(&source.hub, &cluster, &after)
         .await
         .map_err(command_error)?;
-    let rows = affected(&source.snapshot(None).await?, &cluster, &after);
+    let snapshot = source.snapshot(None).await?;
+    let rows = affected(&snapshot, &cluster, &after);
+    let gated = Vec::from_iter(
+        snapshot
+            .subscriptions
+            .iter()
+            .filter(|it| is_gated(&snapshot, it, [&cluster, &after])),
+    );
+    if !gated.is_empty() {
+        plan.warn(format!(
+            "The waves of a rollout are formed again, which can move a cluster ahead of an approval or a window: {}",
+            overview::examples(&Vec::from_iter(gated.iter().map(|it| qualified_name(it))))
+        ));
+    }
     let fields = commands::changed_fields(&cluster["metadata"], &after["metadata"]);
-    plan.precondition = format!("{fields:?} {rows:?} {:?}", preview.losses);
     plan.effect.extend(diff::losses(&preview));
     plan.changes = vec![Block::Facts(vec![("Labels", Cell::Code(fields))])];
     if rows.is_empty() {
         plan.say("No selector or template that you may see is affected.");
     } else {
-        plan.say("An application is delivered to the clusters that it selects. It is deleted from one that it no longer selects, unless that is its last.");
+        plan.say("An application is delivered to the clusters that it selects. It is deleted from one that it no longer selects, unless that is its last. A Team's applications are deleted from every cluster that the Team loses.");
         plan.changes.push(Block::table(["Kind", "Name", "Effect"], rows));
     }
     Ok(plan.writing(async move {
@@ -194,9 +229,34 @@ async fn label<'a>(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+
+    #[test]
+    fn a_cluster_that_leaves_a_team_loses_its_applications_and_reforms_their_waves() {
+        let team = json!({
+            "kind": "Team", "metadata": {"name": "t"}, "status": {"namespaces": ["n"]},
+            "spec": {"namespaces": ["n"], "clusterSelector": {"matchLabels": {"team": "t"}}},
+        });
+        let metadata = json!({"namespace": "n", "name": "a"});
+        let snapshot = Snapshot {
+            teams: vec![team.into()],
+            team_namespaces: vec![json!({"metadata": {"name": "n", "labels": {api::teams::LABEL: "t"}}}).into()],
+            subscriptions: vec![json!({"metadata": metadata, "spec": {"subscribers": [{"clusterAffinity": {}}]}}).into()],
+            rollouts: vec![json!({"metadata": metadata, "spec": {"subscription": "a"}, "status": {"targetVersion": "new"}}).into()],
+            ..Snapshot::default()
+        };
+        let [inside, outside] = ["t", "other"].map(|it| json!({"metadata": {"labels": {"team": it}}}));
+        let names = Vec::from_iter(
+            affected(&snapshot, &inside, &outside)
+                .into_iter()
+                .map(|[_, name, _]| name),
+        );
+        assert_eq!(names, ["t", "n/a"].map(Cell::from));
+        assert_eq!(
+            [&outside, &inside].map(|it| is_gated(&snapshot, &snapshot.subscriptions[0], [&inside, it])),
+            [true, false]
+        );
+    }
 
     #[test]
     fn a_label_affects_only_what_selects_by_it_or_uses_it() {

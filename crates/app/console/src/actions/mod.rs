@@ -24,8 +24,6 @@ struct Plan<'a> {
     title: String,
     effect: Vec<Block>,
     changes: Vec<Block>,
-    /// What the action depends on. If that has changed since the preview, the action is refused.
-    precondition: String,
     /// A verb on a resource in a namespace, which decides whether the button is offered. The hub decides the write.
     permission: (&'static str, ApiResource, String),
     button: &'static str,
@@ -43,11 +41,16 @@ impl<'a> Plan<'a> {
             title,
             effect: Vec::new(),
             changes: Vec::new(),
-            precondition: String::new(),
             permission: (verb, resource, namespace.to_owned()),
             button,
             write: None,
         }
+    }
+
+    /// If this has changed since the preview, the action is refused. It covers only what is shown, since a digest of a
+    /// Secret can be guessed against.
+    fn digest(&self) -> String {
+        digest(&format!("{} {:?} {:?}", self.title, self.effect, self.changes))
     }
 
     fn say(&mut self, text: impl Into<String>) {
@@ -117,7 +120,7 @@ pub(crate) async fn preview(source: &Arc<Source>, uri: &Uri) -> Result<Page, Api
             Health::Error.status("You may not do this").note(missing),
         ));
     } else if plan.write.is_some() {
-        let href = location.with("seen", &digest(&plan.precondition));
+        let href = location.with("seen", &plan.digest());
         buttons.insert(0, Action::confirm(plan.button, href));
     }
     Ok(Page {
@@ -135,7 +138,7 @@ pub(crate) async fn preview(source: &Arc<Source>, uri: &Uri) -> Result<Page, Api
 pub(crate) async fn perform(source: &Arc<Source>, uri: &Uri) -> Result<(), ApiError> {
     let location = Location::from_uri(uri);
     let plan = plan(source, &location).await?;
-    if !["", &digest(&plan.precondition)].contains(&location.get("seen")) {
+    if !["", &plan.digest()].contains(&location.get("seen")) {
         return Err(conflict(
             "the effect has changed since the preview showed it; nothing was changed",
         ));

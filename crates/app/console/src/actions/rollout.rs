@@ -91,7 +91,6 @@ pub(super) async fn plan<'a>(
             plan.say(format!(
                 "Version {short} goes to this wave ({clusters}), and then on to the next approval or the end."
             ));
-            plan.precondition = wave.to_owned();
             compare(source, &mut plan, subscription, &stable, &target).await;
             let name = qualified_name(&rollout);
             return Ok(plan.writing(async move {
@@ -117,7 +116,6 @@ pub(super) async fn plan<'a>(
                 short_version(&earlier)
             ));
             compare(source, &mut plan, subscription, &target, &earlier).await;
-            plan.precondition = earlier;
         }
         RolloutOperation::Retry => {
             plan.say(format!("Version {short}, which has failed, is rolled out again."));

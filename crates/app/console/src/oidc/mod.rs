@@ -5,6 +5,7 @@ mod http;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use apiserver::authn::{Oidc, OidcConfig};
@@ -37,6 +38,8 @@ const REFRESH: RefreshPolicy = RefreshPolicy {
     interval: Duration::from_secs(30),
     max_wait: Duration::from_secs(30),
 };
+/// Each is a header of every request to the hub.
+const MAX_GROUPS: usize = 200;
 /// How long a refresh without a new ID token vouches for a user.
 const CONFIRMATION_LIFETIME: SignedDuration = SignedDuration::from_mins(5);
 
@@ -48,6 +51,8 @@ pub struct OidcSettings {
     pub client_secret_file: Option<PathBuf>,
     /// The scopes besides `openid`; empty for the default.
     pub scopes: Vec<String>,
+    /// If not empty, a user keeps only these groups. One that ends in `*` is a prefix.
+    pub groups: Vec<String>,
 }
 
 /// A user of the hub.
@@ -60,10 +65,16 @@ pub(crate) struct Identity {
 impl Identity {
     /// A provider must not be able to name one of Kubernetes' own users or groups, also not by whitespace that HTTP
     /// drops from a header.
-    fn new(user: UserInfo) -> Option<Self> {
+    fn new(mut user: UserInfo, kept_groups: &[String]) -> Option<Self> {
         let is_usable = |it: &String| {
             !it.is_empty() && it.trim() == it && !it.starts_with("system:") && !it.contains(char::is_control)
         };
+        let matches = |group: &str, it: &String| {
+            it.strip_suffix('*')
+                .map_or(group == it, |it| group.starts_with(it))
+        };
+        user.groups
+            .retain(|group| kept_groups.is_empty() || kept_groups.iter().any(|it| matches(group, it)));
         let mut groups = Vec::from_iter(user.groups.into_iter().filter(is_usable));
         groups.sort();
         // The hub's proxy trusts the user `clusternet` with any cluster.
@@ -118,6 +129,9 @@ pub(crate) struct Provider {
     redirect_url: RedirectUrl,
     http: Arc<Http>,
     verifier: Oidc,
+    /// Set once a sign-in got no refresh token. The standard ties `offline_access` to `prompt=consent` (Core 1.0,
+    /// section 11), but most providers do not need it, and would then ask at every sign-in.
+    needs_consent: AtomicBool,
     metadata: RefreshCache<Result<Arc<Value>, ApiError>>,
     env: Env,
 }
@@ -184,6 +198,7 @@ impl Provider {
         let provider = Self {
             redirect_url: redirect_url.map_err(|error| unavailable(format!("{console}: {error}")))?,
             metadata: RefreshCache::default(),
+            needs_consent: false.into(),
             settings,
             http,
             verifier,
@@ -242,8 +257,11 @@ impl Provider {
         scopes.retain(|it| it != "openid");
         scopes.insert(0, "openid".to_owned());
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
-        let (url, state) = client
-            .authorize_url(CsrfToken::new_random)
+        let mut request = client.authorize_url(CsrfToken::new_random);
+        if self.needs_consent.load(Ordering::Relaxed) && scopes.iter().any(|it| it == "offline_access") {
+            request = request.add_extra_param("prompt", "consent");
+        }
+        let (url, state) = request
             .add_scopes(scopes.into_iter().map(Scope::new))
             .add_extra_param("nonce", nonce(verifier.secret()))
             .set_pkce_challenge(challenge)
@@ -255,8 +273,12 @@ impl Provider {
         })
     }
 
-    /// Completes a sign-in.
-    pub(crate) async fn exchange(self: &Arc<Self>, code: &str, verifier: &str) -> Result<SignIn, ApiError> {
+    /// Completes a sign-in. `None` if it should be repeated, to ask for consent.
+    pub(crate) async fn exchange(
+        self: &Arc<Self>,
+        code: &str,
+        verifier: &str,
+    ) -> Result<Option<SignIn>, ApiError> {
         let (client, _) = self.client().await?;
         let mut auth_type = AuthType::BasicAuth;
         let tokens = loop {
@@ -280,6 +302,15 @@ impl Provider {
         if claims["nonce"] != nonce(verifier) {
             return Err(refused("the ID token belongs to another sign-in".to_owned()));
         }
+        if tokens.refresh_token().is_none() {
+            if !self.needs_consent.swap(true, Ordering::Relaxed) {
+                return Ok(None);
+            }
+            tracing::warn!(
+                user = identity.name,
+                "no refresh token: changes at the provider wait until the ID token expires"
+            );
+        }
         tracing::info!(user = identity.name, groups = ?identity.groups, "signed in to the console");
         let first = Grant {
             identity,
@@ -288,11 +319,11 @@ impl Provider {
             refresh_token: tokens.refresh_token().cloned(),
             auth_type,
         };
-        Ok(SignIn {
+        Ok(Some(SignIn {
             provider: self.clone(),
             first,
             latest: RefreshCache::default(),
-        })
+        }))
     }
 
     async fn verify(&self, id_token: &str) -> Result<(Identity, Value), ApiError> {
@@ -300,7 +331,15 @@ impl Provider {
         let (user, claims) =
             verified.map_err(|error| refused(format!("the ID token is refused: {}", Chain(&error))))?;
         let reserved = refused(format!("the user name {:?} is reserved or not valid", user.name));
-        Ok((Identity::new(user).ok_or(reserved)?, claims))
+        let identity = Identity::new(user, &self.settings.groups).ok_or(reserved)?;
+        if identity.groups.len() > MAX_GROUPS {
+            return Err(refused(format!(
+                "{} is in {} groups (limit {MAX_GROUPS}): select those that matter with the console's --oidc-groups",
+                identity.name,
+                identity.groups.len()
+            )));
+        }
+        Ok((identity, claims))
     }
 
     /// Returns `None` if the provider has ended the session. While it cannot be reached, the ID token's expiry applies.
@@ -395,15 +434,19 @@ mod tests {
 
     #[test]
     fn a_provider_cannot_name_the_users_and_groups_of_kubernetes() {
-        let identity = |name: &str| {
+        let identity = |name: &str, kept: &[&str]| {
             let groups = ["shop", "system:masters", " system:masters", "a\nb", "", "Büro"];
-            Identity::new(UserInfo {
-                name: name.to_owned(),
-                groups: groups.map(str::to_owned).into(),
-                ..UserInfo::default()
-            })
+            Identity::new(
+                UserInfo {
+                    name: name.to_owned(),
+                    groups: groups.map(str::to_owned).into(),
+                    ..UserInfo::default()
+                },
+                &Vec::from_iter(kept.iter().map(|it| (*it).to_owned())),
+            )
         };
-        assert_eq!(identity("a@example.com").unwrap().groups, ["Büro", "shop"]);
+        assert_eq!(identity("a@example.com", &[]).unwrap().groups, ["Büro", "shop"]);
+        assert_eq!(identity("a", &["s*", "Bü"]).unwrap().groups, ["shop"]);
         for name in [
             "",
             "system:kube-scheduler",
@@ -411,7 +454,7 @@ mod tests {
             "admin ",
             "clusternet",
         ] {
-            assert_eq!(identity(name), None, "{name:?}");
+            assert_eq!(identity(name, &[]), None, "{name:?}");
         }
     }
 }

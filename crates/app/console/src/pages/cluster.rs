@@ -44,8 +44,12 @@ pub(super) async fn load(
     };
     let tunnels = commands::tunnels(source).await.ok();
     let mut facts = connection(cluster, tunnels.as_ref());
-    // A limited role cannot list PediaClusters.
-    if cluster.pedia_cluster.is_some() || !source.hub.has_limited_role().await {
+    // A user who may not list PediaClusters cannot tell whether it is searched.
+    if !source
+        .objects(&PEDIA_CLUSTERS, None, "")
+        .await
+        .is_err_and(|it| it.is_forbidden())
+    {
         facts.extend(search(cluster));
     }
     let mut sections = vec![Section::new("Connection", [Block::Facts(facts)]).half()];

@@ -113,7 +113,9 @@ impl<'a> ClusterHealth<'a> {
         for application in applications.iter().filter(|it| !it.summary.healthy) {
             let mut failing = listed_failures(application.object, &by_id);
             failing.extend(bound_namespaces(application.object).filter(|it| unready.contains(it)));
-            if failing.len() + application.summary.available_clusters >= application.summary.clusters {
+            let is_counted =
+                failing.len() + application.summary.available_clusters >= application.summary.clusters;
+            if is_counted && application.summary.state != "NotApplied" {
                 health.add(application, &failing, false);
             } else {
                 truncated.push((application, failing));

@@ -242,6 +242,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_refused_update_marks_its_object_although_the_earlier_one_is_healthy() {
+        let feeds = ["a", "b"].map(|name| json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name}));
+        for (phase, reason, expected) in [
+            ("Success", "", [false, false]),
+            ("Failure", "ConfigMap b: invalid", [false, true]),
+            ("Failure", "the cluster refused everything", [true, true]),
+        ] {
+            let status =
+                json!({"phase": phase, "reason": reason, "conditions": [], "manifestStatuses": feeds});
+            let (feeds, description) = (
+                feeds.each_ref().map(Feed::from_value),
+                Arc::new(json!({"status": status})),
+            );
+            let cluster = Arc::new(json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
+            let states = states(&json!({}), &feeds, &cluster, &[description]);
+            assert_eq!(
+                Vec::from_iter(states.iter().map(|it| it.cause.is_some())),
+                expected,
+                "{states:?}"
+            );
+        }
+    }
+
+    #[test]
     fn cell_shows_only_its_own_truncated_cause() {
         let feed = |kind: &str| Feed::from_value(&json!({"kind": kind, "name": "a"}));
         let both = format!("ClusterRole a: refused; Role a: {}", "é".repeat(500));

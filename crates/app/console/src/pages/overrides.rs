@@ -58,6 +58,18 @@ fn changes(it: &AppliedOverride<'_>, template: Option<&Value>) -> Cell {
             .note("it does not exist, or you may not list Manifests")
             .into();
     };
+    // A Team's view leaves these fields empty for viewers.
+    let is_withheld = |it: &Arc<Value>| {
+        let fields =
+            ["patch", "values", "overrides", "valuesFrom", "problem"].map(|field| &it["spec"][field]);
+        fields.iter().all(|it| it.is_null() || **it == json!({}))
+    };
+    if it.stack.last().is_some_and(is_withheld) {
+        return Health::Neutral
+            .status("Not shown")
+            .note("it is empty, or you may not read it")
+            .into();
+    }
     // The message of a patch may quote its values.
     let error_cell = |title: &str, reason: &str| {
         Health::Error

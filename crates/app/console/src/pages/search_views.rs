@@ -63,7 +63,7 @@ impl<'a> View<'a> {
         );
         let key = format!("find {:?} {query}", options.mode);
         let load = async move {
-            let mut result = find(&hub, &options, &env).await.map_err(command_error)?;
+            let mut result = find(&hub, &options, &env).await.map_err(without_flags)?;
             if let Some(all) = result.get_mut("items").and_then(Value::as_array_mut) {
                 let total = all.len();
                 all.truncate(MAX_SHOWN);
@@ -104,6 +104,16 @@ impl<'a> View<'a> {
         }));
         Ok(blocks)
     }
+}
+
+/// Replaces the flags of `tombolo find` in an error.
+fn without_flags(error: commands::Error) -> ApiError {
+    let mut error = command_error(error);
+    error.message = error
+        .message
+        .replace("--compare", "a comparison")
+        .replace("--changed-since", "since");
+    error
 }
 
 fn collecting_warnings(source: &Source) -> Hub {
@@ -148,7 +158,7 @@ pub(super) async fn export(
                 .map(drop)
         }
     };
-    outcome.map_err(command_error)?;
+    outcome.map_err(without_flags)?;
     Ok((csv, hub.warnings()))
 }
 
@@ -241,7 +251,7 @@ fn comparison(result: &Value) -> Vec<Block> {
     let variants = list(&result["variants"]);
     let mut rows = Vec::from_iter(variants.iter().enumerate().map(|(index, variant)| {
         let status = if index == 0 {
-            Health::Ok.status("Most common")
+            Health::Ok.status("Baseline")
         } else {
             Health::Warning.status("Differs")
         };
@@ -267,6 +277,6 @@ fn comparison(result: &Value) -> Vec<Block> {
     );
     vec![
         Block::Paragraph(summary),
-        Block::table(["", "Clusters", "Differences from the most common"], rows),
+        Block::table(["", "Clusters", "Differences from the baseline"], rows),
     ]
 }

@@ -79,7 +79,10 @@ fn figures(report: &Report, snapshot: &Snapshot, applications: &[Application<'_>
     );
     let nodes = fleet::all(snapshot.clusters.as_deref().unwrap_or_default(), &[])
         .into_iter()
-        .map(|it| it.nodes());
+        .map(|it| match it.nodes() {
+            (_, all) if !api::clusters::is_ready(it.object) => (0, all),
+            nodes => nodes,
+        });
     let (ready, all) = nodes.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
     let nodes = (
         usize::try_from(ready).unwrap_or(0),

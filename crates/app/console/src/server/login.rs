@@ -142,6 +142,9 @@ impl Console {
         let sign_in = provider
             .exchange(code, pending.get("verifier").unwrap_or_default())
             .await?;
+        let Some(sign_in) = sign_in else {
+            return start_sign_in(provider, &pending, origin).await;
+        };
         let session = self
             .0
             .sessions

@@ -369,7 +369,13 @@ impl Source {
     pub(crate) async fn snapshot(&self, subscription: Option<Arc<Value>>) -> Result<Snapshot, ApiError> {
         let key = subscription.as_deref().map_or("", meta::uid).to_owned();
         let snapshot = commands::read_snapshot(&self.hub, self, subscription, self.env.now()).await;
-        let mut snapshot = snapshot.map_err(|error| api_error(&error))?;
+        let mut snapshot = snapshot.map_err(|error| {
+            if self.console.is_some() && matches!(error, commands::Error::Missing(_)) {
+                let message = "you have no role on this hub: ask to be added to a Team, or for a fleet role";
+                return ApiError::new(Reason::Forbidden, message);
+            }
+            api_error(&error)
+        })?;
         let policy = RefreshPolicy {
             interval: self.interval(Duration::from_secs(2)),
             max_wait: Duration::from_millis(20),

@@ -92,6 +92,9 @@ macro_rules! serving_args {
             /// A prefix for group names.
             #[arg(long = concat!($prefix, "oidc-groups-prefix"), value_name = "PREFIX")]
             console_groups_prefix: Option<String>,
+            /// Keep only these of a user's groups, named with their prefix. A trailing `*` matches anything.
+            #[arg(long = concat!($prefix, "oidc-groups"), value_name = "GROUP", value_delimiter = ',')]
+            console_groups: Vec<String>,
         }
 
         impl From<&$name> for Serving {
@@ -110,6 +113,7 @@ macro_rules! serving_args {
                         required_claims: Vec::new(),
                     },
                     client_secret_file: args.console_secret.clone(),
+                    groups: args.console_groups.clone(),
                     scopes: args.console_scopes.clone(),
                 });
                 Self {

@@ -61,10 +61,13 @@ impl Provider {
 
     /// Returns the URL that the provider sends the user back to.
     fn authorize(visitor: &Visitor, next: &str, user: &str) -> String {
-        visitor.location(&format!(
-            "{}&user={user}",
-            visitor.location(&format!("/login?next={next}"))
-        ))
+        let callback = |url: String| visitor.location(&format!("{url}&user={user}"));
+        let mut url = visitor.location(&format!("/login?next={next}"));
+        // The first sign-in shows the console that this provider wants consent.
+        if !url.contains("prompt=consent") {
+            url = visitor.location(&callback(url));
+        }
+        callback(url)
     }
 
     fn sign_in(&self, origin: &str, user: &str) -> Visitor {
@@ -221,7 +224,7 @@ fn two_teams_share_a_console_in_the_browser() {
     up.kubectl()
         .run(r#"patch team store --type=merge -p {"spec":{"members":[]}}"#);
     let revoked = Instant::now();
-    browser.await_text("main", "cannot list anything");
+    browser.await_text("main", "you have no role");
     assert!(revoked.elapsed() < Duration::from_secs(60));
 
     // The one-time login stays.
