@@ -11,8 +11,8 @@ tombolo up --listen 0.0.0.0:8443 --data-dir /var/lib/tombolo"),
 tombolo console
 # Serve the console for a hub on Kubernetes, with your own permissions
 tombolo console --context hub
-# Serve it for everybody, with single sign-on
-tombolo console --listen 0.0.0.0:8480 --url https://fleet.example.com --behind-tls-proxy --oidc-issuer-url https://login.example.com --oidc-client-id tombolo"),
+# Try single sign-on
+tombolo console --oidc-issuer-url https://login.example.com --oidc-client-id tombolo"),
     ("sim", "# Run one seed, or new seeds for a minute
 tombolo sim --seed 7
 tombolo sim --fresh-seeds-for 60s

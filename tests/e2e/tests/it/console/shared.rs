@@ -377,13 +377,13 @@ fn each_role_sees_only_its_own_and_follows_the_provider() {
             assert_lacks(&outsider.request(path, &[]), &[text]);
         }
     }
-    for path in [
-        "/search?q=kind:pod",
-        "/search?q=kind:pod&count=namespace",
-        "/search.csv?q=kind:pod",
+    for (path, text) in [
+        ("/search?q=kind:pod", "<td>store<"),
+        ("/search?q=kind:pod&count=namespace", "<dt>store<"),
+        ("/search.csv?q=kind:pod", ",store,"),
     ] {
-        store.await_text(path, "store");
-        assert_lacks(&billing.await_text(path, "billing"), &["store"]);
+        store.await_text(path, text);
+        assert_lacks(&billing.await_text(path, "billing"), &[text]);
     }
     for visitor in [&operator, &viewer] {
         contains(
