@@ -246,9 +246,9 @@ impl Provider {
 
     pub(crate) async fn authorize(&self) -> Result<Authorization, ApiError> {
         let (client, metadata) = self.client().await?;
-        let is_offered = |scope: &&str| match &metadata["scopes_supported"] {
-            Value::Null => ["email", "profile"].contains(scope),
-            listed => strings(listed).any(|it| it == *scope),
+        let listed = &metadata["scopes_supported"];
+        let is_offered = |scope: &&str| {
+            strings(listed).any(|it| it == *scope) || listed.is_null() && ["email", "profile"].contains(scope)
         };
         let mut scopes = self.settings.scopes.clone();
         if scopes.is_empty() {

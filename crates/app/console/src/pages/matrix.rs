@@ -243,10 +243,11 @@ mod tests {
 
     #[test]
     fn a_refused_update_marks_its_object_although_the_earlier_one_is_healthy() {
-        let feeds = ["a", "b"].map(|name| json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name}));
+        let feeds = ["a", "b"]
+            .map(|name| json!({"apiVersion": "v1", "kind": "Service", "name": name, "observedStatus": {}}));
         for (phase, reason, expected) in [
             ("Success", "", [false, false]),
-            ("Failure", "ConfigMap b: invalid", [false, true]),
+            ("Failure", "Service b: invalid", [false, true]),
             ("Failure", "the cluster refused everything", [true, true]),
         ] {
             let status =

@@ -196,13 +196,13 @@ fn deletes_a_feed_that_a_description_drops_on_purpose() {
         (
             "pruned by a rollback",
             version("1"),
-            merged(version("1"), &live),
+            merged(live.clone(), &version("1")),
             "delete",
         ),
         (
             "its version is not rendered yet",
             version("1"),
-            merged(version("2"), &live),
+            merged(live.clone(), &version("2")),
             "hold",
         ),
         ("renamed by an override", json!({}), overridden, "delete"),
