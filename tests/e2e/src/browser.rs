@@ -126,26 +126,27 @@ impl Browser {
         });
     }
 
-    /// Sends a command to the first element that matches, once there is one. A live update may replace it meanwhile.
-    fn on_element(&self, (using, selector): (&str, &str), command: &str, body: &Value) {
-        wait_for(&format!("{command} on {selector}"), LIMIT, || {
-            let element = self.try_post("element", &json!({"using": using, "value": selector}))?;
+    /// Follows the first link that has this text in it. A click by position would miss if a live update moved the link.
+    pub fn follow(&self, text: &str) {
+        let script = "const link = [...document.links].find(it => it.innerText?.includes(arguments[0])); \
+                      link?.click(); return link ? null : document.body.innerText";
+        wait_for(&format!("a link with {text:?}"), LIMIT, || {
+            let page = self.try_post("execute/sync", &json!({"script": script, "args": [text]}))?;
+            page.as_str().map_or(Ok(()), |it| Err(it.to_owned()))
+        });
+    }
+
+    /// Focuses the first element that matches, once there is one, and presses keys. A live update may replace it
+    /// meanwhile.
+    pub fn press(&self, selector: &str, keys: &str) {
+        wait_for(&format!("keys on {selector}"), LIMIT, || {
+            let element = self.try_post("element", &json!({"using": "css selector", "value": selector}))?;
             let id = element
                 .as_object()
                 .and_then(|it| it.values().next()?.as_str())
                 .ok_or("no element")?;
-            self.try_post(&format!("element/{id}/{command}"), body)
+            self.try_post(&format!("element/{id}/value"), &json!({"text": keys}))
         });
-    }
-
-    /// Clicks the link that has this text in it.
-    pub fn follow(&self, text: &str) {
-        self.on_element(("partial link text", text), "click", &json!({}));
-    }
-
-    /// Focuses an element and presses keys.
-    pub fn press(&self, selector: &str, keys: &str) {
-        self.on_element(("css selector", selector), "value", &json!({"text": keys}));
     }
 
     /// Sets the width of the window, and the `light` or `dark` color scheme.

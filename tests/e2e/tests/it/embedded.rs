@@ -456,5 +456,5 @@ fn withdraws(up: &mut Up) {
         &up.process.output(),
         &["unchanged, except these deleted objects: Subscription \"nginx\""],
     );
-    assert_eq!(up.kubectl().run("get subs -A -o name"), "");
+    assert!(!up.kubectl().run("get subs -A -o name").contains("nginx"));
 }

@@ -88,7 +88,6 @@ impl Cli {
 }
 
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "a process has one")]
 pub(crate) enum Command {
     /// Run a hub with an embedded control plane in this process.
     Up(Box<UpArgs>),

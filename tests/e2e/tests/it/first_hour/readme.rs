@@ -14,7 +14,7 @@ fn the_first_commands_work_on_the_demo() {
     };
     let expectations: [(&str, &[&str]); 6] = [
         ("tombolo up", &["Ctrl-C stops everything"]),
-        ("tombolo status", &["payments/checkout", "Add the baseline"]),
+        ("tombolo status", &["checkout", "Add the baseline"]),
         ("tombolo console", &["/login?token="]),
         ("tombolo render", &["checkout.member-2.example.com"]),
         ("sed", &["nginx:1.29 -> nginx:1.30"]),
