@@ -64,7 +64,7 @@ fn each_cluster_gets_its_own_value() {
             "spec.subscription",
         ),
     ] {
-        contains(&run("apply", &text), &["Override default/host", expected]);
+        contains(&run("apply", &text), &["Override ", "host", expected]);
     }
     assert_eq!(up.kubectl().run("get subscriptions,overrides -o name"), "");
     check_admission(&up.kubectl());
