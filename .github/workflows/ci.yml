@@ -21,6 +21,11 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
+    strategy:
+      fail-fast: false
+      matrix:
+        # Pull requests leave out the long tests.
+        suite: ${{ fromJSON(github.event_name == 'pull_request' && '[""]' || '["", "long"]') }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -50,7 +55,7 @@ jobs:
             rust:1.95-bookworm bash -ec '
               git config --system safe.directory "*"
               rustup component add clippy rustfmt
-              PATH=/usr/local/go/bin:$PATH exec .ci/run'
+              PATH=/usr/local/go/bin:$PATH exec .ci/run ${{ matrix.suite }}'
 
   build:
     if: github.ref_type == 'tag'

@@ -18,12 +18,12 @@ pub(crate) const CLUSTER: [&str; 6] = [
 /// Kubernetes' own tests, and the servers that they deploy.
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
+/// The webhooks and the aggregated API server of the long tests.
+pub(crate) const EXTENSIONS: [&str; 3] = ["agnhost", "sample-apiserver", "converter"];
+
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 14] = [
+pub(crate) const PROGRAMS: [&str; 11] = [
     "oidc-provider",
-    "agnhost",
-    "sample-apiserver",
-    "converter",
     "informer",
     "helm3",
     "helm4",

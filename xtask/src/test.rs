@@ -1,4 +1,4 @@
-//! Everything that must hold before a change lands.
+//! What must hold before a change lands, and the long tests, which must hold before a release.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,6 +15,28 @@ const SIMULATION_SECONDS: u64 = 60;
 /// The part of the committed seeds of the differential suite that is run.
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
+/// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
+const LONG_TESTS: [&str; 15] = [
+    // Three clusters with real kubelets, through crashes and upgrades.
+    "first_hour::readme::the_roles_run_as_pods",
+    // The embedded control plane's compatibility with Kubernetes.
+    "aggregation::",
+    "definitions::",
+    "embedded::an_application_lives_and_ends",
+    "embedded::kubectl_works",
+    "identities::",
+    "programs::a_thousand_pods",
+    "programs::helm_installs",
+    "programs::the_controller_manager",
+    "webhooks::kube_apiserver_admits",
+    "webhooks::the_embedded_control_plane_admits",
+    // Scenarios that `run` has in the other mode, or on the other kind of hub.
+    "charts::the_controllers_run_helm_3_in_push_mode",
+    "delivery::an_operator_is_pushed",
+    "membership::a_removed_cluster_stays_out_in_push_mode",
+    "templates_endpoint::standard_tools_manage_templates_on_a_real_hub",
+];
+
 /// The limit of end-to-end tests that run at a time; one may start three control planes.
 const MOST_END_TO_END_TESTS: usize = 8;
 
@@ -22,6 +44,28 @@ const MOST_END_TO_END_TESTS: usize = 8;
 const OWN_NETWORK: &str = r#"target."cfg(all())".runner = "tests/realkube/own-network.sh""#;
 
 pub(crate) fn run() -> anyhow::Result<()> {
+    with_summary(steps)
+}
+
+/// Runs the differential suite and [`LONG_TESTS`], or only the end-to-end tests with `part` in their names.
+pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
+    with_summary(|| {
+        build()?;
+        let directory = realkube::build(&[&binaries()[..], &realkube::EXTENSIONS].concat())?;
+        if part.is_none() {
+            shell::step("the differential suite", || {
+                differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
+            })?;
+        }
+        let image = test_image()?;
+        let mut command = end_to_end(&directory, &["--test", "end_to_end"]);
+        command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
+        command.args(part.map_or(LONG_TESTS.to_vec(), |it| vec![it]));
+        shell::step("the long end-to-end tests", || shell::run(&mut command))
+    })
+}
+
+fn with_summary(steps: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let start = Instant::now();
     skipped::clear()?;
     let outcome = steps();
@@ -166,16 +210,16 @@ fn start_kubernetes_build() -> anyhow::Result<Option<Background>> {
         skipped::step("all tests against real Kubernetes", "needs Go");
         return Ok(None);
     }
-    let binaries = [&realkube::CLUSTER[..], &realkube::PROGRAMS, &realkube::NODE].concat();
-    let command = realkube::command(&realkube::directory(), &binaries);
+    let command = realkube::command(&realkube::directory(), &binaries());
     Background::start("Kubernetes binaries", &command).map(Some)
+}
+
+fn binaries() -> Vec<&'static str> {
+    [&realkube::CLUSTER[..], &realkube::PROGRAMS, &realkube::NODE].concat()
 }
 
 fn real_kubernetes() -> anyhow::Result<()> {
     shell::step("the tables of built-in types", codegen::check_builtin)?;
-    shell::step("the differential suite", || {
-        differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
-    })?;
     let image = test_image()?;
     shell::step("end to end on real Kubernetes", || {
         let targets = ["--test", "end_to_end", "--test", "conformance"];
@@ -184,13 +228,16 @@ fn real_kubernetes() -> anyhow::Result<()> {
             command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
             command
         };
-        let parallel = shell::run(command().args(["--skip", "serial::"]));
+        let others = LONG_TESTS
+            .iter()
+            .chain(&["serial::"])
+            .flat_map(|it| ["--skip", it]);
+        let parallel = shell::run(command().args(others));
         parallel.and(shell::run(command().args(["--test-threads=1", "serial::"])))
     })?;
-    skipped::step(
-        &format!("the differential suite beyond the seeds {DIFFERENTIAL_SEEDS}"),
-        "run it with `cargo xtask differential`",
-    );
+    for name in LONG_TESTS.iter().chain(&["the differential suite"]) {
+        skipped::step(name, "run it with `cargo xtask test long`");
+    }
     Ok(())
 }
 
