@@ -10,13 +10,19 @@ use serde_json::{Value, json};
 use crate::{Scope, Snapshot, condition, qualified_name};
 
 /// Narrows a snapshot to one cluster and the Subscriptions bound to it, as if it were their only cluster. Their status
-/// is computed from the cluster's `descriptions`, since in a large fleet the stored status lists only examples.
-pub fn focus(snapshot: &mut Snapshot, cluster: Arc<Value>, descriptions: &[Arc<Value>]) {
+/// is computed from the cluster's `bases` and `descriptions`, since in a large fleet the stored status lists only
+/// examples.
+pub fn focus(
+    snapshot: &mut Snapshot,
+    cluster: Arc<Value>,
+    bases: &[Arc<Value>],
+    descriptions: &[Arc<Value>],
+) {
     let key = qualified_name(&cluster);
     let subscriptions = &mut snapshot.subscriptions;
     subscriptions.retain(|it| api::apps::bound_keys(it).any(|bound| bound == key));
     for subscription in subscriptions {
-        *subscription = Arc::new(narrow_subscription(subscription, &cluster, descriptions));
+        *subscription = Arc::new(narrow_subscription(subscription, &cluster, bases, descriptions));
     }
     let reference = json!({"namespace": meta::namespace(&cluster), "name": meta::name(&cluster)});
     snapshot
@@ -34,12 +40,20 @@ pub fn focus(snapshot: &mut Snapshot, cluster: Arc<Value>, descriptions: &[Arc<V
     (snapshot.scope, snapshot.clusters) = (Scope::Cluster, Some(vec![cluster]));
 }
 
-fn narrow_subscription(subscription: &Value, cluster: &Arc<Value>, descriptions: &[Arc<Value>]) -> Value {
+fn narrow_subscription(
+    subscription: &Value,
+    cluster: &Arc<Value>,
+    bases: &[Arc<Value>],
+    descriptions: &[Arc<Value>],
+) -> Value {
     let mut own_descriptions = descriptions.to_vec();
     own_descriptions.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
     let feeds = Feed::all_from_spec(subscription);
     let states = distribution::status::feed_states(subscription, &feeds, cluster, &own_descriptions);
-    let (mut statuses, mut causes) = (Vec::new(), Vec::new());
+    // This matches the format of the controllers' condition messages.
+    let message = |cause: &str| format!("1 of 1 cluster(s): {cause} ({})", meta::name(cluster));
+    let mut causes = Vec::from_iter(distribution::status::blocked(subscription, bases).map(message));
+    let mut statuses = Vec::new();
     for (feed, state) in feeds.iter().zip(states) {
         let (mut status, available) = (feed.to_value(), state.cause.is_none());
         let replicas = state
@@ -49,12 +63,7 @@ fn narrow_subscription(subscription: &Value, cluster: &Arc<Value>, descriptions:
         status["feedStatusDetails"] =
             json!([{"clusterId": cluster["spec"]["clusterId"], "available": available}]);
         statuses.push(status);
-        // This matches the format of the controllers' condition messages.
-        causes.extend(
-            state
-                .cause
-                .map(|cause| format!("1 of 1 cluster(s): {feed}: {cause} ({})", meta::name(cluster))),
-        );
+        causes.extend(state.cause.map(|cause| message(&format!("{feed}: {cause}"))));
     }
     let mut available = condition(subscription, reasons::AVAILABLE).clone();
     if !meta::is_deleting(subscription) {

@@ -19,7 +19,7 @@ pub mod template;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::{annotations, apps, change_set, reasons};
+use api::{annotations, apps, change_set, labels, reasons};
 use jiff::Timestamp;
 use machinery::json::{items, text};
 use machinery::{conditions, meta};
@@ -166,9 +166,7 @@ pub fn feed_states(
     };
     let counts: Vec<ReplicaCounts> = descriptions.iter().map(ReplicaCounts::new).collect();
     let member = Member::new(&view, cluster.clone(), &[], counts.iter().collect());
-    let object_count = object_count(feeds);
-    let state = |feed| {
-        let row = member.row(feed, object_count);
+    let state = |row: FeedReport| {
         let ready = row.numbers.get("readyReplicas").copied().unwrap_or(0);
         FeedState {
             replicas: row.numbers.get("replicas").map(|all| (ready, *all)),
@@ -179,21 +177,16 @@ pub fn feed_states(
                 .or(row.cause),
         }
     };
-    let mut states: Vec<FeedState> = feeds.iter().map(state).collect();
-    // An object whose update was refused still reports its earlier, healthy state.
-    let refused = descriptions
+    member.rows(feeds).into_iter().map(state).collect()
+}
+
+/// Returns why the hub withholds a Subscription's edits from one cluster. The cluster's Descriptions do not show
+/// that. `bases` are those in the cluster's namespace.
+pub fn blocked<'a>(subscription: &Value, bases: &'a [Arc<Value>]) -> Option<&'a str> {
+    bases
         .iter()
-        .filter(|it| !meta::is_deleting(it) && !apps::is_success(it));
-    let refusal = Vec::from_iter(refused.filter_map(|it| unapplied(it))).join("; ");
-    let is_named = |feed: &Feed| refusal.contains(&format!("{feed}: "));
-    let is_unexplained =
-        !refusal.is_empty() && !feeds.iter().any(is_named) && states.iter().all(|it| it.cause.is_none());
-    for (feed, state) in feeds.iter().zip(&mut states) {
-        if is_unexplained || is_named(feed) {
-            state.cause.get_or_insert_with(|| refusal.clone());
-        }
-    }
-    states
+        .filter(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)))
+        .find_map(|it| meta::annotation(it, annotations::BLOCKED))
 }
 
 /// Reports in `Applied` and `Available` what the deletion is waiting for.
@@ -308,6 +301,14 @@ impl<'a> Member<'a> {
         row.require_replicas(feed, &self.counts);
         row
     }
+
+    /// Returns the status of each feed, with refused updates.
+    fn rows(&self, feeds: &[Feed]) -> Vec<FeedReport> {
+        let object_count = object_count(feeds);
+        let mut rows = Vec::from_iter(feeds.iter().map(|it| self.row(it, object_count)));
+        self.report.mark_refused(feeds, &mut rows);
+        rows
+    }
 }
 
 /// The status of all clusters combined.
@@ -337,9 +338,9 @@ impl Aggregate {
         let mut completed: Vec<bool> = members.iter().map(|it| it.unapplied.is_none()).collect();
         let mut entries = Vec::new();
         let feeds = Feed::all_from_spec(view.subscription);
-        let object_count = object_count(&feeds);
+        let mut by_member = Vec::from_iter(members.iter().map(|it| it.rows(&feeds).into_iter()));
         for feed in feeds {
-            let rows: Vec<FeedReport> = members.iter().map(|it| it.row(&feed, object_count)).collect();
+            let rows: Vec<FeedReport> = by_member.iter_mut().filter_map(Iterator::next).collect();
             let blocker = if rows.iter().any(|row| row.undelivered) {
                 feed::blocker(&feed, (view.template)(&feed).as_deref())
             } else {
@@ -359,7 +360,7 @@ impl Aggregate {
                 if member
                     .unapplied
                     .as_ref()
-                    .is_some_and(|cause| row.is_unreported() || *cause == message)
+                    .is_some_and(|cause| row.is_unreported() || row.is_refused || *cause == message)
                 {
                     continue;
                 }

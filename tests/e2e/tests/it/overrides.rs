@@ -76,6 +76,14 @@ fn each_cluster_gets_its_own_value() {
     lacks_region("member-2");
     up.ours(&["clusters", "label", "member-2", "region=us"]);
     has("member-2", r#"{"debug":"on","host":"member-2.us.example.com"}"#);
+    // What runs there is healthy, but gets no updates.
+    up.ours(&["clusters", "label", "member-2", "region-"]);
+    lacks_region("member-2");
+    contains(
+        &run("status --cluster member-2", ""),
+        &["the key \"region\" is missing"],
+    );
+    up.ours(&["clusters", "label", "member-2", "region=us"]);
 
     contains(
         &run("render app --cluster member-2", ""),

@@ -8,7 +8,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::apps::{DESCRIPTIONS, GLOBALIZATIONS, HELM_CHARTS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
+use api::apps::{BASES, DESCRIPTIONS, GLOBALIZATIONS, HELM_CHARTS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
 use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
 use api::rollouts::ROLLOUTS;
 use clock::Env;
@@ -156,12 +156,16 @@ async fn snapshot(hub: &Hub, options: &StatusOptions, now: Timestamp) -> Result<
     let mut snapshot = read_snapshot(hub, &hub.client, subscription, now).await?;
     if let Some(name) = &options.cluster {
         let cluster = Arc::new(clusters::find(hub, name).await?);
-        let listed = hub
-            .client
-            .objects(&DESCRIPTIONS, Some(meta::namespace(&cluster)), "")
-            .await;
+        let namespace = Some(meta::namespace(&cluster));
+        let listed = hub.client.objects(&DESCRIPTIONS, namespace, "").await;
         let descriptions = listed.map_err(Error::hub("cannot list the cluster's Descriptions"))?;
-        overview::focus(&mut snapshot, cluster, &descriptions);
+        let mut reader = Reader {
+            lister: &hub.client,
+            skipped: Vec::new(),
+        };
+        let bases = reader.list(&BASES, namespace, "").await?.unwrap_or_default();
+        snapshot.skipped.extend(reader.skipped);
+        overview::focus(&mut snapshot, cluster, &bases, &descriptions);
         if let Some(subscription) = options
             .subscription
             .as_ref()

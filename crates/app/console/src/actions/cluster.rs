@@ -203,6 +203,15 @@ async fn label<'a>(
             overview::examples(&Vec::from_iter(gated.iter().map(|it| qualified_name(it))))
         ));
     }
+    let is_changed = |key: &&str| meta::label(&cluster, key) != meta::label(&after, key);
+    for key in [api::labels::CLUSTER_ID, api::labels::CLUSTER_NAME]
+        .into_iter()
+        .filter(is_changed)
+    {
+        plan.warn(format!(
+            "The label {key} identifies the cluster. Selectors and commands rely on its value."
+        ));
+    }
     let fields = commands::changed_fields(&cluster["metadata"], &after["metadata"]);
     plan.effect.extend(diff::losses(&preview));
     plan.changes = vec![Block::Facts(vec![("Labels", Cell::Code(fields))])];

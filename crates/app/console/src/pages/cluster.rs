@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
+use api::apps::{BASES, DESCRIPTIONS, SUBSCRIPTIONS};
 use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
 use api::labels::SUBSCRIPTION_UID;
-use api::reasons::READY;
+use api::reasons::{READY, SCHEDULED_CONDITION};
 use commands::Lister as _;
 use kubeio::query_string;
 use machinery::quantity::Quantity;
@@ -57,21 +57,27 @@ pub(super) async fn load(
         (cluster.status(tunnels.as_ref()).note(""), Vec::new(), Vec::new());
     if let Some(member) = cluster.member() {
         actions = crate::actions::cluster_buttons(source, member).await;
-        let descriptions = source
-            .objects(&DESCRIPTIONS, Some(meta::namespace(member)), "")
-            .await;
-        let applications = match (source.objects(&SUBSCRIPTIONS, None, "").await, descriptions) {
-            (Ok(subscriptions), Ok(descriptions)) => {
+        let (namespace, kinds) = (
+            Some(meta::namespace(member)),
+            [SUBSCRIPTIONS, BASES, DESCRIPTIONS],
+        );
+        let listed = tokio::try_join!(
+            source.objects(&kinds[0], None, ""),
+            source.objects(&kinds[1], namespace, ""),
+            source.objects(&kinds[2], namespace, ""),
+        );
+        let applications = match listed {
+            Ok((subscriptions, bases, descriptions)) => {
                 let is_silent = has_lost_tunnel(member, tunnels.as_ref());
                 let (failing, blocks) =
-                    applications(member, is_silent, &subscriptions, &descriptions, location);
+                    applications(member, is_silent, &subscriptions, &bases, &descriptions, location);
                 if failing > 0 && status.health > Health::Error {
                     status = Health::Error
                         .status(format!("{} not available", count(&failing.into(), "application")));
                 }
                 blocks
             }
-            (Err(error), _) | (_, Err(error)) => vec![Block::failure("its applications", &api_error(&error))],
+            Err(error) => vec![Block::failure("its applications", &api_error(&error))],
         };
         sections.extend([
             Section::new("Capacity", [capacity(cluster)]).half(),
@@ -238,6 +244,7 @@ fn applications(
     member: &Arc<Value>,
     is_silent: bool,
     subscriptions: &[Arc<Value>],
+    bases: &[Arc<Value>],
     descriptions: &[Arc<Value>],
     location: &Location,
 ) -> (usize, Vec<Block>) {
@@ -261,18 +268,22 @@ fn applications(
             .zip(states)
             .filter_map(|(feed, it)| Some(format!("{feed}: {}", it.cause?)))
             .collect();
-        let status = causes.first().map_or_else(
-            || {
-                if is_silent {
-                    Health::Warning
-                        .status("Unknown")
-                        .note("available when last reported")
-                } else {
-                    Health::Ok.status("Available")
-                }
-            },
-            |it| Health::Error.status("Not available").note(it),
-        );
+        let scheduled = condition(subscription, SCHEDULED_CONDITION);
+        let status = if let Some(cause) = distribution::status::blocked(subscription, bases) {
+            Health::Error.status("Not updated").note(cause)
+        } else if let Some(cause) = causes.first() {
+            Health::Error.status("Not available").note(cause)
+        } else if scheduled["status"] == "False" {
+            Health::Error
+                .status("Not scheduled")
+                .note(text(&scheduled["message"]))
+        } else if is_silent {
+            Health::Warning
+                .status("Unknown")
+                .note("available when last reported")
+        } else {
+            Health::Ok.status("Available")
+        };
         (status, feeds.len() - causes.len(), feeds.len())
     };
     let mut all: Vec<_> = bound.map(|it| (it, state(it))).collect();
@@ -311,4 +322,38 @@ fn applications(
         all.iter().filter(|it| it.1.0.health == Health::Error).count(),
         blocks.collect(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_application_that_the_hub_does_not_update_is_not_shown_as_available() {
+        let member = Arc::new(json!({"metadata": {"namespace": "n", "name": "c"}}));
+        let feed = json!({"apiVersion": "v1", "kind": "Service", "name": "a", "observedStatus": {}});
+        let own = |uid: &str, annotations: Value| {
+            let status = json!({"phase": "Success", "conditions": [], "manifestStatuses": [feed]});
+            let metadata = json!({"labels": {SUBSCRIPTION_UID: uid}, "annotations": annotations});
+            [Arc::new(json!({"metadata": metadata, "status": status}))]
+        };
+        let blocked = || json!({api::annotations::BLOCKED: "the namespace is frozen"});
+        for (scheduled, bases, failing) in [
+            ("True", own("u", json!({})), 0),
+            ("True", own("other", blocked()), 0),
+            ("True", own("u", blocked()), 1),
+            ("False", own("u", json!({})), 1),
+        ] {
+            let subscription = Arc::new(json!({
+                "metadata": {"uid": "u"}, "spec": {"feeds": [feed]},
+                "status": {"bindingClusters": ["n/c"], "conditions": [{"type": "Scheduled", "status": scheduled}]},
+            }));
+            let (descriptions, location) = (own("u", json!({})), Location::from_uri(&http::Uri::default()));
+            let (count, blocks) =
+                applications(&member, false, &[subscription], &bases, &descriptions, &location);
+            assert_eq!(count, failing, "{blocks:?}");
+        }
+    }
 }

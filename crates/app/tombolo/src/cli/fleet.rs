@@ -421,9 +421,8 @@ pub(crate) struct KubeconfigArgs {
     /// pods. It contains your own credential.
     #[arg(long, conflicts_with_all = ["cluster", "search", "node"])]
     pub(crate) templates: bool,
-    /// With --templates: add what is created to this Subscription's feeds, and show only what was written that way.
-    /// Templates from `tombolo apply` appear once they are applied through the kubeconfig. The Subscription's namespace
-    /// defaults to the context's if that is a Team's, and otherwise to `default`.
+    /// With --templates: add what is created to this Subscription's feeds, and show only its feeds. The Subscription's
+    /// namespace defaults to the context's if that is a Team's, and otherwise to `default`.
     #[arg(long, value_name = "[NAMESPACE/]NAME", requires = "templates", conflicts_with_all = ["cluster", "search", "node"])]
     pub(crate) subscription: Option<SubscriptionName>,
     /// Create the Subscription, for the clusters that match this label selector. If it exists with another selector, the

@@ -29,6 +29,8 @@ pub(super) struct FeedReport {
     pub(super) undelivered: bool,
     /// Whether the object's controller has given up.
     pub(super) has_failed: bool,
+    /// Whether the cause is a refused update of an object that is available otherwise.
+    pub(super) is_refused: bool,
     pub(super) numbers: ReplicaNumbers,
 }
 
@@ -71,6 +73,8 @@ pub(super) struct ClusterReport {
     unlisted: Option<usize>,
     /// Why the current content is not fully applied, or `None` if it is.
     pub(super) unapplied: Option<String>,
+    /// Why Descriptions failed, or an empty string.
+    refusal: String,
     /// Whether the status is for an earlier generation of a Description.
     pub(super) is_outdated: bool,
     /// The overrides that were dropped.
@@ -130,10 +134,12 @@ impl ClusterReport {
         let moved = own
             .iter()
             .filter_map(|it| meta::annotation(it, annotations::MOVED_OBJECTS));
+        let refused = own.iter().filter(|it| !apps::is_success(it));
         Self {
             feeds,
             unlisted,
             unapplied,
+            refusal: Vec::from_iter(refused.filter_map(|it| self::unapplied(it))).join("; "),
             is_outdated: own.iter().any(|it| is_outdated(it)),
             dropped: dropped.collect(),
             warnings: warnings
@@ -164,6 +170,21 @@ impl ClusterReport {
         }
         let available = self.unapplied.is_none() && !has_replicas(feed);
         FeedReport::without_numbers((!available).then_some(NOT_REPORTED))
+    }
+
+    /// Marks the feeds whose update was refused, because their objects still report the earlier, healthy state. A
+    /// refusal that no feed accounts for applies to all.
+    pub(super) fn mark_refused(&self, feeds: &[Feed], rows: &mut [FeedReport]) {
+        if self.refusal.is_empty() {
+            return;
+        }
+        let is_named = |feed: &Feed| self.refusal.contains(&format!("{feed}: "));
+        let is_unexplained = !feeds.iter().any(is_named) && rows.iter().all(FeedReport::is_available);
+        for (feed, row) in feeds.iter().zip(rows) {
+            if row.is_available() && (is_unexplained || is_named(feed)) {
+                (row.cause, row.is_refused) = (Some(self.refusal.clone()), true);
+            }
+        }
     }
 }
 

@@ -205,7 +205,7 @@ fn a_rejected_object_is_unavailable() {
         ("Success", rejected.clone(), ROLE, true),
         ("Failure", rejected.clone(), ROLE, false),
         ("Pending", rejected.clone(), ROLE, false),
-        ("Failure", observed.clone(), ROLE, true),
+        ("Failure", observed.clone(), ROLE, false),
         ("Failure", rejected, DEPLOYMENT, false),
         ("Success", observed, CHART, false),
     ] {
@@ -235,6 +235,31 @@ fn a_rejected_object_is_unavailable() {
                 .feed_report(&Feed::from_value(&feed(CHART)), 0)
                 .is_available(),
             expected
+        );
+    }
+}
+
+#[test]
+fn a_refused_update_is_unavailable_although_the_earlier_object_is_healthy() {
+    let feeds = ["a", "b"]
+        .map(|name| json!({"apiVersion": "v1", "kind": "Service", "name": name, "observedStatus": {}}));
+    let mut subscription = subscription();
+    subscription["spec"]["feeds"] = json!(feeds);
+    subscription["status"]["bindingClusters"] = json!(["ns-a/a"]);
+    for (reason, expected) in [("Service b: invalid", [true, false]), ("denied", [false, false])] {
+        let status =
+            json!({"phase": "Failure", "reason": reason, "conditions": [], "manifestStatuses": feeds});
+        let report = json!({"metadata": {"namespace": "ns-a"}, "status": status});
+        let status = &written(&subscription, &[Arc::new(report)]);
+        let available =
+            [0, 1].map(|it| status["aggregatedStatuses"][it]["feedStatusSummary"]["available"] == true);
+        assert_eq!(available, expected, "{status}");
+        assert_eq!(
+            text(&condition(status, "Available")["message"])
+                .matches(reason)
+                .count(),
+            1,
+            "{status}"
         );
     }
 }

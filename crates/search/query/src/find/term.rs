@@ -207,7 +207,9 @@ fn kinds(value: &[Symbol], context: &Context<'_>) -> Result<Test, String> {
     for word in plain(value).split(',') {
         let found = (context.kinds)(word);
         if found.is_empty() {
-            return Err(format!("no synchronized resource is called {word:?}"));
+            return Err(format!(
+                "no synchronized resource is called {word:?}, or you may not list it"
+            ));
         }
         resources.extend(found);
     }
