@@ -144,8 +144,10 @@ impl Deployer {
             self.queue
                 .add_after(Job::Status(change.key.clone()), summary_delay(change.object()));
         }
-        if is_edit || changed(change, &BINDING) {
+        if is_edit {
             self.enqueue_bases(change.object());
+        } else if changed(change, &BINDING) {
+            self.on_binding(change);
         }
         if annotated(change, &[annotations::DEPENDS_ON, annotations::KEEP])
             || changed(change, &[DELETION, "/metadata/uid"])
@@ -185,6 +187,25 @@ impl Deployer {
                 self.queue.add(template_job(&template));
             }
         }
+    }
+
+    /// Queues the Bases that a new binding affects. Rendering all of them again for each cluster that joins would take
+    /// quadratic time.
+    fn on_binding(&self, change: &Change) {
+        let subscription = change.object();
+        let Some(added) = change
+            .old
+            .as_deref()
+            .and_then(|old| added_namespaces(old, subscription))
+        else {
+            return self.enqueue_bases(subscription);
+        };
+        let uid = meta::uid(subscription);
+        let bases = self.indexes().bases.keys(&[IndexKey::Uid(uid.to_owned())]);
+        for key in bases.into_iter().filter(|it| added.contains(&*it.namespace)) {
+            self.queue.add(Job::Base(key));
+        }
+        self.enqueue_waiting([uid]);
     }
 
     fn on_base(&self, change: &Change) {
@@ -710,6 +731,14 @@ impl Deployer {
     }
 }
 
+/// Returns the cluster namespaces that a Subscription has gained, unless the other clusters' part of its binding changed.
+fn added_namespaces<'a>(old: &Value, new: &'a Value) -> Option<BTreeSet<&'a str>> {
+    let mut added = BTreeSet::from_iter(apps::bound_namespaces(new));
+    let is_same = |field| old["status"][field] == new["status"][field];
+    let is_kept = apps::bound_namespaces(old).all(|it| added.remove(it));
+    (is_kept && !added.is_empty() && is_same("replicas") && is_same("specHash")).then_some(added)
+}
+
 /// Returns how long to batch the reports of a Subscription's clusters.
 fn batch_delay(subscription: &Value) -> Duration {
     let bound = apps::binding_clusters(subscription).len();
@@ -783,4 +812,26 @@ fn readiness(cluster: &Value) -> Value {
         .into_iter()
         .find(|it| it["type"] == api::reasons::READY);
     ready.map(|it| it["status"].clone()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_binding_that_just_grows_spares_the_other_clusters() {
+        let bound = |clusters: &[&str], hash: u8, shares: &[u8]| json!({"status": {"bindingClusters": clusters, "specHash": hash, "replicas": {"web": shares}}});
+        let old = bound(&["a/a", "c/c"], 1, &[]);
+        for (new, expected) in [
+            (bound(&["a/a", "b/b", "c/c"], 1, &[]), Some(["b"].into())),
+            (bound(&["a/a", "b/b"], 1, &[]), None),
+            (bound(&["c/c", "a/a"], 1, &[]), None),
+            (bound(&["a/a", "b/b", "c/c"], 2, &[]), None),
+            (bound(&["a/a", "b/b", "c/c"], 1, &[1, 1, 1]), None),
+        ] {
+            assert_eq!(added_namespaces(&old, &new), expected, "{new}");
+        }
+    }
 }
