@@ -369,7 +369,13 @@ pub(crate) fn strategy(strategy: Strategy) -> &'static str {
 /// Returns a cluster's number of replicas for each divided feed.
 fn replicas<'a>(subscription: &'a Subscription, cluster: &ClusterKey) -> BTreeMap<&'a str, i64> {
     let bound = &subscription.bound;
-    let Some(index) = bound.clusters.iter().position(|key| **key == *cluster) else {
+    let divided = bound.replicas.values().map(Vec::len).max().unwrap_or(0);
+    let Some(index) = bound
+        .clusters
+        .iter()
+        .take(divided)
+        .position(|key| **key == *cluster)
+    else {
         return BTreeMap::new();
     };
     let entry = |(feed, list): (&'a String, &'a Vec<i64>)| Some((feed.as_str(), *list.get(index)?));
@@ -406,7 +412,10 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
         } => {
             let mut text = if placement::status_patch(&object["status"], binding).is_some() {
                 let names: Vec<String> = binding.clusters().iter().map(ToString::to_string).collect();
-                format!("The scheduler is about to bind it to {}.", names.join(", "))
+                format!(
+                    "The scheduler is about to bind it to {}.",
+                    overview::examples(&names)
+                )
             } else {
                 "Nothing is about to change.".to_owned()
             };

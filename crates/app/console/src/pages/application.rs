@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
 use api::labels::SUBSCRIPTION_UID;
+use clock::MutexExt as _;
 use commands::{Explanation, Lister as _};
 use distribution::dependencies::direct;
 use machinery::json::list;
@@ -84,7 +85,9 @@ pub(super) async fn load(
             waiting: field(Explanation::waiting),
         }
     };
-    let groups = descriptions.map(|it| matrix::groups(&subscription, &bound, &it, delivery));
+    let known = source.known_states(&subscription).await;
+    let groups =
+        descriptions.map(|it| matrix::groups(&mut known.locked(), &subscription, &bound, &it, delivery));
     let readiness = match &groups {
         _ if keys.is_empty() => vec![Block::text("It is not scheduled to any cluster.")],
         Ok(_) if bound.is_empty() && !filter.is_empty() => vec![filter.no_match()],
@@ -208,7 +211,7 @@ fn placement(explanation: &Explanation, clusters: &[Cluster<'_>], location: &Loc
             };
             let scores = BTreeSet::from_iter(scores.first().into_iter().chain(scores.last()));
             [
-                names(members.iter().map(|it| it.0.link()).collect()),
+                names(members.iter().map(|it| it.0.link())),
                 health.status(*verdict).into(),
                 why.into(),
                 Vec::from_iter(scores.iter().map(ToString::to_string))

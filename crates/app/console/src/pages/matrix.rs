@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::fleet::Cluster;
 use super::{Location, ROWS, href, names};
+use crate::source::KnownStates;
 use crate::view::{Block, Cell, Health, Status};
 
 const COLUMNS: usize = 8;
@@ -93,7 +94,7 @@ pub(super) fn by_namespace(descriptions: &[Arc<Value>]) -> BTreeMap<&str, Vec<Ar
 /// Clusters in the same state.
 pub(super) struct Group<'a> {
     pub(super) clusters: Vec<Cluster<'a>>,
-    states: Vec<FeedState>,
+    states: Arc<[FeedState]>,
     delivery: Delivery<'a>,
 }
 
@@ -113,8 +114,9 @@ impl Group<'_> {
     }
 }
 
-/// Groups that are not available come first.
+/// Groups that are not available come first. `known` has the states of the last call, and gets those of this one.
 pub(super) fn groups<'a>(
+    known: &mut KnownStates,
     subscription: &Value,
     clusters: &[Cluster<'a>],
     descriptions: &[Arc<Value>],
@@ -122,14 +124,19 @@ pub(super) fn groups<'a>(
 ) -> Vec<Group<'a>> {
     let (feeds, descriptions) = (Feed::all_from_spec(subscription), by_namespace(descriptions));
     let (mut groups, mut indexes) = (Vec::new(), BTreeMap::new());
+    let mut earlier = std::mem::take(known);
     for cluster in clusters {
         let own = descriptions
             .get(meta::namespace(cluster.object))
             .map_or(&[][..], |it| it);
-        let (states, delivery) = (
-            states(subscription, &feeds, cluster.object, own),
-            delivery(cluster.object),
-        );
+        let inputs = [subscription, cluster.object]
+            .into_iter()
+            .chain(own.iter().map(|it| &**it));
+        let versions = Vec::from_iter(inputs.map(meta::resource_version)).join(" ");
+        let states = earlier
+            .remove(&versions)
+            .unwrap_or_else(|| states(subscription, &feeds, cluster.object, own).into());
+        let delivery = delivery(cluster.object);
         let key = (
             delivery,
             Vec::from_iter(states.iter().map(|it| (it.replicas, it.cause.clone()))),
@@ -143,6 +150,7 @@ pub(super) fn groups<'a>(
             groups.len() - 1
         });
         groups[index].clusters.push(*cluster);
+        known.insert(versions, groups[index].states.clone());
     }
     groups.sort_by_key(|it| {
         (
@@ -203,7 +211,7 @@ pub(super) fn blocks(
                     .note(cause.trim_start_matches("waiting "))
                     .into(),
             };
-            let names = names(clusters.iter().map(|it| it.link()).collect());
+            let names = names(clusters.iter().map(|it| it.link()));
             [names, delivery.wave.into(), delivery.version.into(), waiting]
                 .into_iter()
                 .chain(cells)
@@ -262,6 +270,40 @@ mod tests {
                 Vec::from_iter(states.iter().map(|it| it.cause.is_some())),
                 expected,
                 "{states:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn known_states_are_not_used_after_any_input_has_changed() {
+        let feed = json!({"apiVersion": "v1", "kind": "Service", "name": "a", "observedStatus": {}});
+        let healthy = [
+            json!({"metadata": {"resourceVersion": "1"}, "spec": {"feeds": [feed]}}),
+            json!({"kind": "ManagedCluster", "metadata": {"namespace": "n", "name": "c", "resourceVersion": "2"}}),
+            json!({"metadata": {"namespace": "n", "resourceVersion": "3"}, "status": {"phase": "Success", "conditions": [], "manifestStatuses": [feed]}}),
+        ];
+        let changes = [
+            json!({"spec": {"feeds": [{"apiVersion": "v1", "kind": "Service", "name": "b"}]}}),
+            json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}),
+            json!({"status": {"phase": "Failure"}}),
+        ];
+        let mut known = KnownStates::new();
+        let mut is_failing = |inputs: &[Value; 3]| {
+            let [subscription, cluster, description] = inputs.clone().map(|it| [Arc::new(it)]);
+            let clusters = super::super::fleet::all(&cluster, &[]);
+            groups(&mut known, &subscription[0], &clusters, &description, |_| {
+                Delivery::default()
+            })[0]
+                .is_failing()
+        };
+        for (index, change) in changes.iter().enumerate() {
+            let mut changed = healthy.clone();
+            machinery::patch::merge_patch(&mut changed[index], change);
+            changed[index]["metadata"]["resourceVersion"] = json!("4");
+            assert_eq!(
+                [&healthy, &healthy, &changed].map(&mut is_failing),
+                [false, false, true],
+                "{change}"
             );
         }
     }

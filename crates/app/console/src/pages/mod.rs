@@ -174,15 +174,16 @@ pub(crate) fn count(value: &Value, noun: &str) -> String {
 }
 
 /// Returns a cell with links to clusters.
-fn names(mut links: Vec<Link>) -> Cell {
-    let summary = if links.len() > NAMES.0 {
-        format!("{} clusters", links.len())
+fn names(all: impl ExactSizeIterator<Item = Link>) -> Cell {
+    let count = all.len();
+    let summary = if count > NAMES.0 {
+        format!("{count} clusters")
     } else {
         String::new()
     };
-    if links.len() > NAMES.1 {
-        let more = links.split_off(NAMES.1).len();
-        links.push(link(format!("and {more} more"), String::new()));
+    let mut links = Vec::from_iter(all.take(NAMES.1));
+    if count > NAMES.1 {
+        links.push(link(format!("and {} more", count - NAMES.1), String::new()));
     }
     Cell::Names(summary, links)
 }

@@ -182,7 +182,7 @@ pub(super) fn blocks(
     let table = |entries: &[&((String, String), AppliedOverride<'_>)]| {
         let rows = entries.iter().map(|((_, title), it)| {
             let template = snapshot.templates.as_ref().and_then(|all| all.get(it.feed));
-            let clusters = names(it.clusters.iter().map(|it| it.link()).collect());
+            let clusters = names(it.clusters.iter().map(|it| it.link()));
             [
                 title.clone().into(),
                 it.feed.to_string().into(),

@@ -237,7 +237,7 @@ fn comparison(result: &Value) -> Vec<Block> {
                 .href(),
             )
         };
-        names(strings(all).map(object).collect())
+        names(list(all).iter().map(text).map(object))
     };
     let difference = |it: &Value| match it["hidden"].is_string() || redact::may_hold_secrets(kind) {
         true => format!("{}: differs", text(&it["path"])),

@@ -3,8 +3,8 @@
 mod shared;
 mod sources;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::apps::{GLOBALIZATIONS, LOCALIZATIONS, SUBSCRIPTIONS};
@@ -13,6 +13,7 @@ use api::proxies::SOCKETS;
 use api::rollouts::ROLLOUTS;
 use clock::Env;
 use commands::{Causes, Explanation, Hub, Lister, Objects, UnavailableItems};
+use distribution::status::FeedState;
 use futures::future::BoxFuture;
 use kubeio::{Bounds, Cache, CacheOptions, Client, ListOptions};
 use machinery::{ApiError, ApiResource, Reason, meta};
@@ -61,6 +62,9 @@ const OVERVIEW: [ApiResource; 11] = [
 /// `None` while it is being loaded.
 pub(crate) type Loaded<T> = Option<Result<T, ApiError>>;
 
+/// The states of a Subscription's feeds in each cluster, by the resourceVersions of the objects that they come from.
+pub(crate) type KnownStates = BTreeMap<String, Arc<[FeedState]>>;
+
 #[derive(Clone)]
 enum Listing {
     /// With the [views](Hub::views_in_use) that it was listed from.
@@ -89,6 +93,7 @@ pub(crate) struct Source {
     searches: RefreshCache<Result<watch::Receiver<SearchResults>, ApiError>>,
     causes: RefreshCache<Causes>,
     explanations: RefreshCache<Result<Arc<Explanation>, ApiError>>,
+    states: RefreshCache<Arc<Mutex<KnownStates>>>,
 }
 
 /// Converts an error to one with the server's status code and the chain of causes as its message.
@@ -199,6 +204,7 @@ impl Source {
             searches: RefreshCache::default(),
             causes: RefreshCache::default(),
             explanations: RefreshCache::default(),
+            states: RefreshCache::default(),
         });
         for resource in OVERVIEW {
             let source = source.clone();
@@ -387,6 +393,18 @@ impl Source {
         let causes = self.causes.get(key, policy, inspect).await;
         causes.unwrap_or_default().add_to(&mut snapshot);
         Ok(snapshot)
+    }
+
+    /// Kept while a Subscription's page is in use, because reading its clusters' reports is half of that page's work.
+    pub(crate) async fn known_states(&self, subscription: &Value) -> Arc<Mutex<KnownStates>> {
+        let (key, policy) = (
+            meta::uid(subscription).to_owned(),
+            self.hub_server().policy(RECHECK),
+        );
+        let kept = self
+            .states
+            .get(key, policy, |last| async move { last.unwrap_or_default() });
+        kept.await.unwrap_or_default()
     }
 
     /// Cached, because it may query the members' predictors.
