@@ -27,6 +27,7 @@ pub mod report;
 mod run;
 mod sealing_key;
 mod session;
+mod standby;
 mod tunnel;
 
 pub use config::{Config, Gates, LabelPromotion, PredictorConfig};

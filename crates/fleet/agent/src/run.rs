@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use kubeio::{CancellationToken, Client, Elector, ElectorConfig, Leadership};
 use machinery::meta;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use crate::config::Config;
 use crate::error::{Error, chain};
@@ -18,6 +19,7 @@ use crate::hub::{Credential, HubConnector};
 use crate::identity;
 use crate::registration::{self, Decision, Membership};
 use crate::session::{Session, SessionEnd};
+use crate::standby::Standby;
 
 /// The first delays between polls for the hub's decision. `POLL_PERIOD` applies afterwards.
 const INITIAL_POLLS: [Duration; 4] = [
@@ -70,13 +72,24 @@ pub fn run(
             member,
             connector,
             env,
+            is_leading: watch::Sender::new(false),
         });
         // Boxed because the compiler cannot otherwise prove that the future is `Send`.
         let lead = |leadership| -> BoxFuture<'static, ()> {
             let agent = agent.clone();
             Box::pin(async move { agent.lead(leadership).await })
         };
-        elector.run(&shutdown, lead).await;
+        let standby = Standby {
+            config: &agent.config,
+            member: &agent.member,
+            connector: &agent.connector,
+            env: &agent.env,
+        };
+        tokio::select! {
+            biased;
+            _ = elector.run(&shutdown, lead) => {}
+            () = Box::pin(standby.run(&agent.is_leading)) => {}
+        }
         Ok(())
     })
 }
@@ -101,13 +114,18 @@ struct Agent {
     member: MemberCluster,
     connector: Arc<dyn HubConnector>,
     env: Env,
+    is_leading: watch::Sender<bool>,
 }
 
 impl Agent {
     /// Runs while this replica leads. Boxed because the compiler cannot prove that a future borrowed through a closure
     /// is `Send`.
     fn lead(&self, leadership: Leadership) -> BoxFuture<'_, ()> {
-        Box::pin(self.run_as_leader(leadership))
+        Box::pin(async move {
+            self.is_leading.send_replace(true);
+            self.run_as_leader(leadership).await;
+            self.is_leading.send_replace(false);
+        })
     }
 
     async fn run_as_leader(&self, leadership: Leadership) {

@@ -62,6 +62,12 @@ impl Agent {
         self.stop.cancel();
         self.task.await.unwrap();
     }
+
+    /// Ends the agent without releasing its Lease.
+    pub(crate) async fn kill(self) {
+        self.task.abort();
+        assert!(self.task.await.unwrap_err().is_cancelled());
+    }
 }
 
 /// Payloads by digest.
@@ -110,6 +116,16 @@ pub(crate) struct Connector {
     denied: RequestPatterns,
     issues_tokens: Arc<AtomicBool>,
     env: Env,
+    pub(crate) tunnels: Arc<Tunnels>,
+}
+
+/// A hub's tunnel endpoint that never accepts. Each running tunnel client holds one reference to it.
+pub(crate) struct Tunnels;
+
+impl tunnel::Connector for Tunnels {
+    fn connect(&self, _: &str, _: u16, _: bool) -> BoxFuture<'static, std::io::Result<tunnel::BoxIo>> {
+        Box::pin(std::future::pending())
+    }
 }
 
 /// Returns the expiry of a ServiceAccount token, if it has one.
@@ -185,7 +201,7 @@ impl HubConnector for Connector {
     }
 
     fn tunnel(&self, _: &Credential) -> Result<Arc<dyn tunnel::Connector>, kubeio::BoxError> {
-        Err("no tunnel here".into())
+        Ok(self.tunnels.clone())
     }
 }
 
@@ -221,6 +237,7 @@ impl Fixture {
                 denied: denied.clone(),
                 issues_tokens: issues_tokens.clone(),
                 env: env.clone(),
+                tunnels: Arc::new(Tunnels),
             }),
             hub: hub.client,
             member: member.client,

@@ -180,6 +180,29 @@ async fn waits_for_a_valid_token() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_standby_replica_opens_the_tunnel_before_the_lease_expires() {
+    let mut fixture = Fixture::start().await;
+    fixture.config.gates.socket_connection = true;
+    let first = fixture.agent();
+    fixture.approve("token-1").await;
+    fixture.config.identity = "host_2".to_owned();
+    let second = fixture.agent();
+    // The number of tunnel clients and the Lease's holder, after so much simulated time.
+    let after = async |seconds| {
+        tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+        let lease = (fixture.member).get(&kubernetes::LEASES, Some("clusternet-system"), names::AGENT);
+        let tunnels = std::sync::Arc::strong_count(&fixture.connector.tunnels) - 1;
+        format!("{tunnels} {}", lease.await.unwrap()["spec"]["holderIdentity"])
+    };
+    assert_eq!(after(30).await, r#"1 "host_1""#);
+    first.kill().await;
+    assert_eq!(after(1).await, r#"0 "host_1""#);
+    assert_eq!(after(5).await, r#"1 "host_1""#);
+    assert_eq!(after(30).await, r#"1 "host_2""#);
+    second.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_standby_replica_takes_over() {
     let (mut fixture, first) = Fixture::joined().await;
     fixture
