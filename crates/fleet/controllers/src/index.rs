@@ -15,6 +15,8 @@ pub(crate) enum IndexKey {
     Payload(Digest),
     /// A Subscription: namespace, name.
     Subscription(String, String),
+    /// The heartbeat after which a wave waits for the next: cluster namespace, time.
+    Heartbeat(String, String),
     /// A change set, by the value of its annotation.
     ChangeSet(String),
 }

@@ -225,9 +225,17 @@ impl Snapshot {
                 .team()
                 .map(|it| !model::selects(&it.selector, &cluster.labels))
         };
+        let mut by_subscription: BTreeMap<Option<&str>, Vec<&Value>> = BTreeMap::new();
+        for base in bases {
+            let uid = meta::label(base, labels::SUBSCRIPTION_UID);
+            by_subscription.entry(uid).or_default().push(base);
+        }
         let entry = |info: &SubscriptionInfo| {
-            let is_own = |it: &&Value| meta::label(it, labels::SUBSCRIPTION_UID) == Some(&info.uid);
-            let base = bases.iter().filter(is_own).min_by_key(|it| meta::is_deleting(it));
+            let own = by_subscription
+                .get(&Some(info.uid.as_str()))
+                .into_iter()
+                .flatten();
+            let base = own.copied().min_by_key(|it| meta::is_deleting(it));
             let selects = info.parsed.as_ref().is_none_or(|it| {
                 let mut subscribers = it.subscribers.iter();
                 subscribers.any(|it| model::selects(&it.affinity, &cluster.labels))

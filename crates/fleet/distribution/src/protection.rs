@@ -135,7 +135,7 @@ fn labels(view: &View<'_>) -> Map<String, Value> {
         users.insert(meta::uid(base), BASE);
     }
     let mut users: Vec<(&str, &str)> = users.into_iter().collect();
-    users.sort_by_key(|(uid, kind)| (*kind == BASE, meta::label(view.template, uid).is_none()));
+    users.sort_by_cached_key(|(uid, kind)| (*kind == BASE, meta::label(view.template, uid).is_none()));
     users.truncate(LABELS_LIMIT);
     let desired: Map<String, Value> = users
         .into_iter()
@@ -171,9 +171,8 @@ fn scope_labels(view: &View<'_>) -> Map<String, Value> {
 /// Returns whether an object lists the template among its feeds.
 fn uses(object: &Value, template: Option<&Feed>) -> bool {
     template.is_some_and(|target| {
-        Feed::all_from_spec(object)
-            .iter()
-            .any(|feed| feed.is_same(target))
+        let is_target = |it: &Value| it["name"] == target.name && Feed::from_value(it).is_same(target);
+        apps::feeds(object).iter().any(is_target)
     })
 }
 

@@ -165,7 +165,7 @@ pub fn feed_states(
         now: Timestamp::UNIX_EPOCH,
     };
     let counts: Vec<ReplicaCounts> = descriptions.iter().map(ReplicaCounts::new).collect();
-    let member = Member::new(&view, cluster.clone(), &[], counts.iter().collect());
+    let member = Member::new(&view, cluster.clone(), &[], counts.iter().collect(), None);
     let state = |row: FeedReport| {
         let ready = row.numbers.get("readyReplicas").copied().unwrap_or(0);
         FeedState {
@@ -259,9 +259,10 @@ impl<'a> Member<'a> {
         cluster: Arc<Value>,
         bases: &[&Arc<Value>],
         counts: Vec<&'a ReplicaCounts>,
+        only: Option<&Feed>,
     ) -> Self {
         let descriptions: Vec<&Arc<Value>> = counts.iter().map(|it| it.description()).collect();
-        let report = ClusterReport::from_descriptions(&descriptions);
+        let report = ClusterReport::from_descriptions(&descriptions, only);
         // A cluster without a heartbeat yet becomes `Unknown` after its grace period.
         let ready =
             health::condition(&cluster["status"], reasons::READY).and_then(|it| it["status"].as_str());
@@ -334,7 +335,7 @@ struct Aggregate {
 impl Aggregate {
     fn new(view: &View<'_>) -> Self {
         let mut aggregate = Self::default();
-        let members = aggregate.add_clusters(view);
+        let members = aggregate.add_clusters(view, None);
         let mut completed: Vec<bool> = members.iter().map(|it| it.unapplied.is_none()).collect();
         let mut entries = Vec::new();
         let feeds = Feed::all_from_spec(view.subscription);
@@ -385,8 +386,9 @@ impl Aggregate {
         aggregate
     }
 
-    /// Counts the bound clusters and records their cluster-wide problems. Returns the clusters that exist.
-    fn add_clusters<'a>(&mut self, view: &View<'a>) -> Vec<Member<'a>> {
+    /// Counts the bound clusters and records their cluster-wide problems. Returns the clusters that exist, with the
+    /// status of `only` that feed if it is given.
+    fn add_clusters<'a>(&mut self, view: &View<'a>, only: Option<&Feed>) -> Vec<Member<'a>> {
         let counts = moves::by_namespace(view.descriptions);
         let mut bases: BTreeMap<&str, Vec<&Arc<Value>>> = BTreeMap::new();
         for base in view.bases {
@@ -407,6 +409,7 @@ impl Aggregate {
                 cluster,
                 bases.map_or(&[], |own| own),
                 counts.unwrap_or_default(),
+                only,
             );
             if let Some(message) = &member.unapplied {
                 self.unapplied.add(message, name);
@@ -483,7 +486,7 @@ impl Aggregate {
 /// Returns the first feed that is unavailable according to a cluster's Descriptions, and why.
 pub(crate) fn first_unavailable(descriptions: &[Arc<Value>], feeds: &[Feed]) -> Option<String> {
     let own: Vec<&Arc<Value>> = descriptions.iter().collect();
-    let report = ClusterReport::from_descriptions(&own);
+    let report = ClusterReport::from_descriptions(&own, None);
     let object_count = object_count(feeds);
     let message = |feed: &Feed| {
         report

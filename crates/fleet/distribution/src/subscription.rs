@@ -241,7 +241,7 @@ fn base_patch(view: &View<'_>, base: &Value, cluster_namespace: &Value) -> Optio
     if meta::annotation(base, key) != default_init(view) {
         patch["metadata"]["annotations"] = json!({key: default_init(view)});
     }
-    if base["spec"]["feeds"] != json!(apps::feeds(subscription)) {
+    if base["spec"]["feeds"].as_array().map(Vec::as_slice) != Some(apps::feeds(subscription)) {
         patch["spec"] = json!({"feeds": apps::feeds(subscription)});
     }
     (patch != json!({"metadata": {}})).then_some(patch)

@@ -31,6 +31,9 @@ use crate::status_writer::{Bind, StatusWriter, Write, WriteResult};
 use crate::teams::Teams;
 
 const CAPACITY_RETRY: Duration = Duration::from_secs(30);
+/// From this many bound clusters on, a Subscription takes up new clusters in batches, because each binding rewrites all.
+const BATCH_FROM_CLUSTERS: u32 = 100;
+const BATCH_DELAY_PER_CLUSTER: Duration = Duration::from_millis(2);
 
 /// Schedules until `shutdown`.
 ///
@@ -72,6 +75,8 @@ struct Scheduler<'a> {
     recorder: Recorder,
     started: Instant,
     queue: Queue<ObjectKey>,
+    /// The Subscriptions that wait for more clusters to join.
+    batches: Queue<ObjectKey>,
     env: Env,
     debouncer: Settling<ObjectKey>,
     /// The number of decisions made, used as the sampling offset.
@@ -117,6 +122,7 @@ impl<'a> Scheduler<'a> {
             recorder: Recorder::start(client.clone(), env.clone(), names::SCHEDULER),
             started: Instant::now(),
             queue: Queue::default(),
+            batches: Queue::default(),
             env: env.clone(),
             debouncer: Settling::default(),
             decisions: 0,
@@ -151,6 +157,9 @@ impl<'a> Scheduler<'a> {
                     self.queue.add(key, subscription.priority, now);
                 }
             }
+            while let Some(item) = self.batches.pop(now) {
+                self.queue.add(item.key, item.priority, now);
+            }
             let next = if self.writes.has_capacity() {
                 self.queue.pop(now)
             } else {
@@ -169,7 +178,10 @@ impl<'a> Scheduler<'a> {
 
     async fn wait(&mut self) {
         let due = self.queue.next_due().filter(|_| self.writes.has_capacity());
-        let due = [due, self.debouncer.next_due()].into_iter().flatten().min();
+        let due = [due, self.debouncer.next_due(), self.batches.next_due()]
+            .into_iter()
+            .flatten()
+            .min();
         let due = due.map(|due| self.started + due);
         let timer = async {
             match due {
@@ -301,6 +313,7 @@ impl<'a> Scheduler<'a> {
 
     fn forget(&mut self, key: &ObjectKey) {
         self.queue.delete(key);
+        self.batches.delete(key);
         self.debouncer.forget(key);
         if let Some(old) = self.known.remove(key)
             && let Ok(old) = &old.parsed
@@ -333,7 +346,19 @@ impl<'a> Scheduler<'a> {
             .affected(old, new, fail_over, known.keys(), is_bound)
         {
             let priority = subscription_of(key).map_or(0, |it| it.priority);
-            self.queue.add(key.clone(), priority, now);
+            let bound = subscription_of(key).map_or(0, |it| it.bound.clusters.len());
+            let bound = u32::try_from(bound).unwrap_or(u32::MAX);
+            if bound < BATCH_FROM_CLUSTERS || is_bound(key) {
+                self.queue.add(key.clone(), priority, now);
+            } else {
+                let item = Item {
+                    key: key.clone(),
+                    priority,
+                    attempts: 0,
+                };
+                self.batches
+                    .requeue_after(item, BATCH_DELAY_PER_CLUSTER * bound, now);
+            }
         }
     }
 

@@ -21,6 +21,10 @@ use crate::index::IndexKey;
 /// clusters. It adds up to 1 ms for 5 clusters and 1 s for 5,000.
 const BATCH_DELAY_PER_CLUSTER: Duration = Duration::from_micros(200);
 
+/// The delay of a summary for each object in each cluster, which keeps a Subscription's summaries to a fraction of a core.
+const SUMMARY_DELAY_PER_OBJECT: Duration = Duration::from_micros(250);
+const MAX_SUMMARY_DELAY: Duration = Duration::from_secs(15);
+
 /// The Subscription fields that aggregate what its clusters report.
 const AGGREGATED_STATUS: [&str; 4] = [
     "/status/observedGeneration",
@@ -134,7 +138,13 @@ impl Deployer {
         }
         let fields = ["/spec", DELETION, FINALIZERS];
         let settle_annotation = |it: &Value| meta::annotation(it, annotations::SETTLE).map(str::to_owned);
-        if changed(change, &fields) || changed(change, &BINDING) || differs(change, settle_annotation) {
+        let is_urgent = changed(change, &fields) || differs(change, settle_annotation);
+        let is_rebound = changed(change, &BINDING);
+        let old = change.old.as_deref().filter(|_| is_rebound && !is_urgent);
+        let added = old.and_then(|old| added_namespaces(old, change.object()));
+        if let Some(added) = &added {
+            self.on_added_clusters(change.object(), added);
+        } else if is_urgent || is_rebound {
             self.queue.add(Job::Subscription(change.key.clone()));
             self.queue.add(Job::Status(change.key.clone()));
             self.queue.add(Job::Inventory(change.key.clone()));
@@ -144,16 +154,14 @@ impl Deployer {
             self.queue
                 .add_after(Job::Status(change.key.clone()), summary_delay(change.object()));
         }
-        if is_edit {
+        if is_edit || is_rebound && added.is_none() {
             self.enqueue_bases(change.object());
-        } else if changed(change, &BINDING) {
-            self.on_binding(change);
         }
         if annotated(change, &[annotations::DEPENDS_ON, annotations::KEEP])
             || changed(change, &[DELETION, "/metadata/uid"])
         {
             self.on_order_change(change);
-        } else if changed(change, &BINDING) {
+        } else if is_rebound {
             for dependent in self.all_dependents(change.object()) {
                 self.enqueue_batched(&dependent, Job::Status);
             }
@@ -183,23 +191,24 @@ impl Deployer {
         let mut indexes = self.indexes();
         for (_, template) in indexes.templates_of(&affected) {
             if let Some(template) = template {
-                self.enqueue_template_status(&template);
+                self.enqueue_template_status(&template, Duration::ZERO);
                 self.queue.add(template_job(&template));
             }
         }
     }
 
-    /// Queues the Bases that a new binding affects. Rendering all of them again for each cluster that joins would take
-    /// quadratic time.
-    fn on_binding(&self, change: &Change) {
-        let subscription = change.object();
-        let Some(added) = change
-            .old
-            .as_deref()
-            .and_then(|old| added_namespaces(old, subscription))
-        else {
-            return self.enqueue_bases(subscription);
-        };
+    /// Handles a binding that only gained clusters. Visiting all Bases for each cluster that joins would take quadratic
+    /// time, so the jobs that do are batched.
+    fn on_added_clusters(&self, subscription: &Value, added: &BTreeSet<&str>) {
+        for job in [Job::Subscription, Job::Inventory] {
+            self.enqueue_batched(subscription, job);
+        }
+        let key = ObjectKey::from_object(subscription);
+        if self.indexes().has_rollout_state(&key) {
+            self.enqueue_batched(subscription, Job::Rollout);
+        }
+        self.queue
+            .add_after(Job::Status(key), summary_delay(subscription));
         let uid = meta::uid(subscription);
         let bases = self.indexes().bases.keys(&[IndexKey::Uid(uid.to_owned())]);
         for key in bases.into_iter().filter(|it| added.contains(&*it.namespace)) {
@@ -309,9 +318,17 @@ impl Deployer {
     }
 
     fn on_template(&self, change: &Change, job: fn(ObjectKey) -> Job) {
-        self.queue.add(job(change.key.clone()));
+        // Both jobs visit every cluster, and each of their own writes queues them again.
+        let feed = Feed::from_template(change.object()).map(|it| feed_key(&it));
+        let users = feed.map_or_else(Vec::new, |it| self.indexes().subscriptions.find(&it));
+        let delay = users.iter().map(|it| summary_delay(it)).max().unwrap_or_default();
+        if changed(change, &[DELETION, FINALIZERS, "/metadata/uid"]) {
+            self.queue.add(job(change.key.clone()));
+        } else {
+            self.queue.add_after(job(change.key.clone()), delay);
+        }
         if annotated(change, &[annotations::STATUS]) {
-            self.enqueue_template_status(change.object());
+            self.enqueue_template_status(change.object(), delay);
         }
         self.handle_change_sets(change);
         // The labels that list a template's users do not affect those users.
@@ -519,16 +536,14 @@ impl Deployer {
         if let Some(old) = &change.old
             && changed(change, &["/status/lastObservedTime"])
         {
-            let last = old["status"]["lastObservedTime"].as_str();
-            for base in self
-                .shared
-                .cache(&apps::BASES)
-                .list_namespace(&change.key.namespace)
-            {
-                if meta::annotation(&base, annotations::LAST_HEARTBEAT) == last {
-                    self.enqueue_rollouts_of(&base);
+            let namespace = &change.key.namespace;
+            let bases = match old["status"]["lastObservedTime"].as_str() {
+                Some(last) => {
+                    (self.indexes().bases).find(&IndexKey::Heartbeat(namespace.clone(), last.to_owned()))
                 }
-            }
+                None => self.shared.cache(&apps::BASES).list_namespace(namespace),
+            };
+            bases.iter().for_each(|it| self.enqueue_rollouts_of(it));
         }
         // A cluster that is not ready does not count towards the minimum availability, and a fenced one runs nothing.
         if differs(change, |it| (readiness(it), clusters::is_fenced(it))) {
@@ -563,7 +578,8 @@ impl Deployer {
         self.enqueue_deleted_descriptions(&change.key.namespace);
         let index_key = IndexKey::Namespace(change.key.namespace.clone());
         for subscription in self.indexes().subscriptions.find(&index_key) {
-            self.enqueue_batched(&subscription, Job::Status);
+            let job = Job::Status(ObjectKey::from_object(&subscription));
+            self.queue.add_after(job, summary_delay(&subscription));
         }
     }
 
@@ -745,10 +761,13 @@ fn batch_delay(subscription: &Value) -> Duration {
     BATCH_DELAY_PER_CLUSTER.saturating_mul(u32::try_from(bound).unwrap_or(u32::MAX))
 }
 
-/// Like [`batch_delay`], for jobs that only summarize the clusters: 1 ms for 3, and 1 s from 100 on.
+/// Like [`batch_delay`], for jobs that only summarize the clusters: 1 s from 100 on, and more above 4,000 objects
+/// in all of them.
 pub(super) fn summary_delay(subscription: &Value) -> Duration {
-    let bound = apps::binding_clusters(subscription).len().min(100) as u64;
-    batch_delay(subscription).max(Duration::from_micros(100 * bound * bound))
+    let bound = apps::binding_clusters(subscription).len();
+    let objects = u32::try_from(bound * apps::feeds(subscription).len()).unwrap_or(u32::MAX);
+    let least = Duration::from_micros(100 * bound.min(100).pow(2) as u64);
+    (SUMMARY_DELAY_PER_OBJECT * objects).clamp(least, MAX_SUMMARY_DELAY)
 }
 
 fn uid_key(object: &Value, key: &str) -> IndexKey {

@@ -18,7 +18,7 @@ use crate::shared::Shared;
 pub(crate) struct Indexes {
     /// By UID, bound namespace, feed, dependency and completed change set.
     pub(crate) subscriptions: Index,
-    /// By their own UID, their Subscription's UID and feed.
+    /// By their own UID, their Subscription's UID, feed and last heartbeat.
     pub(crate) bases: Index,
     /// By referenced payload, and by the Base and Subscription UID labels, which the member can modify.
     pub(crate) descriptions: Index,
@@ -226,6 +226,8 @@ fn subscription_keys(object: &Value) -> Vec<IndexKey> {
 fn base_keys(object: &Value) -> Vec<IndexKey> {
     let mut keys = vec![IndexKey::Uid(meta::uid(object).to_owned())];
     keys.extend(label_keys(object, &[labels::CONFIG_UID]));
+    let heartbeat = meta::annotation(object, annotations::LAST_HEARTBEAT);
+    keys.extend(heartbeat.map(|it| IndexKey::Heartbeat(meta::namespace(object).to_owned(), it.to_owned())));
     keys.extend(feed_keys(object));
     keys
 }

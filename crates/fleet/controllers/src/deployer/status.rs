@@ -67,7 +67,7 @@ impl Deployer {
         };
         let templates = self.indexes().templates_of(&Feed::all_from_spec(&object));
         for template in templates.iter().filter_map(|it| it.1.as_deref()) {
-            self.enqueue_template_status(template);
+            self.enqueue_template_status(template, Duration::ZERO);
         }
         let plan = self.with_status_view(&object, status::plan);
         self.execute(&object, reasons::FAILED_AGGREGATE_STATUS, plan)
@@ -93,11 +93,11 @@ impl Deployer {
         }
     }
 
-    pub(super) fn enqueue_template_status(&self, manifest: &Value) {
+    pub(super) fn enqueue_template_status(&self, manifest: &Value, delay: Duration) {
         if manifest.get("template").is_some_and(kstatus::has_fleet_status) {
             self.queue.add_after(
                 Job::TemplateStatus(ObjectKey::from_object(manifest)),
-                TEMPLATE_STATUS_INTERVAL,
+                delay.max(TEMPLATE_STATUS_INTERVAL),
             );
         }
     }

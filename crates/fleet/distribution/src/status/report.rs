@@ -84,14 +84,15 @@ pub(super) struct ClusterReport {
 }
 
 impl ClusterReport {
-    /// Builds the report from the Descriptions in a cluster namespace.
-    pub(super) fn from_descriptions(descriptions: &[&Arc<Value>]) -> Self {
+    /// Builds the report from the Descriptions in a cluster namespace. With `only`, it may omit all other objects.
+    pub(super) fn from_descriptions(descriptions: &[&Arc<Value>], only: Option<&Feed>) -> Self {
         let own = descriptions.iter().filter(|it| !meta::is_deleting(it));
         let own: Vec<&Arc<Value>> = own.copied().collect();
         let mut feeds = BTreeMap::new();
         for description in &own {
             let applied = apps::is_success(description);
-            for entry in apps::manifest_statuses(description) {
+            let entries = apps::manifest_statuses(description).iter();
+            for entry in entries.filter(|it| only.is_none_or(|feed| it["name"] == feed.name)) {
                 feeds.insert(
                     identity(&Feed::from_value(entry)),
                     parse_entry(entry, description),

@@ -133,7 +133,8 @@ fn in_cluster(member: &Member<'_>, feed: &Feed, objects: usize, is_rendered: boo
 /// namespace have the current templates.
 pub fn fold(view: &View<'_>, manifest: &Value, is_rendered: &dyn Fn(&str) -> bool) -> Folded {
     let (template, mut aggregate) = (&manifest["template"], Aggregate::default());
-    let (feed, members) = (Feed::from_object(template), aggregate.add_clusters(view));
+    let feed = Feed::from_object(template);
+    let members = aggregate.add_clusters(view, Some(&feed));
     let objects = object_count(&Feed::all_from_spec(view.subscription));
     let was_observed = observed_generation(manifest) == meta::generation(manifest);
     let is_builtin = matches!(&*feed.api_version, "v1" | "apps/v1");

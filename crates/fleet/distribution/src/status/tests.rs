@@ -229,7 +229,7 @@ fn a_rejected_object_is_unavailable() {
     let charts = json!([{"namespace": "foo", "name": "sql"}]);
     for (phase, expected) in [("Success", true), ("Installing", false)] {
         let helm = json!({"metadata": {"namespace": "ns-a"}, "spec": {"charts": charts}, "status": {"phase": phase}});
-        let report = ClusterReport::from_descriptions(&[&Arc::new(helm)]);
+        let report = ClusterReport::from_descriptions(&[&Arc::new(helm)], None);
         assert_eq!(
             report
                 .feed_report(&Feed::from_value(&feed(CHART)), 0)

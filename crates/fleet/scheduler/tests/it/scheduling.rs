@@ -205,6 +205,29 @@ impl TestHub {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_large_subscription_binds_joining_clusters_in_batches() {
+    let hub = TestHub::start().await;
+    let names = Vec::from_iter((0..110).map(|it| format!("c{it:03}")));
+    let keys = Vec::from_iter(names.iter().map(|it| format!("ns-{it}/{it}")));
+    let keys = Vec::from_iter(keys.iter().map(String::as_str));
+    hub.create_namespaces(&Vec::from_iter(keys.iter().map(|it| &it[..7])))
+        .await;
+    for name in &names[..100] {
+        hub.cluster(name, "1").await;
+    }
+    hub.subscribe("1").await;
+    hub.await_bound(&keys[..100]).await;
+    for name in &names[100..] {
+        hub.cluster(name, "1").await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let waiting = hub.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
+    assert_eq!(apps::binding_clusters(&waiting).len(), 100);
+    hub.await_bound(&keys).await;
+    hub.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn binds_and_follows_the_clusters() {
     let hub = TestHub::start().await;
     hub.subscribe("1").await;
