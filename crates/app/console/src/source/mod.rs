@@ -136,16 +136,7 @@ fn timed_out() -> ApiError {
 /// Drops the fields that no page shows, which for a Node is nearly all of them.
 fn project(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("managedFields");
-    for feed in object
-        .pointer_mut("/status/aggregatedStatuses")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
-        if let Some(Value::Array(details)) = feed.get_mut("feedStatusDetails") {
-            details.retain(|it| it["available"] != true);
-        }
-    }
+    commands::drop_available_details(&mut object);
     if meta::kind(&object) == "Node" {
         let ready = condition(&object, "Ready");
         let ready = json!({"type": "Ready", "status": ready["status"], "lastTransitionTime": ready["lastTransitionTime"]});
