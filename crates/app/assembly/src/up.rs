@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::clusters::{REGISTRATION_REQUESTS, is_removed};
 use api::kubernetes::SECRETS;
-use api::names::{BOOTSTRAP_GROUP, HUB_STATE_PATH};
+use api::names::{BOOTSTRAP_GROUP, CONTROLLERS, HUB_STATE_PATH, SCHEDULER};
 use api::secret;
 use clock::Env;
 use kubeio::{Client, ListOptions};
@@ -246,12 +246,18 @@ async fn start(
 }
 
 /// Serves what `tombolo status` cannot learn from objects, since a hub with a full disk may be unable to write any.
-fn serve_state(plane: &ControlPlane, backup_error: tokio::sync::watch::Receiver<Option<String>>) {
+fn serve_state(
+    plane: &ControlPlane,
+    without: &[Role],
+    backup_error: tokio::sync::watch::Receiver<Option<String>>,
+) {
     let store = plane.store.clone();
+    let roles = [(Role::Scheduler, SCHEDULER), (Role::Controllers, CONTROLLERS)];
+    let external = Vec::from_iter(roles.iter().filter(|it| without.contains(&it.0)).map(|it| it.1));
     let handler = move || {
         rest::respond::json(
             http::StatusCode::OK,
-            &json!({"diskFull": store.stats().read_only, "backupError": *backup_error.borrow()}),
+            &json!({"diskFull": store.stats().read_only, "backupError": *backup_error.borrow(), "externalRoles": external}),
         )
     };
     plane.server.add_path(HUB_STATE_PATH, Arc::new(handler));
@@ -347,7 +353,7 @@ async fn start_roles(
         hub_roles::manifests().into_iter().chain(products).collect()
     };
     let backup_error = tokio::sync::watch::Sender::default();
-    serve_state(hub_plane, backup_error.subscribe());
+    serve_state(hub_plane, &config.without, backup_error.subscribe());
     let counts = hub_roles::install(&hub_plane.admin_client(), manifests, roles).await?;
     let queues = kubeio::controller::Metrics::default();
     let metrics = queues.clone();
@@ -358,6 +364,8 @@ async fn start_roles(
     let controllers = controllers::Config {
         queue_metrics: queues.clone(),
         profile_server: hub_plane.url.clone(),
+        // Concurrent writes share an fsync.
+        workers: 40,
         helm: config.helm.clone(),
         admin_namespaces: config.settings.admin_namespaces.clone(),
         extensions: config.extensions.clone(),

@@ -338,7 +338,7 @@ fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
 
     assert_eq!(
         up.kubectl().run("get --raw /tombolo/state").trim(),
-        r#"{"backupError":null,"diskFull":false}"#
+        r#"{"backupError":null,"diskFull":false,"externalRoles":[]}"#
     );
     up.kill_and(|up| {
         for file in ["search.db", "search.db-wal"] {
@@ -352,4 +352,23 @@ fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
         &["search is unavailable", "search.db", "delete it", "0/1 in sync"],
     );
     expect(&up, "find kind:pod", 1, &["search.db", "delete it"]);
+}
+
+#[test]
+fn status_reports_a_role_that_stopped_outside_the_embedded_hub() {
+    let Some(bench) = Bench::find("status_reports_a_role_that_stopped_outside_the_embedded_hub") else {
+        return;
+    };
+    let up = Up::start(&bench, &["--members", "1", "--without", "scheduler,search,pools"]);
+    let add_stale_lease = |name: &str| {
+        let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+            "metadata": {"name": name, "namespace": "clusternet-system"},
+            "spec": {"holderIdentity": "gone", "renewTime": "2020-01-01T00:00:00.000000Z"}});
+        up.kubectl().with_input("create -f -", &lease.to_string());
+    };
+    // The controllers run in this process, so their Lease is a leftover.
+    add_stale_lease("clusternet-controller-manager");
+    eventually(&up, "status", 0, &["No problems"]);
+    add_stale_lease("clusternet-scheduler");
+    expect(&up, "status", 1, &["clusternet-scheduler is not running"]);
 }

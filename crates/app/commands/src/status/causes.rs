@@ -81,16 +81,17 @@ impl UnavailableItems {
 /// because their conditions stay unchanged.
 pub async fn hub_state(client: &Client, search_probe: Option<&str>) -> HubState {
     let mut state = HubState::default();
-    // Only the embedded control plane has this path, and its own roles elect no leader.
+    let mut roles = vec![SCHEDULER, CONTROLLERS];
+    // Only the embedded control plane has this path, and the roles that run in it elect no leader.
     if let Ok(embedded) = client.get_path(HUB_STATE_PATH).await {
         state.is_disk_full = embedded["diskFull"] == true;
         state.backup_error = embedded["backupError"].as_str().map(str::to_owned);
-    } else {
-        for role in [SCHEDULER, CONTROLLERS] {
-            state
-                .leases
-                .extend(client.get(&LEASES, Some(SYSTEM_NAMESPACE), role).await);
-        }
+        roles.retain(|role| machinery::json::items(&embedded["externalRoles"]).any(|it| it == role));
+    }
+    for role in roles {
+        state
+            .leases
+            .extend(client.get(&LEASES, Some(SYSTEM_NAMESPACE), role).await);
     }
     let Some(path) = search_probe else { return state };
     match tokio::time::timeout(SEARCH_DEADLINE, client.get_path(path)).await {
