@@ -52,6 +52,7 @@ pub(super) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
                 "--bind-address=127.0.0.1",
                 "--secure-port=17192",
                 "--feature-gates=Deployer=true",
+                "--controllers=*",
             ],
         ),
     ];
@@ -104,6 +105,11 @@ async fn measure(
     while found < (APPLICATIONS * CLUSTERS_PER_APPLICATION) as u64 && start.elapsed() < LIMIT {
         tokio::time::sleep(POLL_PERIOD).await;
         found = count_descriptions(&mut clients[0]).await?;
+        anyhow::ensure!(
+            found > 0 || start.elapsed() < LIMIT * 2 / 3,
+            "no Description was rendered; see the log in {}",
+            scratch.display()
+        );
     }
     let (mut figures, sum) = (
         Figures::default(),

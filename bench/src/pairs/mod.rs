@@ -2,6 +2,7 @@
 
 mod agent;
 mod embedded;
+mod joins;
 mod kubernetes;
 
 use std::path::Path;
@@ -26,10 +27,10 @@ const GROUP_LABEL: &str = "group";
 const NAMESPACE_TEMPLATES: ApiResource =
     ApiResource::cluster("shadow", "v1alpha1", "namespaces", "Namespace");
 
-/// Runs `embedded`, `agent` and `kubernetes`, or the named parts. A number is one embedded run with so many clusters.
+/// Runs `embedded`, `joins`, `agent` and `kubernetes`, or the named parts. A number is one embedded run with so many clusters.
 pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     for part in if parts.is_empty() {
-        &["embedded", "agent", "kubernetes"]
+        &["embedded", "joins", "agent", "kubernetes"]
     } else {
         parts
     } {
@@ -45,12 +46,17 @@ pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyh
                     &Figures::print_columns(&[("10,000 pairs", &tenth), ("100,000 pairs", &whole)]),
                 )?;
             }
+            "joins" => {
+                let (few, many) = (joins::run(250, scratch).await?, joins::run(1_000, scratch).await?);
+                let table = Figures::print_columns(&[("250 clusters", &few), ("1,000 clusters", &many)]);
+                page::write("pairs joins", "One run", &table)?;
+            }
             "agent" => page::write("pairs agent", "One run", &agent::run(scratch).await?.print())?,
             "kubernetes" => kubernetes::run(realkube, scratch).await?,
             size => {
                 let size: usize = size
                     .parse()
-                    .context("the parts are embedded, agent, kubernetes, or a number of clusters")?;
+                    .context("the parts are embedded, joins, agent, kubernetes, or a number of clusters")?;
                 ensure!(
                     size > 0 && size.is_multiple_of(CLUSTERS_PER_APPLICATION),
                     "{size} is not a multiple of 100"
@@ -92,19 +98,27 @@ async fn each<T>(
     Ok(requests.map_ok(drop).try_collect().await?)
 }
 
+async fn create(
+    hub: &Client,
+    range: std::ops::Range<usize>,
+    selector: impl Fn(usize) -> Value,
+) -> anyhow::Result<()> {
+    each(range, async |index| {
+        let [namespace, map, subscription] = application(index, &selector(index));
+        hub.create(&NAMESPACE_TEMPLATES, None, &namespace).await?;
+        hub.create(&TEMPLATES, Some(&name(index)), &map).await?;
+        hub.create(&SUBSCRIPTIONS, Some("default"), &subscription).await
+    })
+    .await
+}
+
 /// Creates applications, and waits until all are available.
 async fn deliver(
     hub: &Client,
     range: std::ops::Range<usize>,
     selector: impl Fn(usize) -> Value,
 ) -> anyhow::Result<()> {
-    each(range.clone(), async |index| {
-        let [namespace, map, subscription] = application(index, &selector(index));
-        hub.create(&NAMESPACE_TEMPLATES, None, &namespace).await?;
-        hub.create(&TEMPLATES, Some(&name(index)), &map).await?;
-        hub.create(&SUBSCRIPTIONS, Some("default"), &subscription).await
-    })
-    .await?;
+    create(hub, range.clone(), selector).await?;
     await_each(hub, &SUBSCRIPTIONS, range.end, |it| {
         Health::of(it) == Health::Ready
     })
