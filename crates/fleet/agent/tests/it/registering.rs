@@ -190,9 +190,12 @@ async fn a_standby_replica_opens_the_tunnel_before_the_lease_expires() {
     // The number of tunnel clients and the Lease's holder, after so much simulated time.
     let after = async |seconds| {
         tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
-        let lease = (fixture.member).get(&kubernetes::LEASES, Some("clusternet-system"), names::AGENT);
+        let lease = fixture
+            .member
+            .get(&kubernetes::LEASES, Some("clusternet-system"), names::AGENT)
+            .await;
         let tunnels = std::sync::Arc::strong_count(&fixture.connector.tunnels) - 1;
-        format!("{tunnels} {}", lease.await.unwrap()["spec"]["holderIdentity"])
+        format!("{tunnels} {}", lease.unwrap()["spec"]["holderIdentity"])
     };
     assert_eq!(after(30).await, r#"1 "host_1""#);
     first.kill().await;

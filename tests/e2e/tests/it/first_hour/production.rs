@@ -17,7 +17,7 @@ const ROLES: [&str; 5] = [
     "tombolo-pools",
 ];
 const IDENTITIES: &str = "for c in west east; do kubectl --context $c -n hello get pods,pvc -o jsonpath='{.items[*].metadata.uid} {..deletionTimestamp} {..restartCount}'; done";
-/// `probe` records when a command succeeds.
+/// `probe` records when a command succeeds. It waits for a slow answer, as a user would.
 const FUNCTIONS: &str = r#"
 echo 'apiVersion: v1
 kind: PersistentVolumeClaim
@@ -29,7 +29,7 @@ kind: Rollout
 metadata: {name: hello}
 spec: {subscription: hello, waves: [{count: 1}, {count: 1, approval: true}]}' > more.yaml
 release() { sed "s/Hello from the fleet/$1/" examples/hello/hello.yaml | tombolo apply -f - -f more.yaml --subscription hello; }
-probe() { while sleep 0.5; do timeout 3 "${@:2}" >/dev/null 2>>$1.errors && date +%s.%N >> $1; done; }
+probe() { while sleep 0.5; do timeout 10 "${@:2}" >/dev/null 2>>$1.errors && date +%s.%N >> $1 || date "+%s failed with $?" >> $1.errors; done; }
 query() { curl -fs 127.0.0.1:9090/api/v1/query --data-urlencode "query=$1"; }"#;
 
 pub(super) fn run(site: &Site, terminal: &mut Terminal, hub: &Cluster, east: &Cluster) {
@@ -140,7 +140,10 @@ fn await_probes(terminal: &mut Terminal) {
 #[expect(clippy::print_stderr, reason = "a figure of the performance page")]
 fn print_outages(terminal: &mut Terminal) {
     await_probes(terminal);
-    terminal.run("kill $probes; sort proxy.errors find.errors | uniq -c");
+    eprintln!(
+        "{}",
+        terminal.run("kill $probes; grep -B1 'failed with' *.errors | cut -c-200")
+    );
     for probe in ["proxy", "find"] {
         let text = fs::read_to_string(terminal.home.join(probe)).unwrap();
         let times = Vec::from_iter(text.lines().map(|it| it.parse::<f64>().unwrap()));
