@@ -5,7 +5,6 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use api::apps::SUBSCRIPTIONS;
 use api::clusters::MANAGED_CLUSTERS;
 use api::rollouts::ROLLOUTS;
 use kubeio::{ListOptions, Patch};
@@ -119,30 +118,7 @@ pub(super) async fn run(size: usize, scratch: &Path) -> anyhow::Result<Figures> 
         rendered - CLUSTERS_PER_APPLICATION as f64,
     );
     figures.add("… its peak memory, MB", peak_mb(&hub.process)?);
-    figures.add(
-        "a tenth of the applications are deleted, s",
-        delete(&hub, size / 10..size / 5).await?,
-    );
     Ok(figures)
-}
-
-/// Returns the seconds until these applications have left their clusters and the hub.
-async fn delete(hub: &Hub, range: std::ops::Range<usize>) -> anyhow::Result<f64> {
-    let (start, options) = (Instant::now(), kubeio::DeleteOptions::default());
-    each(range.clone(), async |it| {
-        hub.client
-            .delete(&SUBSCRIPTIONS, Some("default"), &name(it), &options)
-            .await
-    })
-    .await?;
-    for name in range.map(name) {
-        await_all(|| async {
-            let found = hub.client.get_opt(&SUBSCRIPTIONS, Some("default"), &name).await?;
-            Ok(found.map(|_| format!("{name} still exists")))
-        })
-        .await?;
-    }
-    Ok(start.elapsed().as_secs_f64())
 }
 
 /// Waits for a second in which the hub uses less than a quarter of a core.
