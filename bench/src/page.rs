@@ -37,6 +37,7 @@ fn each_benchmark_replaces_only_its_own_section() {
             "fleet overrides",
             "fleet sources",
             "pairs",
+            "pairs joins",
             "pairs agent",
             "pairs kubernetes",
             "console users",

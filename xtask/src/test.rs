@@ -159,7 +159,7 @@ fn build() -> anyhow::Result<()> {
 }
 
 fn binary() -> PathBuf {
-    shell::target().join("debug/tombolo")
+    std::env::var_os("TOMBOLO_BINARY").map_or_else(|| shell::target().join("debug/tombolo"), PathBuf::from)
 }
 
 /// Runs the demo twice on the same folder: the second start must find everything as it was.
