@@ -142,7 +142,7 @@ fn print_outages(terminal: &mut Terminal) {
     await_probes(terminal);
     eprintln!(
         "{}",
-        terminal.run("kill $probes; grep -B1 'failed with' *.errors | cut -c-200")
+        terminal.run("kill $probes; grep -B1 'failed with' *.errors || true")
     );
     for probe in ["proxy", "find"] {
         let text = fs::read_to_string(terminal.home.join(probe)).unwrap();
