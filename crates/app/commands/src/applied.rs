@@ -197,11 +197,11 @@ pub(crate) fn is_template(resource: &ApiResource) -> bool {
 
 /// Lists the Subscriptions that are not being deleted. A user who may not list them gets only the `named` one.
 pub(crate) async fn subscriptions(hub: &Hub, named: Option<&SubscriptionName>) -> Result<Vec<Value>, Error> {
-    let mut all = match hub
-        .client
-        .list_all(&SUBSCRIPTIONS, None, &ListOptions::default())
-        .await
-    {
+    let options = ListOptions {
+        omit: apps::AVAILABLE_DETAILS,
+        ..ListOptions::default()
+    };
+    let mut all = match hub.client.list_all(&SUBSCRIPTIONS, None, &options).await {
         Err(error) if error.is_forbidden() || error.is_not_found() => match named {
             Some(name) => Vec::from_iter(read(hub, &name.object_ref()).await?),
             None => Vec::new(),

@@ -2,14 +2,11 @@
 
 use std::sync::Arc;
 
-use api::apps::SUBSCRIPTIONS;
+use api::apps::{AVAILABLE_DETAILS, SUBSCRIPTIONS};
 use futures::future::BoxFuture;
 use kubeio::{Client, ListOptions};
 use machinery::ApiResource;
 use serde_json::Value;
-
-/// Small enough that each page is parsed into the memory that trimming the last one freed.
-const SUBSCRIPTIONS_PER_PAGE: u32 = 100;
 
 /// The items of a list.
 pub type Objects = Vec<Arc<Value>>;
@@ -33,36 +30,21 @@ impl Lister for Client {
         selector: &'a str,
     ) -> BoxFuture<'a, Result<Objects, kubeio::Error>> {
         Box::pin(async move {
-            let mut options = ListOptions::labels(selector);
-            if *resource != SUBSCRIPTIONS {
-                let listed = self.list_all(resource, namespace, &options).await?;
-                return Ok(listed.items.into_iter().map(Arc::new).collect());
-            }
-            options.limit = SUBSCRIPTIONS_PER_PAGE;
-            let mut objects = Objects::new();
-            loop {
-                let mut page = self.list(resource, namespace, &options).await?;
-                page.items.iter_mut().for_each(drop_available_details);
-                objects.extend(page.items.into_iter().map(Arc::new));
-                if page.continue_token.is_empty() {
-                    return Ok(objects);
-                }
-                options.continue_token = page.continue_token;
-            }
+            let options = ListOptions {
+                omit: omitted(resource),
+                ..ListOptions::labels(selector)
+            };
+            let listed = self.list_all(resource, namespace, &options).await?;
+            Ok(listed.items.into_iter().map(Arc::new).collect())
         })
     }
 }
 
-/// Drops the entries of available clusters from a Subscription's status. They are most of its size, and no report uses them.
-pub fn drop_available_details(object: &mut Value) {
-    for feed in object
-        .pointer_mut("/status/aggregatedStatuses")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
-        if let Some(Value::Array(details)) = feed.get_mut("feedStatusDetails") {
-            details.retain(|it| it["available"] != true);
-        }
+/// Returns the part of a kind's objects that no report uses; see [`ListOptions::omit`].
+pub fn omitted(resource: &ApiResource) -> &'static [&'static str] {
+    if *resource == SUBSCRIPTIONS {
+        AVAILABLE_DETAILS
+    } else {
+        &[]
     }
 }

@@ -106,7 +106,15 @@ impl<T: PartialEq + Send + Sync + 'static> Informer<T> {
         read: impl Fn(&Value) -> T + Send + Sync + 'static,
     ) -> Self {
         let read = move |object: Value| read(&object);
-        let cache = Cache::start_with_transform(client.clone(), resource, CacheOptions::default(), read);
+        let options = CacheOptions {
+            omit: if resource == api::apps::SUBSCRIPTIONS {
+                api::apps::AVAILABLE_DETAILS
+            } else {
+                &[]
+            },
+            ..CacheOptions::default()
+        };
+        let cache = Cache::start_with_transform(client.clone(), resource, options, read);
         let changes = cache.subscribe();
         Self { cache, changes }
     }

@@ -185,6 +185,7 @@ impl WeakCache {
 }
 
 struct EntryBuilder<T> {
+    omit: &'static [&'static str],
     project: fn(Value) -> Value,
     transform: Arc<Transform<T>>,
     packer: Option<Arc<Packer<T>>>,
@@ -202,7 +203,8 @@ impl<T> Clone for EntryBuilder<T> {
 }
 
 impl<T> EntryBuilder<T> {
-    fn entry(&self, object: Value) -> Entry<T> {
+    fn entry(&self, mut object: Value) -> Entry<T> {
+        crate::page::prune(&mut object, self.omit);
         let revision = parse_revision(&object);
         let object = (self.project)(object);
         let size = if self.is_bounded {
@@ -303,6 +305,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         let (synced, receiver) = watch::channel(Freshness::Empty);
         let token = CancellationToken::new();
         let builder = EntryBuilder {
+            omit: options.omit,
             project: options.project,
             transform,
             packer,
@@ -355,13 +358,22 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
 
     /// Returns the objects of one namespace, ordered by name.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<T>> {
+        self.map_namespace(namespace, |_, entry| entry.object.get())
+    }
+
+    /// Returns the keys of one namespace's objects, which a packed cache does not have to decode.
+    pub fn namespace_keys(&self, namespace: &str) -> Vec<ObjectKey> {
+        self.map_namespace(namespace, |key, _| key.clone())
+    }
+
+    fn map_namespace<U>(&self, namespace: &str, map: fn(&ObjectKey, &Entry<T>) -> U) -> Vec<U> {
         let first = ObjectKey::new(namespace, "");
         self.store
             .objects
             .read_locked()
             .range(first..)
             .take_while(|(key, _)| key.namespace == namespace)
-            .map(|(_, entry)| entry.object.get())
+            .map(|(key, entry)| map(key, entry))
             .collect()
     }
 

@@ -338,12 +338,8 @@ impl Client {
         let bytes = self
             .read_body(&label, response.into_body(), self.bounds.response_bytes)
             .await?;
-        let (metadata, items) = crate::nested::page(&bytes).map_err(|error| Error::InvalidResponse {
-            request: label,
-            problem: error.to_string(),
-        })?;
         let api_version = resource.api_version();
-        for mut item in items {
+        let with_type = |mut item: Value| {
             if let Some(item) = item.as_object_mut() {
                 item.entry("apiVersion")
                     .or_insert_with(|| api_version.clone().into());
@@ -351,7 +347,12 @@ impl Client {
                     .or_insert_with(|| resource.kind.as_ref().into());
             }
             on_item(item);
-        }
+        };
+        let metadata =
+            crate::page::read(&bytes, options.omit, with_type).map_err(|error| Error::InvalidResponse {
+                request: label,
+                problem: error.to_string(),
+            })?;
         let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
         let listed = ListResult {
             items: Vec::new(),

@@ -17,6 +17,7 @@ mod kubeconfig;
 mod mapper;
 pub mod nested;
 mod options;
+mod page;
 mod queue;
 mod rate;
 mod recorder;

@@ -14,11 +14,11 @@ pub fn response(bytes: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice(bytes).or_else(|error| list(bytes).ok_or(error))
 }
 
-/// Returns a list's metadata and an iterator that parses its items lazily.
-pub(crate) fn page(bytes: &[u8]) -> serde_json::Result<(Value, impl Iterator<Item = Value>)> {
+/// Returns a list's metadata and an iterator that lazily parses its items after the first `skip`.
+pub(crate) fn page(bytes: &[u8], skip: usize) -> serde_json::Result<(Value, impl Iterator<Item = Value>)> {
     let fields = Fields::from_json(bytes)?;
     let metadata = fields.parse("metadata")?;
-    let items = raw::items(fields.text("items"))?.into_iter();
+    let items = raw::items(fields.text("items"))?.into_iter().skip(skip);
     Ok((metadata, items.filter_map(|item| object(item).ok())))
 }
 

@@ -15,6 +15,9 @@ pub struct ListOptions {
     pub continue_token: String,
     /// Empty for the most recent.
     pub resource_version: String,
+    /// A path of field names, which passes through arrays. The client drops the array items in which the last of these
+    /// fields is `true`, without parsing the rest of them.
+    pub omit: &'static [&'static str],
 }
 
 impl ListOptions {

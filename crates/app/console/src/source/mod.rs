@@ -136,7 +136,6 @@ fn timed_out() -> ApiError {
 /// Drops the fields that no page shows, which for a Node is nearly all of them.
 fn project(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("managedFields");
-    commands::drop_available_details(&mut object);
     if meta::kind(&object) == "Node" {
         let ready = condition(&object, "Ready");
         let ready = json!({"type": "Ready", "status": ready["status"], "lastTransitionTime": ready["lastTransitionTime"]});
@@ -255,7 +254,11 @@ impl Source {
         resource: &ApiResource,
         options: CacheOptions,
     ) -> Loaded<Objects> {
-        let options = CacheOptions { project, ..options };
+        let options = CacheOptions {
+            omit: commands::omitted(resource),
+            project,
+            ..options
+        };
         match &self.console {
             Some(console) if !server.is_member && shared::is_shared(resource) => {
                 self.list_shared(console, resource, options).await

@@ -39,6 +39,9 @@ pub fn bound_namespaces(subscription: &Value) -> impl Iterator<Item = &str> {
     bound_clusters(subscription).map(|(namespace, _)| namespace)
 }
 
+/// The entries of available clusters in a Subscription's status, as a path for lists to omit. They are most of its size.
+pub const AVAILABLE_DETAILS: &[&str] = &["status", "aggregatedStatuses", "feedStatusDetails", "available"];
+
 /// Returns a Subscription's `status.aggregatedStatuses`.
 pub fn aggregated_statuses(subscription: &Value) -> &[Value] {
     list(&subscription["status"]["aggregatedStatuses"])

@@ -37,11 +37,15 @@ impl Reader {
     }
 
     async fn list(&self, resource: &ApiResource, namespace: Option<&str>) -> Result<Vec<Value>, String> {
-        match self
-            .client
-            .list_all(resource, namespace, &ListOptions::default())
-            .await
-        {
+        let options = ListOptions {
+            omit: if *resource == apps::SUBSCRIPTIONS {
+                apps::AVAILABLE_DETAILS
+            } else {
+                &[]
+            },
+            ..ListOptions::default()
+        };
+        match self.client.list_all(resource, namespace, &options).await {
             Ok(listed) => Ok(listed.items),
             // A hub that was installed by an earlier version has no Rollouts, or may not list them.
             Err(error) if *resource == ROLLOUTS && (error.is_not_found() || error.is_forbidden()) => {

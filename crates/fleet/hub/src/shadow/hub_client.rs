@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::apps::{MANIFESTS, SUBSCRIPTIONS};
+use api::apps::{AVAILABLE_DETAILS, MANIFESTS, SUBSCRIPTIONS};
 use api::kubernetes::NAMESPACES;
 use api::teams::TEAMS;
 use bytes::Bytes;
@@ -192,10 +192,11 @@ impl HubClient {
     }
 
     pub(crate) async fn list_subscriptions(&self) -> Result<Vec<Value>, ApiError> {
-        let listed = self
-            .client
-            .list_all(&SUBSCRIPTIONS, None, &ListOptions::default())
-            .await;
+        let options = ListOptions {
+            omit: AVAILABLE_DETAILS,
+            ..ListOptions::default()
+        };
+        let listed = self.client.list_all(&SUBSCRIPTIONS, None, &options).await;
         Ok(listed.map_err(extension::to_api_error)?.items)
     }
 

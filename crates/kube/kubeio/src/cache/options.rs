@@ -11,6 +11,8 @@ pub struct CacheOptions {
     pub label_selector: String,
     /// Empty selects everything.
     pub field_selector: String,
+    /// See [`ListOptions::omit`](crate::ListOptions::omit).
+    pub omit: &'static [&'static str],
     /// Reduces an object to the fields that readers need.
     pub project: fn(Value) -> Value,
     /// Keeps objects encoded, with shared strings, and decodes them when they are read, for kinds with very many. A transform disables it.
@@ -23,6 +25,7 @@ impl Default for CacheOptions {
             namespace: None,
             label_selector: String::new(),
             field_selector: String::new(),
+            omit: &[],
             project: unchanged,
             is_packed: false,
         }
@@ -42,12 +45,14 @@ impl CacheOptions {
             namespace,
             label_selector,
             field_selector,
+            omit,
             project,
             is_packed: _,
         } = self;
         *namespace == other.namespace
             && *label_selector == other.label_selector
             && *field_selector == other.field_selector
+            && *omit == other.omit
             && std::ptr::fn_addr_eq(*project, other.project)
     }
 

@@ -166,6 +166,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         let options = ListOptions {
             label_selector: self.options.label_selector.clone(),
             field_selector: self.options.field_selector.clone(),
+            omit: self.options.omit,
             ..ListOptions::default()
         };
         let namespace = self.options.namespace.as_deref();

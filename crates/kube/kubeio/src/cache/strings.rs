@@ -32,7 +32,7 @@ fn split(token: Token) -> (Token, usize) {
 /// Reference-counted strings. While two trees are encoded, they are equal if their tokens are.
 #[derive(Default)]
 pub(super) struct Strings {
-    indexes: HashMap<Arc<str>, usize>,
+    indexes: HashMap<Arc<str>, usize, ahash::RandomState>,
     /// Each string, with the number of tokens that refer to it.
     slots: Vec<(Arc<str>, usize)>,
     free: Vec<usize>,

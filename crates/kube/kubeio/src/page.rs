@@ -1,0 +1,210 @@
+//! Parses a page of a list in one pass, without building the parts that [`ListOptions::omit`](crate::ListOptions::omit)
+//! names.
+
+use std::fmt;
+
+use serde::Deserializer;
+use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value};
+
+/// Passes each item to `on_item`, and returns the list's metadata.
+pub(crate) fn read(bytes: &[u8], omit: &[&str], mut on_item: impl FnMut(Value)) -> serde_json::Result<Value> {
+    let text = str::from_utf8(bytes).map_err(serde_json::Error::custom)?;
+    let (mut parser, mut count) = (serde_json::Deserializer::from_str(text), 0);
+    let counted = &mut |item| {
+        count += 1;
+        on_item(item);
+    };
+    if let Ok(metadata) = parser.deserialize_map(Page(Items(omit, counted)))
+        && parser.end().is_ok()
+    {
+        return Ok(metadata);
+    }
+    // An item nests too deep or has an unexpected shape, or the page is malformed.
+    let (metadata, rest) = crate::nested::page(bytes, count)?;
+    for mut item in rest {
+        prune(&mut item, omit);
+        on_item(item);
+    }
+    Ok(metadata)
+}
+
+/// Removes from a parsed object what `omit` names.
+pub(crate) fn prune(value: &mut Value, omit: &[&str]) {
+    match (value, omit) {
+        (Value::Array(items), [_, ..]) => {
+            if let [flag] = omit {
+                items.retain(|it| it[flag] != true);
+            }
+            items.iter_mut().for_each(|it| prune(it, omit));
+        }
+        (Value::Object(fields), [name, rest @ ..]) => {
+            if let Some(field) = fields.get_mut(*name) {
+                prune(field, rest);
+            }
+        }
+        _ => {}
+    }
+}
+
+struct Page<'a>(Items<'a>);
+
+impl<'de> Visitor<'de> for Page<'_> {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Value, A::Error> {
+        let mut metadata = Value::Null;
+        while let Some(name) = map.next_key::<String>()? {
+            match name.as_str() {
+                "metadata" => metadata = map.next_value()?,
+                "items" => map.next_value_seed(&mut self.0)?,
+                _ => _ = map.next_value::<IgnoredAny>()?,
+            }
+        }
+        Ok(metadata)
+    }
+}
+
+struct Items<'a>(&'a [&'a str], &'a mut dyn FnMut(Value));
+
+impl<'de> DeserializeSeed<'de> for &mut Items<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
+        parser.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for &mut Items<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
+        while let Some(item) = items.next_element_seed(Pruned(self.0))? {
+            self.1(item.ok_or_else(|| A::Error::custom(NOT_AN_ITEM))?);
+        }
+        Ok(())
+    }
+}
+
+const NOT_AN_ITEM: &str = "only the items of an object's arrays are omitted";
+
+/// Parses a value along the rest of the path. Yields `None` for an object to omit.
+#[derive(Clone, Copy)]
+struct Pruned<'a>(&'a [&'a str]);
+
+impl<'de> DeserializeSeed<'de> for Pruned<'_> {
+    type Value = Option<Value>;
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Option<Value>, D::Error> {
+        if self.0.is_empty() {
+            return serde::Deserialize::deserialize(parser).map(Some);
+        }
+        parser.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Pruned<'_> {
+    type Value = Option<Value>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object or an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Option<Value>, A::Error> {
+        let mut kept = Vec::new();
+        while let Some(item) = items.next_element_seed(self)? {
+            kept.extend(item);
+        }
+        Ok(Some(kept.into()))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Option<Value>, A::Error> {
+        let mut fields = Map::new();
+        while let Some(name) = map.next_key::<String>()? {
+            let rest = self.0.strip_prefix(&[name.as_str()]);
+            let value = map.next_value_seed(Pruned(rest.unwrap_or_default()))?;
+            let value = value.ok_or_else(|| A::Error::custom(NOT_AN_ITEM))?;
+            if rest.is_some_and(<[_]>::is_empty) && value == true {
+                return IgnoredAny.visit_map(map).map(|_| None);
+            }
+            fields.insert(name, value);
+        }
+        Ok(Some(fields.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const OMIT: &[&str] = &["feeds", "details", "ok"];
+
+    fn items(page: &str, omit: &[&str]) -> serde_json::Result<Value> {
+        let mut items = Vec::new();
+        let metadata = read(page.as_bytes(), omit, |it| items.push(it))?;
+        assert_eq!(metadata, json!({"continue": "x"}));
+        Ok(items.into())
+    }
+
+    fn page(items: &[&str]) -> String {
+        format!(
+            r#"{{"kind":"List","items":[{}],"metadata":{{"continue":"x"}}}}"#,
+            items.join(",")
+        )
+    }
+
+    #[test]
+    fn only_flagged_items_at_the_path_are_omitted() {
+        let kept = json!([{"a": 1, "ok": false}, {"ok": "true"}, {"b": {"ok": true}}]);
+        let mut all = kept.clone();
+        let flagged = [json!({"ok": true, "z": [1]}), json!({"a": {}, "ok": true})];
+        all.as_array_mut().unwrap().splice(1..1, flagged);
+        let object = |details: &Value| json!({"details": all, "feeds": [{"details": details, "ok": true}], "ok": true});
+        let page = page(&[&object(&all).to_string()]);
+        assert_eq!(items(&page, OMIT).unwrap(), json!([object(&kept)]));
+        assert_eq!(items(&page, &[]).unwrap(), json!([object(&all)]));
+        let mut parsed = object(&all);
+        prune(&mut parsed, OMIT);
+        assert_eq!(parsed, object(&kept));
+    }
+
+    #[test]
+    fn an_unusual_item_neither_repeats_nor_loses_the_others() {
+        let deep = "[".repeat(200) + &"]".repeat(200);
+        let first = format!(r#"{{"feeds":{{"details":[{{"ok":true,"z":{deep}}}]}},"n":1}}"#);
+        let last = r#"{"feeds":{"details":[{"ok":true}]},"n":2}"#;
+        let pruned = |n: u8| json!({"feeds": {"details": []}, "n": n});
+        for odd in [
+            r#"{"feeds":null}"#,
+            r#"{"feeds":[{"details":[7]}]}"#,
+            r#"{"feeds":{"details":{"ok":true}}}"#,
+            "3",
+        ] {
+            let expected = json!([pruned(1), serde_json::from_str::<Value>(odd).unwrap(), pruned(2)]);
+            assert_eq!(items(&page(&[&first, odd, last]), OMIT).unwrap(), expected);
+        }
+        let page = page(&[&first, &format!(r#"{{"a":{deep}}}"#), last]);
+        assert_eq!(items(&page, OMIT).unwrap(), json!([pruned(1), pruned(2)]));
+    }
+
+    #[test]
+    fn a_page_that_is_cut_off_or_has_trailing_text_fails() {
+        let page = page(&["{}", r#"{"feeds":[]}"#]);
+        for end in 0..page.len() {
+            assert!(items(&page[..end], OMIT).is_err(), "{end}");
+        }
+        assert!(items(&(page + "{}"), OMIT).is_err());
+        let empty = r#"{"metadata":{"continue":"x"},"items":null}"#;
+        assert_eq!(items(empty, OMIT).unwrap(), json!([]));
+    }
+}
