@@ -1,8 +1,10 @@
 //! Prunes objects that a Description no longer lists, and removes all objects of a deleted Description.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use api::{finalizers, reasons};
+use jiff::Timestamp;
 use kubeio::{EventType, ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
@@ -14,6 +16,8 @@ use crate::outcome::{self, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, ObjectId};
 use crate::release;
 use crate::removal::RemovalResult;
+
+const MAX_REMOVAL_PERIOD: Duration = Duration::from_secs(30);
 
 /// The results of one removal pass.
 #[derive(Default)]
@@ -138,7 +142,10 @@ impl Deployer {
         for problem in &removed.problems {
             self.warn(description, reasons::FAILED_DELETING_DESCRIPTION, problem);
         }
-        let outcome = removed.outcome();
+        let outcome = match removed.outcome() {
+            Outcome::After(_) => Outcome::After(removal_period(description, self.config.env.now())),
+            outcome @ (Outcome::Done | Outcome::Retry) => outcome,
+        };
         removed.problems.append(&mut removed.waits);
         let manifests = outcome::manifest_statuses(&removed.remaining, description);
         match self
@@ -235,5 +242,22 @@ impl RemovalPass {
         } else {
             Outcome::Done
         }
+    }
+}
+
+/// Returns when to check a terminating Description's objects again. A deletion can be stuck for days, so the period grows
+/// with its age.
+fn removal_period(description: &Value, now: Timestamp) -> Duration {
+    let since = meta::deletion_timestamp(description).and_then(|it| it.parse().ok());
+    let age = since.and_then(|it| Duration::try_from(now.duration_since(it)).ok());
+    (age.unwrap_or_default() / 20).clamp(REMOVAL_PERIOD, MAX_REMOVAL_PERIOD)
+}
+
+#[test]
+fn a_stuck_deletion_is_checked_less_often() {
+    let description = serde_json::json!({"metadata": {"deletionTimestamp": "1970-01-01T00:00:00Z"}});
+    for (age, period) in [(-600, 2), (40, 2), (200, 10), (86_400, 30)] {
+        let now = Timestamp::from_second(age).unwrap();
+        assert_eq!(removal_period(&description, now), Duration::from_secs(period));
     }
 }
