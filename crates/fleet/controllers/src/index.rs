@@ -8,6 +8,8 @@ pub(crate) enum IndexKey {
     /// The object with this uid.
     Uid(String),
     Namespace(String),
+    /// The terminating objects of a namespace.
+    Terminating(String),
     /// A cluster, by its name.
     Cluster(String),
     /// A template: kind, namespace, name.

@@ -136,8 +136,11 @@ fn informer_options(resource: &ApiResource, config: &Config) -> CacheOptions {
         "payloads" => CacheOptions::namespace(payloads::NAMESPACE),
         _ => CacheOptions::default(),
     };
-    let is_payload = *resource == payloads::PAYLOADS;
-    let project = if is_payload { project_payload } else { project };
+    let project = match &*resource.plural {
+        "payloads" => project_payload,
+        "subscriptions" => project_subscription,
+        _ => project,
+    };
     // There is one of each for every application in every cluster.
     let is_packed = [
         api::apps::BASES,
@@ -157,6 +160,11 @@ fn project_payload(mut object: Value) -> Value {
     if let Some(object) = object.as_object_mut() {
         object.remove("spec");
     }
+    project(object)
+}
+
+fn project_subscription(mut object: Value) -> Value {
+    distribution::status::compact(&mut object);
     project(object)
 }
 

@@ -14,6 +14,7 @@ mod observed;
 mod readiness;
 mod report;
 mod shorten;
+mod stale;
 pub mod template;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,7 @@ pub use self::observed::observed_generation;
 pub use self::report::unapplied;
 use self::report::{ClusterReport, FeedReport, ReplicaNumbers};
 use self::shorten::{Detail, Entry};
+pub use self::stale::mark_stale;
 use crate::action::{Action, Next, Plan, Target};
 use crate::feed::{self, Feed};
 use crate::moves::{self, ReplicaCounts};
@@ -70,6 +72,18 @@ pub struct View<'a> {
     pub now: Timestamp,
 }
 
+const AGGREGATED: &str = "aggregatedStatuses";
+
+/// Replaces a cached Subscription's aggregated statuses with their JSON text, which takes a fraction of the memory.
+/// [`plan`] only compares them.
+pub fn compact(subscription: &mut Value) {
+    let status = subscription.get_mut("status");
+    if let Some(aggregated) = status.and_then(|it| it.get_mut(AGGREGATED)) {
+        // Copied, because an allocator may not shrink in place.
+        *aggregated = aggregated.to_string().as_str().into();
+    }
+}
+
 /// Reconciles a Subscription's status.
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
@@ -92,21 +106,24 @@ pub fn plan(view: &View<'_>) -> Plan {
     let aggregate = Aggregate::new(view);
     let mut conditions = aggregate.conditions_for(view);
     let generation = readiness::set(view, &mut conditions, aggregate.has_failed);
-    let mut patch = Map::new();
-    for (field, value) in [
-        ("aggregatedStatuses", aggregate.aggregated),
-        ("completedReleases", json!(aggregate.completed)),
-        ("conditions", json!(conditions)),
-        ("observedGeneration", json!(generation)),
-    ] {
-        if status[field] != value {
-            patch.insert(field.to_owned(), value);
-        }
-    }
+    let mut patch = Map::from_iter(
+        [
+            (AGGREGATED, aggregate.aggregated),
+            ("completedReleases", json!(aggregate.completed)),
+            ("conditions", json!(conditions)),
+            ("observedGeneration", json!(generation)),
+        ]
+        .map(|(field, value)| (field.to_owned(), value)),
+    );
+    let size = check_size(subscription, &patch);
+    patch.retain(|field, value| match status[field].as_str() {
+        Some(compacted) => value.to_string().as_str() != compacted,
+        None => status[field] != *value,
+    });
     if patch.is_empty() {
         return plan;
     }
-    if let Err(message) = check_size(subscription, &patch) {
+    if let Err(message) = size {
         plan.push(Action::warning(
             subscription,
             reasons::FAILED_AGGREGATE_STATUS,
@@ -228,10 +245,11 @@ fn status_patch(subscription: &Value, fields: &Value) -> Action {
 /// Checks that the Subscription can be stored with these status fields. If not, the old status is kept.
 fn check_size(subscription: &Value, fields: &Map<String, Value>) -> Result<(), String> {
     let mut updated = subscription.clone();
-    for (field, value) in fields {
-        updated["status"][field] = value.clone();
+    for field in fields.keys() {
+        updated["status"][field] = json!(0);
     }
-    let bytes = shorten::size(&updated);
+    // Each value takes the place of a one-byte placeholder.
+    let bytes = shorten::size(&updated) + fields.values().map(|it| shorten::size(it) - 1).sum::<usize>();
     if bytes <= MAX_OBJECT_BYTES {
         return Ok(());
     }

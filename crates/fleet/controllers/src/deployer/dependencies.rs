@@ -139,11 +139,15 @@ impl Deployer {
             let uid = meta::uid(subscription);
             let key = wait_key(uid, namespace);
             self.dependency_waits.begin(&key, job);
-            let bases = self.shared.cache(&apps::BASES).list_namespace(namespace);
-            let base = bases
+            let bases = self.shared.cache(&apps::BASES);
+            let mut keys = bases.namespace_keys(namespace);
+            // Reading a Base decodes it, and it is usually named after its Subscription.
+            keys.sort_by_key(|it| !it.name.starts_with(meta::name(subscription)));
+            let base = keys
                 .iter()
+                .filter_map(|it| bases.get_key(it))
                 .find(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(uid));
-            let objection = check(subscription, base.map(|it| &**it));
+            let objection = check(subscription, base.as_deref());
             if objection.is_none() {
                 self.dependency_waits.end(&key, job);
             }

@@ -510,12 +510,12 @@ impl Deployer {
             )
         };
         if change.old.is_some() && differs(change, render_inputs) {
-            for base in self
+            for key in self
                 .shared
                 .cache(&apps::BASES)
-                .list_namespace(&change.key.namespace)
+                .namespace_keys(&change.key.namespace)
             {
-                self.queue.add(Job::Base(ObjectKey::from_object(&base)));
+                self.queue.add(Job::Base(key));
             }
         }
         // The cluster may have entered or left a Team.
@@ -546,7 +546,8 @@ impl Deployer {
             bases.iter().for_each(|it| self.enqueue_rollouts_of(it));
         }
         // A cluster that is not ready does not count towards the minimum availability, and a fenced one runs nothing.
-        if differs(change, |it| (readiness(it), clusters::is_fenced(it))) {
+        let is_any_waiting = !(self.waits.is_empty() && self.dependency_waits.is_empty());
+        if is_any_waiting && differs(change, |it| (readiness(it), clusters::is_fenced(it))) {
             let bases = self.shared.cache(&apps::BASES);
             let owners = bases.list_namespace(&change.key.namespace);
             owners.iter().for_each(|it| self.wake_waiting(it));
@@ -602,11 +603,9 @@ impl Deployer {
     }
 
     fn enqueue_deleted_descriptions(&self, namespace: &str) {
-        for description in self.shared.cache(&apps::DESCRIPTIONS).list_namespace(namespace) {
-            if meta::is_deleting(&description) {
-                self.queue
-                    .add(Job::Description(ObjectKey::from_object(&description)));
-            }
+        let terminating = IndexKey::Terminating(namespace.to_owned());
+        for key in self.indexes().descriptions.keys(&[terminating]) {
+            self.queue.add(Job::Description(key));
         }
     }
 

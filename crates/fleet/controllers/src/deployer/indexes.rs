@@ -20,7 +20,7 @@ pub(crate) struct Indexes {
     pub(crate) subscriptions: Index,
     /// By their own UID, their Subscription's UID, feed and last heartbeat.
     pub(crate) bases: Index,
-    /// By referenced payload, and by the Base and Subscription UID labels, which the member can modify.
+    /// By referenced payload, by namespace if terminating, and by the Base and Subscription UID labels, which the member can modify.
     pub(crate) descriptions: Index,
     /// By the Description's uid.
     pub(crate) releases: Index,
@@ -234,7 +234,10 @@ fn base_keys(object: &Value) -> Vec<IndexKey> {
 
 fn description_keys(object: &Value) -> Vec<IndexKey> {
     let owners = label_keys(object, &[labels::CONFIG_UID, labels::SUBSCRIPTION_UID]);
+    let terminating =
+        meta::is_deleting(object).then(|| IndexKey::Terminating(meta::namespace(object).to_owned()));
     owners
+        .chain(terminating)
         .chain(entry::digests(object).map(IndexKey::Payload))
         .collect()
 }

@@ -33,6 +33,10 @@ impl Waits {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.locked().is_empty()
+    }
+
     /// Removes and returns the waiting jobs. They register again when they run.
     pub(super) fn take(&self, subscription: &str) -> BTreeSet<Job> {
         self.0.locked().remove(subscription).unwrap_or_default()

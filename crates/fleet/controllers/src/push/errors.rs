@@ -56,8 +56,8 @@ impl DeliveryErrors {
 
     /// Queues every Description in a namespace.
     pub(super) fn enqueue_namespace(&self, namespace: &str) {
-        for description in self.shared.cache(&apps::DESCRIPTIONS).list_namespace(namespace) {
-            self.queue.add(ObjectKey::from_object(&description));
+        for key in self.shared.cache(&apps::DESCRIPTIONS).namespace_keys(namespace) {
+            self.queue.add(key);
         }
     }
 

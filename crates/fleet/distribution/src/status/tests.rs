@@ -98,6 +98,22 @@ fn sums_up_what_clusters_report() {
 }
 
 #[test]
+fn a_compacted_status_is_written_only_when_it_changes() {
+    let (mut subscription, reports) = (subscription(), |n| [description("a", "Success", &ready(n))]);
+    let Action::Patch { patch, .. } = &run(&subscription, &reports(2)).actions[0] else {
+        panic!()
+    };
+    machinery::patch::merge_patch(&mut subscription, patch);
+    let mut compacted = subscription.clone();
+    compact(&mut compacted);
+    assert!(compacted["status"]["aggregatedStatuses"].is_string());
+    assert!(!run(&compacted, &reports(2)).has_writes());
+    let changed = run(&compacted, &reports(3));
+    assert!(changed.has_writes());
+    assert_eq!(changed.actions, run(&subscription, &reports(3)).actions);
+}
+
+#[test]
 fn a_status_about_an_earlier_generation_does_not_count() {
     let mut entry = feed(DEPLOYMENT);
     for kind in ["Deployment", "ReplicaSet", "StatefulSet"] {

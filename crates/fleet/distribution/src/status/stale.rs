@@ -1,0 +1,35 @@
+//! Withdraws a Subscription's claim to be applied and available until the controllers have reconciled it again.
+
+use api::kstatus::Health;
+use api::reasons::{APPLIED, AVAILABLE, STALE};
+use jiff::Timestamp;
+use machinery::json::items;
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+use super::causes;
+
+/// Returns the status patch that turns `Applied` and `Available` from `True` to `Unknown`, if either is `True`.
+pub fn mark_stale(subscription: &Value, message: &str, now: Timestamp) -> Option<Value> {
+    let status = &subscription["status"];
+    let mut all = Vec::from_iter(items(&status["conditions"]).cloned());
+    let mut cause = None;
+    for condition in &mut all {
+        if let Some(kind @ (APPLIED | AVAILABLE)) = condition["type"].as_str()
+            && condition["status"] == "True"
+        {
+            let unknown = causes::condition(kind, "Unknown", STALE, message, now);
+            machinery::patch::merge_patch(condition, &unknown);
+            cause = Some(unknown);
+        }
+    }
+    let cause = cause?;
+    // `Stalled` and `Reconciling` have a more specific cause.
+    if conditions::condition(subscription, api::reasons::READY).is_some_and(|it| it["status"] == "True") {
+        let generation = status["observedGeneration"].as_i64().unwrap_or_default();
+        Health::Reconciling.set(&mut all, &cause, generation, now);
+    }
+    Some(
+        json!({"metadata": {"resourceVersion": meta::resource_version(subscription)}, "status": {"conditions": all}}),
+    )
+}
