@@ -137,7 +137,9 @@ pub(crate) fn start_roles(
             scheduler::run(scheduler_config, client, env.clone(), shutdown.clone()),
         );
     }
-    if !excluded.contains(&Role::Controllers) {
+    if excluded.contains(&Role::Controllers) {
+        hub.watch_controllers();
+    } else {
         let metrics = controllers_config.metrics_renderer();
         plane.server.metrics().hook(move |text| text.push_str(&metrics()));
         let client = plane.account(names::CONTROLLERS).with_server(&plane.url);

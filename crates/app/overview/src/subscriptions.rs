@@ -173,6 +173,9 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
         }
         return Some(problem);
     }
+    if available["reason"] == reasons::STALE {
+        return Some(error("Progressing", "has a stale status", available));
+    }
     // Clusternet's controllers write no conditions.
     let is_available = available["status"] == "True" || (available.is_null() && completed >= total);
     if is_available {

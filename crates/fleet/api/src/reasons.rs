@@ -23,6 +23,8 @@ pub const INVALID_DEPENDENCIES: &str = "InvalidDependencies";
 pub const OVERRIDES_DROPPED: &str = "OverridesDropped";
 /// Reason of [`APPLIED`] and [`AVAILABLE`] at `False`: the Subscription is being deleted.
 pub const DELETING: &str = "Deleting";
+/// Reason of [`APPLIED`] and [`AVAILABLE`] at `Unknown`: the controllers are down, or have not seen an edit yet.
+pub const STALE: &str = "Stale";
 /// Event (warning) of a Subscription: a Description was deleted before its objects were removed from the member. A
 /// Tombolo extension.
 pub const OBJECTS_LEFT_BEHIND: &str = "ObjectsLeftBehind";

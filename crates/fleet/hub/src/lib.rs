@@ -15,6 +15,7 @@ pub mod proxy;
 mod respond;
 mod serve;
 pub mod shadow;
+mod stale;
 mod webhook;
 
 use std::fmt;
@@ -92,6 +93,12 @@ impl Hub {
 
     pub fn shadow(&self) -> &Arc<Shadow> {
         &self.shadow
+    }
+
+    /// Marks Subscriptions as stale during outages of controllers that run in other processes, until shutdown.
+    pub fn watch_controllers(&self) {
+        let watch = self.shadow.marker.clone().watch_controllers();
+        tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(watch));
     }
 
     /// Returns the tunnel registry, to which a simulation attaches its agents' pipes.

@@ -77,6 +77,7 @@ pub async fn serve(
     };
     let (ca, certificate) = (certificates.ca(), certificates.certificate());
     let hub = Hub::new(client.clone(), env.clone(), hub_config, shutdown.clone());
+    hub.watch_controllers();
     let delegated = Delegated::new(delegated::Config {
         groups: hub.groups(),
         tokens: Arc::new(crate::reviews(client.clone())),

@@ -372,3 +372,43 @@ fn status_reports_a_role_that_stopped_outside_the_embedded_hub() {
     add_stale_lease("clusternet-scheduler");
     expect(&up, "status", 1, &["clusternet-scheduler is not running"]);
 }
+
+#[test]
+fn kubectl_wait_does_not_succeed_on_an_edit_that_no_controller_has_seen() {
+    const WAIT: &str = "wait subscription shop --for=condition=Available --timeout";
+    let Some(bench) = Bench::find("kubectl_wait_does_not_succeed_on_an_edit_that_no_controller_has_seen")
+    else {
+        return;
+    };
+    let running = ["--members=1", "--without=search,pools"];
+    let mut up = Up::start(&bench, &running);
+    let apply = |up: &Up, value: &str| {
+        let settings = object("ConfigMap", "settings", json!({"data": {"a": value}}));
+        write(
+            up,
+            "shop.yaml",
+            &[object("Namespace", "shop", json!({})), settings],
+        );
+        expect(up, "apply -f shop.yaml --subscription shop --to-all", 0, &[]);
+    };
+    apply(&up, "1");
+    up.kubectl().run(&format!("{WAIT}=60s"));
+
+    up.stay_here(&["--without=search,pools,controllers"]);
+    up.restart();
+    apply(&up, "2");
+    let refused = up.kubectl().try_run(&format!("{WAIT}=1s")).unwrap_err();
+    contains(&refused, &["timed out"]);
+    expect(
+        &up,
+        "status shop",
+        1,
+        &["has a stale status", "a template was edited"],
+    );
+
+    up.stay_here(&running);
+    up.restart();
+    up.kubectl().run(&format!("{WAIT}=60s"));
+    let delivered = "get configmap settings -n shop -o jsonpath={.data.a}";
+    assert_eq!(up.member("member-1").run(delivered), "2");
+}

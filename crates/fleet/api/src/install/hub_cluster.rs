@@ -238,6 +238,8 @@ fn hub() -> Vec<Value> {
                     READ,
                 ),
                 rule(&[TOMBOLO], &["teams", "rollouts", "overrides", "sources"], READ),
+                // Marks a status as stale until the controllers have seen an edit.
+                rule(&[APPS], &["subscriptions/status"], &["patch"]),
                 rule(&[CLUSTERS], &["managedclusters"], READ),
                 // Serves a member the payloads that its Descriptions reference.
                 rule(&[TOMBOLO], &["payloads"], &["get"]),

@@ -59,6 +59,7 @@ pub use self::template::to_manifest;
 pub use self::unknown::{UNKNOWN_CATEGORY, assumed_resource};
 use crate::Config;
 use crate::respond;
+use crate::stale::Marker;
 
 pub const GROUP: &str = "shadow";
 pub const VERSION: &str = "v1alpha1";
@@ -76,6 +77,7 @@ const CONTROL_PLANE: [&str; 4] = [
 pub struct Shadow {
     config: Arc<Config>,
     client: HubClient,
+    pub(crate) marker: Marker,
     mirrors: Arc<Mirrors>,
     env: Env,
     shutdown: CancellationToken,
@@ -210,10 +212,15 @@ impl Shadow {
             config.reserved_namespace.clone(),
             shutdown.clone(),
         );
+        let marker = Marker {
+            client: client.clone(),
+            env: env.clone(),
+        };
         let api = HubClient::new(client, config.reserved_namespace.clone());
         Self {
             config,
             client: api,
+            marker,
             mirrors,
             env,
             shutdown,

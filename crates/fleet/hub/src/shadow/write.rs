@@ -1,7 +1,7 @@
 //! Creating and changing templates.
 
 use http::header::{USER_AGENT, WARNING};
-use http::{Response, StatusCode};
+use http::{HeaderValue, Response, StatusCode};
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::patch;
 use machinery::schema::Schema;
@@ -9,6 +9,7 @@ use machinery::{ApiError, ApiResource, Cause, Reason, builtin, meta};
 use rest::authz::Attributes;
 use rest::kinds::Kind;
 use rest::{Body, identity};
+use runtime::Chain;
 use serde_json::{Value, json};
 
 use super::body::Patch;
@@ -16,6 +17,8 @@ use super::catalog::Source;
 use super::hub_client::{Parameters, Reply};
 use super::template::{is_manifest_of, qualified_name, to_manifest, to_object};
 use super::{Context, GROUP, Shadow, client_apply, conflict, feeds};
+
+const STALE_WARNING: &str = r#"299 - "saved, but its Subscriptions may still show the status of the previous version; see the hub's log""#;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Validation {
@@ -248,10 +251,15 @@ impl Shadow {
             self.admit(ctx, Some(&manifest), &mut next).await?;
             match self.client.replace_manifest(&next, &write_parameters(ctx)).await {
                 Ok(value) => {
-                    return Ok(Reply {
-                        value,
-                        warnings: validated.warnings,
-                    });
+                    let mut warnings = validated.warnings;
+                    if !ctx.options.dry_run
+                        && value["template"] != manifest["template"]
+                        && let Err(error) = self.marker.mark_users(&value).await
+                    {
+                        tracing::warn!(error = %Chain(&error), "cannot mark the status of a Subscription as stale");
+                        warnings.push(HeaderValue::from_static(STALE_WARNING));
+                    }
+                    return Ok(Reply { value, warnings });
                 }
                 // Read again. A resource version from the caller then fails the check above.
                 Err(error) if error.reason == Reason::Conflict => {}

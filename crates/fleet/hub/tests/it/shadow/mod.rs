@@ -6,6 +6,7 @@ mod endpoint;
 mod identities;
 mod plurals;
 mod reads;
+mod stale;
 mod subresource_group;
 mod teams;
 
