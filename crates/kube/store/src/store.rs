@@ -327,12 +327,14 @@ impl Store {
                     remaining += 1;
                 }
             }
-            if position.is_none() {
+            // The first page has counted the rest. Doing so again for each page would take quadratic time.
+            let is_continued = request.at.is_some() && request.after.is_some();
+            if position.is_none() || is_continued && remaining > 0 {
                 return Ok(Page {
                     objects,
                     revision,
                     more: remaining > 0,
-                    remaining: Some(remaining),
+                    remaining: position.is_none().then_some(remaining),
                 });
             }
             tokio::task::yield_now().await;

@@ -26,12 +26,14 @@ struct ContinueToken {
     started_at: i64,
     namespace: String,
     name: String,
+    /// The number of objects on further pages, if it is known.
+    remaining: Option<usize>,
 }
 
 impl ContinueToken {
     fn encode(&self) -> String {
         let value = json!({"v": "meta.k8s.io/v1", "rv": self.revision, "began": self.started_at,
-            "start": [self.namespace, self.name]});
+            "start": [self.namespace, self.name], "left": self.remaining});
         URL_SAFE_NO_PAD.encode(value.to_string())
     }
 
@@ -43,6 +45,7 @@ impl ContinueToken {
             started_at: value["began"].as_i64().unwrap_or(0),
             namespace: value["start"][0].as_str()?.to_owned(),
             name: value["start"][1].as_str()?.to_owned(),
+            remaining: value["left"].as_u64().and_then(|it| it.try_into().ok()),
         })
     }
 }
@@ -176,6 +179,8 @@ pub(super) async fn page(
         }
         Err(error) => return Err(error::from_source(error)),
     };
+    let counted = token.and_then(|it| it.remaining?.checked_sub(page.objects.len()));
+    let remaining = page.remaining.or(counted).filter(|_| everything);
     let token = match page.objects.last() {
         Some(last) if page.more => Some(
             ContinueToken {
@@ -183,6 +188,7 @@ pub(super) async fn page(
                 started_at,
                 namespace: last.key.namespace.to_string(),
                 name: last.key.name.to_string(),
+                remaining,
             }
             .encode(),
         ),
@@ -190,7 +196,7 @@ pub(super) async fn page(
     };
     let meta = ListMeta {
         revision: page.revision.to_string(),
-        remaining: page.remaining.filter(|_| token.is_some() && everything),
+        remaining: remaining.filter(|_| token.is_some()),
         token,
     };
     Ok(PageResult::Page(page, meta))
@@ -213,6 +219,7 @@ fn expired_token(call: &Call<'_>, token: Option<&ContinueToken>) -> Response<Bod
             started_at: 0,
             namespace: token.namespace.clone(),
             name: token.name.clone(),
+            remaining: None,
         };
         status["metadata"] = json!({"continue": next.encode()});
     }
@@ -230,6 +237,7 @@ mod tests {
             started_at: 9,
             namespace: "a".to_owned(),
             name: "b/c".to_owned(),
+            remaining: Some(3),
         };
         assert_eq!(ContinueToken::decode(&token.encode()), Some(token));
         assert_eq!(ContinueToken::decode("nonsense"), None);

@@ -291,6 +291,32 @@ async fn lists_are_selected_and_paged() {
 }
 
 #[tokio::test]
+async fn each_page_of_a_long_list_counts_the_rest_at_its_revision() {
+    // More than the store scans at once, on the second page too.
+    const COUNT: usize = 2_700;
+    let it = Harness::new().await;
+    for index in 0..COUNT {
+        it.post(MAPS, config_map(&format!("a{index}"))).await.expect(201);
+    }
+    let (mut token, mut seen) = (String::new(), 0);
+    while seen < COUNT {
+        let page = it
+            .get(&format!("{MAPS}?limit=300&continue={token}"))
+            .await
+            .expect(200);
+        seen += page["items"].as_array().unwrap().len();
+        let expected = (seen < COUNT).then(|| COUNT - seen);
+        assert_eq!(page["metadata"]["remainingItemCount"], json!(expected));
+        token = page["metadata"]["continue"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
+        it.post(MAPS, config_map(&format!("z{seen}"))).await.expect(201);
+    }
+    assert_eq!((seen, token.as_str()), (COUNT, ""));
+}
+
+#[tokio::test]
 async fn finalizers_block_deletion() {
     let it = Harness::new().await;
     let mut expected = config_map("held");
