@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use api::entry::{self, Digest};
 use api::{annotations, apps, clusters, kubernetes, labels, payloads, rollouts};
+use clock::MutexExt as _;
 use distribution::Feed;
 use distribution::feed::obsolete;
 use kubeio::controller::Controller;
 use kubeio::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::indexes::{feed_key, subscription_key};
 use super::{Deployer, Job};
@@ -20,10 +22,6 @@ use crate::index::IndexKey;
 /// The delay per bound cluster for batching cluster reports, since each reconcile of a Subscription visits all its
 /// clusters. It adds up to 1 ms for 5 clusters and 1 s for 5,000.
 const BATCH_DELAY_PER_CLUSTER: Duration = Duration::from_micros(200);
-
-/// The delay of a summary for each object in each cluster, which keeps a Subscription's summaries to a fraction of a core.
-const SUMMARY_DELAY_PER_OBJECT: Duration = Duration::from_micros(250);
-const MAX_SUMMARY_DELAY: Duration = Duration::from_secs(15);
 
 /// The Subscription fields that aggregate what its clusters report.
 const AGGREGATED_STATUS: [&str; 4] = [
@@ -123,6 +121,7 @@ impl Deployer {
             (Some(_), Some(new)) if is_edit => self.settle.edited(new),
             (Some(old), None) => {
                 self.settle.forget(old);
+                self.summaries.locked().forget(old);
                 self.waits.take(meta::uid(old));
                 self.values_sources.retain(&Job::Values(change.key.clone()), &[]);
             }
@@ -151,8 +150,10 @@ impl Deployer {
             self.enqueue_rollouts([change.key.clone()]);
         } else if changed(change, &AGGREGATED_STATUS) || differs(change, api::change_set::is_frozen) {
             // A write that got no response may land late and overwrite a newer status.
-            self.queue
-                .add_after(Job::Status(change.key.clone()), summary_delay(change.object()));
+            self.queue.add_after(
+                Job::Status(change.key.clone()),
+                self.summary_delay(change.object()),
+            );
         }
         if is_edit || is_rebound && added.is_none() {
             self.enqueue_bases(change.object());
@@ -208,7 +209,7 @@ impl Deployer {
             self.enqueue_batched(subscription, Job::Rollout);
         }
         self.queue
-            .add_after(Job::Status(key), summary_delay(subscription));
+            .add_after(Job::Status(key), self.summary_delay(subscription));
         let uid = meta::uid(subscription);
         let bases = self.indexes().bases.keys(&[IndexKey::Uid(uid.to_owned())]);
         for key in bases.into_iter().filter(|it| added.contains(&*it.namespace)) {
@@ -252,7 +253,7 @@ impl Deployer {
         let owner = uid_key(change.object(), labels::SUBSCRIPTION_UID);
         let mut indexes = self.indexes();
         let subscription = indexes.subscriptions.find(&owner).pop();
-        let delay = subscription.map_or(Duration::ZERO, |it| summary_delay(&it));
+        let delay = subscription.map_or(Duration::ZERO, |it| self.summary_delay(&it));
         for template in indexes.templates_of(&feeds).into_iter().filter_map(|(_, it)| it) {
             self.queue.add_after(template_job(&template), delay);
         }
@@ -321,7 +322,11 @@ impl Deployer {
         // Both jobs visit every cluster, and each of their own writes queues them again.
         let feed = Feed::from_template(change.object()).map(|it| feed_key(&it));
         let users = feed.map_or_else(Vec::new, |it| self.indexes().subscriptions.find(&it));
-        let delay = users.iter().map(|it| summary_delay(it)).max().unwrap_or_default();
+        let delay = users
+            .iter()
+            .map(|it| self.summary_delay(it))
+            .max()
+            .unwrap_or_default();
         if changed(change, &[DELETION, FINALIZERS, "/metadata/uid"]) {
             self.queue.add(job(change.key.clone()));
         } else {
@@ -580,7 +585,7 @@ impl Deployer {
         let index_key = IndexKey::Namespace(change.key.namespace.clone());
         for subscription in self.indexes().subscriptions.find(&index_key) {
             let job = Job::Status(ObjectKey::from_object(&subscription));
-            self.queue.add_after(job, summary_delay(&subscription));
+            self.queue.add_after(job, self.summary_delay(&subscription));
         }
     }
 
@@ -719,7 +724,7 @@ impl Deployer {
         for subscription in self.indexes().subscriptions.find(&owner) {
             self.queue.add_after(
                 job(ObjectKey::from_object(&subscription)),
-                summary_delay(&subscription),
+                self.summary_delay(&subscription),
             );
         }
     }
@@ -735,6 +740,11 @@ impl Deployer {
                 }
             }
         }
+    }
+
+    /// Like [`batch_delay`], for jobs that only summarize the clusters.
+    pub(super) fn summary_delay(&self, subscription: &Value) -> Duration {
+        self.summaries.locked().delay(subscription, Instant::now())
     }
 
     /// Queues a job for a Subscription, with a delay that batches its clusters' reports.
@@ -758,15 +768,6 @@ fn added_namespaces<'a>(old: &Value, new: &'a Value) -> Option<BTreeSet<&'a str>
 fn batch_delay(subscription: &Value) -> Duration {
     let bound = apps::binding_clusters(subscription).len();
     BATCH_DELAY_PER_CLUSTER.saturating_mul(u32::try_from(bound).unwrap_or(u32::MAX))
-}
-
-/// Like [`batch_delay`], for jobs that only summarize the clusters: 1 s from 100 on, and more above 4,000 objects
-/// in all of them.
-pub(super) fn summary_delay(subscription: &Value) -> Duration {
-    let bound = apps::binding_clusters(subscription).len();
-    let objects = u32::try_from(bound * apps::feeds(subscription).len()).unwrap_or(u32::MAX);
-    let least = Duration::from_micros(100 * bound.min(100).pow(2) as u64);
-    (SUMMARY_DELAY_PER_OBJECT * objects).clamp(least, MAX_SUMMARY_DELAY)
 }
 
 fn uid_key(object: &Value, key: &str) -> IndexKey {

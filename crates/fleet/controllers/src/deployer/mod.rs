@@ -11,6 +11,7 @@ mod rendering;
 mod rollout;
 mod settle;
 mod status;
+mod summaries;
 mod tenancy;
 mod values;
 mod waits;
@@ -33,6 +34,7 @@ use crate::config::Config;
 use crate::deployer::indexes::Indexes;
 use crate::deployer::rendering::Rendering;
 use crate::deployer::settle::Settle;
+use crate::deployer::summaries::Summaries;
 use crate::deployer::waits::Waits;
 use crate::object_watches::ObjectWatches;
 use crate::seal::Sealer;
@@ -77,6 +79,7 @@ pub(crate) struct Deployer {
     custom_kinds: CustomKinds,
     in_use: InUse,
     settle: Settle,
+    summaries: Mutex<Summaries>,
     waits: Waits,
     /// The jobs that wait for another Subscription in one cluster.
     dependency_waits: Waits,
@@ -119,6 +122,7 @@ pub(crate) async fn run(
         custom_kinds: config.custom_kinds.clone(),
         in_use: config.in_use,
         settle: Settle::new(config.settle),
+        summaries: Mutex::default(),
         waits: Waits::default(),
         rendering: Rendering::default(),
         tenancy: Mutex::new(tenancy::read(shared)),

@@ -88,7 +88,7 @@ impl Deployer {
         {
             self.queue.add_after(
                 Job::Status(ObjectKey::from_object(subscription)),
-                super::handlers::summary_delay(subscription),
+                self.summary_delay(subscription),
             );
         }
     }
