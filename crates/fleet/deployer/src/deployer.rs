@@ -237,6 +237,7 @@ impl Deployer {
         let Some(mode) = self.mode() else {
             return Outcome::Done;
         };
+        self.orphans.begin(&key);
         let result = match self.descriptions.get_key(&key) {
             None => self.prune(&key, mode).await,
             Some(description) if description["spec"]["deployer"] != "Generic" => {

@@ -97,8 +97,10 @@ impl Deployer {
         for (id, result) in &results {
             if let RemovalResult::HandedOver(new_owner) = result {
                 // The new owner may drop the object again before it has applied it.
-                self.orphans.remember(new_owner, std::slice::from_ref(id));
-                if new_owner != key {
+                if new_owner == key {
+                    self.orphans.remember(key, std::slice::from_ref(id));
+                } else {
+                    self.orphans.receive(new_owner, id);
                     self.queue.add(new_owner.clone());
                 }
             }

@@ -36,6 +36,8 @@ pub(super) struct Orphans {
 struct State {
     /// Keyed by the owning Description.
     objects: BTreeMap<ObjectKey, BTreeSet<ObjectId>>,
+    /// The objects that were handed to a Description since its last reconcile started.
+    received: BTreeMap<ObjectKey, Vec<ObjectId>>,
     /// The UIDs of finalized Descriptions that left no objects behind.
     released: BTreeSet<String>,
     /// The held orphans, as last reported.
@@ -103,6 +105,23 @@ impl Orphans {
                 .or_default()
                 .extend(ids.iter().cloned());
         }
+    }
+
+    /// Records an object that another Description handed over. A reconcile that is running may have read it before, and
+    /// then forgets it, so it is recorded again for the next one.
+    pub(super) fn receive(&self, key: &ObjectKey, id: &ObjectId) {
+        self.remember(key, std::slice::from_ref(id));
+        self.lock()
+            .received
+            .entry(key.clone())
+            .or_default()
+            .push(id.clone());
+    }
+
+    /// Marks the start of a Description's reconcile.
+    pub(super) fn begin(&self, key: &ObjectKey) {
+        let received = self.lock().received.remove(key);
+        self.remember(key, &received.unwrap_or_default());
     }
 
     /// Returns the Descriptions that may have orphans.
@@ -357,6 +376,19 @@ mod tests {
             "metadata": {"namespace": "ns", "name": "app", "uid": uid}, "spec": {"deployer": deployer},
             "status": {"manifestStatuses": [{"apiVersion": "v1", "kind": "Namespace", "name": uid}]},
         }))
+    }
+
+    #[test]
+    fn an_object_that_is_handed_over_during_a_reconcile_reaches_the_next_one() {
+        let (orphans, key) = (Orphans::default(), ObjectKey::new("ns", "app"));
+        let id = ObjectId::from_json(&json!({"apiVersion": "v1", "kind": "Secret", "name": "shared"}));
+        orphans.begin(&key);
+        orphans.receive(&key, id.as_ref().unwrap());
+        for expected in [id.as_slice(), &[]] {
+            orphans.release(&key, &description("1", "Generic"), id.as_slice());
+            orphans.begin(&key);
+            assert_eq!(orphans.get(&key), expected);
+        }
     }
 
     #[test]
