@@ -109,14 +109,15 @@ impl Elector {
                     self.release().await;
                     return Some(output);
                 }
-                output = &mut work => {
-                    self.release().await;
-                    return Some(output);
-                }
+                // Polled before the work, which may use up the task's cooperative budget.
                 () = self.renew(lease) => {
                     tracing::warn!(lease = %self.config.name, "leadership lost: the Lease was taken, or the API server did not renew it in time");
                     lost.cancel();
                     work.await;
+                }
+                output = &mut work => {
+                    self.release().await;
+                    return Some(output);
                 }
             }
         }

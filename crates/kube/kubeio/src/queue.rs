@@ -348,8 +348,9 @@ impl<K: Ord + Clone> Queue<K> {
                     }
                 }
                 self.done(&item);
-                // A long run of items without a request must not starve the handlers.
-                tokio::task::consume_budget().await;
+                // A long run of items without a request must not starve the task's other futures. `consume_budget` would:
+                // it leaves no budget for those that are polled later, such as another worker's request.
+                tokio::task::yield_now().await;
             }
         };
         futures::future::join_all((0..workers.max(1)).map(|_| worker())).await;
@@ -359,6 +360,26 @@ impl<K: Ord + Clone> Queue<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn items_without_requests_do_not_starve_a_worker_that_waits() {
+        for (workers, waiting) in [(2, 0), (2, 1), (2, 200), (64, 63), (64, 200)] {
+            let (queue, stop) = (Queue::default(), CancellationToken::new());
+            (0..10_000).for_each(|it| queue.add(it));
+            let work = async |item| {
+                if item == 0 {
+                    tokio::task::yield_now().await;
+                }
+                if item == waiting {
+                    tokio::spawn(async {}).await.unwrap();
+                    stop.cancel();
+                }
+                Outcome::Done
+            };
+            queue.serve(workers, &stop, work).await;
+            assert!(queue.len() > 9_000, "{workers} {waiting}: {}", queue.len());
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn deferred_items_yield_without_starving_or_getting_lost() {

@@ -52,6 +52,25 @@ async fn creates_the_lease_leads_and_releases_it_at_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn busy_work_does_not_delay_the_renewal() {
+    let fake = Fake::default();
+    fake.reply(status_response(404, "NotFound"));
+    for _ in 0..4 {
+        fake.reply(json_response(&lease("me", "1")));
+    }
+    let elector = Elector::new(fake.client(), Env::system(), config());
+    let work = |_| async {
+        tokio::spawn(tokio::time::advance(config().retry_period * 2));
+        for _ in 0..10_000 {
+            tokio::task::consume_budget().await;
+        }
+        fake.requests().len()
+    };
+    let requests = elector.run(&CancellationToken::new(), work).await;
+    assert!(requests > Some(2), "{requests:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn works_with_and_without_an_election() {
     for election in [None, Some(config())] {
         let fake = Fake::default();
