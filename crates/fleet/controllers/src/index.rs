@@ -10,6 +10,8 @@ pub(crate) enum IndexKey {
     Namespace(String),
     /// The terminating objects of a namespace.
     Terminating(String),
+    /// The Descriptions that have jobs of their own.
+    NeedsReconcile,
     /// A cluster, by its name.
     Cluster(String),
     /// A template: kind, namespace, name.

@@ -356,6 +356,11 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         objects.values().map(|entry| entry.object.get()).collect()
     }
 
+    /// Returns the keys of all objects, in order.
+    pub fn keys(&self) -> Vec<ObjectKey> {
+        self.store.objects.read_locked().keys().cloned().collect()
+    }
+
     /// Returns the objects of one namespace, ordered by name.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<T>> {
         self.map_namespace(namespace, |_, entry| entry.object.get())

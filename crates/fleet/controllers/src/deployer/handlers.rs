@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::entry::{self, Digest};
@@ -15,7 +16,7 @@ use machinery::meta;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::indexes::{feed_key, subscription_key};
+use super::indexes::{feed_key, needs_reconcile, subscription_key};
 use super::{Deployer, Job};
 use crate::index::IndexKey;
 
@@ -55,8 +56,8 @@ impl Deployer {
             })
             .on_change(&self.shared.team_namespaces, |_| self.refresh_tenancy())
             .on_change(cache(apps::SUBSCRIPTIONS), |it| self.on_subscription(it))
-            .on_change(cache(apps::BASES), |it| self.on_base(it))
-            .on_change(cache(apps::DESCRIPTIONS), |it| self.on_description(it))
+            .on_later_change(cache(apps::BASES), |it| self.on_base(it))
+            .on_later_change(cache(apps::DESCRIPTIONS), |it| self.on_description(it))
             .on_change(cache(apps::MANIFESTS), |it| self.on_template(it, Job::Manifest))
             .on_change(cache(apps::HELM_CHARTS), |it| self.on_template(it, Job::Chart))
             .on_change(cache(apps::HELM_RELEASES), |it| self.on_release(it))
@@ -72,10 +73,17 @@ impl Deployer {
             .alongside(async { self.defer_replay() })
     }
 
-    /// The caches replay every object at the start, and nearly all of those jobs change nothing. They yield to new edits,
-    /// and run by Subscription, the most recently written first.
+    /// Every object is reconciled at the start, and nearly all of those jobs change nothing. They yield to new edits, and
+    /// run by Subscription, the most recently written first.
     fn defer_replay(&self) {
+        self.is_replaying.store(false, Ordering::Relaxed);
         let mut indexes = self.indexes();
+        // These two kinds are too many for their handlers. All other jobs that those would add come from Subscriptions.
+        let bases = self.shared.cache(&apps::BASES).keys().into_iter().map(Job::Base);
+        let descriptions = indexes.descriptions.keys(&[IndexKey::NeedsReconcile]);
+        for job in bases.chain(descriptions.into_iter().map(Job::Description)) {
+            self.queue.add(job);
+        }
         let mut groups = Vec::new();
         for subscription in self.shared.cache(&apps::SUBSCRIPTIONS).list() {
             let templates = Vec::from_iter(
@@ -89,14 +97,11 @@ impl Deployer {
                 .chain([&subscription])
                 .filter_map(|it| meta::resource_version(it).parse::<u64>().ok())
                 .max();
-            let (key, bases) = (
-                ObjectKey::from_object(&subscription),
-                indexes
-                    .bases
-                    .keys(&[IndexKey::Uid(meta::uid(&subscription).to_owned())]),
-            );
+            let key = ObjectKey::from_object(&subscription);
+            let uid = [IndexKey::Uid(meta::uid(&subscription).to_owned())];
             let mut jobs = vec![Job::Subscription(key.clone())];
-            jobs.extend(bases.into_iter().map(Job::Base));
+            jobs.extend(indexes.bases.keys(&uid).into_iter().map(Job::Base));
+            jobs.extend(indexes.descriptions.keys(&uid).into_iter().map(Job::Description));
             jobs.extend([Job::Status(key.clone()), Job::Rollout(key)]);
             jobs.extend(
                 templates
@@ -261,7 +266,6 @@ impl Deployer {
 
     fn on_description(&self, change: &Change) {
         self.wake_waiting(change.object());
-        let needs_reconcile = |it: &Value| meta::is_deleting(it) || apps::is_helm(it);
         let is_changed = changed(change, &["/metadata", "/spec"]);
         if is_changed && change.new.as_deref().is_some_and(needs_reconcile) {
             self.queue.add(Job::Description(change.key.clone()));
@@ -354,11 +358,12 @@ impl Deployer {
                 .map(|feed| feed_key(&feed))
                 .collect();
             self.edited(&feeds);
+            let bases = self.affected_bases(&feeds);
             let indexes = self.indexes();
             // Resolving a chart's version range unblocks a Base just before its Description has the new version.
             let is_edit = changed(change, &["/template", "/spec", "/status/overrideVersions"])
                 || differs(change, api::chart_version::is_pending);
-            for key in indexes.bases.keys(&feeds) {
+            for key in bases {
                 if is_edit {
                     self.rendering.edited(&key);
                 }
@@ -629,10 +634,18 @@ impl Deployer {
         }
     }
 
+    /// Returns the Bases with any of these index keys, or none during the replay.
+    fn affected_bases(&self, keys: &[IndexKey]) -> BTreeSet<ObjectKey> {
+        if self.is_replaying.load(Ordering::Relaxed) {
+            return BTreeSet::new();
+        }
+        self.indexes().bases.keys(keys)
+    }
+
     /// Queues every Base of a Subscription.
     pub(super) fn enqueue_bases(&self, subscription: &Value) {
         let uid = IndexKey::Uid(meta::uid(subscription).to_owned());
-        for key in self.indexes().bases.keys(&[uid]) {
+        for key in self.affected_bases(&[uid]) {
             self.queue.add(Job::Base(key));
         }
     }
@@ -656,10 +669,7 @@ impl Deployer {
             // The Bases depend on whether a Rollout controls them.
             let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key);
             if let Some(subscription) = subscription.filter(|_| existence_changed) {
-                let uid = IndexKey::Uid(meta::uid(&subscription).to_owned());
-                for key in self.indexes().bases.keys(&[uid]) {
-                    self.queue.add(Job::Base(key));
-                }
+                self.enqueue_bases(&subscription);
             }
         }
     }

@@ -8,7 +8,7 @@ use api::{annotations, apps, entry, kubernetes, labels, payloads, rollouts};
 use distribution::moves::ReplicaCounts;
 use distribution::{Feed, FeedIndex};
 use kubeio::{Changes, ObjectKey};
-use machinery::meta;
+use machinery::{ApiResource, meta};
 use serde_json::Value;
 
 use crate::index::{Index, IndexKey};
@@ -20,7 +20,8 @@ pub(crate) struct Indexes {
     pub(crate) subscriptions: Index,
     /// By their own UID, their Subscription's UID, feed and last heartbeat.
     pub(crate) bases: Index,
-    /// By referenced payload, by namespace if terminating, and by the Base and Subscription UID labels, which the member can modify.
+    /// By referenced payload, by namespace if terminating, by whether they need a reconcile, and by the Base and
+    /// Subscription UID labels, which the member can modify.
     pub(crate) descriptions: Index,
     /// By the Description's uid.
     pub(crate) releases: Index,
@@ -55,13 +56,25 @@ struct Recent {
 const RECENT_SUBSCRIPTIONS: usize = 4;
 
 impl Indexes {
-    pub(crate) fn new(shared: &Shared) -> Self {
+    /// Fills the indexes that have an entry for each application in each cluster, in parallel.
+    pub(crate) async fn new(shared: &Shared) -> Self {
+        let fill = |resource: &ApiResource, keys| {
+            let index = Index::new(shared.cache(resource), keys);
+            let task = tokio::spawn(async move {
+                index.fill().await;
+                index
+            });
+            async { task.await.expect("filling an index does not panic") }
+        };
+        let bases = fill(&apps::BASES, base_keys);
+        let descriptions = fill(&apps::DESCRIPTIONS, description_keys);
+        let releases = fill(&apps::HELM_RELEASES, release_keys);
         Self {
             subscriptions: Index::new(shared.cache(&apps::SUBSCRIPTIONS), subscription_keys),
-            bases: Index::new(shared.cache(&apps::BASES), base_keys),
-            descriptions: Index::new(shared.cache(&apps::DESCRIPTIONS), description_keys),
+            bases: bases.await,
+            descriptions: descriptions.await,
             recent: VecDeque::new(),
-            releases: Index::new(shared.cache(&apps::HELM_RELEASES), release_keys),
+            releases: releases.await,
             localizations: Index::new(shared.cache(&apps::LOCALIZATIONS), policy_keys),
             globalizations: Index::new(shared.cache(&apps::GLOBALIZATIONS), policy_keys),
             change_sets: [
@@ -232,12 +245,18 @@ fn base_keys(object: &Value) -> Vec<IndexKey> {
     keys
 }
 
+/// Returns whether a Description has a job of its own.
+pub(crate) fn needs_reconcile(description: &Value) -> bool {
+    meta::is_deleting(description) || apps::is_helm(description)
+}
+
 fn description_keys(object: &Value) -> Vec<IndexKey> {
     let owners = label_keys(object, &[labels::CONFIG_UID, labels::SUBSCRIPTION_UID]);
     let terminating =
         meta::is_deleting(object).then(|| IndexKey::Terminating(meta::namespace(object).to_owned()));
     owners
         .chain(terminating)
+        .chain(needs_reconcile(object).then_some(IndexKey::NeedsReconcile))
         .chain(entry::digests(object).map(IndexKey::Payload))
         .collect()
 }

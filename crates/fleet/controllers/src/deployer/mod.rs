@@ -17,7 +17,7 @@ mod values;
 mod waits;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -74,6 +74,8 @@ pub(crate) struct Deployer {
     sealer: Arc<Sealer>,
     indexes: Mutex<Indexes>,
     queue: Queue<Job>,
+    /// Set while the handlers see the objects that were cached at the start. All Bases are queued after that.
+    is_replaying: AtomicBool,
     /// Whether this controller creates FeedInventories.
     feed_inventory: bool,
     custom_kinds: CustomKinds,
@@ -111,12 +113,14 @@ pub(crate) async fn run(
         max: Duration::from_secs(30),
     };
     let queue = shared.context.queue("deployer", options);
+    let indexes = Indexes::new(shared).await;
     let deployer = Deployer {
         shared: Arc::clone(shared),
         sealer: Arc::clone(sealer),
-        indexes: Mutex::new(Indexes::new(shared)),
+        indexes: Mutex::new(indexes),
         values_sources: ObjectWatches::new(queue.clone()),
         queue,
+        is_replaying: AtomicBool::new(true),
         dependency_waits: Waits::default(),
         feed_inventory: config.feed_inventory,
         custom_kinds: config.custom_kinds.clone(),

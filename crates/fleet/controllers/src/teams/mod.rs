@@ -41,6 +41,7 @@ pub(crate) async fn run(shared: &Shared, config: &Config) {
         shared.cache(&apps::DESCRIPTIONS),
     );
     let setups = Index::new(descriptions, set_up_team);
+    setups.fill().await;
     let mut controller = Controller::new("team", context)
         .watches_changes(all, |change| vec![change.key.name.clone()])
         .watches(&shared.team_namespaces, |namespace| {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use clock::MutexExt as _;
 use serde_json::Value;
 
+use super::REPLAY_BATCH;
 use crate::cache::Stored;
 use crate::{Cache, Changes, ObjectKey};
 
@@ -88,6 +89,13 @@ impl<K: Ord, V: Clone> Index<K, V> {
         }
     }
 
+    /// Indexes the cached objects in batches. Otherwise the first lookup blocks its task until all are indexed.
+    pub async fn fill(&self) {
+        while self.advance(&mut self.state.locked(), REPLAY_BATCH) {
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// Releases the old states of changed objects, which an index holds until its next lookup.
     pub fn catch_up(&self) {
         drop(self.current());
@@ -122,7 +130,16 @@ impl<K: Ord, V: Clone> Index<K, V> {
 
     fn current(&self) -> MutexGuard<'_, State<K, V>> {
         let mut state = self.state.locked();
-        while let Some((name, [old, new])) = state.changes.pop() {
+        self.advance(&mut state, usize::MAX);
+        state
+    }
+
+    /// Applies up to `limit` changes, and returns whether it reached the limit.
+    fn advance(&self, state: &mut State<K, V>, limit: usize) -> bool {
+        for _ in 0..limit {
+            let Some((name, [old, new])) = state.changes.pop() else {
+                return false;
+            };
             for key in old.iter().flat_map(|old| (self.keys)(&old.get())) {
                 if state.objects.get_mut(&key).is_some_and(|it| it.remove(&name)) {
                     state.objects.remove(&key);
@@ -142,6 +159,6 @@ impl<K: Ord, V: Clone> Index<K, V> {
                     .or_insert_with(|| Bucket::One(name.clone(), item.clone()));
             }
         }
-        state
+        true
     }
 }

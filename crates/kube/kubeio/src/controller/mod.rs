@@ -78,6 +78,9 @@ pub use reconcile::{Action, EventKind, Next, Plan};
 
 use crate::{Cache, Change, Changes, Client, Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 
+/// How many cached objects are handled at the start before the task yields. The leader's Lease is renewed by that task.
+const REPLAY_BATCH: usize = 256;
+
 type OnError<'a, K> = Arc<dyn Fn(&K, &Error) + Send + Sync + 'a>;
 
 /// A queue of keys, the watches that fill it, and the workers that reconcile them. A key is with one worker at a time.
@@ -195,6 +198,13 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
         self.on_event(changes(informer), move |change| handler(&change))
     }
 
+    /// Like [`Controller::on_change`], without the replay of the cached objects, which the caller enqueues itself.
+    pub fn on_later_change(self, informer: &Cache, mut handler: impl FnMut(&Change) + Send + 'a) -> Self {
+        let mut later = informer.subscribe();
+        while later.pop().is_some() {}
+        self.on_event(to_stream(later, informer), move |change| handler(&change))
+    }
+
     /// Like [`Controller::on_change`], for any source of events.
     pub fn on_event<S: Stream + Send + 'a>(
         mut self,
@@ -218,12 +228,21 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
         stop: &CancellationToken,
         reconcile: impl Fn(K) -> R,
     ) {
+        let replay = async {
+            join_all(self.synced).await;
+            while poll_fn(|context| Poll::Ready(dispatch(&mut self.handlers, REPLAY_BATCH, context))).await {
+                tokio::task::yield_now().await;
+            }
+        };
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            _ = join_all(self.synced) => {}
+            () = replay => {}
         }
-        let handlers = poll_fn(|context| dispatch(&mut self.handlers, context));
+        let handlers = poll_fn(|context| {
+            dispatch(&mut self.handlers, usize::MAX, context);
+            Poll::<()>::Pending
+        });
         let background = join(handlers, join_all(self.tasks));
         let workers = self.queue.serve(self.workers, stop, reconcile);
         if self.workers_first {
@@ -302,20 +321,27 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
     }
 }
 
-/// Handles all pending events, starting over at the first handler after each one. Never ready.
-fn dispatch(handlers: &mut [BoxStream<'_, ()>], context: &mut std::task::Context<'_>) -> Poll<()> {
-    while handlers
-        .iter_mut()
-        .any(|it| it.poll_next_unpin(context) == Poll::Ready(Some(())))
-    {}
-    Poll::Pending
+/// Handles up to `limit` pending events, starting over at the first handler after each one. Returns whether it reached
+/// the limit.
+fn dispatch(handlers: &mut [BoxStream<'_, ()>], limit: usize, context: &mut std::task::Context<'_>) -> bool {
+    (0..limit).all(|_| {
+        handlers
+            .iter_mut()
+            .any(|it| it.poll_next_unpin(context) == Poll::Ready(Some(())))
+    })
 }
 
 /// Returns an informer's changes, beginning with its current objects. The stream keeps the informer running.
 pub fn changes<T: PartialEq + Send + Sync + 'static>(informer: &Cache<T>) -> BoxStream<'static, Change<T>> {
-    let state = (informer.subscribe(), informer.clone());
+    to_stream(informer.subscribe(), informer)
+}
+
+fn to_stream<T: Send + Sync + 'static>(
+    changes: Changes<T>,
+    informer: &Cache<T>,
+) -> BoxStream<'static, Change<T>> {
     let next = |mut state: (Changes<T>, Cache<T>)| async move { Some((state.0.next().await, state)) };
-    stream::unfold(state, next).boxed()
+    stream::unfold((changes, informer.clone()), next).boxed()
 }
 
 /// Waits until a cluster-wide informer has synced.

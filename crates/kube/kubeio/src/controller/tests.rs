@@ -210,8 +210,11 @@ async fn a_watch_that_is_added_at_run_time_waits_for_its_crd_and_ends_when_dropp
 }
 
 #[tokio::test(start_paused = true)]
-async fn earlier_handlers_have_priority_and_run_before_the_workers_unless_those_are_first() {
-    for (workers_first, expected) in [(false, "a high b high task key"), (true, "key")] {
+async fn earlier_handlers_have_priority_and_tasks_run_before_the_workers_unless_those_are_first() {
+    for (workers_first, expected) in [
+        (false, "a high b high task key"),
+        (true, "a high b high key task"),
+    ] {
         let (queue, stop, log) = (Queue::default(), CancellationToken::new(), Mutex::new(Vec::new()));
         let (sender, mut high) = mpsc::unbounded_channel();
         let record = |event: &'static str| log.lock().unwrap().push(event);
@@ -234,4 +237,31 @@ async fn earlier_handlers_have_priority_and_run_before_the_workers_unless_those_
         controller.serve(&stop, reconcile).await;
         assert_eq!(log.lock().unwrap().join(" "), expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_replay_yields_its_task_and_precedes_the_workers() {
+    let fake = Fake::default();
+    let context = context(&fake);
+    let items = Vec::from_iter((0..4 * REPLAY_BATCH).map(|it| object("a", &it.to_string(), "3")));
+    let (informer, _stream) = pods(&fake, &context, &items).await;
+    let index = Index::new(&informer, |it| vec![meta::namespace(it).to_owned()]);
+    let mut fill = std::pin::pin!(index.fill());
+    assert!(futures::poll!(&mut fill).is_pending());
+    fill.await;
+    assert_eq!(index.find(&"a".to_owned()).len(), items.len());
+
+    let (queue, stop, handled) = (Queue::default(), CancellationToken::new(), Mutex::new(0));
+    queue.add(());
+    let controller = Controller::for_queue(&queue, 1)
+        .on_change(&informer, |_| *handled.lock().unwrap() += 1)
+        .on_later_change(&informer, |_| panic!("nothing has changed"));
+    let mut serve = std::pin::pin!(controller.serve(&stop, async |()| {
+        assert_eq!(*handled.lock().unwrap(), items.len());
+        stop.cancel();
+        Outcome::Done
+    }));
+    assert!(futures::poll!(&mut serve).is_pending());
+    assert_eq!(*handled.lock().unwrap(), REPLAY_BATCH);
+    serve.await;
 }

@@ -345,3 +345,23 @@ async fn no_agent_sees_a_deletion_when_its_cluster_keeps_its_objects() {
     ));
     fleet.stop().await;
 }
+
+/// No Subscription, template or cluster leads the controllers to these objects.
+#[tokio::test(start_paused = true)]
+async fn finalizes_stray_objects_that_were_deleted_while_the_controllers_were_down() {
+    let mut fleet = Fleet::start().await;
+    fleet.stop().await;
+    for (resource, spec) in [
+        (&apps::BASES, json!({"feeds": []})),
+        (&apps::DESCRIPTIONS, json!({"deployer": "Generic"})),
+        (&apps::DESCRIPTIONS, json!({"deployer": "Helm"})),
+    ] {
+        let object = json!({"metadata": {"name": "stray", "finalizers": [finalizers::APP]}, "spec": spec});
+        fleet.create(resource, Some("default"), &object).await;
+        fleet.delete(resource, Some("default"), "stray").await;
+        fleet.get(resource, Some("default"), "stray").await;
+        fleet.run();
+        fleet.await_gone(resource, Some("default"), "stray").await;
+        fleet.stop().await;
+    }
+}
