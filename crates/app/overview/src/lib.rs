@@ -97,7 +97,10 @@ impl Snapshot {
 
     /// Returns the Rollout that controls a Subscription.
     pub fn rollout_of(&self, subscription: &Value) -> Option<Arc<Value>> {
-        let matching = self.rollouts.iter().filter(|it| is_rollout_of(it, subscription));
+        let matching = self
+            .rollouts
+            .iter()
+            .filter(|it| subscription_of(it) == key(subscription));
         distribution::rollout::active(&matching.cloned().collect::<Vec<_>>()).cloned()
     }
 }
@@ -154,9 +157,13 @@ fn bound_clusters<'a>(subscription: &Value, members: &Members<'a>) -> Vec<&'a Ar
     keys.filter_map(|key| members.get(key).copied()).collect()
 }
 
-fn is_rollout_of(rollout: &Value, subscription: &Value) -> bool {
-    meta::namespace(rollout) == meta::namespace(subscription)
-        && rollout["spec"]["subscription"] == meta::name(subscription)
+fn key(object: &Value) -> (&str, &str) {
+    (meta::namespace(object), meta::name(object))
+}
+
+/// Returns the [`key`] of a Rollout's Subscription.
+fn subscription_of(rollout: &Value) -> (&str, &str) {
+    (meta::namespace(rollout), api::rollouts::subscription(rollout))
 }
 
 /// Returns `NAMESPACE/NAME`, or the name of a cluster-scoped object.

@@ -1,6 +1,7 @@
 //! The state and the problems of Subscriptions and their Rollouts. Causes are the controllers' own condition messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use api::feed::Feed;
 use api::rollouts::RolloutPhase;
@@ -13,8 +14,8 @@ use serde_json::Value;
 use crate::clusters::examples;
 use crate::model::{FeedStatus, Problem, RolloutStatus, Severity, SubscriptionStatus};
 use crate::{
-    Members, Scope, Snapshot, bound_clusters, cli_args, condition, is_rollout_of, permissions, pluralize,
-    pods, qualified_name, text, transition_time,
+    Members, Scope, Snapshot, bound_clusters, cli_args, condition, key, permissions, pluralize, pods,
+    qualified_name, subscription_of, text, transition_time,
 };
 
 const KIND: &str = "Subscription";
@@ -29,9 +30,20 @@ pub(crate) fn check_all(
     problems: &mut Vec<Problem>,
 ) -> Vec<SubscriptionStatus> {
     let (mut statuses, mut affected) = (Vec::new(), Vec::new());
+    let mut rollouts = BTreeMap::<_, Vec<_>>::new();
+    for rollout in &snapshot.rollouts {
+        rollouts
+            .entry(subscription_of(rollout))
+            .or_default()
+            .push(Arc::clone(rollout));
+    }
     for subscription in &snapshot.subscriptions {
-        let problem = problem(snapshot, subscription, members);
-        statuses.push(status(snapshot, subscription, problem.as_ref()));
+        let own = rollouts.get(&key(subscription));
+        let rollout = own
+            .and_then(|it| distribution::rollout::active(it))
+            .map(|it| &**it);
+        let problem = problem(snapshot, subscription, rollout, members);
+        statuses.push(status(subscription, rollout, problem.as_ref()));
         match problem {
             // One cluster that is down must not fill the screen with every Subscription that is bound to it.
             Some(problem) if problem.reason == CLUSTERS_NOT_READY => {
@@ -65,7 +77,7 @@ fn cluster_counts(subscription: &Value) -> (usize, usize) {
     (bound.len(), completed.unwrap_or(0))
 }
 
-fn status(snapshot: &Snapshot, subscription: &Value, problem: Option<&Problem>) -> SubscriptionStatus {
+fn status(subscription: &Value, rollout: Option<&Value>, problem: Option<&Problem>) -> SubscriptionStatus {
     let feed = |status: &Value| {
         let summary = &status["feedStatusSummary"];
         FeedStatus {
@@ -87,8 +99,8 @@ fn status(snapshot: &Snapshot, subscription: &Value, problem: Option<&Problem>) 
             .iter()
             .map(feed)
             .collect(),
-        rollout: snapshot.rollout_of(subscription).map(|rollout| RolloutStatus {
-            name: meta::name(&rollout).to_owned(),
+        rollout: rollout.map(|rollout| RolloutStatus {
+            name: meta::name(rollout).to_owned(),
             phase: text(&rollout["status"]["phase"]).to_owned(),
             wave: text(&rollout["status"]["wave"]).to_owned(),
             updated: text(&rollout["status"]["updated"]).to_owned(),
@@ -127,7 +139,12 @@ fn split_causes(message: &str) -> Vec<String> {
 }
 
 /// Returns the problem that makes a Subscription unhealthy, if any.
-fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> Option<Problem> {
+fn problem(
+    snapshot: &Snapshot,
+    subscription: &Value,
+    rollout: Option<&Value>,
+    members: &Members<'_>,
+) -> Option<Problem> {
     let [scheduled, applied, available] =
         [reasons::SCHEDULED_CONDITION, reasons::APPLIED, reasons::AVAILABLE]
             .map(|it| condition(subscription, it));
@@ -207,7 +224,7 @@ fn problem(snapshot: &Snapshot, subscription: &Value, members: &Members<'_>) -> 
         .is_some_and(|it| snapshot.now.duration_since(it) > ROLLBACK_HINT_DELAY);
     let is_frozen = meta::annotation(subscription, annotations::FROZEN_BY).is_some_and(|it| !it.is_empty());
     if !is_frozen && (is_overdue || problem.pods.iter().any(|it| !it.is_starting())) {
-        add_rollback_hint(snapshot, subscription, &mut problem);
+        add_rollback_hint(snapshot, subscription, rollout, &mut problem);
     }
     Some(problem)
 }
@@ -289,9 +306,14 @@ fn add_pod_causes(snapshot: &Snapshot, subscription: &Value, problem: &mut Probl
     }
 }
 
-fn add_rollback_hint(snapshot: &Snapshot, subscription: &Value, problem: &mut Problem) {
-    let target = match snapshot.rollout_of(subscription) {
-        Some(rollout) => can_undo(&rollout).then(|| cli_args(&rollout)),
+fn add_rollback_hint(
+    snapshot: &Snapshot,
+    subscription: &Value,
+    rollout: Option<&Value>,
+    problem: &mut Problem,
+) {
+    let target = match rollout {
+        Some(rollout) => can_undo(rollout).then(|| cli_args(rollout)),
         None => snapshot
             .revertible
             .contains(meta::uid(subscription))
@@ -340,9 +362,9 @@ fn warnings(subscription: &Value) -> impl Iterator<Item = Problem> {
 }
 
 pub(crate) fn check_rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
-    let is_covered = |rollout: &Value| {
-        snapshot.scope == Scope::Fleet || snapshot.subscriptions.iter().any(|it| is_rollout_of(rollout, it))
-    };
+    let subscriptions = BTreeSet::from_iter(snapshot.subscriptions.iter().map(|it| key(it)));
+    let is_covered =
+        |rollout: &Value| snapshot.scope == Scope::Fleet || subscriptions.contains(&subscription_of(rollout));
     let covered = snapshot
         .rollouts
         .iter()
