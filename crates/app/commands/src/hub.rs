@@ -1,7 +1,7 @@
 //! Locates the hub and connects to it.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use api::kubernetes::SELF_SUBJECT_ACCESS_REVIEWS;
@@ -16,6 +16,8 @@ use crate::output::sanitize;
 use crate::resolve::ApiDiscovery;
 use crate::scope::{Namespaces, Scope};
 use crate::teams::Views;
+
+const DEFAULT_DATA_DIR: &str = ".tombolo";
 
 /// The flags and environment variables that select the hub.
 #[derive(Debug, Clone, Default)]
@@ -53,7 +55,10 @@ impl HubLocation {
             return Ok(files);
         }
         let kubectl_config = self.home.as_ref().map(|home| home.join(".kube/config"));
-        let defaults = [Some(PathBuf::from(".tombolo/kubeconfig")), kubectl_config];
+        let defaults = [
+            Some(Path::new(DEFAULT_DATA_DIR).join("kubeconfig")),
+            kubectl_config,
+        ];
         let found = defaults.into_iter().flatten().find(|path| path.is_file());
         found.map(|path| vec![path]).ok_or(Error::NoHub)
     }
@@ -115,7 +120,18 @@ impl Hub {
         let failed = || Error::hub(format!("cannot use kubeconfig {}", names.join(":")));
         let kubeconfig = Kubeconfig::read(&files).map_err(failed())?;
         let (kubeconfig, choice, scoped_to) = crate::kubeconfig::hub_kubeconfig(kubeconfig, &location.choice);
-        let target = kubeconfig.resolve(&choice).await.map_err(failed())?;
+        let mut own = kubeconfig.clone();
+        // The hub of a data directory is on this machine, where compression only costs time.
+        if files
+            == [location
+                .data_dir
+                .as_deref()
+                .unwrap_or(Path::new(DEFAULT_DATA_DIR))
+                .join("kubeconfig")]
+        {
+            own.disable_compression();
+        }
+        let target = own.resolve(&choice).await.map_err(failed())?;
         Ok(Self {
             scope: Scope::new(namespaces, target.namespace),
             endpoint: Endpoint {

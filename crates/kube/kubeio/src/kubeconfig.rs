@@ -41,6 +41,13 @@ pub struct Target {
 }
 
 impl Kubeconfig {
+    /// Sets `disable-compression` for all clusters.
+    pub fn disable_compression(&mut self) {
+        for cluster in self.0.clusters.iter_mut().filter_map(|it| it.cluster.as_mut()) {
+            cluster.disable_compression = Some(true);
+        }
+    }
+
     /// Merges files. The first to set a value or a named entry wins, and paths are relative to the file that contains
     /// them. Missing files are skipped
     /// (<https://kubernetes.io/docs/concepts/configuration/organize-cluster-access-kubeconfig/>).

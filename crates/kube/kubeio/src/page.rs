@@ -1,6 +1,7 @@
 //! Parses a page of a list in one pass, without building the parts that [`ListOptions::omit`](crate::ListOptions::omit)
 //! names.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use serde::Deserializer;
@@ -96,6 +97,10 @@ impl<'de> Visitor<'de> for &mut Items<'_> {
 
 const NOT_AN_ITEM: &str = "only the items of an object's arrays are omitted";
 
+/// A field name that is only copied if it has escapes.
+#[derive(serde::Deserialize)]
+struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
 /// Parses a value along the rest of the path. Yields `None` for an object to omit.
 #[derive(Clone, Copy)]
 struct Pruned<'a>(&'a [&'a str]);
@@ -128,14 +133,14 @@ impl<'de> Visitor<'de> for Pruned<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Option<Value>, A::Error> {
         let mut fields = Map::new();
-        while let Some(name) = map.next_key::<String>()? {
-            let rest = self.0.strip_prefix(&[name.as_str()]);
+        while let Some(Name(name)) = map.next_key()? {
+            let rest = self.0.strip_prefix(&[&*name]);
             let value = map.next_value_seed(Pruned(rest.unwrap_or_default()))?;
             let value = value.ok_or_else(|| A::Error::custom(NOT_AN_ITEM))?;
             if rest.is_some_and(<[_]>::is_empty) && value == true {
                 return IgnoredAny.visit_map(map).map(|_| None);
             }
-            fields.insert(name, value);
+            fields.insert(name.into_owned(), value);
         }
         Ok(Some(fields.into()))
     }
