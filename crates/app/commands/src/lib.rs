@@ -70,7 +70,7 @@ pub use import_test::{ImportFiles, import_test};
 pub use join::{HubUrl, JoinOptions, check_version, join};
 pub use kubeconfig::{kubeconfig, templates_kubeconfig};
 pub use leave::{DeliveredObjects, leave};
-pub use lister::{Lister, Objects, omitted};
+pub use lister::{Lister, Objects};
 pub use manifests::{crds, print as print_manifests, print_rbac, search_crds};
 pub use member::{KubectlArgs, run_in_member};
 pub use membership::{Scheduling, cordon, remove_cluster};

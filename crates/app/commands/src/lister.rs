@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::apps::{AVAILABLE_DETAILS, SUBSCRIPTIONS};
+use api::apps::available_details;
 use futures::future::BoxFuture;
 use kubeio::{Client, ListOptions};
 use machinery::ApiResource;
@@ -31,20 +31,11 @@ impl Lister for Client {
     ) -> BoxFuture<'a, Result<Objects, kubeio::Error>> {
         Box::pin(async move {
             let options = ListOptions {
-                omit: omitted(resource),
+                omit: available_details(resource),
                 ..ListOptions::labels(selector)
             };
             let listed = self.list_all(resource, namespace, &options).await?;
             Ok(listed.items.into_iter().map(Arc::new).collect())
         })
-    }
-}
-
-/// Returns the part of a kind's objects that no report uses; see [`ListOptions::omit`].
-pub fn omitted(resource: &ApiResource) -> &'static [&'static str] {
-    if *resource == SUBSCRIPTIONS {
-        AVAILABLE_DETAILS
-    } else {
-        &[]
     }
 }

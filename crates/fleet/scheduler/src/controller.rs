@@ -107,11 +107,7 @@ impl<T: PartialEq + Send + Sync + 'static> Informer<T> {
     ) -> Self {
         let read = move |object: Value| read(&object);
         let options = CacheOptions {
-            omit: if resource == api::apps::SUBSCRIPTIONS {
-                api::apps::AVAILABLE_DETAILS
-            } else {
-                &[]
-            },
+            omit: api::apps::available_details(&resource),
             ..CacheOptions::default()
         };
         let cache = Cache::start_with_transform(client.clone(), resource, options, read);

@@ -255,7 +255,7 @@ impl Source {
         options: CacheOptions,
     ) -> Loaded<Objects> {
         let options = CacheOptions {
-            omit: commands::omitted(resource),
+            omit: api::apps::available_details(resource),
             project,
             ..options
         };

@@ -1,6 +1,7 @@
 //! Borrowed reads of the common fields of untyped Subscriptions and Descriptions. A list that is absent or is not a
 //! list reads as empty. [`crate::entry`] reads a Description's `spec.raw`.
 
+use machinery::ApiResource;
 use machinery::json::list;
 use serde_json::Value;
 
@@ -41,6 +42,15 @@ pub fn bound_namespaces(subscription: &Value) -> impl Iterator<Item = &str> {
 
 /// The entries of available clusters in a Subscription's status, as a path for lists to omit. They are most of its size.
 pub const AVAILABLE_DETAILS: &[&str] = &["status", "aggregatedStatuses", "feedStatusDetails", "available"];
+
+/// Returns the path for lists of any resource to omit: [`AVAILABLE_DETAILS`] for Subscriptions, and else none.
+pub fn available_details(resource: &ApiResource) -> &'static [&'static str] {
+    if *resource == super::SUBSCRIPTIONS {
+        AVAILABLE_DETAILS
+    } else {
+        &[]
+    }
+}
 
 /// Returns a Subscription's `status.aggregatedStatuses`.
 pub fn aggregated_statuses(subscription: &Value) -> &[Value] {

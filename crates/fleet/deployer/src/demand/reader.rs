@@ -38,11 +38,7 @@ impl Reader {
 
     async fn list(&self, resource: &ApiResource, namespace: Option<&str>) -> Result<Vec<Value>, String> {
         let options = ListOptions {
-            omit: if *resource == apps::SUBSCRIPTIONS {
-                apps::AVAILABLE_DETAILS
-            } else {
-                &[]
-            },
+            omit: apps::available_details(resource),
             ..ListOptions::default()
         };
         match self.client.list_all(resource, namespace, &options).await {
