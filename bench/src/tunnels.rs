@@ -31,7 +31,7 @@ pub(crate) const LISTEN: &str = "127.0.0.1:17191";
 /// Nothing that is waited for may take longer.
 const LIMIT: Duration = Duration::from_secs(1_800);
 /// Before memory is read: every watch is open, every report was made.
-pub(crate) const REST: Duration = Duration::from_secs(20);
+const REST: Duration = Duration::from_secs(20);
 
 pub(crate) const TEMPLATES: ApiResource =
     ApiResource::namespaced("shadow", "v1alpha1", "configmaps", "ConfigMap");

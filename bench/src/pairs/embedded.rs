@@ -18,8 +18,11 @@ use crate::console::Visitor;
 use crate::figures::{Figures, quantile};
 use crate::servers;
 use crate::tunnels::{
-    Agents, Hub, REST, TEMPLATES, Times, await_all, await_tunnels, bootstrap_token, metric, write_ca,
+    Agents, Hub, TEMPLATES, Times, await_all, await_tunnels, bootstrap_token, metric, write_ca,
 };
+
+/// Agents that joined together also report together, so a shorter sample of the idle hub is arbitrary.
+const REPORT_INTERVAL: Duration = Duration::from_mins(3);
 
 pub(super) async fn run(size: usize, scratch: &Path) -> anyhow::Result<Figures> {
     let (scratch, mut figures) = (&scratch.join(size.to_string()), Figures::default());
@@ -71,11 +74,15 @@ pub(super) async fn run(size: usize, scratch: &Path) -> anyhow::Result<Figures> 
         (after.agents - before.agents) * 1e3 / pairs,
     );
     figures.add("the hub's writes for a pair", (writes().await? - written) / pairs);
+    figures.add(
+        "the deployer's reconciles for a pair",
+        reconciles(&hub).await? / pairs,
+    );
     figures.add("the hub's peak memory until then, MB", peak_mb(&hub.process)?);
-    sleep(REST).await;
+    sleep(REPORT_INTERVAL).await;
     figures.add(
         "the hub, idle, % of a core",
-        (hub.process.processor_seconds()? - after.hub) * 100.0 / REST.as_secs_f64(),
+        (hub.process.processor_seconds()? - after.hub) * 100.0 / REPORT_INTERVAL.as_secs_f64(),
     );
 
     let mut times = Vec::new();
@@ -88,11 +95,7 @@ pub(super) async fn run(size: usize, scratch: &Path) -> anyhow::Result<Figures> 
     );
     await_quiet(&hub).await?;
     read(&scratch.join("hub"), &mut figures).await?;
-    figures.add(
-        "a tenth of the applications roll out at once, s",
-        roll_out(&hub, size / 10).await?,
-    );
-    await_quiet(&hub).await?;
+    roll_out(&hub, size / 10, &mut figures).await?;
     figures.add("the hub's peak memory after all that, MB", peak_mb(&hub.process)?);
 
     agents.drain();
@@ -173,8 +176,8 @@ async fn read(data_dir: &Path, figures: &mut Figures) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gives applications a Rollout of three waves, and returns the seconds from an edit of each until all are complete.
-async fn roll_out(hub: &Hub, count: usize) -> anyhow::Result<f64> {
+/// Gives applications a Rollout of three waves, and measures from an edit of each until all are complete.
+async fn roll_out(hub: &Hub, count: usize, figures: &mut Figures) -> anyhow::Result<()> {
     each(0..count, async |index| {
         let spec = json!({"subscription": name(index), "waves": [{"count": 1}, {"count": "25%"}]});
         let rollout = json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": {"name": name(index)}, "spec": spec});
@@ -184,11 +187,24 @@ async fn roll_out(hub: &Hub, count: usize) -> anyhow::Result<f64> {
     let is_complete = |it: &Value| it["status"]["phase"] == "Complete";
     await_each(&hub.client, &ROLLOUTS, count, is_complete).await?;
     await_quiet(hub).await?;
-    let start = Instant::now();
+    let (before, start) = (reconciles(hub).await?, Instant::now());
     each(0..count, async |index| edit(hub, index, "rolled").await).await?;
     await_each(&hub.client, &ROLLOUTS, count, |it| {
         is_complete(it) && it["status"]["previousVersion"].is_string()
     })
     .await?;
-    Ok(start.elapsed().as_secs_f64())
+    figures.add(
+        "a tenth of the applications roll out at once, s",
+        start.elapsed().as_secs_f64(),
+    );
+    await_quiet(hub).await?;
+    figures.add(
+        "… the deployer's reconciles for each of their pairs",
+        (reconciles(hub).await? - before) / (count * CLUSTERS_PER_APPLICATION) as f64,
+    );
+    Ok(())
+}
+
+async fn reconciles(hub: &Hub) -> anyhow::Result<f64> {
+    metric(&hub.client, &["workqueue_adds_total", r#""deployer""#]).await
 }
