@@ -178,10 +178,7 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
     if let Some(reason) = needs.keep.clone().or(protected.filter(|_| demanded_by.is_none())) {
         return Disposal::Release(reason);
     }
-    let contains = |other: &ObjectId| {
-        (id.is("", "Namespace") && other.key.namespace == id.key.name)
-            || defined_kind(live).is_some_and(|(group, kind)| other.is(group, kind))
-    };
+    let contains = |other: &ObjectId| contains(live, other);
     let mut retained = needs.desired.iter().map(|it| &it.0).chain(&needs.present);
     if demanded_by.is_none() && retained.any(contains) {
         return Disposal::Defer;
@@ -214,6 +211,26 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
         Some(first) => Disposal::Wait(format!("{first} to be deleted")),
         None => Disposal::Delete,
     }
+}
+
+/// Whether an object is a namespace or CRD whose deletion would delete `other`.
+fn contains(live: &Value, other: &ObjectId) -> bool {
+    (meta::kind(live) == "Namespace"
+        && meta::api_version(live) == "v1"
+        && other.key.namespace == meta::name(live))
+        || defined_kind(live).is_some_and(|(group, kind)| other.is(group, kind))
+}
+
+/// Returns what another application is still removing from a namespace or CRD of a release. The uninstall waits for it,
+/// because an object that an uninstall leaves out is never deleted.
+pub(crate) fn delays_uninstall<'a>(live: &Value, needs: &'a Needs) -> Option<&'a ObjectId> {
+    let leaving = needs.present.iter().find(|it| contains(live, it))?;
+    let afterwards = Needs {
+        present: Vec::new(),
+        removing: Vec::new(),
+        ..needs.clone()
+    };
+    (decide(live, &afterwards) == Disposal::Delete).then_some(leaving)
 }
 
 /// Returns the reason why the deployer must never delete an object, if any.
@@ -303,6 +320,35 @@ mod tests {
 
     fn object(kind: &str, annotations: Value) -> Value {
         json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "shop", "annotations": annotations}})
+    }
+
+    #[test]
+    fn an_uninstall_waits_for_objects_that_leave_its_namespaces_and_crds() {
+        let created = json!({annotations::ORIGIN: "created"});
+        let mut crd = object("CustomResourceDefinition", created.clone());
+        crd["apiVersion"] = json!("apiextensions.k8s.io/v1");
+        crd["spec"] = json!({"group": "example.com", "names": {"kind": "Issuer"}});
+        let issuer =
+            json!({"apiVersion": "example.com/v1", "kind": "Issuer", "namespace": "shop", "name": "a"});
+        let issuer = ObjectId::from_json(&issuer).unwrap();
+        let leaving = Needs {
+            present: vec![issuer.clone()],
+            ..Needs::default()
+        };
+        let staying = Needs {
+            desired: vec![(issuer.clone(), ObjectKey::new("ns", "other"))],
+            ..leaving.clone()
+        };
+        assert_eq!(
+            delays_uninstall(&object("Secret", created.clone()), &leaving),
+            None
+        );
+        for mut live in [crd, object("Namespace", created)] {
+            assert_eq!(delays_uninstall(&live, &leaving), Some(&issuer));
+            assert_eq!(delays_uninstall(&live, &staying), None);
+            meta::set_annotation(&mut live, annotations::KEEP, "true");
+            assert_eq!(delays_uninstall(&live, &leaving), None);
+        }
     }
 
     #[test]

@@ -244,6 +244,10 @@ impl Removal<'_> {
         if disposal != Disposal::Delete {
             return Ok(disposal);
         }
+        let failed = |error| Problem::from_error(&ObjectId::from_object(live), "list", resource, &error);
+        if let Some(release) = self.find_managed_release(live).await.map_err(failed)? {
+            return Ok(Disposal::Wait(format!("{release} to be deleted")));
+        }
         let namespace = meta::namespace(live);
         let kept =
             if disposal::deletes_claims(live) && !needs.team_namespaces.iter().any(|it| it == namespace) {
@@ -253,15 +257,7 @@ impl Removal<'_> {
             } else {
                 self.collateral(live, &needs, discovery).await
             };
-        match kept {
-            Ok(kept) => Ok(kept.map_or(Disposal::Delete, Disposal::Release)),
-            Err(error) => Err(Problem::from_error(
-                &ObjectId::from_object(live),
-                "list",
-                resource,
-                &error,
-            )),
-        }
+        Ok(kept.map_err(failed)?.map_or(Disposal::Delete, Disposal::Release))
     }
 
     /// Patches the object at the resource version that was read, and returns `result` on success.

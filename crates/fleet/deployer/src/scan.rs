@@ -62,7 +62,7 @@ pub async fn find_applied(member: &Client) -> Result<AppliedObjects, kubeio::Err
                 .push(format!("{} ({})", resource.kind, Chain(&error))),
         }
     }
-    match releases(member).await {
+    match releases(member, None).await {
         Ok(releases) => found.objects.extend(releases),
         Err(error) if is_permanent(&error) => {}
         Err(error) => found.missed.push(format!("Helm release ({})", Chain(&error))),
@@ -71,10 +71,13 @@ pub async fn find_applied(member: &Client) -> Result<AppliedObjects, kubeio::Err
 }
 
 /// Returns the marked Helm releases, each with its owner Description.
-async fn releases(member: &Client) -> Result<BTreeSet<(ObjectKey, ObjectId)>, kubeio::Error> {
+pub(crate) async fn releases(
+    member: &Client,
+    namespace: Option<&str>,
+) -> Result<BTreeSet<(ObjectKey, ObjectId)>, kubeio::Error> {
     let selector = ListOptions::labels(charts::markers::selector());
     let secrets = member
-        .list_all(&kubernetes::SECRETS, None, &selector)
+        .list_all(&kubernetes::SECRETS, namespace, &selector)
         .await?
         .items;
     Ok(secrets

@@ -6,6 +6,7 @@
 //! | No object outside its Subscription | [`is_subscribed`] in the hub, [`is_requested`] in the members |
 //! | Nothing that is still desired is lost | [`stays_bound`], [`is_deletion_justified`] |
 //! | An object that stays desired keeps its UID | [`keeps_its_uid`], whichever Subscription has it |
+//! | A release is uninstalled before its namespace is deleted | [`outlives_its_releases`] |
 //! | Foreign objects are not deleted or changed | [`keeps_foreign_objects`] |
 //! | Nothing of a Team reaches another's namespaces or clusters | [`stays_in_its_team`] |
 //! | Dependencies go first and leave last | [`order::follows_dependencies`], [`order::leaves_in_reverse`] |
@@ -29,7 +30,7 @@ use source::Key;
 use super::order;
 use super::world::{
     BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN_NAMESPACE, HUB, MANIFESTS, NAMESPACES, PODS,
-    REQUESTS, SUBSCRIPTIONS, World, key_of, owner, request_key, subscription_of,
+    REQUESTS, SECRETS, SUBSCRIPTIONS, World, key_of, owner, request_key, subscription_of,
 };
 use crate::fleet::is_ready;
 
@@ -41,7 +42,7 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 13] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 14] = [
     order::follows_dependencies,
     order::leaves_in_reverse,
     order::is_approved,
@@ -53,6 +54,7 @@ pub(crate) const WRITE_CHECKS: [WriteCheck; 13] = [
     is_requested,
     keeps_its_uid,
     is_deletion_justified,
+    outlives_its_releases,
     keeps_foreign_objects,
     keeps_min_available,
 ];
@@ -194,6 +196,21 @@ fn keeps_its_uid(world: &World, change: &Change<'_>) -> Option<String> {
         && world.desired.contains(&(cluster.to_owned(), key.clone()))
         && !world.is_manual_change(cluster, key);
     is_lost.then(|| format!("{key} of {cluster} lost its UID: it was deleted though it stayed wanted"))
+}
+
+/// Deleting a namespace deletes Helm's records in it, so a release's hooks would not run and its cluster-scoped objects
+/// would stay.
+fn outlives_its_releases(world: &World, change: &Change<'_>) -> Option<String> {
+    let (cluster, key) = (change.cluster, change.key);
+    if key.resource.as_str() != NAMESPACES || !change.is_deletion() || world.is_manual_change(cluster, key) {
+        return None;
+    }
+    let (secret, _) = world.all(cluster, SECRETS).find(|(it, secret)| {
+        it.namespace == key.name && meta::label(secret, "owner") == Some("helm") && owner(secret).is_some()
+    })?;
+    Some(format!(
+        "{key} of {cluster} was deleted before the release in {secret} was uninstalled"
+    ))
 }
 
 /// An object is deleted only if nothing requests it any more, or if a user deleted it.

@@ -307,6 +307,19 @@ fn catches_each_unjustified_deletion() {
 }
 
 #[test]
+fn catches_a_namespace_that_is_deleted_with_its_release() {
+    let (mut world, namespace) = (healthy_world(), changed("one", "Namespace", 0, |_| {}));
+    let revision = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "v1", "namespace": "web",
+        "labels": {"owner": "helm", "name": "store"}, "annotations": {annotations::OWNED_BY_DESCRIPTION: "ns-one.nginx"}}});
+    write(&mut world, LATER, "one", &key_of(&revision), Some(&revision));
+    let violations = write(&mut world, LATER, "one", &key_of(&namespace), None);
+    assert!(
+        violations.len() == 1 && violations[0].contains("before the release"),
+        "{violations:?}"
+    );
+}
+
+#[test]
 fn allows_justified_deletions() {
     let mut world = healthy_world();
     let deployment = changed("one", "Deployment", 0, |_| {});

@@ -100,6 +100,40 @@ async fn removes_orphans_once_the_hub_confirms() {
     agent.stop().await;
 }
 
+/// The hub has no trace of the release, as when its HelmRelease has just been finalized.
+#[tokio::test(start_paused = true)]
+async fn a_namespace_outlives_the_releases_of_its_hub() {
+    let (fixture, agent) = Fixture::joined().await;
+    fixture.set_description("app-generic", &[namespace("shop")]).await;
+    fixture.await_phase("app-generic", "Success").await;
+    let (secrets, shop) = (&kubernetes::SECRETS, Some("shop"));
+    for (name, hub) in [("ours", NAMESPACE), ("theirs", "clusternet-fghij")] {
+        let revision = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {
+            "name": name,
+            "labels": {"owner": "helm", "name": name, "status": "deployed", annotations::ORIGIN: "created"},
+            "annotations": {annotations::OWNED_BY_DESCRIPTION: format!("{hub}.app-helm")},
+        }});
+        fixture.member.create(secrets, shop, &revision).await.unwrap();
+    }
+    let (descriptions, in_hub) = (&apps::DESCRIPTIONS, Some(NAMESPACE));
+    fixture
+        .delete(&fixture.hub, descriptions, in_hub, "app-generic")
+        .await;
+    let is_waiting = |it: &Value| {
+        it["status"]
+            .to_string()
+            .contains("Release shop/ours to be deleted")
+    };
+    fixture
+        .wait(&fixture.hub, descriptions, in_hub, "app-generic", is_waiting)
+        .await;
+    fixture.delete(&fixture.member, secrets, shop, "ours").await;
+    fixture
+        .await_gone(&fixture.member, &kubernetes::NAMESPACES, None, "shop")
+        .await;
+    agent.stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn retries_an_incomplete_scan() {
     let (fixture, agent) = Fixture::joined().await;

@@ -70,10 +70,13 @@ impl Deployer {
         remover: Option<&str>,
         was_applied: &(dyn Fn(&ObjectId) -> bool + Sync),
     ) -> Vec<(ObjectId, RemovalResult)> {
-        // The cache may not show yet that the application's other Description is being deleted too.
+        // The cache may not show yet that the application's other Description is being deleted too, or the one whose
+        // HelmRelease is.
         let mut descriptions = self.descriptions.list();
-        descriptions
-            .retain(|it| meta::name(it) == key.name || base_name(meta::name(it)) != base_name(&key.name));
+        descriptions.retain(|it| {
+            meta::name(it) == key.name && remover.is_none()
+                || base_name(meta::name(it)) != base_name(&key.name)
+        });
         let cached = HubState {
             owner: key,
             ids,
@@ -125,7 +128,16 @@ impl Deployer {
         if clusters.is_empty() {
             return Err("it has no ManagedCluster for this cluster".to_owned());
         }
+        // An object becomes an orphan before the hub forgets it, so it is in the lists or in the orphans that follow them.
+        let mut orphans = self.orphans.all();
+        for (key, ids) in cached.orphans {
+            orphans
+                .entry(key.clone())
+                .or_default()
+                .extend(ids.iter().cloned());
+        }
         let mut needs = needs::collect(&HubState {
+            orphans: &orphans,
             descriptions: &descriptions,
             releases: &releases,
             clusters: &clusters,

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{Removal, served};
 use crate::disposal::{self, Disposal, KeepReason, Needs};
-use crate::plan::ObjectId;
+use crate::plan::{self, ObjectId};
 use crate::{release, scan};
 
 /// The maximum number of owner references to follow.
@@ -28,6 +28,23 @@ impl Removal<'_> {
         } else {
             self.find_live_instance(live, needs, discovery).await
         }
+    }
+
+    /// Finds a release in a namespace that the same hub manages. Deleting the namespace would delete Helm's record of it,
+    /// so its hooks would not run and its cluster-scoped objects would stay.
+    pub(super) async fn find_managed_release(&self, live: &Value) -> Result<Option<ObjectId>, Error> {
+        let Some(owner) = plan::owner(live).filter(|_| ObjectId::from_object(live).is("", "Namespace"))
+        else {
+            return Ok(None);
+        };
+        let releases = match scan::releases(self.member, Some(meta::name(live))).await {
+            Err(error) if scan::is_permanent(&error) => return Ok(None),
+            response => response?,
+        };
+        Ok(releases
+            .into_iter()
+            .find(|(it, _)| it.namespace == owner.namespace)
+            .map(|(_, id)| id))
     }
 
     /// Finds an object with a keep annotation in a namespace, whoever created it, among the kinds that the deployer may

@@ -120,6 +120,9 @@ impl Removal<'_> {
         }
         meta::set_annotation(&mut live, ORIGIN, Origin::Created.as_str());
         let mut needs = self.confirmed.clone().await.unwrap_or_default().as_ref().clone();
+        if let Some(leaving) = disposal::delays_uninstall(&live, &needs) {
+            return Ok(Disposal::Wait(format!("{leaving} to be deleted")));
+        }
         // The deletion order applies to the release as a whole.
         needs.removing.clear();
         let disposal = Removal::new(self.member, self.ids, &needs)

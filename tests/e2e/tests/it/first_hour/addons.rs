@@ -46,7 +46,10 @@ fn a_stack_is_installed_upgraded_and_removed_in_order() {
     );
     terminal.run(&format!("{MEMBER} -n certs get deployment certs"));
     terminal.run("tombolo delete -f examples/addons");
-    let left = terminal.run(&format!("{MEMBER} get namespaces,crds -o name"));
+    let left = terminal.run(&format!(
+        "for n in 1 2 3; do tombolo kubeconfig member-$n > member && {MEMBER} get namespaces,crds -o name || break; done"
+    ));
+    assert_eq!(left.matches("namespace/default").count(), 3, "{left}");
     assert!(
         !["certs", "ingress", "monitoring"]
             .iter()
