@@ -74,6 +74,41 @@ async fn applies_objects_in_dependency_order() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_status_that_is_edited_by_hand_is_corrected() {
+    let (fixture, agent) = Fixture::joined().await;
+    fixture.set_description("app", &[namespace("shop")]).await;
+    fixture.await_phase("app", "Success").await;
+    let (hub, descriptions, namespace) = (&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE));
+    let condition = json!({"type": "Applied", "status": "False", "reason": "Edited", "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    for (field, value) in [
+        ("phase", json!("Failure")),
+        ("reason", json!("edited")),
+        ("observedGeneration", json!(7)),
+        ("conditions", json!([condition])),
+    ] {
+        let patch = json!({"status": {field: value}});
+        let edited = hub
+            .patch(
+                descriptions,
+                namespace,
+                "app",
+                Some("status"),
+                Patch::Merge,
+                &patch,
+            )
+            .await;
+        assert_eq!(edited.unwrap()["status"][field], value);
+        fixture
+            .wait(hub, descriptions, namespace, "app", |it| {
+                it["status"][field] != value
+            })
+            .await;
+    }
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn drift_is_undone_and_status_flows_back() {
     let (fixture, agent) = Fixture::joined().await;
     fixture

@@ -5,10 +5,11 @@ use std::time::Duration;
 use api::{apps, reasons};
 use clock::MutexExt as _;
 use kubeio::{EventType, ObjectKey, Patch};
+use machinery::json::items;
 use machinery::meta;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{Deployer, RESYNC_PERIOD};
+use super::{Deployer, Mode, RESYNC_PERIOD};
 use crate::drift::hash_of;
 use crate::outcome::{self, Problem, Progress};
 
@@ -16,7 +17,7 @@ use crate::outcome::{self, Problem, Progress};
 /// different times. It doubles each time, because two writers that disagree would otherwise loop forever.
 const OVERWRITTEN_DELAY: Duration = Duration::from_secs(1);
 
-/// The `manifestStatuses` last written to a Description.
+/// The status last written to a Description.
 pub(super) struct Reported {
     hash: u64,
     /// The number of times another writer has overwritten it.
@@ -51,9 +52,26 @@ impl Deployer {
         }
     }
 
-    /// Remembers the `manifestStatuses` of a Description or status patch as this deployer's view of the member.
+    /// Hashes the fields of a status that this deployer decides. A deployer that only observes decides `manifestStatuses`.
+    fn status_hash(&self, description: &Value) -> u64 {
+        let status = &description["status"];
+        let mut hash = hash_of(&status["manifestStatuses"]);
+        if self.mode() == Some(Mode::Deploy) {
+            let applied = items(&status["conditions"]).find(|it| it["type"] == reasons::APPLIED);
+            let applied = applied.map(|it| &it["status"]);
+            hash ^= hash_of(&json!([
+                status["phase"],
+                status["reason"],
+                status["observedGeneration"],
+                applied
+            ]));
+        }
+        hash
+    }
+
+    /// Remembers the status of a Description or status patch as this deployer's view of the member.
     pub(super) fn record_reported(&self, key: &ObjectKey, description: &Value) {
-        let hash = hash_of(&description["status"]["manifestStatuses"]);
+        let hash = self.status_hash(description);
         let mut reported = self.reported.locked();
         if reported.get(key).is_none_or(|it| it.hash != hash) {
             let overwritten = 0;
@@ -68,11 +86,11 @@ impl Deployer {
         }
     }
 
-    /// Returns the requeue delay if a Description's `manifestStatuses` differ from the last report. That happens when
+    /// Returns the requeue delay if a Description's status differs from the last report. That happens when
     /// another writer reported, or when an older report from this deployer arrived late.
     pub(super) fn delay_if_overwritten(&self, key: &ObjectKey, description: &Value) -> Option<Duration> {
         let mut reported = self.reported.locked();
-        let hash = hash_of(&description["status"]["manifestStatuses"]);
+        let hash = self.status_hash(description);
         let reported = reported
             .get_mut(key)
             .filter(|it| it.hash != hash && !it.is_pending)?;
