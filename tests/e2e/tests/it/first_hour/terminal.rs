@@ -45,6 +45,7 @@ impl Terminal {
             .args(["-o", "pipefail"])
             .env_clear()
             .envs([("HOME", home.as_path()), ("PATH", path.as_ref())])
+            .envs(std::env::vars_os().filter(|(name, _)| name == "GOGC"))
             .env("KUBECONFIG", home.join("unset"))
             .current_dir(&home)
             .stdin(Stdio::piped())
