@@ -16,15 +16,17 @@ const SIMULATION_SECONDS: u64 = 60;
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 15] = [
+const LONG_TESTS: [&str; 23] = [
     // Three clusters with real kubelets, through crashes and upgrades.
     "first_hour::readme::the_roles_run_as_pods",
-    // The embedded control plane's compatibility with Kubernetes.
+    // The embedded control plane's compatibility with Kubernetes, and its limits.
     "aggregation::",
     "definitions::",
     "embedded::an_application_lives_and_ends",
     "embedded::kubectl_works",
+    "hostile::",
     "identities::",
+    "killed::",
     "programs::a_thousand_pods",
     "programs::helm_installs",
     "programs::the_controller_manager",
@@ -33,8 +35,15 @@ const LONG_TESTS: [&str; 15] = [
     // Scenarios that `run` has in the other mode, or on the other kind of hub.
     "charts::the_controllers_run_helm_3_in_push_mode",
     "delivery::an_operator_is_pushed",
+    "handover::nothing_is_lost_in_push_mode",
     "membership::a_removed_cluster_stays_out_in_push_mode",
     "templates_endpoint::standard_tools_manage_templates_on_a_real_hub",
+    // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
+    "console::shared::two_teams_share_a_console_in_the_browser",
+    "edge::certificates::",
+    "first_hour::gitops::waiting::",
+    "pools::raven_proxy::",
+    "pools::real_nodes::",
 ];
 
 /// The limit of end-to-end tests that run at a time; one may start three control planes.
@@ -47,11 +56,15 @@ pub(crate) fn run() -> anyhow::Result<()> {
     with_summary(steps)
 }
 
-/// Runs the differential suite and [`LONG_TESTS`], or only the end-to-end tests with `part` in their names.
+/// Runs the differential suite, [`LONG_TESTS`] and rustdoc, or only the end-to-end tests with `part` in their names.
 pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
     with_summary(|| {
         build()?;
         let directory = realkube::build(&[&binaries()[..], &realkube::EXTENSIONS].concat())?;
+        let docs = part
+            .is_none()
+            .then(|| Background::start("docs", &check::docs(&[])))
+            .transpose()?;
         if part.is_none() {
             shell::step("the differential suite", || {
                 differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
@@ -61,7 +74,8 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
         let mut command = end_to_end(&directory, &["--test", "end_to_end"]);
         command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
         command.args(part.map_or(LONG_TESTS.to_vec(), |it| vec![it]));
-        shell::step("the long end-to-end tests", || shell::run(&mut command))
+        shell::step("the long end-to-end tests", || shell::run(&mut command))?;
+        docs.map_or(Ok(()), Background::wait)
     })
 }
 
@@ -80,9 +94,8 @@ fn steps() -> anyhow::Result<()> {
     check::script()?;
     let kubernetes = start_kubernetes_build()?;
     build()?;
-    // The simulation uses one core and the end-to-end tests mostly wait. These two take turns, by cargo's lock.
+    // The simulation uses one core and the end-to-end tests mostly wait.
     let lints = Background::start("lints", &check::lints(&[]))?;
-    let docs = Background::start("docs", &check::docs(&[]))?;
     shell::step("the demo", demo)?;
     check::tests(&[])?;
     shell::step("the small simulation with fresh seeds", simulate)?;
@@ -90,8 +103,7 @@ fn steps() -> anyhow::Result<()> {
         kubernetes.wait()?;
         real_kubernetes()?;
     }
-    lints.wait()?;
-    docs.wait()
+    lints.wait()
 }
 
 /// Runs the chosen end-to-end tests of Kubernetes that have `part` in their names, or `all`.
@@ -235,7 +247,7 @@ fn real_kubernetes() -> anyhow::Result<()> {
         let parallel = shell::run(command().args(others));
         parallel.and(shell::run(command().args(["--test-threads=1", "serial::"])))
     })?;
-    for name in LONG_TESTS.iter().chain(&["the differential suite"]) {
+    for name in LONG_TESTS.iter().chain(&["the differential suite", "rustdoc"]) {
         skipped::step(name, "run it with `cargo xtask test long`");
     }
     Ok(())
