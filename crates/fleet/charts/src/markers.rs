@@ -59,6 +59,29 @@ pub fn marked(stored: &StoredRevision, origin: &str, release: &Value, all: &[Arc
     secret
 }
 
+/// Returns whether an uninstall of a release that Tombolo installed has begun. Helm keeps the labels and drops the
+/// annotations when it records that, so the owner is unknown.
+pub fn is_uninstalling(secret: &Value) -> bool {
+    meta::label(secret, ORIGIN) == Some(CREATED) && meta::label(secret, "status") == Some("uninstalling")
+}
+
+/// Copies the annotations of the deployed revision to that of an interrupted upgrade, which has only its labels.
+pub fn inherit(secrets: &mut [Value]) {
+    let deployed = secrets
+        .iter()
+        .find(|it| meta::label(it, "status") == Some("deployed"));
+    let Some(annotations) = deployed.map(|it| it["metadata"]["annotations"].clone()) else {
+        return;
+    };
+    for secret in secrets {
+        if meta::label(secret, ORIGIN) == Some(CREATED)
+            && meta::annotation(secret, OWNED_BY_DESCRIPTION).is_none()
+        {
+            secret["metadata"]["annotations"] = annotations.clone();
+        }
+    }
+}
+
 /// Returns the merge patch that gives up ownership of a release. It counts as adopted from then on, because without a
 /// label another HelmRelease that shared it would infer its origin again.
 pub fn unmark_patch() -> Value {

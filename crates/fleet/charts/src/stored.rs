@@ -201,7 +201,8 @@ fn unpack<T: for<'a> Deserialize<'a>>(object: &Value) -> Result<T, DecodeError> 
     read().ok_or_else(|| DecodeError(meta::namespaced_name(object)))
 }
 
-pub(crate) fn pack(record: &Value) -> Value {
+/// Encodes a revision as the value of its Secret's key `release`.
+pub fn pack(record: &Value) -> Value {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
     let written = encoder.write_all(record.to_string().as_bytes());
     let packed = written

@@ -9,7 +9,7 @@ use machinery::{Gvk, meta};
 use serde_json::{Value, json};
 
 use crate::disposal::defined_kind;
-use crate::plan::ObjectId;
+use crate::plan::{self, ObjectId};
 
 const GROUP: &str = "helm.sh";
 const KIND: &str = "Release";
@@ -76,6 +76,19 @@ pub(crate) fn object(secret: &Value) -> Value {
     let origin = meta::label(secret, annotations::ORIGIN).unwrap_or("unknown");
     meta::set_annotation(&mut object, annotations::ORIGIN, origin);
     object
+}
+
+/// Returns whether a revision's Secret names an owner, or has lost it in an uninstall that has not finished.
+pub(crate) fn is_managed(secret: &Value) -> bool {
+    plan::owner(secret).is_some() || charts::markers::is_uninstalling(secret)
+}
+
+/// Returns whether removing a release is up to a Description, or to any if `owner` is `None`. Any may finish an uninstall.
+pub(crate) fn is_managed_by(secret: &Value, owner: Option<&ObjectKey>) -> bool {
+    is_managed(secret)
+        && plan::owner(secret)
+            .zip(owner)
+            .is_none_or(|(it, owner)| it == *owner)
 }
 
 /// Whether a manifest has custom objects of a CRD that it does not define. Their operator may be another release.

@@ -27,8 +27,8 @@ pub(crate) fn selector() -> String {
 /// The applied objects of a member.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct AppliedObjects {
-    /// The objects and Helm releases, each with its owner Description.
-    pub objects: Vec<(ObjectKey, ObjectId)>,
+    /// The objects and Helm releases, each with its owner Description. A half-uninstalled release has none.
+    pub objects: Vec<(Option<ObjectKey>, ObjectId)>,
     /// The kinds that could not be listed, with the cause. A later scan may succeed.
     pub missed: Vec<String>,
     /// The aggregated APIs whose servers are unavailable.
@@ -52,9 +52,10 @@ pub async fn find_applied(member: &Client) -> Result<AppliedObjects, kubeio::Err
             break;
         }
         match member.list_all(resource, None, &selector).await {
-            Ok(listed) => found
-                .objects
-                .extend(listed.items.into_iter().filter_map(owner_and_id)),
+            Ok(listed) => {
+                let owned = listed.items.into_iter().filter_map(owner_and_id);
+                found.objects.extend(owned.map(|(owner, id)| (Some(owner), id)));
+            }
             // An agent with these RBAC permissions could not have applied a kind that it may not list.
             Err(error) if is_permanent(&error) => {}
             Err(error) => found
@@ -70,11 +71,11 @@ pub async fn find_applied(member: &Client) -> Result<AppliedObjects, kubeio::Err
     Ok(found)
 }
 
-/// Returns the marked Helm releases, each with its owner Description.
+/// Returns the marked Helm releases, each with its owner Description unless it is half uninstalled.
 pub(crate) async fn releases(
     member: &Client,
     namespace: Option<&str>,
-) -> Result<BTreeSet<(ObjectKey, ObjectId)>, kubeio::Error> {
+) -> Result<BTreeSet<(Option<ObjectKey>, ObjectId)>, kubeio::Error> {
     let selector = ListOptions::labels(charts::markers::selector());
     let secrets = member
         .list_all(&kubernetes::SECRETS, namespace, &selector)
@@ -82,7 +83,8 @@ pub(crate) async fn releases(
         .items;
     Ok(secrets
         .iter()
-        .filter_map(|it| owner_and_id(release::object(it)))
+        .filter(|it| release::is_managed(it))
+        .map(|it| (plan::owner(it), ObjectId::from_object(&release::object(it))))
         .collect())
 }
 

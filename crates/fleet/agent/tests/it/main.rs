@@ -15,4 +15,5 @@ mod member;
 mod orphans;
 mod ownership;
 mod registering;
+mod releases;
 mod teams;

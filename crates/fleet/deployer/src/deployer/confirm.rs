@@ -70,8 +70,8 @@ impl Deployer {
         remover: Option<&str>,
         was_applied: &(dyn Fn(&ObjectId) -> bool + Sync),
     ) -> Vec<(ObjectId, RemovalResult)> {
-        // The cache may not show yet that the application's other Description is being deleted too, or the one whose
-        // HelmRelease is.
+        // The cache may not show yet that the application's other Description is being deleted too. If a HelmRelease is
+        // the remover, the same holds for its own Description.
         let mut descriptions = self.descriptions.list();
         descriptions.retain(|it| {
             meta::name(it) == key.name && remover.is_none()

@@ -24,6 +24,9 @@ use crate::plan::{self, ObjectId};
 use crate::removal::Removal;
 use crate::{release, scan, team};
 
+/// Stands in for the Description of a half-uninstalled release.
+const UNKNOWN_OWNER: &str = "interrupted-uninstall";
+
 /// The suspected orphans. This is only a hint: every object is read again before it is removed.
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
@@ -191,6 +194,7 @@ impl Deployer {
         };
         let mut by_owner: BTreeMap<ObjectKey, Vec<ObjectId>> = BTreeMap::new();
         for (owner, id) in found.objects {
+            let owner = owner.unwrap_or_else(|| ObjectKey::new(&*self.config.namespace, UNKNOWN_OWNER));
             // Skip objects that belong to another hub.
             if owner.namespace == self.config.namespace {
                 by_owner.entry(owner).or_default().push(id);
@@ -263,7 +267,7 @@ impl Deployer {
             if reader
                 .read_release(id)
                 .await
-                .is_ok_and(|it| it.and_then(|it| plan::owner(&it.secret)).as_ref() != Some(key))
+                .is_ok_and(|it| it.is_none_or(|it| !release::is_managed_by(&it.secret, Some(key))))
             {
                 gone.push(id.clone());
             }

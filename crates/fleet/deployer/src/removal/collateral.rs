@@ -43,7 +43,7 @@ impl Removal<'_> {
         };
         Ok(releases
             .into_iter()
-            .find(|(it, _)| it.namespace == owner.namespace)
+            .find(|(it, _)| it.as_ref().is_none_or(|it| it.namespace == owner.namespace))
             .map(|(_, id)| id))
     }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Removal, RemovalResult, served};
 use crate::disposal::{self, Disposal, Origin};
 use crate::outcome::Problem;
-use crate::plan::{self, ObjectId};
+use crate::plan::ObjectId;
 use crate::release;
 
 impl Removal<'_> {
@@ -23,10 +23,10 @@ impl Removal<'_> {
         let Some(stored) = self.read_release(id).await? else {
             return Ok(RemovalResult::Absent);
         };
-        let live = release::object(&stored.secret);
-        if !self.is_owned(&live) {
+        if !release::is_managed_by(&stored.secret, self.owner) {
             return Ok(RemovalResult::Absent);
         }
+        let live = release::object(&stored.secret);
         let (patch, result) = match self.decide(&live, &SECRETS, discovery).await? {
             Disposal::Defer => return Ok(RemovalResult::Deferred),
             Disposal::Hold(subscription) => return Ok(RemovalResult::Held(subscription)),
@@ -60,7 +60,7 @@ impl Removal<'_> {
                 let other_release = self
                     .read_release(other)
                     .await?
-                    .filter(|it| plan::owner(&it.secret).is_some());
+                    .filter(|it| release::is_managed(&it.secret));
                 if other_release.is_some_and(|it| release::uses_external_crds(&it.objects())) {
                     return Ok(RemovalResult::Waiting(format!("{other} to be deleted")));
                 }
@@ -138,7 +138,7 @@ impl Removal<'_> {
     /// Returns the newest revision of a release, unless it is uninstalled.
     pub(crate) async fn read_release(&self, id: &ObjectId) -> Result<Option<StoredRevision>, Problem> {
         let selector = ListOptions::labels(stored::selector(&release::target(id)));
-        let secrets = match self
+        let mut secrets = match self
             .member
             .list_all(&SECRETS, id.key.namespace(), &selector)
             .await
@@ -148,6 +148,7 @@ impl Removal<'_> {
             Err(error) if error.is_forbidden() && !(self.was_applied)(id) => return Ok(None),
             Err(error) => return Err(Problem::from_error(id, "list", &SECRETS, &error)),
         };
+        markers::inherit(&mut secrets);
         let newest = StoredRevision::newest(secrets).map_err(|error| unreadable(id, &error))?;
         Ok(newest.filter(|it| it.info.status != "uninstalled"))
     }
