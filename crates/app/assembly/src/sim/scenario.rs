@@ -36,6 +36,8 @@ const POLLS_PER_PROGRESS: usize = 30;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long nothing may be written after convergence.
 const QUIET_PERIOD: Duration = Duration::from_secs(45);
+/// A template's status follows its Subscriptions' after a second, so it may be written early in the quiet period.
+const TEMPLATE_STATUS_LAG: Duration = Duration::from_secs(2);
 
 /// How long a member stays offline beyond the time that the hub takes to notice.
 const OFFLINE_MARGIN: Duration = Duration::from_secs(5);
@@ -582,13 +584,13 @@ impl Run<'_> {
     /// Checks that an idle fleet writes nothing but heartbeats.
     pub(super) async fn check_quiet(&self) -> Result<(), String> {
         let from = self.trace.len();
-        tokio::time::sleep(QUIET_PERIOD).await;
+        tokio::time::sleep(TEMPLATE_STATUS_LAG).await;
+        let (mut lines, settled) = (self.trace.lines_from(from), self.trace.len());
+        lines.retain(|line| !line.contains(" update apps.clusternet.io/manifests "));
+        tokio::time::sleep(QUIET_PERIOD.saturating_sub(TEMPLATE_STATUS_LAG)).await;
         self.check()?;
-        let writes = self
-            .trace
-            .lines_from(from)
-            .into_iter()
-            .filter(|line| !is_heartbeat(line));
+        lines.extend(self.trace.lines_from(settled));
+        let writes = lines.into_iter().filter(|line| !is_heartbeat(line));
         // Events are written late if the hub was down, and expire after an hour.
         let (events, writes): (Vec<String>, Vec<String>) = writes.partition(|line| line.contains(" events "));
         let writes: Vec<String> = writes.into_iter().filter(|line| !is_credential(line)).collect();
