@@ -91,9 +91,81 @@ pub(crate) fn is_managed_by(secret: &Value, owner: Option<&ObjectKey>) -> bool {
             .is_none_or(|(it, owner)| it == *owner)
 }
 
+/// A release and the objects in its manifest.
+type Contents<'a> = (&'a ObjectId, &'a [Value]);
+
+/// Returns whether a release is uninstalled only after `other`, which is one of those that are `leaving` with it.
+///
+/// It waits for the releases in its Namespaces. Otherwise operators wait for custom resources, except those of a release
+/// that may itself be waiting, so that there is no cycle.
+pub(crate) fn waits_for(own: Contents<'_>, other: Contents<'_>, leaving: &[&ObjectId]) -> bool {
+    let contains = |(outer, objects): Contents<'_>, inner: &ObjectId| {
+        let mut ids = objects.iter().map(ObjectId::from_object);
+        outer != inner && ids.any(|it| it.is("", "Namespace") && it.key.name == inner.key.namespace)
+    };
+    if contains(own, other.0) {
+        return !contains(other, own.0);
+    }
+    !uses_external_crds(own.1) && uses_external_crds(other.1) && !leaving.iter().any(|it| contains(other, it))
+}
+
 /// Whether a manifest has custom objects of a CRD that it does not define. Their operator may be another release.
-pub(crate) fn uses_external_crds(objects: &[Value]) -> bool {
+fn uses_external_crds(objects: &[Value]) -> bool {
     let defined: Vec<_> = objects.iter().filter_map(defined_kind).collect();
     let mut ids = objects.iter().map(ObjectId::from_object);
     ids.any(|id| !id.is_built_in() && !defined.iter().any(|(group, kind)| id.is(group, kind)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each release is in a namespace of its own. Its bits select its manifest: three Namespaces, and a custom resource.
+    fn uninstall_order(bits: [usize; 3]) -> Vec<usize> {
+        let ids = ["0", "1", "2"].map(|it| named(it, it));
+        let namespace = |name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+        let custom = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w"}});
+        let all = [namespace("0"), namespace("1"), namespace("2"), custom];
+        let objects = bits.map(|it| {
+            Vec::from_iter(
+                (0..4)
+                    .filter(|bit| it >> bit & 1 == 1)
+                    .map(|bit| all[bit].clone()),
+            )
+        });
+        let contents = |index: usize| (&ids[index], objects[index].as_slice());
+        let (mut order, mut remaining) = (Vec::new(), vec![0, 1, 2]);
+        while !remaining.is_empty() {
+            let leaving = Vec::from_iter(remaining.iter().map(|it| &ids[*it]));
+            let is_waiting = |own| {
+                remaining
+                    .iter()
+                    .any(|it| *it != own && waits_for(contents(own), contents(*it), &leaving))
+            };
+            let next = remaining.iter().position(|it| !is_waiting(*it));
+            order.push(remaining.remove(next.unwrap_or_else(|| panic!("{bits:?} deadlock"))));
+        }
+        order
+    }
+
+    #[test]
+    fn an_operator_outlives_custom_resources() {
+        assert_eq!(uninstall_order([0, 0, 8]), [2, 0, 1]);
+    }
+
+    /// A release can only be in the Namespace of one that was installed before it.
+    #[test]
+    fn a_namespace_outlives_its_releases_without_a_deadlock() {
+        for case in 0..1 << 12 {
+            let bits = [case & 15, case >> 4 & 14, case >> 8 & 12];
+            let order = uninstall_order(bits);
+            let position = |release| order.iter().position(|it| *it == release);
+            for (outer, inner) in [(0, 1), (0, 2), (1, 2)] {
+                assert!(
+                    bits[outer] >> inner & 1 == 0 || position(inner) < position(outer),
+                    "{bits:?}"
+                );
+            }
+        }
+    }
 }

@@ -299,14 +299,17 @@ impl Removal<'_> {
         pinned.map_err(|error| Problem::from_error(kept, "patch", &kubernetes::NAMESPACES, &error))
     }
 
-    /// Protects a namespace that holds a kept object from deletion, whichever Description owns the namespace.
+    /// Protects a namespace that holds a kept object from deletion, whichever Description or release owns it.
     async fn pin(&self, namespace: &str) -> Result<(), Error> {
         let namespaces = &kubernetes::NAMESPACES;
         let live = match self.member.get_opt(namespaces, None, namespace).await {
             Err(error) if error.is_forbidden() => None,
             response => response?,
         };
-        if live.is_some_and(|live| Origin::from_object(&live) == Origin::Created) {
+        let Some(live) = live else {
+            return Ok(());
+        };
+        if Origin::from_object(&live) == Origin::Created || self.is_of_managed_release(&live).await? {
             let patch = json!({"metadata": {"annotations": {ORIGIN: Origin::Pinned.as_str()}}});
             self.member
                 .patch(namespaces, None, namespace, None, Patch::Merge, &patch)

@@ -81,11 +81,13 @@ pub(crate) async fn releases(
         .list_all(&kubernetes::SECRETS, namespace, &selector)
         .await?
         .items;
-    Ok(secrets
-        .iter()
-        .filter(|it| release::is_managed(it))
-        .map(|it| (plan::owner(it), ObjectId::from_object(&release::object(it))))
-        .collect())
+    let managed = secrets.iter().filter(|it| release::is_managed(it));
+    let mut found =
+        BTreeSet::from_iter(managed.map(|it| (plan::owner(it), ObjectId::from_object(&release::object(it)))));
+    // An earlier revision may still name the owner.
+    let owned = BTreeSet::from_iter(found.iter().filter(|it| it.0.is_some()).map(|it| it.1.clone()));
+    found.retain(|(owner, id)| owner.is_some() || !owned.contains(id));
+    Ok(found)
 }
 
 /// Returns the resources whose objects may have been applied.

@@ -1,17 +1,18 @@
-//! Tests that releases without a HelmRelease are removed, although Helm has dropped their annotations.
+//! Tests that releases without a HelmRelease are removed, in any state that Helm leaves them in.
 
 use std::sync::Arc;
 
 use agent::{LeaveOptions, leave};
 use api::annotations::{KEEP, ORIGIN, OWNED_BY_DESCRIPTION};
-use api::kubernetes::SECRETS;
+use api::kubernetes::{NAMESPACES, SECRETS};
+use charts::stored::StoredRevision;
 use futures::future::BoxFuture;
 use helm::{Helm, Invocation, Model};
 use kubeio::{Client, DeleteOptions, ListOptions};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::harness::{Fixture, NAMESPACE};
+use crate::harness::{Fixture, NAMESPACE, namespace};
 
 const DEFAULT: Option<&str> = Some("default");
 
@@ -40,14 +41,18 @@ impl Model for InterruptedHelm {
             let newest = history.last().unwrap();
             if meta::label(newest, "status") != Some("uninstalling") {
                 let begun = revision(name, history.len(), "uninstalling", "created");
-                let replaced = member.replace(&SECRETS, DEFAULT, meta::name(newest), &begun);
-                replaced.await.unwrap();
+                let replaced = member
+                    .replace(&SECRETS, DEFAULT, meta::name(newest), &begun)
+                    .await;
+                replaced.unwrap();
                 return Err(helm::Error::Failed("interrupted".to_owned()));
             }
             let options = DeleteOptions::background();
             for secret in &history {
-                let deleted = member.delete(&SECRETS, DEFAULT, meta::name(secret), &options);
-                deleted.await.unwrap();
+                let deleted = member
+                    .delete(&SECRETS, DEFAULT, meta::name(secret), &options)
+                    .await;
+                deleted.unwrap();
             }
             Ok(())
         })
@@ -110,4 +115,64 @@ async fn leaving_again_finishes_interrupted_helm_operations() {
         assert_eq!(report.remaining.len(), failures, "{report:?}");
     }
     assert_only_kept_remain(&fixture.member).await;
+}
+
+/// Uninstalls nothing, and fails with the names of the objects that it would delete.
+struct DryRunHelm;
+
+impl Model for DryRunHelm {
+    fn execute<'a>(&'a self, invocation: Invocation<'a>) -> BoxFuture<'a, Result<(), helm::Error>> {
+        Box::pin(async move {
+            let name = invocation.arguments.last().unwrap();
+            let history = revisions(invocation.cluster, &format!("name={name}")).await;
+            let objects = StoredRevision::newest(history).unwrap().unwrap().objects();
+            let names = Vec::from_iter(objects.iter().map(meta::name));
+            Err(helm::Error::Failed(format!("would delete {names:?}")))
+        })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_of_a_chart_stays_with_a_release_that_is_kept() {
+    let fixture = Fixture::start().await;
+    let member = &fixture.member;
+    for name in ["empty", "shop"] {
+        let mut live = namespace(name);
+        live["metadata"]["annotations"] =
+            json!({"meta.helm.sh/release-name": "base", "meta.helm.sh/release-namespace": "default"});
+        member.create(&NAMESPACES, None, &live).await.unwrap();
+    }
+    let (mut base, mut kept) = (
+        revision("base", 1, "deployed", "created"),
+        revision("kept", 1, "deployed", "created"),
+    );
+    let manifest = format!("{}\n---\n{}", namespace("empty"), namespace("shop"));
+    let record = json!({"version": 1, "info": {}, "chart": {"metadata": {}}, "manifest": manifest});
+    base["data"]["release"] = charts::stored::pack(&record);
+    meta::set_annotation(&mut kept, KEEP, "true");
+    for (mut secret, namespace) in [(base, DEFAULT), (kept, Some("shop"))] {
+        meta::set_annotation(
+            &mut secret,
+            OWNED_BY_DESCRIPTION,
+            &format!("{NAMESPACE}.app-helm"),
+        );
+        member.create(&SECRETS, namespace, &secret).await.unwrap();
+    }
+    // The kept release is given up first, and loses its annotation.
+    let ids = [deployer::release::id(&charts::spec::Target {
+        namespace: "shop".to_owned(),
+        name: "kept".to_owned(),
+    })];
+    deployer::Removal::new(member, &ids, &deployer::Needs::default())
+        .run()
+        .await;
+    let options = LeaveOptions {
+        helm: Helm::modelled(Arc::new(DryRunHelm)),
+        ..LeaveOptions::default()
+    };
+    let report = leave(member, None, &options).await.unwrap();
+    assert!(
+        report.remaining[0].contains(r#"would delete ["empty"]"#),
+        "{report:?}"
+    );
 }

@@ -47,6 +47,17 @@ impl Removal<'_> {
             .map(|(_, id)| id))
     }
 
+    /// Returns whether an object was installed by a release that is uninstalled with its Subscription.
+    pub(super) async fn is_of_managed_release(&self, live: &Value) -> Result<bool, Error> {
+        let Some(id) = release::installed_by(live) else {
+            return Ok(false);
+        };
+        match scan::releases(self.member, id.key.namespace()).await {
+            Err(error) if scan::is_permanent(&error) => Ok(false),
+            releases => Ok(releases?.iter().any(|it| it.1 == id)),
+        }
+    }
+
     /// Finds an object with a keep annotation in a namespace, whoever created it, among the kinds that the deployer may
     /// list.
     async fn find_kept_object(

@@ -54,16 +54,13 @@ impl Removal<'_> {
     ) -> Result<RemovalResult, Problem> {
         let objects = stored.objects();
         let needs = self.confirmed.clone().await.unwrap_or_default();
-        if !release::uses_external_crds(&objects) {
-            let others = needs.removing.iter().chain(self.ids);
-            for other in others.filter(|it| release::is_release(it) && *it != id) {
-                let other_release = self
-                    .read_release(other)
-                    .await?
-                    .filter(|it| release::is_managed(&it.secret));
-                if other_release.is_some_and(|it| release::uses_external_crds(&it.objects())) {
-                    return Ok(RemovalResult::Waiting(format!("{other} to be deleted")));
-                }
+        let leaving = needs.removing.iter().chain(self.ids);
+        let leaving: Vec<&ObjectId> = leaving.filter(|it| release::is_release(it)).collect();
+        for other in leaving.iter().filter(|it| **it != id) {
+            let theirs = self.read_release(other).await?;
+            let theirs = theirs.filter(|it| release::is_managed(&it.secret));
+            if theirs.is_some_and(|it| release::waits_for((id, &objects), (other, &it.objects()), &leaving)) {
+                return Ok(RemovalResult::Waiting(format!("{other} to be deleted")));
             }
         }
         let mut kept = Vec::new();
@@ -118,7 +115,9 @@ impl Removal<'_> {
         if release::installed_by(&live).is_some_and(|it| it != *id) {
             return Ok(Disposal::Defer);
         }
-        meta::set_annotation(&mut live, ORIGIN, Origin::Created.as_str());
+        if Origin::from_object(&live) != Origin::Pinned {
+            meta::set_annotation(&mut live, ORIGIN, Origin::Created.as_str());
+        }
         let mut needs = self.confirmed.clone().await.unwrap_or_default().as_ref().clone();
         if let Some(leaving) = disposal::delays_uninstall(&live, &needs) {
             return Ok(Disposal::Wait(format!("{leaving} to be deleted")));
