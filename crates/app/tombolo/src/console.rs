@@ -42,6 +42,7 @@ async fn prepare(
     serving: Serving,
     hub: HubAccess,
     scheduler_config: Option<&Path>,
+    preloads: bool,
 ) -> Result<Bound, Failure> {
     let placement = placement_config(scheduler_config).map_err(Failure::usage)?;
     serving.validate().map_err(Failure::usage)?;
@@ -56,6 +57,7 @@ async fn prepare(
             placement,
             url,
             oidc,
+            preloads,
         },
         Env::system(),
     );
@@ -84,7 +86,7 @@ pub(crate) async fn serve_for_up(args: &UpArgs) -> Result<Option<ConsoleAccess>,
         listener,
         mut address,
         tls,
-    } = prepare((&args.console).into(), hub, None).await?;
+    } = prepare((&args.console).into(), hub, None, true).await?;
     if tls.is_some() || !address.ip().is_loopback() {
         // `tombolo console` asks for logins in plain HTTP.
         let local = bind(Some((Ipv4Addr::LOCALHOST, 0).into())).await?;
@@ -135,7 +137,7 @@ pub(crate) async fn run(args: ConsoleArgs, out: &mut (dyn Write + Send)) -> Resu
         listener,
         address,
         tls,
-    } = prepare(serving, hub, args.scheduler_config.as_deref()).await?;
+    } = prepare(serving, hub, args.scheduler_config.as_deref(), is_shared).await?;
     // A shared console prints no link, because its own identity may impersonate anybody. It starts during an outage.
     let greeting = if is_shared {
         format!(

@@ -68,6 +68,8 @@ pub struct Config {
     pub url: Origin,
     /// Lets users sign in. The console then impersonates them.
     pub oidc: Option<OidcSettings>,
+    /// Whether the Subscriptions and ManagedClusters stay cached while nobody visits.
+    pub preloads: bool,
 }
 
 /// The console of one hub. Clones share everything.
@@ -93,7 +95,7 @@ struct Visitor {
 }
 
 impl Console {
-    /// Creates a console, which connects to the hub when the first page is opened.
+    /// Creates a console, without connecting to the hub.
     ///
     /// # Errors
     /// Fails if the OpenID Connect settings are unusable.
@@ -105,7 +107,7 @@ impl Console {
             key: sessions::token(&env),
             sessions: Mutex::default(),
             open_pages: Arc::default(),
-            sources: Sources::new(config.hub, config.placement, env.clone()),
+            sources: Sources::new(config.hub, config.placement, config.preloads, env.clone()),
             env,
         })))
     }
@@ -139,7 +141,7 @@ impl Console {
                     None => plain::serve_async(listener, BODY_LIMIT, handler).await,
                 }
             };
-            tokio::join!(serve, self.0.sources.drop_idle());
+            tokio::join!(serve, self.0.sources.maintain());
         })
     }
 

@@ -44,7 +44,7 @@ const WATCH_RETENTION: Duration = Duration::from_mins(3);
 /// The byte limits for one member response and for all cached member data.
 const MEMBER_LIMITS: (usize, usize) = (16 << 20, 256 << 20);
 
-/// The hub's resources that stay cached while nobody visits.
+/// The hub's resources that stay cached as long as any page is in use.
 const OVERVIEW: [ApiResource; 11] = [
     MANAGED_CLUSTERS,
     REGISTRATION_REQUESTS,
@@ -176,14 +176,13 @@ async fn load_listing(
 }
 
 impl Source {
-    /// Starts the overview's caches concurrently, because a page would fill them sequentially.
-    pub(crate) fn start(
+    pub(crate) fn new(
         hub: Hub,
         console: Option<Arc<Self>>,
         placement: placement::Config,
         env: Env,
     ) -> Arc<Self> {
-        let source = Arc::new(Self {
+        Arc::new(Self {
             hub,
             env,
             console,
@@ -195,12 +194,15 @@ impl Source {
             causes: RefreshCache::default(),
             explanations: RefreshCache::default(),
             states: RefreshCache::default(),
-        });
+        })
+    }
+
+    /// Starts the overview's caches concurrently, because a page would fill them sequentially.
+    fn load_overview(self: &Arc<Self>) {
         for resource in OVERVIEW {
-            let source = source.clone();
+            let source = self.clone();
             tokio::spawn(async move { source.visible(&resource).await });
         }
-        source
     }
 
     pub(crate) fn hub_server(&self) -> Server {

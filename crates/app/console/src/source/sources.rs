@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use api::apps::SUBSCRIPTIONS;
+use api::clusters::MANAGED_CLUSTERS;
 use clock::Env;
-use commands::{Hub, HubLocation, Namespaces};
+use commands::{Hub, HubLocation, Lister as _, Namespaces};
 use kubeio::Client;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -32,6 +34,7 @@ pub enum HubAccess {
 pub(crate) struct Sources {
     access: HubAccess,
     placement: placement::Config,
+    preloads: bool,
     env: Env,
     connection: Mutex<Option<Connection>>,
     is_responding: Arc<AtomicBool>,
@@ -40,7 +43,8 @@ pub(crate) struct Sources {
 struct Connection {
     own: Arc<Source>,
     since: Instant,
-    last_used: Instant,
+    /// `None` until the first visit.
+    last_used: Option<Instant>,
     /// With the time of their last use. A user whose groups change is another identity.
     users: BTreeMap<Identity, (Arc<Source>, Instant)>,
 }
@@ -55,10 +59,11 @@ async fn ping(source: Weak<Source>, is_responding: Arc<AtomicBool>) {
 }
 
 impl Sources {
-    pub(crate) fn new(access: HubAccess, placement: placement::Config, env: Env) -> Self {
+    pub(crate) fn new(access: HubAccess, placement: placement::Config, preloads: bool, env: Env) -> Self {
         Self {
             access,
             placement,
+            preloads,
             env,
             connection: Mutex::default(),
             is_responding: Arc::new(true.into()),
@@ -72,7 +77,10 @@ impl Sources {
             Some(connection) => slot.insert(connection),
             None => slot.insert(self.connect().await?),
         };
-        connection.last_used = Instant::now();
+        if connection.last_used.replace(Instant::now()).is_none() {
+            connection.own.load_overview();
+            tokio::spawn(ping(Arc::downgrade(&connection.own), self.is_responding.clone()));
+        }
         let Some(user) = user else {
             return Ok(connection.own.clone());
         };
@@ -82,7 +90,8 @@ impl Sources {
                 connection.own.clone(),
                 connection.own.hub.impersonating(&user.name, &groups),
             );
-            let source = Source::start(hub, Some(own), self.placement.clone(), self.env.clone());
+            let source = Source::new(hub, Some(own), self.placement.clone(), self.env.clone());
+            source.load_overview();
             (source, Instant::now())
         };
         let (source, last_used) = connection.users.entry(user.clone()).or_insert_with(start);
@@ -95,12 +104,10 @@ impl Sources {
             HubAccess::Kubeconfig(location) => Hub::connect(location, Namespaces::All).await?,
             HubAccess::Client(client) => Hub::from_client(client.clone()).in_all_namespaces(),
         };
-        let own = Source::start(hub, None, self.placement.clone(), self.env.clone());
-        tokio::spawn(ping(Arc::downgrade(&own), self.is_responding.clone()));
         Ok(Connection {
-            own,
+            own: Source::new(hub, None, self.placement.clone(), self.env.clone()),
             since: Instant::now(),
-            last_used: Instant::now(),
+            last_used: None,
             users: BTreeMap::new(),
         })
     }
@@ -109,18 +116,61 @@ impl Sources {
         self.is_responding.load(Ordering::Relaxed)
     }
 
-    /// Never returns.
-    pub(crate) async fn drop_idle(&self) {
+    /// Drops idle caches, and prepares for the next visitor. Never returns.
+    pub(crate) async fn maintain(&self) {
         loop {
             sleep(IDLE_TIMEOUT / 6).await;
-            let mut slot = self.connection.lock().await;
-            slot.take_if(|it| {
-                it.last_used.elapsed() > IDLE_TIMEOUT || it.since.elapsed() > RECONNECT_INTERVAL
-            });
-            if let Some(connection) = &mut *slot {
-                connection
-                    .users
-                    .retain(|_, (_, last_used)| last_used.elapsed() < IDLE_TIMEOUT);
+            if !self.drop_idle().await && self.preloads {
+                self.preload().await;
+            }
+        }
+    }
+
+    /// Returns whether the connection remains.
+    async fn drop_idle(&self) -> bool {
+        let mut slot = self.connection.lock().await;
+        slot.take_if(|it| {
+            it.last_used.is_some_and(|it| it.elapsed() > IDLE_TIMEOUT)
+                || it.since.elapsed() > RECONNECT_INTERVAL
+        });
+        if let Some(connection) = &mut *slot {
+            connection
+                .users
+                .retain(|_, (_, last_used)| last_used.elapsed() < IDLE_TIMEOUT);
+        }
+        slot.is_some()
+    }
+
+    /// Starts the caches whose lists take most of a first view's time. A connection that fails is not kept, because its
+    /// kubeconfig may be outdated.
+    async fn preload(&self) {
+        if let Ok(connection) = self.connect().await
+            && connection.own.objects(&SUBSCRIPTIONS, None, "").await.is_ok()
+            && connection.own.objects(&MANAGED_CLUSTERS, None, "").await.is_ok()
+        {
+            self.connection.lock().await.get_or_insert(connection);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use testplane::TestPlane;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn preloads_before_the_first_visit_and_after_the_last() {
+        let env = testplane::paused_env();
+        let hub = TestPlane::start_hub(&env).await;
+        for preloads in [true, false] {
+            let access = HubAccess::Client(hub.client.clone());
+            let sources = Sources::new(access, placement::Config::default(), preloads, env.clone());
+            for _ in 0..2 {
+                timeout(IDLE_TIMEOUT * 2, sources.maintain()).await.unwrap_err();
+                let last_used = sources.connection.lock().await.as_ref().map(|it| it.last_used);
+                assert_eq!(last_used, preloads.then_some(None));
+                sources.get(None).await.unwrap();
             }
         }
     }
