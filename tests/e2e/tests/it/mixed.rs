@@ -145,6 +145,12 @@ fn swap(test: &str, swapped: &[Part], mode: &str) {
         // They look for a label that they no longer write.
         say("Clusternet's controllers report nothing");
     } else {
+        if swapped == AGENTS && mode == "Pull" {
+            // Clusternet's agent can leave an outdated status until the object changes again.
+            for (_, cluster) in &suite.clusters {
+                cluster.run("-n suite annotate deployment web example.com/report=again");
+            }
+        }
         suite.reports();
         say("reported");
     }
