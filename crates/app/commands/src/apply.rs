@@ -27,7 +27,7 @@ use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind};
 use crate::subscription::SubscriptionArgs;
 use crate::teams::Confinement;
 use crate::three_way::{Merge, with_last_applied};
-use crate::{Confirm, DryRunMode, Error, Format, Hub, Source};
+use crate::{Confirm, DryRunMode, Error, Format, Hub, Source, shared_feed};
 
 /// How the applied fields are tracked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,6 +156,17 @@ impl Step {
             .as_ref()
             .is_none_or(|live| comparable_content(live) != comparable_content(&self.dry_run_result.object))
     }
+
+    /// Refuses a change that would reach another Subscription's clusters.
+    fn check_not_shared(&self, subscribe: &SubscriptionArgs, subscriptions: &[Value]) -> Result<(), Error> {
+        let Some(live) = self.live.as_ref().filter(|_| self.is_change()) else {
+            return Ok(());
+        };
+        if subscribe.source_metadata.is_some() {
+            return crate::sources::check_exclusive(&subscribe.name, Some(live), subscriptions);
+        }
+        shared_feed::check_unchanged(&subscribe.name, live, &self.dry_run_result.object, subscriptions)
+    }
 }
 
 /// The writes of an apply, each checked by a dry run.
@@ -229,16 +240,8 @@ impl ApplyPlan {
             dangling::warn_of_other_overrides(hub, &written, subscriptions, &plan.dropped).await;
         }
         for step in &plan.steps {
-            if let Some(subscribe) = options
-                .subscribe
-                .as_ref()
-                .filter(|it| it.source_metadata.is_some() && step.is_change())
-            {
-                failures.record(crate::sources::check_exclusive(
-                    &subscribe.name,
-                    step.live.as_ref(),
-                    subscriptions,
-                ))?;
+            if let Some(subscribe) = &options.subscribe {
+                failures.record(step.check_not_shared(subscribe, subscriptions))?;
             }
             failures.record(dangling::check_target(
                 hub,

@@ -39,6 +39,7 @@ mod resolve;
 mod rollout;
 mod scale;
 mod scope;
+mod shared_feed;
 pub mod sources;
 mod status;
 mod subscription;

@@ -39,7 +39,7 @@ use crate::error::Failures;
 use crate::output::print_objects;
 use crate::resolve::{ObjectRef, SHADOW};
 use crate::teams::{self, Confinement};
-use crate::{DryRunMode, Error, Format, Hub, Source, SubscriptionArgs, applied};
+use crate::{DryRunMode, Error, Format, Hub, Source, SubscriptionArgs, applied, shared_feed};
 
 /// The operation to plan for the objects in the files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +94,24 @@ pub async fn plan(
     for desired in all {
         let edit = async { Edit::new(hub, &desired?, intent).await };
         failures.record(edit.await.map(|edit| edits.extend(edit)))?;
+    }
+    let by_command = options
+        .subscribe
+        .as_ref()
+        .filter(|it| it.source_metadata.is_none());
+    if let Some(subscribe) = by_command.filter(|_| intent == Intent::Apply) {
+        let subscriptions = applied::subscriptions(hub, Some(&subscribe.name)).await?;
+        for (live, next) in edits
+            .iter()
+            .filter_map(|it| it.before.as_ref().zip(it.after.as_ref()))
+        {
+            failures.record(shared_feed::check_unchanged(
+                &subscribe.name,
+                live,
+                next,
+                &subscriptions,
+            ))?;
+        }
     }
     failures.finish()?;
     let report = if edits.is_empty() {
