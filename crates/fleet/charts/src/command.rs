@@ -1,9 +1,11 @@
 //! Builds Helm's command lines. Every value is joined to its flag by `=`, and positional arguments follow `--`. Chart
 //! values and credentials never appear in arguments.
 
+use api::annotations::ORIGIN;
 use api::secret;
 use serde_json::{Value, json};
 
+use crate::markers::CREATED;
 use crate::spec::{self, Source, Target};
 
 /// The chart's archive in the working directory of `install` and `upgrade`.
@@ -185,6 +187,8 @@ pub fn operation(
             .filter(|(on, _)| *on)
             .map(|(_, flag)| flag.to_owned()),
     );
+    // Helm stores the label with the first revision, so the origin is known even if the caller dies before it marks it.
+    arguments.extend((operation == Operation::Install).then(|| format!("--labels={ORIGIN}={CREATED}")));
     arguments.extend(["--".to_owned(), target.name.clone()]);
     arguments.extend(has_chart.then(|| ARCHIVE.to_owned()));
     if let Operation::Rollback(revision) = operation {
@@ -263,6 +267,16 @@ mod tests {
             "upgrade --namespace=shop --timeout=300s --history-max=5 --reset-values --values=- --server-side=false -- web \
              ./chart.tgz"
         );
+    }
+
+    #[test]
+    fn only_an_install_labels_the_release_as_created() {
+        for major in [Major::Three, Major::Four] {
+            for verb in [Install, Upgrade, Operation::Rollback(1), Uninstall] {
+                let flag = "--labels=apps.tombolo.io/origin=created".to_owned();
+                assert_eq!(argv(major, verb, &json!({})).contains(&flag), verb == Install);
+            }
+        }
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub fn selector() -> String {
     format!("owner=helm,{ORIGIN},status!=superseded")
 }
 
-/// Returns a release's origin. Without a label, as after Clusternet's agent or an interrupted install, it counts as
+/// Returns a release's origin. Without a label, as after Clusternet's agent, it counts as
 /// created if the HelmRelease has claimed it and is older than its first revision.
 pub fn origin<'a>(release: &Value, stored: &'a StoredRevision) -> &'a str {
     let time = |text: &str| text.parse::<Timestamp>().ok();

@@ -82,13 +82,20 @@ async fn run(invocation: Invocation<'_>) -> Result<(), String> {
         name: positional.next().ok_or("no release")?,
     };
     let history = release.history().await?;
+    let mut labels = history.last().map_or(Value::Null, |it| it["labels"].clone());
+    for (key, value) in arguments
+        .iter()
+        .filter_map(|it| it.strip_prefix("--labels=")?.split_once('='))
+    {
+        labels[key] = json!(value);
+    }
     let rendered = invocation.content.map(|(version, values)| {
         let documents = render(release.name, version, values).map(|it| codec::yaml::to_string(&it));
         let manifest = documents.map(|it| format!("---\n# Source: {CHART}/templates/all.yaml\n{it}"));
         json!({
             "name": release.name, "namespace": release.namespace, "config": values, "manifest": manifest.concat(),
             "chart": {"metadata": {"name": CHART, "version": version}},
-            "labels": history.last().map(|it| &it["labels"]),
+            "labels": labels,
         })
     });
     match (arguments[0].as_str(), rendered, history.last().map(status)) {

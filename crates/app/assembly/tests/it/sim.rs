@@ -71,6 +71,15 @@ fn an_adopted_release_survives_two_subscriptions_deleted_at_once() {
     run_ok(SimConfig::new(1051));
 }
 
+/// The agent dies between `helm install` and marking the release, and the member's clock is behind the hub's.
+#[test]
+fn a_release_whose_install_was_interrupted_is_uninstalled() {
+    run_ok(SimConfig {
+        faults: 6,
+        ..SimConfig::new(40083)
+    });
+}
+
 #[test]
 fn a_larger_fleet_runs_for_five_minutes() {
     let report = run_ok(SimConfig {
