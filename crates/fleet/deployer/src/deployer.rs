@@ -161,15 +161,17 @@ impl Deployer {
     }
 
     /// Runs until `shutdown`, then finishes the reconciles in progress.
-    pub async fn run(&self, shutdown: CancellationToken) {
-        Controller::for_queue(&self.queue, self.config.workers)
-            .workers_first()
-            .waits_for(&self.descriptions)
-            .on_change(&self.descriptions, |change| self.on_description(change))
-            .alongside(self.watch_mode())
-            .alongside(self.run_orphan_scans())
-            .serve(&shutdown, |key| self.reconcile(key))
-            .await;
+    pub fn run(&self, shutdown: CancellationToken) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            Controller::for_queue(&self.queue, self.config.workers)
+                .workers_first()
+                .waits_for(&self.descriptions)
+                .on_change(&self.descriptions, |change| self.on_description(change))
+                .alongside(self.watch_mode())
+                .alongside(self.run_orphan_scans())
+                .serve(&shutdown, |key| self.reconcile(key))
+                .await;
+        })
     }
 
     fn on_description(&self, change: &Change) {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use api::{annotations, labels};
 use charts::spec::Target;
 use charts::stored::StoredRevision;
+use futures::future::BoxFuture;
 use kubeio::{Client, ObjectKey, Patch};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
@@ -204,50 +205,52 @@ impl Deployer {
     ///
     /// # Errors
     /// If the member does not respond. What it refuses counts as remaining drift.
-    pub async fn check_release(
-        &self,
-        member: &Client,
-        release: &Value,
-        stored: &StoredRevision,
+    pub fn check_release<'a>(
+        &'a self,
+        member: &'a Client,
+        release: &'a Value,
+        stored: &'a StoredRevision,
         policy: DriftPolicy,
         previous: ReleaseDrift,
-    ) -> Result<ReleaseDrift, kubeio::Error> {
-        let mut state = ReleaseDrift {
-            records: previous.records,
-            ..ReleaseDrift::default()
-        };
-        for object in stored.objects() {
-            let id = ObjectId::from_object(&object);
-            if finished::runs_once(&id) {
-                continue;
-            }
-            let Ok(Some(resource)) = self.applier.mapper.resource(&id.kind).await else {
-                state.remaining.push(format!(
-                    "{id} cannot be checked: the cluster does not serve {}",
-                    id.kind
-                ));
-                continue;
+    ) -> BoxFuture<'a, Result<ReleaseDrift, kubeio::Error>> {
+        Box::pin(async move {
+            let mut state = ReleaseDrift {
+                records: previous.records,
+                ..ReleaseDrift::default()
             };
-            let desired = desired(object, &resource, &stored.target(), release);
-            let mut check = Check {
-                member,
-                resource,
-                desired,
-                release,
-                patch: None,
-            };
-            match self.check_object(&mut check, policy, &mut state).await {
-                Err(error) if error.api().is_some() => {
-                    state.remaining.push(format!(
-                        "{} cannot be checked or repaired: {}",
-                        check.desired.id,
-                        Chain(&error)
-                    ));
+            for object in stored.objects() {
+                let id = ObjectId::from_object(&object);
+                if finished::runs_once(&id) {
+                    continue;
                 }
-                result => result?,
+                let Ok(Some(resource)) = self.applier.mapper.resource(&id.kind).await else {
+                    state.remaining.push(format!(
+                        "{id} cannot be checked: the cluster does not serve {}",
+                        id.kind
+                    ));
+                    continue;
+                };
+                let desired = desired(object, &resource, &stored.target(), release);
+                let mut check = Check {
+                    member,
+                    resource,
+                    desired,
+                    release,
+                    patch: None,
+                };
+                match self.check_object(&mut check, policy, &mut state).await {
+                    Err(error) if error.api().is_some() => {
+                        state.remaining.push(format!(
+                            "{} cannot be checked or repaired: {}",
+                            check.desired.id,
+                            Chain(&error)
+                        ));
+                    }
+                    result => result?,
+                }
             }
-        }
-        Ok(state)
+            Ok(state)
+        })
     }
 
     async fn check_object(

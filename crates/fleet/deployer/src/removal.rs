@@ -111,40 +111,42 @@ pub(crate) async fn recreate_blocker(member: &Client, live: &Value) -> Result<Op
 
 impl Removal<'_> {
     /// Removes as many objects as possible without waiting.
-    pub async fn run(&self) -> Vec<(ObjectId, RemovalResult)> {
-        if self.ids.is_empty() {
-            return Vec::new();
-        }
-        // Repeat discovery, because the version that an object was applied in may no longer be served.
-        let discovery = self.member.discover().await;
-        let mut results: Vec<(ObjectId, RemovalResult)> = Vec::new();
-        for stage in Stage::ALL.into_iter().rev() {
-            let ids = self.ids.iter().filter(|id| Stage::for_object(id) == stage);
-            if results.iter().any(|(_, result)| result.is_unfinished()) {
-                results.extend(ids.map(|id| (id.clone(), RemovalResult::Queued)));
-                continue;
+    pub fn run(&self) -> BoxFuture<'_, Vec<(ObjectId, RemovalResult)>> {
+        Box::pin(async move {
+            if self.ids.is_empty() {
+                return Vec::new();
             }
-            match &discovery {
-                Ok(discovery) => {
-                    let removing: Vec<_> = ids.map(|id| self.remove(id, discovery)).collect();
-                    results.extend(
-                        futures::stream::iter(removing)
-                            .buffered(CONCURRENCY)
-                            .collect::<Vec<_>>()
-                            .await,
-                    );
+            // Repeat discovery, because the version that an object was applied in may no longer be served.
+            let discovery = self.member.discover().await;
+            let mut results: Vec<(ObjectId, RemovalResult)> = Vec::new();
+            for stage in Stage::ALL.into_iter().rev() {
+                let ids = self.ids.iter().filter(|id| Stage::for_object(id) == stage);
+                if results.iter().any(|(_, result)| result.is_unfinished()) {
+                    results.extend(ids.map(|id| (id.clone(), RemovalResult::Queued)));
+                    continue;
                 }
-                Err(error) => {
-                    results.extend(ids.map(|id| {
-                        (
-                            id.clone(),
-                            RemovalResult::Failed(unreachable(id, Chain(error).to_string())),
-                        )
-                    }));
+                match &discovery {
+                    Ok(discovery) => {
+                        let removing: Vec<_> = ids.map(|id| self.remove(id, discovery)).collect();
+                        results.extend(
+                            futures::stream::iter(removing)
+                                .buffered(CONCURRENCY)
+                                .collect::<Vec<_>>()
+                                .await,
+                        );
+                    }
+                    Err(error) => {
+                        results.extend(ids.map(|id| {
+                            (
+                                id.clone(),
+                                RemovalResult::Failed(unreachable(id, Chain(error).to_string())),
+                            )
+                        }));
+                    }
                 }
             }
-        }
-        results
+            results
+        })
     }
 
     /// Boxed because the compiler cannot prove that a future borrowed through a closure is `Send`.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::{kubernetes, labels};
+use futures::future::BoxFuture;
 use kubeio::{Client, Discovery, ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
@@ -39,36 +40,38 @@ pub struct AppliedObjects {
 ///
 /// # Errors
 /// If API discovery fails.
-pub async fn find_applied(member: &Client) -> Result<AppliedObjects, kubeio::Error> {
-    let discovery = member.discover().await?;
-    let mut found = AppliedObjects {
-        unavailable: discovery.failed.clone(),
-        ..AppliedObjects::default()
-    };
-    let selector = ListOptions::labels(selector());
-    for resource in listable(&discovery) {
-        if found.objects.len() > MAX_OBJECTS {
-            found.missed.push(resource.kind.to_string());
-            break;
-        }
-        match member.list_all(resource, None, &selector).await {
-            Ok(listed) => {
-                let owned = listed.items.into_iter().filter_map(owner_and_id);
-                found.objects.extend(owned.map(|(owner, id)| (Some(owner), id)));
+pub fn find_applied<'a>(member: &'a Client) -> BoxFuture<'a, Result<AppliedObjects, kubeio::Error>> {
+    Box::pin(async move {
+        let discovery = member.discover().await?;
+        let mut found = AppliedObjects {
+            unavailable: discovery.failed.clone(),
+            ..AppliedObjects::default()
+        };
+        let selector = ListOptions::labels(selector());
+        for resource in listable(&discovery) {
+            if found.objects.len() > MAX_OBJECTS {
+                found.missed.push(resource.kind.to_string());
+                break;
             }
-            // An agent with these RBAC permissions could not have applied a kind that it may not list.
-            Err(error) if is_permanent(&error) => {}
-            Err(error) => found
-                .missed
-                .push(format!("{} ({})", resource.kind, Chain(&error))),
+            match member.list_all(resource, None, &selector).await {
+                Ok(listed) => {
+                    let owned = listed.items.into_iter().filter_map(owner_and_id);
+                    found.objects.extend(owned.map(|(owner, id)| (Some(owner), id)));
+                }
+                // An agent with these RBAC permissions could not have applied a kind that it may not list.
+                Err(error) if is_permanent(&error) => {}
+                Err(error) => found
+                    .missed
+                    .push(format!("{} ({})", resource.kind, Chain(&error))),
+            }
         }
-    }
-    match releases(member, None).await {
-        Ok(releases) => found.objects.extend(releases),
-        Err(error) if is_permanent(&error) => {}
-        Err(error) => found.missed.push(format!("Helm release ({})", Chain(&error))),
-    }
-    Ok(found)
+        match releases(member, None).await {
+            Ok(releases) => found.objects.extend(releases),
+            Err(error) if is_permanent(&error) => {}
+            Err(error) => found.missed.push(format!("Helm release ({})", Chain(&error))),
+        }
+        Ok(found)
+    })
 }
 
 /// Returns the marked Helm releases, each with its owner Description unless it is half uninstalled.

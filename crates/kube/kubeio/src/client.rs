@@ -1,4 +1,6 @@
 //! The Kubernetes API verbs for untyped objects.
+//!
+//! Every verb ends in a boxed future, because the body of an `async fn` is compiled into each crate that awaits it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -310,82 +312,89 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::is_expired`] for an expired continue token.
-    pub async fn list(
-        &self,
-        resource: &ApiResource,
-        namespace: Option<&str>,
-        options: &ListOptions,
-    ) -> Result<ListResult, Error> {
-        let mut items = Vec::new();
-        let collect = |item| items.push(item);
-        let (listed, _) = self.list_page(resource, namespace, options, collect).await?;
-        Ok(ListResult { items, ..listed })
+    pub fn list<'a>(
+        &'a self,
+        resource: &'a ApiResource,
+        namespace: Option<&'a str>,
+        options: &'a ListOptions,
+    ) -> BoxFuture<'a, Result<ListResult, Error>> {
+        Box::pin(async move {
+            let mut items = Vec::new();
+            let collect = &mut |item| items.push(item);
+            let (listed, _) = self.list_page(resource, namespace, options, collect).await?;
+            Ok(ListResult { items, ..listed })
+        })
     }
 
     /// Lists one page and returns its metadata and size in bytes. Items are passed to `on_item` one at a time, because
     /// parsing them all would take many times the page's size.
-    async fn list_page(
-        &self,
-        resource: &ApiResource,
-        namespace: Option<&str>,
-        options: &ListOptions,
-        mut on_item: impl FnMut(Value),
-    ) -> Result<(ListResult, usize), Error> {
-        let path = path(resource, namespace, None, None) + options.query().as_str();
-        let label = self.describe(&Method::GET, &path);
-        let request = request(Method::GET, &path, None, "application/json")?;
-        let response = self.send_checked(&label, request).await?;
-        let bytes = self
-            .read_body(&label, response.into_body(), self.bounds.response_bytes)
-            .await?;
-        let api_version = resource.api_version();
-        let with_type = |mut item: Value| {
-            if let Some(item) = item.as_object_mut() {
-                item.entry("apiVersion")
-                    .or_insert_with(|| api_version.clone().into());
-                item.entry("kind")
-                    .or_insert_with(|| resource.kind.as_ref().into());
-            }
-            on_item(item);
-        };
-        let metadata =
-            crate::page::read(&bytes, options.omit, with_type).map_err(|error| Error::InvalidResponse {
-                request: label,
-                problem: error.to_string(),
+    fn list_page<'a>(
+        &'a self,
+        resource: &'a ApiResource,
+        namespace: Option<&'a str>,
+        options: &'a ListOptions,
+        on_item: &'a mut (dyn FnMut(Value) + Send),
+    ) -> BoxFuture<'a, Result<(ListResult, usize), Error>> {
+        Box::pin(async move {
+            let path = path(resource, namespace, None, None) + options.query().as_str();
+            let label = self.describe(&Method::GET, &path);
+            let request = request(Method::GET, &path, None, "application/json")?;
+            let response = self.send_checked(&label, request).await?;
+            let bytes = self
+                .read_body(&label, response.into_body(), self.bounds.response_bytes)
+                .await?;
+            let api_version = resource.api_version();
+            let with_type = |mut item: Value| {
+                if let Some(item) = item.as_object_mut() {
+                    item.entry("apiVersion")
+                        .or_insert_with(|| api_version.clone().into());
+                    item.entry("kind")
+                        .or_insert_with(|| resource.kind.as_ref().into());
+                }
+                on_item(item);
+            };
+            let metadata = crate::page::read(&bytes, options.omit, with_type).map_err(|error| {
+                Error::InvalidResponse {
+                    request: label,
+                    problem: error.to_string(),
+                }
             })?;
-        let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
-        let listed = ListResult {
-            items: Vec::new(),
-            resource_version: text("resourceVersion"),
-            continue_token: text("continue"),
-        };
-        Ok((listed, bytes.len()))
+            let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
+            let listed = ListResult {
+                items: Vec::new(),
+                resource_version: text("resourceVersion"),
+                continue_token: text("continue"),
+            };
+            Ok((listed, bytes.len()))
+        })
     }
 
     /// Lists everything in pages. If the continue token expires, it falls back to one unpaginated list.
-    pub async fn list_all(
-        &self,
-        resource: &ApiResource,
-        namespace: Option<&str>,
-        options: &ListOptions,
-    ) -> Result<ListResult, Error> {
-        let (items, resource_version) = self
-            .list_mapped(resource, namespace, options, |item| item)
-            .await?;
-        Ok(ListResult {
-            items,
-            resource_version,
-            continue_token: String::new(),
+    pub fn list_all<'a>(
+        &'a self,
+        resource: &'a ApiResource,
+        namespace: Option<&'a str>,
+        options: &'a ListOptions,
+    ) -> BoxFuture<'a, Result<ListResult, Error>> {
+        Box::pin(async move {
+            let (items, resource_version) = self
+                .list_mapped(resource, namespace, options, |item| item)
+                .await?;
+            Ok(ListResult {
+                items,
+                resource_version,
+                continue_token: String::new(),
+            })
         })
     }
 
     /// Lists everything in pages, mapping each item. Also returns the list's resource version.
-    pub(crate) async fn list_mapped<T>(
+    pub(crate) async fn list_mapped<T: Send>(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
         options: &ListOptions,
-        map: impl Fn(Value) -> T,
+        map: impl Fn(Value) -> T + Sync,
     ) -> Result<(Vec<T>, String), Error> {
         let mut page = ListOptions {
             limit: self.bounds.page_size,
@@ -393,13 +402,13 @@ impl Client {
             ..options.clone()
         };
         let mut items = Vec::new();
-        let collect = |item| items.push(map(item));
+        let collect = &mut |item| items.push(map(item));
         let (mut all, mut bytes) = self.list_page(resource, namespace, &page, collect).await?;
         while !all.continue_token.is_empty() {
             page.continue_token.clone_from(&all.continue_token);
             // The token fixes the resource version, and servers reject requests with both.
             page.resource_version.clear();
-            let collect = |item| items.push(map(item));
+            let collect = &mut |item| items.push(map(item));
             match self.list_page(resource, namespace, &page, collect).await {
                 Ok((next, more)) => {
                     bytes = bytes.saturating_add(more);
@@ -418,7 +427,7 @@ impl Client {
                         ..options.clone()
                     };
                     items.clear();
-                    let collect = |item| items.push(map(item));
+                    let collect = &mut |item| items.push(map(item));
                     let (all, _) = self.list_page(resource, namespace, &unpaged, collect).await?;
                     return Ok((items, all.resource_version));
                 }
@@ -430,21 +439,23 @@ impl Client {
 
     /// Gets one object, or all that `options` select, as a `meta.k8s.io/v1 Table`. A server without table support
     /// returns the object or list itself.
-    pub async fn table(
-        &self,
-        resource: &ApiResource,
-        namespace: Option<&str>,
-        name: Option<&str>,
-        options: &ListOptions,
-    ) -> Result<Value, Error> {
-        let path = path(resource, namespace, name, None) + options.query().as_str();
-        let mut request = request(Method::GET, &path, None, "")?;
-        let accept = HeaderValue::from_static(ResponseFormat::Tables.accept());
-        request.headers_mut().insert(header::ACCEPT, accept);
-        Ok(self
-            .read_value(self.describe(&Method::GET, &path), request)
-            .await?
-            .0)
+    pub fn table<'a>(
+        &'a self,
+        resource: &'a ApiResource,
+        namespace: Option<&'a str>,
+        name: Option<&'a str>,
+        options: &'a ListOptions,
+    ) -> BoxFuture<'a, Result<Value, Error>> {
+        Box::pin(async move {
+            let path = path(resource, namespace, name, None) + options.query().as_str();
+            let mut request = request(Method::GET, &path, None, "")?;
+            let accept = HeaderValue::from_static(ResponseFormat::Tables.accept());
+            request.headers_mut().insert(header::ACCEPT, accept);
+            Ok(self
+                .read_value(self.describe(&Method::GET, &path), request)
+                .await?
+                .0)
+        })
     }
 
     /// Creates an object and returns it as stored.
@@ -588,19 +599,21 @@ impl Client {
     }
 
     /// Starts a watch at any path. `timeout` is the one in the path's query, or zero for none.
-    pub async fn watch_path(
-        &self,
-        path: &str,
+    pub fn watch_path<'a>(
+        &'a self,
+        path: &'a str,
         form: crate::ResponseFormat,
         timeout: Duration,
-    ) -> Result<WatchStream, Error> {
-        let label = self.describe(&Method::GET, path);
-        let mut request = request(Method::GET, path, None, "")?;
-        let accept = HeaderValue::from_static(form.accept());
-        request.headers_mut().insert(header::ACCEPT, accept);
-        let response = self.send_checked(&label, request).await?;
-        let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout + WATCH_GRACE);
-        Ok(WatchStream::new(label, response.into_body(), deadline))
+    ) -> BoxFuture<'a, Result<WatchStream, Error>> {
+        Box::pin(async move {
+            let label = self.describe(&Method::GET, path);
+            let mut request = request(Method::GET, path, None, "")?;
+            let accept = HeaderValue::from_static(form.accept());
+            request.headers_mut().insert(header::ACCEPT, accept);
+            let response = self.send_checked(&label, request).await?;
+            let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout + WATCH_GRACE);
+            Ok(WatchStream::new(label, response.into_body(), deadline))
+        })
     }
 
     /// Gets any path as JSON, such as `/version`.
@@ -609,15 +622,20 @@ impl Client {
     }
 
     /// Streams the response to a GET of any size. The stream ends with [`Error::Transport`] if the response is cut off.
-    pub async fn download(&self, path: &str) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
-        let label = self.describe(&Method::GET, path);
-        let request = request(Method::GET, path, None, "")?;
-        let body = self.send_checked(&label, request).await?.into_body();
-        let transport_error = move |source| Error::Transport {
-            request: label.clone(),
-            source,
-        };
-        Ok(body.into_data_stream().map_err(transport_error).boxed())
+    pub fn download<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<BoxStream<'static, Result<Bytes, Error>>, Error>> {
+        Box::pin(async move {
+            let label = self.describe(&Method::GET, path);
+            let request = request(Method::GET, path, None, "")?;
+            let body = self.send_checked(&label, request).await?.into_body();
+            let transport_error = move |source| Error::Transport {
+                request: label.clone(),
+                source,
+            };
+            Ok(body.into_data_stream().map_err(transport_error).boxed())
+        })
     }
 
     /// Sends any request and reads the complete response, whatever its status.
@@ -629,17 +647,19 @@ impl Client {
     }
 
     /// Like [`Client::request`], but reads at most `limit` bytes, for untrusted servers.
-    pub async fn request_at_most(
+    pub fn request_at_most(
         &self,
         request: Request<Vec<u8>>,
         limit: usize,
-    ) -> Result<Response<Bytes>, Error> {
-        let label = self.describe(request.method(), request.uri().path());
-        let request = request.map(|body| Full::new(Bytes::from(body)));
-        let response = self.send(&label, request).await?;
-        let (parts, body) = response.into_parts();
-        let bytes = self.read_body(&label, body, limit).await?;
-        Ok(Response::from_parts(parts, bytes))
+    ) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
+        Box::pin(async move {
+            let label = self.describe(request.method(), request.uri().path());
+            let request = request.map(|body| Full::new(Bytes::from(body)));
+            let response = self.send(&label, request).await?;
+            let (parts, body) = response.into_parts();
+            let bytes = self.read_body(&label, body, limit).await?;
+            Ok(Response::from_parts(parts, bytes))
+        })
     }
 
     /// Sends a proxied request without retries, on a dedicated HTTP/1.1 connection that may be upgraded. The response
@@ -647,16 +667,18 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Transport`] or [`Error::Timeout`].
-    pub async fn forward(&self, request: Request<Bytes>) -> Result<Response<Body>, Error> {
-        let label = self.describe(request.method(), request.uri().path());
-        let mut request = request.map(Full::new);
-        request.extensions_mut().insert(crate::https::Dedicated);
-        let sent = tokio::time::timeout(REQUEST_TIMEOUT, self.transport.send(request)).await;
-        sent.map_err(|_| timeout(&label, REQUEST_TIMEOUT))?
-            .map_err(|source| Error::Transport {
-                request: label,
-                source,
-            })
+    pub fn forward(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Body>, Error>> {
+        Box::pin(async move {
+            let label = self.describe(request.method(), request.uri().path());
+            let mut request = request.map(Full::new);
+            request.extensions_mut().insert(crate::https::Dedicated);
+            let sent = tokio::time::timeout(REQUEST_TIMEOUT, self.transport.send(request)).await;
+            sent.map_err(|_| timeout(&label, REQUEST_TIMEOUT))?
+                .map_err(|source| Error::Transport {
+                    request: label,
+                    source,
+                })
+        })
     }
 
     /// Describes a request for errors: the method and the URL, without a user name or password.
@@ -673,16 +695,18 @@ impl Client {
         self.send_value(method, path, body, "application/json").await
     }
 
-    async fn send_value(
-        &self,
+    fn send_value<'a>(
+        &'a self,
         method: Method,
-        path: &str,
-        body: Option<&Value>,
+        path: &'a str,
+        body: Option<&'a Value>,
         content_type: &'static str,
-    ) -> Result<Value, Error> {
-        let label = self.describe(&method, path);
-        let request = request(method, path, body, content_type)?;
-        Ok(self.read_value(label, request).await?.0)
+    ) -> BoxFuture<'a, Result<Value, Error>> {
+        Box::pin(async move {
+            let label = self.describe(&method, path);
+            let request = request(method, path, body, content_type)?;
+            Ok(self.read_value(label, request).await?.0)
+        })
     }
 
     /// Returns a successful response as JSON, with its size in bytes.

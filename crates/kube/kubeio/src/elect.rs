@@ -4,6 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use clock::Env;
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use machinery::ApiResource;
 use serde_json::{Value, json};
@@ -144,48 +145,54 @@ impl Elector {
         }
     }
 
-    async fn acquire(&self) -> Value {
-        let (mut observed, mut has_warned) = (None, false);
-        loop {
-            match self.try_once(&mut observed).await {
-                Ok(Some(lease)) => return lease,
-                Ok(None) => {}
-                // Retrying does not fix a missing namespace or missing RBAC permissions.
-                Err(error) if !has_warned && (error.is_not_found() || error.is_forbidden()) => {
-                    has_warned = true;
-                    tracing::warn!(
-                        namespace = %self.config.namespace, lease = %self.config.name, error = %runtime::Chain(&error),
-                        "cannot acquire the leader election Lease: are its namespace and RBAC objects installed?"
-                    );
+    fn acquire(&self) -> BoxFuture<'_, Value> {
+        Box::pin(async move {
+            let (mut observed, mut has_warned) = (None, false);
+            loop {
+                match self.try_once(&mut observed).await {
+                    Ok(Some(lease)) => return lease,
+                    Ok(None) => {}
+                    // Retrying does not fix a missing namespace or missing RBAC permissions.
+                    Err(error) if !has_warned && (error.is_not_found() || error.is_forbidden()) => {
+                        has_warned = true;
+                        tracing::warn!(
+                            namespace = %self.config.namespace, lease = %self.config.name, error = %runtime::Chain(&error),
+                            "cannot acquire the leader election Lease: are its namespace and RBAC objects installed?"
+                        );
+                    }
+                    Err(error) => {
+                        tracing::debug!(lease = %self.config.name, %error, "cannot try for the lease")
+                    }
                 }
-                Err(error) => tracing::debug!(lease = %self.config.name, %error, "cannot try for the lease"),
+                // client-go's jitter: up to 1.2 times the period is added.
+                let period = self.config.retry_period;
+                let jitter = u32::try_from(self.env.random_u64() % 1_200).expect("below 1200");
+                tokio::time::sleep(period + period * jitter / 1_000).await;
             }
-            // client-go's jitter: up to 1.2 times the period is added.
-            let period = self.config.retry_period;
-            let jitter = u32::try_from(self.env.random_u64() % 1_200).expect("below 1200");
-            tokio::time::sleep(period + period * jitter / 1_000).await;
-        }
+        })
     }
 
     /// Renews the Lease until it is lost.
-    async fn renew(&self, lease: Value) {
-        let mut observed = Some(Observed::now(&lease));
-        let mut renewed = Instant::now();
-        loop {
-            tokio::time::sleep(self.config.retry_period).await;
-            let remaining = self.config.renew_deadline.saturating_sub(renewed.elapsed());
-            match tokio::time::timeout(remaining, self.try_once(&mut observed)).await {
-                Ok(Ok(Some(_))) => renewed = Instant::now(),
-                Ok(Ok(None)) => return,
-                Ok(Err(error)) => {
-                    tracing::debug!(lease = %self.config.name, %error, "cannot renew the lease")
+    fn renew(&self, lease: Value) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut observed = Some(Observed::now(&lease));
+            let mut renewed = Instant::now();
+            loop {
+                tokio::time::sleep(self.config.retry_period).await;
+                let remaining = self.config.renew_deadline.saturating_sub(renewed.elapsed());
+                match tokio::time::timeout(remaining, self.try_once(&mut observed)).await {
+                    Ok(Ok(Some(_))) => renewed = Instant::now(),
+                    Ok(Ok(None)) => return,
+                    Ok(Err(error)) => {
+                        tracing::debug!(lease = %self.config.name, %error, "cannot renew the lease")
+                    }
+                    Err(_) => return,
                 }
-                Err(_) => return,
+                if renewed.elapsed() >= self.config.renew_deadline {
+                    return;
+                }
             }
-            if renewed.elapsed() >= self.config.renew_deadline {
-                return;
-            }
-        }
+        })
     }
 
     /// Makes one attempt to acquire or renew the Lease. Returns `None` if another candidate holds it. A conflict is an
@@ -232,35 +239,37 @@ impl Elector {
     }
 
     /// Releases the Lease, so that the next candidate need not wait.
-    async fn release(&self) {
-        let ElectorConfig {
-            namespace,
-            name,
-            identity,
-            ..
-        } = &self.config;
-        let result = async {
-            let Some(mut lease) = self.client.get_opt(&LEASES, Some(namespace), name).await? else {
-                return Ok(());
+    fn release(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let ElectorConfig {
+                namespace,
+                name,
+                identity,
+                ..
+            } = &self.config;
+            let result = async {
+                let Some(mut lease) = self.client.get_opt(&LEASES, Some(namespace), name).await? else {
+                    return Ok(());
+                };
+                if lease["spec"]["holderIdentity"] != identity.as_str() {
+                    return Ok(());
+                }
+                let now = self.env.now();
+                let transitions = lease["spec"]["leaseTransitions"].as_u64().unwrap_or(0);
+                lease["spec"] = record("", Duration::from_secs(1), now, now, transitions);
+                self.client
+                    .replace(&LEASES, Some(namespace), name, &lease)
+                    .await
+                    .map(|_| ())
             };
-            if lease["spec"]["holderIdentity"] != identity.as_str() {
-                return Ok(());
-            }
-            let now = self.env.now();
-            let transitions = lease["spec"]["leaseTransitions"].as_u64().unwrap_or(0);
-            lease["spec"] = record("", Duration::from_secs(1), now, now, transitions);
-            self.client
-                .replace(&LEASES, Some(namespace), name, &lease)
+            if let Err(error) = tokio::time::timeout(self.config.renew_deadline, result)
                 .await
-                .map(|_| ())
-        };
-        if let Err(error) = tokio::time::timeout(self.config.renew_deadline, result)
-            .await
-            .unwrap_or(Ok(()))
-        {
-            let error: Error = error;
-            tracing::debug!(lease = %name, %error, "cannot release the lease");
-        }
+                .unwrap_or(Ok(()))
+            {
+                let error: Error = error;
+                tracing::debug!(lease = %name, %error, "cannot release the lease");
+            }
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
+use futures::future::BoxFuture;
 use http::{Request, header};
 use machinery::resource::{join_api_version, split_api_version};
 use machinery::{ApiError, ApiResource, Gvk};
@@ -52,8 +53,8 @@ impl Client {
     ///
     /// # Errors
     /// Fails only if `/api` or `/apis` cannot be read.
-    pub async fn discover(&self) -> Result<Discovery, Error> {
-        self.discover_counting(&mut 0).await
+    pub fn discover(&self) -> BoxFuture<'_, Result<Discovery, Error>> {
+        Box::pin(async move { self.discover_counting(&mut 0).await })
     }
 
     async fn discover_counting(&self, requests: &mut u32) -> Result<Discovery, Error> {

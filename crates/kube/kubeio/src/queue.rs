@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use clock::MutexExt as _;
+use futures::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -44,6 +45,16 @@ pub enum Outcome {
     Retry,
     /// Requeue after this delay, and reset the backoff.
     After(Duration),
+}
+
+/// What a worker does with an item. It is boxed so that the loop around it is compiled once for each type of key, and
+/// not once for each controller.
+pub(crate) type Work<'a, K, T> = Box<dyn Fn(K) -> BoxFuture<'a, T> + Send + Sync + 'a>;
+
+pub(crate) fn boxed<'a, K, R: Future + Send + 'a>(
+    work: impl Fn(K) -> R + Send + Sync + 'a,
+) -> Work<'a, K, R::Output> {
+    Box::new(move |item| Box::pin(work(item)))
 }
 
 /// A de-duplicating, delaying, rate-limiting queue. Clones share it.
@@ -323,11 +334,12 @@ impl<K: Ord + Clone> Queue<K> {
     }
 
     /// Processes items with `workers` concurrent workers until `shutdown`, then waits for those in progress.
-    pub async fn serve<F, R>(&self, workers: usize, shutdown: &CancellationToken, work: F)
-    where
-        F: Fn(K) -> R,
-        R: Future<Output = Outcome>,
-    {
+    pub(crate) async fn serve(
+        &self,
+        workers: usize,
+        shutdown: &CancellationToken,
+        work: Work<'_, K, Outcome>,
+    ) {
         let worker = || async {
             loop {
                 let item = tokio::select! {
@@ -376,7 +388,7 @@ mod tests {
                 }
                 Outcome::Done
             };
-            queue.serve(workers, &stop, work).await;
+            queue.serve(workers, &stop, boxed(work)).await;
             assert!(queue.len() > 9_000, "{workers} {waiting}: {}", queue.len());
         }
     }
@@ -490,19 +502,23 @@ mod tests {
         let processed = Mutex::new(Vec::new());
         let start = Instant::now();
         queue
-            .serve(2, &shutdown, |item| {
-                let mut processed = processed.lock().unwrap();
-                processed.push((item, start.elapsed().as_millis()));
-                let outcome = match processed.len() {
-                    1 | 2 => Outcome::Retry,
-                    3 => Outcome::After(Duration::from_secs(1)),
-                    _ => {
-                        shutdown.cancel();
-                        Outcome::Done
-                    }
-                };
-                async move { outcome }
-            })
+            .serve(
+                2,
+                &shutdown,
+                boxed(|item| {
+                    let mut processed = processed.lock().unwrap();
+                    processed.push((item, start.elapsed().as_millis()));
+                    let outcome = match processed.len() {
+                        1 | 2 => Outcome::Retry,
+                        3 => Outcome::After(Duration::from_secs(1)),
+                        _ => {
+                            shutdown.cancel();
+                            Outcome::Done
+                        }
+                    };
+                    async move { outcome }
+                }),
+            )
             .await;
         assert_eq!(
             processed.into_inner().unwrap(),

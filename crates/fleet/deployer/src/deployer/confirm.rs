@@ -8,6 +8,7 @@ use charts::spec::Target;
 use clock::MutexExt as _;
 use distribution::base::{base_name, description_names};
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use kubeio::{ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
@@ -30,36 +31,50 @@ impl Deployer {
     ///
     /// # Errors
     /// A message if the hub cannot be queried.
-    pub async fn demand(&self) -> Result<Demand, String> {
-        Ok(self
-            .config
-            .demand
-            .demand(&self.config.namespace)
-            .await?
-            .unwrap_or_default())
+    pub fn demand(&self) -> BoxFuture<'_, Result<Demand, String>> {
+        Box::pin(async move {
+            Ok(self
+                .config
+                .demand
+                .demand(&self.config.namespace)
+                .await?
+                .unwrap_or_default())
+        })
     }
 
     /// Decides what happens to a release that its HelmRelease has abandoned, and does everything except uninstall it.
     /// The release must carry the ownership markers. If it is held for now, the deployer tracks it as an orphan.
-    pub async fn remove_release(&self, helm_release: &Value, target: &Target) -> RemovalResult {
-        let name = meta::name(helm_release);
-        let description = meta::controller(helm_release).map_or_else(|| name.to_owned(), |it| it.name);
-        let key = ObjectKey::new(&*self.config.namespace, description);
-        let ids = [release::id(target)];
-        let mut results = self.run_removal(&key, &ids, Some(name), &|_| true).await;
-        let result = results.pop().map_or(RemovalResult::Absent, |(_, result)| result);
-        if matches!(result, RemovalResult::Held(_)) {
-            self.orphans.remember(&key, &ids);
-            self.queue.add(key);
-        }
-        result
+    pub fn remove_release<'a>(
+        &'a self,
+        helm_release: &'a Value,
+        target: &'a Target,
+    ) -> BoxFuture<'a, RemovalResult> {
+        Box::pin(async move {
+            let name = meta::name(helm_release);
+            let description = meta::controller(helm_release).map_or_else(|| name.to_owned(), |it| it.name);
+            let key = ObjectKey::new(&*self.config.namespace, description);
+            let ids = [release::id(target)];
+            let mut results = self.run_removal(&key, &ids, Some(name), &|_| true).await;
+            let result = results.pop().map_or(RemovalResult::Absent, |(_, result)| result);
+            if matches!(result, RemovalResult::Held(_)) {
+                self.orphans.remember(&key, &ids);
+                self.queue.add(key);
+            }
+            result
+        })
     }
 
     /// Gives up ownership of a release and leaves it installed in the member.
-    pub async fn keep_release(&self, target: &Target, reason: KeepReason) -> RemovalResult {
-        let (ids, needs) = ([release::id(target)], Needs::keeping(reason));
-        let mut results = Removal::new(&self.config.member, &ids, &needs).run().await;
-        results.pop().map_or(RemovalResult::Absent, |(_, result)| result)
+    pub fn keep_release<'a>(
+        &'a self,
+        target: &'a Target,
+        reason: KeepReason,
+    ) -> BoxFuture<'a, RemovalResult> {
+        Box::pin(async move {
+            let (ids, needs) = ([release::id(target)], Needs::keeping(reason));
+            let mut results = Removal::new(&self.config.member, &ids, &needs).run().await;
+            results.pop().map_or(RemovalResult::Absent, |(_, result)| result)
+        })
     }
 
     /// Runs one removal pass over objects of the Description `key`, or over the release of its HelmRelease `remover`.

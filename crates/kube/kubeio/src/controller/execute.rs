@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use machinery::meta;
 use reconcile::{Action, EventKind, Next, Plan, Target};
 use runtime::Chain;
@@ -37,14 +38,16 @@ impl Context {
     }
 
     /// Like [`Context::execute`], but the error identifies the action that failed.
-    pub async fn execute_actions(&self, actions: Vec<Action>) -> Result<(), Box<FailedAction>> {
-        let mut versions = Versions::new();
-        for action in actions {
-            if let Err(error) = self.execute_action(&action, &mut versions).await {
-                return Err(Box::new(FailedAction { action, error }));
+    pub fn execute_actions(&self, actions: Vec<Action>) -> BoxFuture<'_, Result<(), Box<FailedAction>>> {
+        Box::pin(async move {
+            let mut versions = Versions::new();
+            for action in actions {
+                if let Err(error) = self.execute_action(&action, &mut versions).await {
+                    return Err(Box::new(FailedAction { action, error }));
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     pub fn record(&self, object: &Value, kind: EventKind, reason: &str, note: &str) {

@@ -76,6 +76,7 @@ pub use metrics::Metrics;
 pub(crate) use metrics::QueueMetrics;
 pub use reconcile::{Action, EventKind, Next, Plan};
 
+use crate::queue::{Work, boxed};
 use crate::{Cache, Change, Changes, Client, Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 
 /// How many cached objects are handled at the start before the task yields. The leader's Lease is renewed by that task.
@@ -223,11 +224,18 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
 
     /// Waits until the watched informers have synced, then reconciles until `stop`. Running reconciles are allowed to
     /// finish.
-    pub async fn serve<R: Future<Output = Outcome>>(
-        mut self,
-        stop: &CancellationToken,
-        reconcile: impl Fn(K) -> R,
-    ) {
+    pub fn serve<R: Future<Output = Outcome> + Send + 'a>(
+        self,
+        stop: &'a CancellationToken,
+        reconcile: impl Fn(K) -> R + Send + Sync + 'a,
+    ) -> BoxFuture<'a, ()>
+    where
+        E: Send + 'a,
+    {
+        Box::pin(self.serve_boxed(stop, boxed(reconcile)))
+    }
+
+    async fn serve_boxed(mut self, stop: &CancellationToken, reconcile: Work<'_, K, Outcome>) {
         let replay = async {
             join_all(self.synced).await;
             while poll_fn(|context| Poll::Ready(dispatch(&mut self.handlers, REPLAY_BATCH, context))).await {
@@ -288,10 +296,14 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
     }
 
     /// Like [`Controller::serve`], but executes the plans that `plan` returns, until the context is stopped.
-    pub async fn run<R>(self, plan: impl Fn(K) -> R)
+    pub fn run<R>(self, plan: impl Fn(K) -> R + Send + Sync + 'a) -> BoxFuture<'a, ()>
     where
-        R: Future<Output = Result<Plan, Error>>,
+        R: Future<Output = Result<Plan, Error>> + Send + 'a,
     {
+        Box::pin(self.run_boxed(boxed(plan)))
+    }
+
+    async fn run_boxed(self, plan: Work<'a, K, Result<Plan, Error>>) {
         let Executor {
             name: controller,
             context,
@@ -317,7 +329,7 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
                 }
             }
         };
-        self.serve(context.stop(), reconcile).await;
+        self.serve_boxed(context.stop(), boxed(reconcile)).await;
     }
 }
 
