@@ -346,23 +346,21 @@ impl Inner {
     }
 }
 
+/// Pads with zeros. In an unoptimized build, `Vec::resize` writes them one by one.
+fn grow(bytes: &mut Vec<u8>, size: usize) {
+    bytes.extend_from_slice(&vec![0; size.saturating_sub(bytes.len())]);
+}
+
 fn apply(bytes: &mut Vec<u8>, change: &Change) {
     let size = |size: &u64| usize::try_from(*size).expect("simulated files fit into memory");
     match change {
         Change::Write(offset, part) => {
             let offset = size(offset);
             let end = offset + part.len();
-            if bytes.len() < end {
-                bytes.resize(end, 0);
-            }
+            grow(bytes, end);
             bytes[offset..end].copy_from_slice(part);
         }
-        Change::Grow(to) => {
-            let to = size(to);
-            if bytes.len() < to {
-                bytes.resize(to, 0);
-            }
-        }
+        Change::Grow(to) => grow(bytes, size(to)),
         Change::Truncate(to) => bytes.truncate(size(to)),
     }
 }
