@@ -5,12 +5,15 @@ on:
   push:
     branches: [main]
     tags: ["v*"]
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 defaults:
@@ -24,8 +27,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Pull requests leave out the long tests.
-        suite: ${{ fromJSON(github.event_name == 'pull_request' && '[""]' || '["", "long"]') }}
+        # A change runs the default suite. The nightly run, a manual run and a release run all of them.
+        suite: >-
+          ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch')
+          && '[""]' || '["", "long", "skew", "conformance"]') }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -47,15 +52,27 @@ jobs:
           sudo modprobe -a br_netfilter vxlan
           # The tests run sshd in a user namespace.
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ${{ runner.temp }}/cache
+            target/debug
+            target/skew
+          key: build-${{ matrix.suite }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/run', 'tests/e2e/skew.sh', '**/go.sum') }}
+          restore-keys: build-${{ matrix.suite }}-
       # .ci/run installs Debian's packages, and its kubelets need namespaces and cgroups.
       - name: Run .ci/run
         run: |
           docker run --rm --init --privileged --cgroupns=host -v "$PWD:/src" -w /src -v /lib/modules:/lib/modules:ro \
             -v "$(go env GOROOT):/usr/local/go:ro" -v "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
+            -v "$RUNNER_TEMP/cache/cargo:/usr/local/cargo/registry" -v "$RUNNER_TEMP/cache/go:/go" -e GOCACHE=/go/build -e GOPATH=/go \
             rust:1.95-bookworm bash -ec '
               git config --system safe.directory "*"
               rustup component add clippy rustfmt
-              PATH=/usr/local/go/bin:$PATH exec .ci/run ${{ matrix.suite }}'
+              PATH=/usr/local/go/bin:$PATH .ci/run ${{ matrix.suite }}
+              # Only dependencies are worth caching: a new checkout rebuilds the workspace.
+              cargo clean --workspace && rm -f target/debug/*.tar'
+          sudo chown -R "$USER" target "$RUNNER_TEMP/cache"
 
   build:
     if: github.ref_type == 'tag'
