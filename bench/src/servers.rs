@@ -43,9 +43,12 @@ const KUBERNETES_PORT: u16 = 17_200;
 /// Where a process says what it says, in the folder given at its start.
 pub(crate) const LOG: &str = "servers.log";
 
-/// The program under test: it is built into the same folder as this one.
+/// The program under test: `TOMBOLO_BINARY`, or else the one in the same folder as this one.
 pub(crate) fn tombolo() -> anyhow::Result<PathBuf> {
-    Ok(std::env::current_exe()?.with_file_name("tombolo"))
+    match std::env::var_os("TOMBOLO_BINARY") {
+        Some(program) => Ok(std::path::absolute(program)?),
+        None => Ok(std::env::current_exe()?.with_file_name("tombolo")),
+    }
 }
 
 /// The program for small machines, from the same folder.

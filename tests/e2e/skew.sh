@@ -15,10 +15,10 @@ if [ ! -x "$TOMBOLO_PREVIOUS_BINARY" ]; then
   trap 'rm -rf "$snapshot"' EXIT
   git archive "$commit" | tar -x -C "$snapshot"
   # In a shared target directory, cargo would take the crates of one commit for those of the other.
-  (cd "$snapshot" && cargo build --locked --package tombolo --target-dir target)
+  (cd "$snapshot" && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --package tombolo --target-dir target)
   mv "$snapshot/target/debug/tombolo" "$TOMBOLO_PREVIOUS_BINARY"
 fi
 
 bash tests/realkube/build.sh "$TOMBOLO_REALKUBE" etcd kube-apiserver kube-controller-manager kube-scheduler kwok kubectl helm4
-cargo build --workspace --bins --test end_to_end
+cargo build --locked --workspace --bin tombolo --test end_to_end
 cargo test --workspace --test end_to_end skew::

@@ -10,7 +10,7 @@ pub(crate) fn run(names: &[&str]) -> anyhow::Result<()> {
     let build = [
         "build",
         "--quiet",
-        "--release",
+        "--profile=optimized",
         "--locked",
         "--package",
         "tombolo",
@@ -23,7 +23,7 @@ pub(crate) fn run(names: &[&str]) -> anyhow::Result<()> {
     if names == ["helm"] {
         return crate::test::helm_bench();
     }
-    let program = shell::target().join("release/bench");
+    let program = shell::target().join("optimized/bench");
     shell::run(
         Command::new(program)
             .args(names)

@@ -2,15 +2,17 @@
 
 use std::process::Command;
 
+use crate::doctor::{self, Need};
 use crate::{shell, skipped, tidy};
 
 /// Checks the named crates, or the whole workspace if there are none.
 pub(crate) fn run(crates: &[&str]) -> anyhow::Result<()> {
+    doctor::require(&[Need::Build, Need::Checks])?;
     style(crates)?;
     if crates.is_empty() || crates.contains(&"console") {
         script()?;
     }
-    shell::step("lints", || shell::run(&mut lints(crates)))?;
+    shell::step("lints", || lints(crates))?;
     tests(crates)?;
     shell::step("docs", || shell::run(&mut docs(crates)))
 }
@@ -25,9 +27,8 @@ pub(crate) fn style(crates: &[&str]) -> anyhow::Result<()> {
 
 /// Lints the console's script and checks its types. Nothing else needs Node.js.
 pub(crate) fn script() -> anyhow::Result<()> {
-    if !shell::has("npm", "--version") && !shell::in_ci() {
-        skipped::step("the checks of the console's script", "needs npm");
-        return Ok(());
+    if !shell::has("npm", "--version") {
+        return skipped::step("the checks of the console's script", "needs npm");
     }
     let folder = shell::target().join("script");
     std::fs::create_dir_all(&folder)?;
@@ -50,38 +51,32 @@ pub(crate) fn script() -> anyhow::Result<()> {
     })
 }
 
-/// All tests but the end-to-end ones.
+/// `cargo test`, which leaves out the tests on real Kubernetes.
 pub(crate) fn tests(crates: &[&str]) -> anyhow::Result<()> {
-    // Targets are selected, not packages: another set of packages has other features, and is compiled again.
-    let selections: &[&str] = if crates.is_empty() {
-        &["--lib --bins --test it", "--doc"]
-    } else {
-        &[""]
-    };
-    shell::step("tests", || {
-        selections.iter().try_for_each(|targets| {
-            let rest = format!("--quiet --locked {targets}");
-            shell::run(&mut cargo("test", "--workspace", crates, &rest))
-        })
+    shell::step("cargo test", || {
+        shell::run(&mut cargo("test", "--workspace", crates, "--quiet --locked"))
     })
 }
 
-pub(crate) fn lints(crates: &[&str]) -> Command {
-    as_installed("clippy", crates, "--all-targets -- -D warnings")
+/// Runs Clippy in the tests' profile, whose build scripts and procedural macros it reuses.
+pub(crate) fn lints(crates: &[&str]) -> anyhow::Result<()> {
+    // `--all-targets` leaves out what `cargo test` does, and overrides targets that are named.
+    let has_e2e = crates.is_empty() || crates.contains(&"e2e");
+    let end_to_end = has_e2e.then_some("--test end_to_end --test conformance");
+    for targets in ["--all-targets"].into_iter().chain(end_to_end) {
+        let rest = format!("--quiet --locked {targets} -- -D warnings");
+        shell::run(&mut cargo("clippy", "--workspace", crates, &rest))?;
+    }
+    Ok(())
 }
 
+/// Builds the docs without the flags of `.cargo/config.toml`, which also shows that the libraries compile without them.
 pub(crate) fn docs(crates: &[&str]) -> Command {
-    let mut command = as_installed("doc", crates, "--no-deps --document-private-items");
+    let rest = "--quiet --locked --profile docs --no-deps --document-private-items";
+    let mut command = cargo("doc", "--workspace", crates, rest);
+    command.env("CARGO_ENCODED_RUSTFLAGS", "");
     // The pages are for developers: private items are in them, and may be linked.
     command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
-    command
-}
-
-/// Compiles without the flags of `.cargo/config.toml`, which `cargo install --git` does not read.
-fn as_installed(verb: &str, crates: &[&str], rest: &str) -> Command {
-    let rest = format!("--quiet --locked --profile lint {rest}");
-    let mut command = cargo(verb, "--workspace", crates, &rest);
-    command.env("CARGO_ENCODED_RUSTFLAGS", "");
     command
 }
 

@@ -14,8 +14,8 @@ const API_FLAGS: &str = "--enable-aggregator-routing=false --disable-admission-p
 /// Runs the suite's program with arguments; with none, all committed seeds, and writes their page.
 pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
     let directory = realkube::build(&["etcd", "kube-apiserver"])?;
-    // As `test` builds it, so that nothing is built twice.
-    let build = "build --quiet --locked --workspace --tests --bin differential";
+    // With the whole workspace's features, so that nothing is built twice.
+    let build = "build --quiet --locked --workspace --bin differential";
     shell::run(&mut shell::cargo(&build.split(' ').collect::<Vec<_>>()))?;
     let everything = ["run", "--report", "tests/reports/differential.md"];
     let mut suite = Command::new(shell::target().join("debug/differential"));

@@ -1,95 +1,133 @@
-//! What this machine lacks.
+//! The programs that the build and the tests start, and which of them this machine lacks.
 
 use std::process::Command;
 
-use anyhow::bail;
+use anyhow::ensure;
 
+use self::Need::{Build, Checks, Kubernetes, SomeTests};
 use crate::shell;
 
-/// What is looked for: program, argument that makes it print its version, whether it must be there, what for.
-const WANTED: &[(&str, &str, bool, &str)] = &[
-    ("rustc", "--version", true, "builds everything"),
-    ("cc", "--version", true, "compiles aws-lc"),
-    ("git", "--version", true, "lists the files that tidy reads"),
+/// What cannot run without a program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// `cargo run` and `cargo test`.
+    Build,
+    /// `cargo xtask check` and `cargo xtask test`.
+    Checks,
+    /// The tests on real Kubernetes, as a whole.
+    Kubernetes,
+    /// Single tests, which skip.
+    SomeTests,
+}
+
+/// Each program and its purpose. It is looked for on `PATH`, unless [`PROBES`] has its name.
+const PROGRAMS: &[(Need, &str, &str)] = &[
+    (Build, "rustc", "builds everything"),
+    (Build, "cc", "compiles AWS-LC and SQLite"),
+    (Build, "git", "reads Sources, and lists the files for tidy"),
+    (Checks, "rustfmt", "checks the formatting"),
+    (Checks, "clippy", "runs the lints"),
+    (Checks, "nice", "runs steps in the background"),
+    (Kubernetes, "go", "builds etcd, kwok and the test servers"),
     (
-        "go",
-        "version",
-        false,
-        "builds the real Kubernetes of the end-to-end tests and the bench",
-    ),
-    (
+        Kubernetes,
         "micromamba",
-        "--version",
-        false,
-        "downloads Kubernetes from conda-forge, which saves most of its build",
+        "downloads Kubernetes, Helm, Flux and kustomize",
     ),
     (
-        "openssl",
-        "version",
-        false,
-        "makes the real Kubernetes' certificates",
+        Kubernetes,
+        "apt-get",
+        "downloads a registry, Git servers and Prometheus",
     ),
+    (Kubernetes, "dpkg-deb", "unpacks them"),
+    (Kubernetes, "bash", "runs the scripts in tests/realkube"),
+    (Kubernetes, "awk", "is used by those scripts"),
+    (Kubernetes, "flock", "is used by those scripts"),
+    (Kubernetes, "setsid", "is used by those scripts"),
+    (Kubernetes, "openssl", "creates certificates"),
+    (Kubernetes, "curl", "probes servers"),
+    (Kubernetes, "ps", "reads the state of processes"),
+    (Kubernetes, "kill", "signals processes"),
+    (Kubernetes, "script", "gives a command a terminal"),
     (
-        "curl",
-        "--version",
-        false,
-        "asks the real Kubernetes whether it is ready",
-    ),
-    ("bash", "--version", false, "runs the real Kubernetes' scripts"),
-    (
-        "unshare",
-        "--version",
-        false,
-        "gives `conformance` a network of its own",
-    ),
-    (
-        "mosquitto",
-        "-h",
-        false,
-        "is the message bus in the tests of devices",
-    ),
-    (
-        "chromedriver",
-        "--version",
-        false,
-        "drives Chromium in the test of the console",
-    ),
-    (
+        SomeTests,
         "npm",
-        "--version",
-        false,
-        "installs ESLint and TypeScript, which check the console's script",
+        "installs ESLint and TypeScript for the console's script",
     ),
-    ("ip", "-V", false, "sets up network namespaces"),
+    (SomeTests, "chromedriver", "drives Chromium for the console"),
+    (SomeTests, "PostgreSQL", "is a database of search"),
+    (SomeTests, "MariaDB", "is a database of search"),
+    (SomeTests, "mosquitto", "is the message bus of devices"),
+    (SomeTests, "systemd-analyze", "verifies the systemd unit"),
+    (SomeTests, "lua5.1", "runs Argo CD's health script, with dkjson"),
+    (SomeTests, "ssh", "reads Sources over SSH"),
+    (SomeTests, "python3", "serves charts"),
+    (SomeTests, "unshare", "creates namespaces"),
+    (SomeTests, "ip", "connects network namespaces"),
     (
+        SomeTests,
         "containerd",
-        "--version",
-        false,
-        "runs the pods of real nodes; .ci/run names the other packages that they need",
+        "runs pods; .ci/run names the other packages of real nodes",
     ),
-    ("nft", "--version", false, "writes the rules of the pod network"),
-    ("turnserver", "--version", false, "is the STUN server in its test"),
-    ("wireguard-go", "--version", false, "is the stock peer there"),
-    ("wg", "--version", false, "configures that peer"),
-    ("iperf3", "--version", false, "sends traffic through the tunnels"),
+    (SomeTests, "nft", "writes the rules of the pod network"),
+    (SomeTests, "turnserver", "is its STUN server"),
+    (SomeTests, "wireguard-go", "is its stock peer"),
+    (SomeTests, "wg", "configures that peer"),
+    (SomeTests, "iperf3", "sends traffic through its tunnels"),
 ];
 
-pub(crate) fn run() -> anyhow::Result<()> {
-    let mut missing = false;
-    for &(program, argument, must, purpose) in WANTED {
-        // Mosquitto prints its version only with its help, and then fails.
-        let output = Command::new(program).arg(argument).output();
-        let there = output.is_ok_and(|it| it.status.success() || !it.stdout.is_empty());
-        missing |= must && !there;
-        let verdict = match (there, must) {
-            (true, _) => "ok",
-            (false, true) => "MISSING",
-            (false, false) => "not here",
-        };
-        shell::say(&format!("{verdict:8}  {program:10}  {purpose}"));
-    }
-    if missing {
-        bail!("something is missing: install it and run this again");
-    }
+/// Shell commands that succeed if a program, or a substitute for it, is installed.
+const PROBES: [(&str, &str); 6] = [
+    ("rustfmt", "cargo fmt --version"),
+    ("clippy", "cargo clippy --version"),
+    (
+        "micromamba",
+        "command -v micromamba || { command -v flux && command -v kustomize; }",
+    ),
+    ("PostgreSQL", "tests/realkube/postgres.sh find"),
+    ("MariaDB", "tests/realkube/mysql.sh find"),
+    ("lua5.1", "lua5.1 -l dkjson -e ''"),
+];
+
+fn is_installed(program: &str) -> bool {
+    let Some((_, probe)) = PROBES.iter().find(|(name, _)| *name == program) else {
+        return testkit::is_on_path(program);
+    };
+    let output = Command::new("sh")
+        .args(["-c", probe])
+        .current_dir(shell::root())
+        .output();
+    output.is_ok_and(|it| it.status.success())
+}
+
+/// Returns the names of the missing programs with these needs.
+pub(crate) fn missing(needs: &[Need]) -> Vec<&'static str> {
+    let needed = PROGRAMS.iter().filter(|(need, ..)| needs.contains(need));
+    needed.map(|it| it.1).filter(|it| !is_installed(it)).collect()
+}
+
+/// Fails if a program with one of these needs is missing.
+pub(crate) fn require(needs: &[Need]) -> anyhow::Result<()> {
+    let missing = missing(needs).join(", ");
+    ensure!(
+        missing.is_empty(),
+        "not installed: {missing}; see `cargo xtask doctor`"
+    );
     Ok(())
+}
+
+pub(crate) fn run() -> anyhow::Result<()> {
+    for group in PROGRAMS.chunk_by(|left, right| left.0 == right.0) {
+        shell::say(match group[0].0 {
+            Build => "Needed by `cargo run` and `cargo test`:",
+            Checks => "Needed by `cargo xtask check` and `cargo xtask test`:",
+            Kubernetes => "Without one of these, all tests on real Kubernetes skip:",
+            SomeTests => "Without one of these, the tests that start it skip:",
+        });
+        for (_, program, purpose) in group {
+            let verdict = if is_installed(program) { "ok" } else { "MISSING" };
+            shell::say(&format!("  {verdict:7}  {program:15}  {purpose}"));
+        }
+    }
+    require(&[Build, Checks])
 }

@@ -24,8 +24,9 @@ const USAGE: &str = "cargo xtask COMMAND
 
   doctor              what is missing on this machine
   check [CRATE…]      formatting, lints, fast tests, house rules, docs: the inner loop
-  test                check, the demo, real Kubernetes, the small simulation with fresh seeds
-  test long [PART]    the long tests that `test` leaves out; or the end-to-end tests with PART in their names
+  test                `cargo test`, and then `test rest`
+  test rest           formatting, house rules, lints, and the end-to-end tests on real Kubernetes
+  test long [PART]    the long tests and fresh simulation seeds; or the end-to-end tests with PART in their names
   applications FILE…  delivers each file to a real member, checks that it stays quiet, edits it and removes it
   conformance [PART]  Kubernetes' own end-to-end tests: all chosen ones, and their page; the `short` ones; or those with
                       PART in their names
@@ -47,6 +48,7 @@ fn main() -> ExitCode {
         ["doctor"] => doctor::run(),
         ["check", crates @ ..] => check::run(crates),
         ["test"] => test::run(),
+        ["test", "rest"] => test::rest(),
         ["test", "long"] => test::long(None),
         ["test", "long", part] => test::long(Some(part)),
         ["applications", files @ ..] if !files.is_empty() => test::applications(files),

@@ -18,11 +18,17 @@ pub(crate) const CLUSTER: [&str; 6] = [
 /// Kubernetes' own tests, and the servers that they deploy.
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
-/// The webhooks and the aggregated API server of the long tests.
-pub(crate) const EXTENSIONS: [&str; 3] = ["agnhost", "sample-apiserver", "converter"];
+/// What only the long tests run.
+pub(crate) const LONG: [&str; 5] = [
+    "agnhost",
+    "sample-apiserver",
+    "converter",
+    "fluxwait",
+    "prometheus",
+];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 11] = [
+pub(crate) const PROGRAMS: [&str; 9] = [
     "oidc-provider",
     "informer",
     "helm3",
@@ -30,10 +36,8 @@ pub(crate) const PROGRAMS: [&str; 11] = [
     "inventory",
     "flux",
     "kustomize",
-    "fluxwait",
     "docker-registry",
     "git-server",
-    "prometheus",
 ];
 
 /// What runs on a real node.

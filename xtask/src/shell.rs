@@ -100,11 +100,6 @@ pub(crate) fn has(program: &str, argument: &str) -> bool {
         .is_ok_and(|output| output.status.success())
 }
 
-/// Whether this is a run that may not skip anything.
-pub(crate) fn in_ci() -> bool {
-    std::env::var_os("CI").is_some_and(|value| !value.is_empty())
-}
-
 /// The first of three consecutive loopback ports that are free now. They lie below those of the end-to-end tests, and
 /// below the ephemeral ports, which an outgoing connection may take at any time.
 pub(crate) fn free_ports() -> anyhow::Result<u16> {

@@ -16,8 +16,15 @@ pub(crate) fn clear() -> std::io::Result<()> {
     std::fs::write(log(), "")
 }
 
-pub(crate) fn step(what: &str, reason: &str) {
+/// Reports a skipped step, or fails where [`testkit::FORBID_SKIPS`] is set.
+pub(crate) fn step(what: &str, reason: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        std::env::var_os(testkit::FORBID_SKIPS).is_none(),
+        "{} is set, and {what} would be skipped: {reason}",
+        testkit::FORBID_SKIPS
+    );
     testkit::report_skip(Some(log().as_path()).filter(|log| log.exists()), what, reason);
+    Ok(())
 }
 
 /// Lists the entries of a log by reason, each once.
@@ -51,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_that_skips_appears_in_the_summary() {
+    fn a_test_that_skips_appears_in_the_summary_or_fails_where_skips_are_forbidden() {
         let (test, log) = (
             "codegen::tests::the_protobuf_table_is_current",
             tempfile::NamedTempFile::new().unwrap(),
@@ -60,7 +67,9 @@ mod tests {
         without_go
             .arg(test)
             .envs([("PATH", ""), ("CARGO_PKG_NAME", "xtask")]);
-        shell::output(without_go.env(testkit::SKIP_LOG, log.path())).unwrap();
+        without_go.env(testkit::SKIP_LOG, log.path());
+        shell::output(without_go.env(testkit::FORBID_SKIPS, "1")).unwrap_err();
+        shell::output(without_go.env_remove(testkit::FORBID_SKIPS)).unwrap();
         assert_eq!(
             summary(&std::fs::read_to_string(log.path()).unwrap()),
             format!("Skipped:\n  needs Go\n    - xtask {test}")

@@ -2,15 +2,16 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 
 use crate::background::Background;
+use crate::doctor::{self, Need};
 use crate::{check, codegen, differential, image, realkube, shell, skipped};
 
 /// How long fresh seeds are simulated.
-const SIMULATION_SECONDS: u64 = 60;
+const FRESH_SEEDS_FOR: &str = "5m";
 
 /// The part of the committed seeds of the differential suite that is run.
 const DIFFERENTIAL_SEEDS: &str = "0..200";
@@ -35,9 +36,10 @@ const LONG_TESTS: [&str; 23] = [
     // Scenarios that `run` has in the other mode, or on the other kind of hub.
     "charts::the_controllers_run_helm_3_in_push_mode",
     "delivery::an_operator_is_pushed",
-    "handover::nothing_is_lost_in_push_mode",
     "membership::a_removed_cluster_stays_out_in_push_mode",
     "templates_endpoint::standard_tools_manage_templates_on_a_real_hub",
+    // Scenarios of the simulation, of which `run` has a short case.
+    "handover::nothing_is_lost",
     // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
     "console::shared::two_teams_share_a_console_in_the_browser",
     "edge::certificates::",
@@ -46,26 +48,36 @@ const LONG_TESTS: [&str; 23] = [
     "pools::real_nodes::",
 ];
 
+/// The end-to-end tests of `bench helm`, `applications` and `tests/e2e/skew.sh`, which supply their inputs.
+const OTHER_COMMANDS_TESTS: [&str; 3] = ["charts_bench::", "delivery::other_peoples_applications", "skew::"];
+
 /// The limit of end-to-end tests that run at a time; one may start three control planes.
 const MOST_END_TO_END_TESTS: usize = 8;
 
 /// Makes cargo run tests in a network namespace.
 const OWN_NETWORK: &str = r#"target."cfg(all())".runner = "tests/realkube/own-network.sh""#;
 
+/// Runs `cargo test`, and then what [`rest`] runs.
 pub(crate) fn run() -> anyhow::Result<()> {
-    with_summary(steps)
+    with_summary(|| steps(|| check::tests(&[])))
 }
 
-/// Runs the differential suite, [`LONG_TESTS`] and rustdoc, or only the end-to-end tests with `part` in their names.
+/// Runs the checks of style, the lints and the tests on real Kubernetes.
+pub(crate) fn rest() -> anyhow::Result<()> {
+    with_summary(|| steps(|| Ok(())))
+}
+
+/// Runs fresh seeds, the differential suite, [`LONG_TESTS`] and rustdoc, or only the end-to-end tests with `part` in
+/// their names.
 pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
+    doctor::require(&[Need::Build, Need::Checks, Need::Kubernetes])?;
     with_summary(|| {
         build()?;
-        let directory = realkube::build(&[&binaries()[..], &realkube::EXTENSIONS].concat())?;
-        let docs = part
-            .is_none()
-            .then(|| Background::start("docs", &check::docs(&[])))
-            .transpose()?;
+        let directory = realkube::build(&[&binaries()[..], &realkube::LONG].concat())?;
+        let mut background = Vec::new();
         if part.is_none() {
+            background.push(Background::start("docs", &check::docs(&[]))?);
+            background.push(Background::start("fresh seeds", &simulate())?);
             shell::step("the differential suite", || {
                 differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
             })?;
@@ -75,7 +87,7 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
         command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
         command.args(part.map_or(LONG_TESTS.to_vec(), |it| vec![it]));
         shell::step("the long end-to-end tests", || shell::run(&mut command))?;
-        docs.map_or(Ok(()), Background::wait)
+        background.into_iter().try_for_each(Background::wait)
     })
 }
 
@@ -89,21 +101,19 @@ fn with_summary(steps: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()
     outcome
 }
 
-fn steps() -> anyhow::Result<()> {
+fn steps(crate_tests: fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    doctor::require(&[Need::Build, Need::Checks])?;
+    let kubernetes = start_kubernetes_build()?;
     check::style(&[])?;
     check::script()?;
-    let kubernetes = start_kubernetes_build()?;
+    crate_tests()?;
+    shell::step("lints", || check::lints(&[]))?;
+    let Some(kubernetes) = kubernetes else {
+        return Ok(());
+    };
     build()?;
-    // The simulation uses one core and the end-to-end tests mostly wait.
-    let lints = Background::start("lints", &check::lints(&[]))?;
-    shell::step("the demo", demo)?;
-    check::tests(&[])?;
-    shell::step("the small simulation with fresh seeds", simulate)?;
-    if let Some(kubernetes) = kubernetes {
-        kubernetes.wait()?;
-        real_kubernetes()?;
-    }
-    lints.wait()
+    kubernetes.wait()?;
+    real_kubernetes()
 }
 
 /// Runs the chosen end-to-end tests of Kubernetes that have `part` in their names, or `all`.
@@ -151,21 +161,21 @@ pub(crate) fn screenshots() -> anyhow::Result<()> {
     copied.map(drop).context("no screenshot was taken")
 }
 
-/// Times releases through the fleet against Helm alone, with the end-to-end tests' harness and the release build.
+/// Times releases through the fleet against Helm alone, with the end-to-end tests' harness and the optimized build.
 pub(crate) fn helm_bench() -> anyhow::Result<()> {
     let directory = realkube::build(&[&realkube::CLUSTER[..], &["helm4"]].concat())?;
     let targets = ["--test", "end_to_end", "helm_bench"];
     shell::run(
         end_to_end(&directory, &targets)
             .env("TOMBOLO_BENCH_HELM", "1")
-            .env("TOMBOLO_BINARY", shell::target().join("release/tombolo")),
+            .env("TOMBOLO_BINARY", shell::target().join("optimized/tombolo")),
     )
 }
 
-/// Builds the program with the features that the tests need, so that they share its build.
+/// Builds both programs with the whole workspace's features, so that they share the build of `cargo test`.
 fn build() -> anyhow::Result<()> {
-    let line = "build --quiet --locked --workspace --tests --bins";
-    shell::step("build the program and its tests", || {
+    let line = "build --quiet --locked --workspace --bin tombolo --bin tombolo-node --test end_to_end";
+    shell::step("build the programs and the end-to-end tests", || {
         shell::run(&mut shell::cargo(&line.split(' ').collect::<Vec<_>>()))
     })
 }
@@ -174,52 +184,17 @@ fn binary() -> PathBuf {
     std::env::var_os("TOMBOLO_BINARY").map_or_else(|| shell::target().join("debug/tombolo"), PathBuf::from)
 }
 
-/// Runs the demo twice on the same folder: the second start must find everything as it was.
-fn demo() -> anyhow::Result<()> {
-    let directory = shell::root().join("target").join("demo");
-    if directory.exists() {
-        std::fs::remove_dir_all(&directory)?;
-    }
-    // One address for both, as users have: agents whose parent moved register anew.
-    let listen = format!("127.0.0.1:{}", shell::free_ports()?);
-    for round in ["first start", "second start"] {
-        shell::say(round);
-        shell::run(
-            Command::new(binary())
-                .args([
-                    "up",
-                    "--demo",
-                    "--exit-when-ready",
-                    "--listen",
-                    &listen,
-                    "--data-dir",
-                ])
-                .arg(&directory),
-        )?;
-    }
-    Ok(())
+fn simulate() -> Command {
+    let mut command = Command::new(binary());
+    command.args(["sim", "--fresh-seeds-for", FRESH_SEEDS_FOR]);
+    command
 }
 
-fn simulate() -> anyhow::Result<()> {
-    let first = SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(1, |elapsed| elapsed.as_secs());
-    shell::run(Command::new(binary()).args([
-        "sim",
-        "--seed",
-        &first.to_string(),
-        "--fresh-seeds-for",
-        &format!("{SIMULATION_SECONDS}s"),
-    ]))
-}
-
-/// `None` where Go is missing, and the tests that need it are skipped.
+/// `None` where a program is missing, and the tests on real Kubernetes are skipped.
 fn start_kubernetes_build() -> anyhow::Result<Option<Background>> {
-    if !shell::has("go", "version") {
-        if shell::in_ci() {
-            bail!("Go is missing, and CI is set: the real-Kubernetes tests may not be skipped");
-        }
-        skipped::step("all tests against real Kubernetes", "needs Go");
+    let missing = doctor::missing(&[Need::Kubernetes]).join(", ");
+    if !missing.is_empty() {
+        skipped::step("all tests on real Kubernetes", &format!("needs {missing}"))?;
         return Ok(None);
     }
     let command = realkube::command(&realkube::directory(), &binaries());
@@ -234,7 +209,7 @@ fn real_kubernetes() -> anyhow::Result<()> {
     shell::step("the tables of built-in types", codegen::check_builtin)?;
     let image = test_image()?;
     shell::step("end to end on real Kubernetes", || {
-        let targets = ["--test", "end_to_end", "--test", "conformance"];
+        let targets = ["--test", "end_to_end"];
         let command = || {
             let mut command = end_to_end(&realkube::directory(), &targets);
             command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
@@ -242,15 +217,12 @@ fn real_kubernetes() -> anyhow::Result<()> {
         };
         let others = LONG_TESTS
             .iter()
+            .chain(&OTHER_COMMANDS_TESTS)
             .chain(&["serial::"])
             .flat_map(|it| ["--skip", it]);
         let parallel = shell::run(command().args(others));
         parallel.and(shell::run(command().args(["--test-threads=1", "serial::"])))
-    })?;
-    for name in LONG_TESTS.iter().chain(&["the differential suite", "rustdoc"]) {
-        skipped::step(name, "run it with `cargo xtask test long`");
-    }
-    Ok(())
+    })
 }
 
 /// The image with the test build. `None` without `nft`: the tests that need the image then say that they are skipped.

@@ -1,5 +1,6 @@
 //! The house rules that no compiler checks: layers, sizes, words, licences, sources, duplicates.
 
+mod libraries;
 mod links;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,10 +68,6 @@ const DUPLICATES: &[(&str, &str)] = &[
     ("rand_chacha", "oauth2 is behind; ends with its next release"),
     ("sha2", "oauth2 is behind; ends with its next release"),
     (
-        "synstructure",
-        "x509-parser's macros are behind those of url; ends with its next release",
-    ),
-    (
         "tower-http",
         "reqwest, which oci-client needs, is behind kube; ends with its next release",
     ),
@@ -123,6 +120,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     problems.extend(graph.lint_problems()?);
     problems.extend(graph.third_party_problems(&built()?));
     problems.extend(file_problems()?);
+    problems.extend(library_problems(&graph)?);
     problems.extend(map_problems(&graph)?);
     for problem in &problems {
         shell::complain(&format!("tidy: {problem}"));
@@ -489,6 +487,26 @@ fn file_problems() -> anyhow::Result<Vec<String>> {
         let is_entry = path.ends_with("/lib.rs") || path.ends_with("/main.rs");
         if is_entry && !content.trim_start().starts_with("//!") {
             problems.push(format!("{path} does not open with what it owns (//!)"));
+        }
+    }
+    Ok(problems)
+}
+
+fn library_problems(graph: &Graph) -> anyhow::Result<Vec<String>> {
+    let files = Vec::from_iter(tracked()?.iter().map(|path| shell::root().join(path)));
+    let mut problems = Vec::new();
+    for package in graph.ours.iter().map(|id| &graph.packages[id]) {
+        let folder = package.folder().join("src");
+        if folder.join("lib.rs").exists() {
+            let is_source =
+                |file: &&PathBuf| file.starts_with(&folder) && file.extension() == Some("rs".as_ref());
+            let sources = files.iter().filter(is_source).flat_map(std::fs::read_to_string);
+            let manifest = std::fs::read_to_string(&package.manifest)?;
+            problems.extend(libraries::problems(
+                &package.name,
+                &manifest,
+                &Vec::from_iter(sources),
+            ));
         }
     }
     Ok(problems)

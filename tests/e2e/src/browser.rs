@@ -40,13 +40,9 @@ impl Browser {
     /// Starts one, or says why the test is skipped.
     ///
     /// # Panics
-    /// When it does not start, or `chromedriver` is missing and `CI` is set.
-    pub fn start(test: &str, folder: &Path) -> Option<Self> {
+    /// When it does not start.
+    pub fn start(folder: &Path) -> Option<Self> {
         if Command::new("chromedriver").arg("--version").output().is_err() {
-            assert!(
-                std::env::var_os("CI").is_none_or(|ci| ci.is_empty()),
-                "{test}: chromedriver is missing"
-            );
             testkit::skip("needs Debian's chromium and chromium-driver");
             return None;
         }

@@ -1,10 +1,11 @@
 //! Fixtures of the end-to-end tests: the built binary, real control planes and kubectl, as processes.
 //!
 //! Two variables say where things are: `TOMBOLO_BINARY` (the program under test) and `TOMBOLO_REALKUBE` (a folder
-//! whose `bin/` holds the Kubernetes binaries, see `tests/realkube`). Without them the tests say loudly that they
-//! are skipped, and fail instead when `CI` is set. `cargo xtask test` sets both.
+//! whose `bin/` holds the Kubernetes binaries, see `tests/realkube`). Without them the tests skip.
+//! `cargo xtask test` sets both.
 
 mod browser;
+pub mod cli;
 mod cluster;
 mod fleet;
 pub mod helm;
@@ -50,27 +51,29 @@ pub struct Bench {
 
 impl Bench {
     /// Finds both, or says why the test is skipped.
+    pub fn find() -> Option<Self> {
+        let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
+        let Some((binary, realkube)) = variable("TOMBOLO_BINARY").zip(variable("TOMBOLO_REALKUBE")) else {
+            testkit::skip("run it with `cargo xtask test`, which builds what it needs");
+            return None;
+        };
+        Some(Self {
+            realkube,
+            ..Self::without_kubernetes(binary)
+        })
+    }
+
+    /// For tests that start only the program under test.
     ///
     /// # Panics
-    /// When something is missing and `CI` is set.
-    pub fn find(test: &str) -> Option<Self> {
-        let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
-        let (binary, realkube) = (variable("TOMBOLO_BINARY"), variable("TOMBOLO_REALKUBE"));
-        if let (Some(binary), Some(realkube)) = (binary, realkube) {
-            let kubectl_cache = Arc::new(tempfile::tempdir().expect("a temporary folder"));
-            return Some(Self {
-                binary,
-                realkube,
-                kubectl_cache,
-            });
+    /// When no temporary folder can be created.
+    pub fn without_kubernetes(binary: impl Into<PathBuf>) -> Self {
+        let kubectl_cache = Arc::new(tempfile::tempdir().expect("a temporary folder"));
+        Self {
+            binary: binary.into(),
+            realkube: kubectl_cache.path().to_owned(),
+            kubectl_cache,
         }
-        let ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
-        assert!(
-            !ci,
-            "{test}: TOMBOLO_BINARY and TOMBOLO_REALKUBE must be set in CI"
-        );
-        testkit::skip("run it with `cargo xtask test`, which builds what it needs");
-        None
     }
 
     pub fn kubectl(&self, kubeconfig: impl Into<PathBuf>) -> Kubectl {

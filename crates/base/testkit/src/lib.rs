@@ -5,7 +5,7 @@ mod skip;
 
 use std::path::Path;
 
-pub use skip::{SKIP_LOG, compat_data, report_skip, skip};
+pub use skip::{FORBID_SKIPS, SKIP_LOG, compat_data, is_on_path, report_skip, requires, skip, skip_optional};
 
 /// Pieces that parsers of numbers, JSON, selectors, paths and frames stumble over.
 const PIECES: [&[u8]; 28] = [

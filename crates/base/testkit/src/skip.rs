@@ -13,8 +13,23 @@ use std::path::{Path, PathBuf};
 /// The variable that names the file to which [`skip`] appends. Each line is a reason, a tab and what was skipped.
 pub const SKIP_LOG: &str = "TOMBOLO_SKIP_LOG";
 
+/// The variable that turns [`skip`] into a failure. `.ci/run` sets it, after it has installed what the tests need.
+pub const FORBID_SKIPS: &str = "TOMBOLO_FORBID_SKIPS";
+
 /// Reports that the current test, or a part of it, is skipped. Call it on the test's own thread, which has its name.
+///
+/// # Panics
+/// When [`FORBID_SKIPS`] is set.
 pub fn skip(reason: &str) {
+    assert!(
+        std::env::var_os(FORBID_SKIPS).is_none(),
+        "{FORBID_SKIPS} is set, and this test would skip: {reason}"
+    );
+    skip_optional(reason);
+}
+
+/// Like [`skip`], for what no script can install: the programs and files of the projects that Tombolo replaces.
+pub fn skip_optional(reason: &str) {
     let package = std::env::var("CARGO_PKG_NAME").unwrap_or_default();
     let test = format!("{package} {}", std::thread::current().name().unwrap_or_default());
     let log = std::env::var_os(SKIP_LOG).map(PathBuf::from);
@@ -37,13 +52,28 @@ pub fn report_skip(log: Option<&Path>, what: &str, reason: &str) {
     }
 }
 
+/// Returns whether a directory of `PATH` has this program.
+pub fn is_on_path(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
+}
+
+/// Returns whether all of these programs are on `PATH`, and otherwise [skips](skip) the test.
+pub fn requires(programs: &[&str]) -> bool {
+    let missing = Vec::from_iter(programs.iter().copied().filter(|it| !is_on_path(it)));
+    if !missing.is_empty() {
+        skip(&format!("needs {}", missing.join(", ")));
+    }
+    missing.is_empty()
+}
+
 /// Finds other projects' test data in `../shared/compat`, or in `$TOMBOLO_SHARED/compat`. Skips the test if it is missing.
 pub fn compat_data(path: &str) -> Option<PathBuf> {
     let beside_workspace = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared");
     let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(beside_workspace, PathBuf::from);
     let found = shared.join("compat").join(path);
     if !found.exists() {
-        skip(&format!(
+        skip_optional(&format!(
             "needs compat/{path} in ../shared or TOMBOLO_SHARED (see CONTRIBUTING.md)"
         ));
         return None;

@@ -37,13 +37,9 @@ impl Engine {
     }
 
     /// Whether it is installed; if not, the caller skips its test.
-    ///
-    /// # Panics
-    /// In CI, which installs it, if that fails.
     pub fn is_installed(self) -> bool {
-        if std::env::var_os("CI").is_some_and(|value| !value.is_empty()) {
-            let output = self.run(&["install"]);
-            assert!(output.status.success(), "cannot install {self:?}: {output:?}");
+        if !testkit::requires(&["bash"]) {
+            return false;
         }
         let is_found = self.run(&["find"]).status.success();
         if !is_found {

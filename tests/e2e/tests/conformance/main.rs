@@ -58,7 +58,7 @@ fn the_end_to_end_tests_of_kubernetes_pass() {
     let Ok(wish) = std::env::var("TOMBOLO_CONFORMANCE") else {
         return testkit::skip("run it with `cargo xtask conformance`");
     };
-    let Some(bench) = Bench::find("conformance") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();

@@ -61,7 +61,7 @@ fn apply_flunder(kubectl: &Kubectl, name: &str) {
 
 #[test]
 fn the_sample_api_server_is_served_and_outlived() {
-    let Some(bench) = Bench::find("aggregation") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &[]);

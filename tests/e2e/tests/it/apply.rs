@@ -67,7 +67,7 @@ spec:
 
 #[test]
 fn one_command_delivers_an_application_and_one_removes_it() {
-    let Some(bench) = Bench::find("one_command_delivers_an_application_and_one_removes_it") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
@@ -183,7 +183,7 @@ fn a_template_in_use_is_shown_as_terminating(up: &Up) {
 
 #[test]
 fn commands_do_no_harm() {
-    let Some(bench) = Bench::find("commands_do_no_harm") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);
@@ -299,7 +299,7 @@ fn diff_is_empty_after_apply_and_masks_secrets(up: &Up) {
 
 #[test]
 fn whatever_a_cluster_takes_can_be_applied() {
-    let Some(bench) = Bench::find("whatever_a_cluster_takes_can_be_applied") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);
@@ -407,8 +407,7 @@ fn custom_objects_with_their_crds(up: &Up) {
 
 #[test]
 fn a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves() {
-    let Some(bench) = Bench::find("a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let (hub, child) = (Up::start(&bench, &[]), Up::start(&bench, &[]));
@@ -463,7 +462,7 @@ fn a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves() {
 
 #[test]
 fn the_everyday_flags_of_kubectl_work() {
-    let Some(bench) = Bench::find("the_everyday_flags_of_kubectl_work") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &[]);

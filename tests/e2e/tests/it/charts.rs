@@ -198,7 +198,7 @@ fn life_cycle(
 
 #[test]
 fn the_agent_runs_helm_4_in_pull_mode() {
-    let Some(bench) = Bench::find("the_agent_runs_helm_4_in_pull_mode") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let charts = Charts::start(&bench, "helm4");
@@ -223,7 +223,7 @@ fn the_agent_runs_helm_4_in_pull_mode() {
 
 #[test]
 fn the_controllers_run_helm_3_in_push_mode() {
-    let Some(bench) = Bench::find("the_controllers_run_helm_3_in_push_mode") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let charts = Charts::start(&bench, "helm3");
@@ -353,7 +353,7 @@ fn options(member: &Member, charts: &Charts) {
 
 #[test]
 fn a_chart_rolls_out_in_waves_and_bad_ones_hold_up_nothing() {
-    let Some(bench) = Bench::find("a_chart_rolls_out_in_waves_and_bad_ones_hold_up_nothing") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let charts = Charts::start(&bench, "helm4");

@@ -23,7 +23,7 @@ fn helm_bench() -> anyhow::Result<()> {
         testkit::skip("run it with `cargo xtask bench helm`");
         return Ok(());
     }
-    let Some(bench) = Bench::find("helm_bench") else {
+    let Some(bench) = Bench::find() else {
         return Ok(());
     };
     let charts = Charts::start(&bench, "helm4");

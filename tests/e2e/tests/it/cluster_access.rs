@@ -55,7 +55,7 @@ fn run_as(bench: &Bench, kubeconfig: &Path, line: &str) -> String {
 
 #[test]
 fn a_team_member_installs_with_helm_and_reaches_its_pods() {
-    let Some(bench) = Bench::find("a_team_member_installs_with_helm_and_reaches_its_pods") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let (up, user, _) = start(&bench);
@@ -102,7 +102,7 @@ fn a_team_member_installs_with_helm_and_reaches_its_pods() {
 
 #[test]
 fn a_cluster_inventory_client_lists_pods_through_the_tunnel() {
-    let Some(bench) = Bench::find("a_cluster_inventory_client_lists_pods_through_the_tunnel") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let (up, user, token) = start(&bench);

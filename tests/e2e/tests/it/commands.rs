@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 #[test]
 fn objects_are_chosen_and_printed_as_with_kubectl() {
-    let Some(bench) = Bench::find("objects_are_chosen_and_printed_as_with_kubectl") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--demo"]);
@@ -196,7 +196,7 @@ fn deletes(up: &Up) {
 /// Its agent never ran, so that nothing in the hub knows it but its tokens.
 #[test]
 fn a_cluster_that_never_registered_leaves_no_token_behind() {
-    let Some(bench) = Bench::find("a_cluster_that_never_registered_leaves_no_token_behind") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let (hub, child) = (
@@ -230,7 +230,7 @@ const SUBSCRIPTION: &str = include_str!("../../../../examples/nginx/subscription
 /// What a plan says comes true, to the field, and nothing is written before.
 #[test]
 fn a_plan_comes_true() {
-    let Some(bench) = Bench::find("a_plan_comes_true") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--demo"]);

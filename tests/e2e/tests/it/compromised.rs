@@ -53,7 +53,7 @@ fn id_of(up: &Up, name: &str) -> String {
 
 #[test]
 fn a_token_that_was_made_for_one_cluster_lets_in_no_other() {
-    let Some(bench) = Bench::find("a_token_that_was_made_for_one_cluster_lets_in_no_other") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);
@@ -103,7 +103,7 @@ fn a_token_that_was_made_for_one_cluster_lets_in_no_other() {
 /// it does not change what it is selected by.
 #[test]
 fn a_compromised_child_reaches_nothing_but_its_own() {
-    let Some(bench) = Bench::find("a_compromised_child_reaches_nothing_but_its_own") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
@@ -213,7 +213,7 @@ const SUBSCRIPTION: &str = "apiVersion: apps.clusternet.io/v1alpha1\nkind: Subsc
 /// A child that does not want to go, and holds up what it can, goes nevertheless.
 #[test]
 fn a_compromised_child_is_expelled() {
-    let Some(bench) = Bench::find("a_compromised_child_is_expelled") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);

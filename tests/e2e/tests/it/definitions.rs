@@ -161,7 +161,7 @@ fn objects(crds: &Value, make: Make) -> String {
 
 #[test]
 fn the_crds_of_cluster_api_and_cert_manager_work_as_on_kubernetes() {
-    let Some(bench) = Bench::find("definitions") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let (both, files) = (Both::start(&bench, "definitions"), crd_files());
@@ -266,7 +266,7 @@ fn crd_with_conversion(port: u16, ca: &[u8]) -> Value {
 
 #[test]
 fn kubernetes_own_webhook_converts_as_it_does_for_kubernetes() {
-    let Some(bench) = Bench::find("conversion") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let both = Both::start(&bench, "conversion");

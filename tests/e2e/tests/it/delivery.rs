@@ -300,14 +300,14 @@ fn operator_lives_and_leaves(fleet: &Fleet) {
 
 #[test]
 fn an_operator_is_pulled() {
-    if let Some(bench) = Bench::find("an_operator_is_pulled") {
+    if let Some(bench) = Bench::find() {
         operator_lives_and_leaves(&Fleet::start(&bench, "pull", &[]));
     }
 }
 
 #[test]
 fn an_operator_is_pushed() {
-    if let Some(bench) = Bench::find("an_operator_is_pushed") {
+    if let Some(bench) = Bench::find() {
         let flags = ["--cluster-sync-mode=Push", "--feature-gates=AppPusher=true"];
         operator_lives_and_leaves(&Fleet::start(&bench, "push", &flags));
     }
@@ -318,10 +318,7 @@ fn an_operator_is_pushed() {
 #[test]
 #[expect(clippy::print_stderr, reason = "progress must be seen")]
 fn other_peoples_applications() {
-    let (Some(files), Some(bench)) = (
-        std::env::var_os("TOMBOLO_APPLICATIONS"),
-        Bench::find("other_peoples_applications"),
-    ) else {
+    let (Some(files), Some(bench)) = (std::env::var_os("TOMBOLO_APPLICATIONS"), Bench::find()) else {
         return testkit::skip("run it with `cargo xtask applications FILE...`");
     };
     let fleet = Fleet::start(&bench, "applications", &[]);

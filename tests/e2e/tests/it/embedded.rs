@@ -7,7 +7,7 @@ use e2e::{Bench, Kubectl, Up, contains, wait_for};
 
 #[test]
 fn kubectl_works_on_the_embedded_control_plane() {
-    let Some(bench) = Bench::find("kubectl_works_on_the_embedded_control_plane") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--demo"]);
@@ -23,7 +23,7 @@ fn kubectl_works_on_the_embedded_control_plane() {
 /// The same as on a real parent.
 #[test]
 fn an_application_lives_and_ends_on_the_embedded_control_plane() {
-    let Some(bench) = Bench::find("an_application_lives_and_ends_on_the_embedded_control_plane") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
@@ -300,7 +300,7 @@ fn pods_and_rollouts(member: &Kubectl, pod: &str) {
 
 #[test]
 fn templates_members_and_a_second_start() {
-    let Some(bench) = Bench::find("templates_members_and_a_second_start") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let mut up = Up::start(&bench, &["--demo"]);

@@ -13,16 +13,26 @@ use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(180);
 
+/// The short case. The simulation has these scenarios with a model of Helm, and the long tests have all of them.
+#[test]
+fn a_release_changes_owner_and_another_is_uninstalled() {
+    if let Some(bench) = Bench::find() {
+        let fleet = Fleet::start(&bench, "handover-short", "helm4", &[]);
+        fleet.promotion(&format!("{} journal 1.0.0 1.1.0", fleet.charts.url));
+        fleet.a_release_goes_before_its_namespace();
+    }
+}
+
 #[test]
 fn nothing_is_lost_in_pull_mode() {
-    if let Some(bench) = Bench::find("nothing_is_lost_in_pull_mode") {
+    if let Some(bench) = Bench::find() {
         Fleet::start(&bench, "handover-pull", "helm4", &[]).run();
     }
 }
 
 #[test]
 fn nothing_is_lost_in_push_mode() {
-    if let Some(bench) = Bench::find("nothing_is_lost_in_push_mode") {
+    if let Some(bench) = Bench::find() {
         let push = ["--cluster-sync-mode=Push", "--feature-gates=AppPusher=true"];
         Fleet::start(&bench, "handover-push", "helm3", &push).run();
     }

@@ -39,7 +39,7 @@ fn address(up: &Up) -> SocketAddr {
 
 #[test]
 fn strangers_hold_little_and_keep_nobody_out() {
-    let Some(bench) = Bench::find("strangers_hold_little_and_keep_nobody_out") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1", "--log", "info"]);
@@ -79,7 +79,7 @@ fn strangers_hold_little_and_keep_nobody_out() {
 /// A body of 4 GiB, in chunks, to a route that takes small objects.
 #[test]
 fn a_body_of_four_gigabytes_is_cut_off() {
-    let Some(bench) = Bench::find("a_body_of_four_gigabytes_is_cut_off") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1", "--log", "info"]);

@@ -102,7 +102,7 @@ fn wait_for_each(writers: &[&Process], wanted: usize) {
 
 #[test]
 fn a_killed_control_plane_loses_nothing_acknowledged() {
-    let Some(bench) = Bench::find("a_killed_control_plane_loses_nothing_acknowledged") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let folder = tempfile::tempdir().expect("a temporary folder");

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use e2e::cli::{eventually, expect};
 use e2e::helm::{self, Charts};
 use e2e::{Bench, Process, Up, contains, free_ports, tombolo, wait_for};
 use serde_json::{Value, json};
-
-use crate::status::{eventually, expect};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const CLAIM: &str = "get pvc data -n shop -o jsonpath={.metadata.uid}{.metadata.deletionTimestamp}";
@@ -54,8 +53,8 @@ fn await_removed(agent: &Process) {
     });
 }
 
-fn removed_clusters_stay_out(test: &str, flags: &[&str]) {
-    let Some(bench) = Bench::find(test) else { return };
+fn removed_clusters_stay_out(flags: &[&str]) {
+    let Some(bench) = Bench::find() else { return };
     let (mut hub, member) = (Up::start(&bench, &[]), Up::start(&bench, &[]));
     hub.stay_here(&[]);
     let url = hub
@@ -116,24 +115,17 @@ fn removed_clusters_stay_out(test: &str, flags: &[&str]) {
 
 #[test]
 fn a_removed_cluster_stays_out_until_it_is_joined_again() {
-    removed_clusters_stay_out(
-        "membership::a_removed_cluster_stays_out_until_it_is_joined_again",
-        &[],
-    );
+    removed_clusters_stay_out(&[]);
 }
 
 #[test]
 fn a_removed_cluster_stays_out_in_push_mode() {
-    removed_clusters_stay_out(
-        "membership::a_removed_cluster_stays_out_in_push_mode",
-        &["--cluster-sync-mode=Push", "--feature-gates=AppPusher=true"],
-    );
+    removed_clusters_stay_out(&["--cluster-sync-mode=Push", "--feature-gates=AppPusher=true"]);
 }
 
 #[test]
 fn leaving_deletes_nothing_while_an_agent_with_a_join_file_runs() {
-    let Some(bench) = Bench::find("membership::leaving_deletes_nothing_while_an_agent_with_a_join_file_runs")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let charts = Charts::start(&bench, "helm4");
@@ -195,8 +187,7 @@ fn leaving_deletes_nothing_while_an_agent_with_a_join_file_runs() {
 
 #[test]
 fn a_cordoned_cluster_keeps_what_it_has_and_gets_nothing_new() {
-    let Some(bench) = Bench::find("membership::a_cordoned_cluster_keeps_what_it_has_and_gets_nothing_new")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let mut up = Up::start(&bench, &["--members", "2"]);
@@ -276,9 +267,7 @@ fn a_cordoned_cluster_keeps_what_it_has_and_gets_nothing_new() {
 
 #[test]
 fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
-    let Some(bench) =
-        Bench::find("membership::odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let mut up = Up::start(&bench, &["--members", "1"]);
@@ -356,7 +345,7 @@ fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
 
 #[test]
 fn status_reports_a_role_that_stopped_outside_the_embedded_hub() {
-    let Some(bench) = Bench::find("status_reports_a_role_that_stopped_outside_the_embedded_hub") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1", "--without", "scheduler,search,pools"]);
@@ -376,8 +365,7 @@ fn status_reports_a_role_that_stopped_outside_the_embedded_hub() {
 #[test]
 fn kubectl_wait_does_not_succeed_on_an_edit_that_no_controller_has_seen() {
     const WAIT: &str = "wait subscription shop --for=condition=Available --timeout";
-    let Some(bench) = Bench::find("kubectl_wait_does_not_succeed_on_an_edit_that_no_controller_has_seen")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let running = ["--members=1", "--without=search,pools"];

@@ -1,8 +1,8 @@
 //! Fleets of mixed make: one part is Clusternet's and all others are ours, and a fleet that goes over from Clusternet's
 //! parts to ours one by one, and back.
 //!
-//! A variable for each part says where Clusternet's program is, and without it the test says loudly that it is skipped,
-//! also where `CI` is set: this project does not build those programs.
+//! A variable for each part says where Clusternet's program is, and without it the test skips, also in `.ci/run`:
+//! this project does not build those programs.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -66,7 +66,7 @@ fn clusternet_controllers_push_past_our_agent() {
 #[test]
 fn a_fleet_goes_over_part_by_part_and_back() {
     let test = "a_fleet_goes_over_part_by_part_and_back";
-    let Some((bench, clusternet)) = find(test, &Part::ALL) else {
+    let Some((bench, clusternet)) = find(&Part::ALL) else {
         return;
     };
     let mut fleet = fleet(&bench, test, "Pull");
@@ -119,7 +119,7 @@ fn hand_out_a_lasting_token(admin: &Kubectl, cluster: &str) {
 
 /// Runs everything with some parts Clusternet's and the others ours.
 fn swap(test: &str, swapped: &[Part], mode: &str) {
-    let Some((bench, clusternet)) = find(test, swapped) else {
+    let Some((bench, clusternet)) = find(swapped) else {
         return;
     };
     let mut fleet = fleet(&bench, test, mode);
@@ -185,8 +185,8 @@ fn say(what: &str) {
 }
 
 /// Where things are, and Clusternet's programs in the order of the parts; or says why the test is skipped.
-fn find(test: &str, parts: &[Part]) -> Option<(Bench, Vec<Make>)> {
-    let bench = Bench::find(test)?;
+fn find(parts: &[Part]) -> Option<(Bench, Vec<Make>)> {
+    let bench = Bench::find()?;
     let mut makes = Vec::new();
     for part in parts {
         let variable = match part {
@@ -204,7 +204,7 @@ fn find(test: &str, parts: &[Part]) -> Option<(Bench, Vec<Make>)> {
 fn clusternet(variable: &str) -> Option<PathBuf> {
     let program = std::env::var_os(variable).filter(|program| !program.is_empty());
     if program.is_none() {
-        testkit::skip(&format!("needs Clusternet's program in {variable}"));
+        testkit::skip_optional(&format!("needs Clusternet's program in {variable}"));
     }
     program.map(PathBuf::from)
 }
@@ -480,8 +480,7 @@ fn reach(fleet: &Fleet) {
 /// Clusternet's kubectl plugin, on templates and in a member.
 #[test]
 fn clusternets_kubectl_plugin_works_with_our_hub() {
-    let test = "clusternets_kubectl_plugin_works_with_our_hub";
-    let Some(bench) = Bench::find(test) else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let Some(program) = clusternet("TOMBOLO_CLUSTERNET_KUBECTL") else {

@@ -17,7 +17,7 @@ fn application(data: &str) -> String {
 
 #[test]
 fn each_cluster_gets_its_own_value() {
-    let Some(bench) = Bench::find("each_cluster_gets_its_own_value") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2", "--without", "search,pools"]);
@@ -115,7 +115,7 @@ fn each_cluster_gets_its_own_value() {
 
 #[test]
 fn applies_a_chart_and_a_kustomization() {
-    let Some(bench) = Bench::find("applies_a_chart_and_a_kustomization") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let charts = e2e::helm::Charts::start(&bench, "helm3");

@@ -39,7 +39,7 @@ fn shell(folder: &Path, line: &str) -> String {
 
 #[test]
 fn the_controller_manager_and_the_scheduler_work_as_on_kube_apiserver() {
-    let Some(bench) = Bench::find("controller manager and scheduler") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let life = |kubectl: &Kubectl, ca: &Path| {
@@ -202,7 +202,7 @@ fn garbage_is_collected(kubectl: &Kubectl) {
 
 #[test]
 fn a_thousand_pods_are_scheduled_and_run() {
-    let Some(bench) = Bench::find("a thousand pods") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let cluster = Cluster::start(&bench, 20);
@@ -218,7 +218,7 @@ fn a_thousand_pods_are_scheduled_and_run() {
 
 #[test]
 fn helm_installs_upgrades_and_rolls_back() {
-    let Some(bench) = Bench::find("helm") else { return };
+    let Some(bench) = Bench::find() else { return };
     let cluster = Cluster::start(&bench, 1);
     let kubectl = cluster.up.kubectl();
     for name in ["helm3", "helm4"] {
@@ -264,7 +264,7 @@ fn helm_installs_upgrades_and_rolls_back() {
 
 #[test]
 fn kustomizations_are_applied_by_the_client_and_by_the_server() {
-    let Some(bench) = Bench::find("kustomize") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &[]);

@@ -21,7 +21,7 @@ fn example(name: &str) -> String {
 
 #[test]
 fn one_subscription_reaches_two_real_clusters_and_comes_back() {
-    let Some(bench) = Bench::find("one_subscription_reaches_two_real_clusters_and_comes_back") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let mut fleet = Fleet::start(

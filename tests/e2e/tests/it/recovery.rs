@@ -132,7 +132,7 @@ fn back_up(up: &Up) -> PathBuf {
 
 #[test]
 fn a_restored_hub_has_its_clusters_back_and_takes_nothing_from_them() {
-    let Some(bench) = Bench::find("a_restored_hub_has_its_clusters_back_and_takes_nothing_from_them") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let mut up = Up::start(&bench, &["--demo", "--members", "2"]);
@@ -226,7 +226,7 @@ fn join(hub: &Up, child: &Up) -> (e2e::Process, String) {
 
 #[test]
 fn a_cluster_leaves_one_hub_for_another_with_what_runs_in_it() {
-    let Some(bench) = Bench::find("a_cluster_leaves_one_hub_for_another_with_what_runs_in_it") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let [old, new, child] = [(); 3].map(|()| Up::start(&bench, &["--members", "1"]));
@@ -258,9 +258,7 @@ fn a_distributed_secret_is_encrypted_everywhere_at_rest_and_is_restored_with_the
     const KEYS: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n\
         - resources: [secrets]\n  providers:\n  - aesgcm: {keys: [{name: first, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}\n  \
         - identity: {}\n";
-    let Some(bench) =
-        Bench::find("a_distributed_secret_is_encrypted_everywhere_at_rest_and_is_restored_with_the_key")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let mut up = Up::start(&bench, &["--demo", "--members", "1"]);

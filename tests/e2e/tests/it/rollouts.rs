@@ -79,7 +79,7 @@ impl Fleet {
 
 #[test]
 fn a_bad_version_is_seen_by_its_canary_alone() {
-    let Some(bench) = Bench::find("a_bad_version_is_seen_by_its_canary_alone") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "3"]);

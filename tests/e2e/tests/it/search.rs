@@ -78,7 +78,7 @@ fn finds_the_demos_pods(up: &Up) {
 
 #[test]
 fn the_demo_is_searchable_at_once_with_a_read_only_account() {
-    let Some(bench) = Bench::find("the_demo_is_searchable_at_once_with_a_read_only_account") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(
@@ -198,7 +198,7 @@ spec:
   names: {plural: clusters, kind: Cluster}
   versions: [{name: v1alpha1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]
 "#;
-    let Some(bench) = Bench::find("a_policy_creates_updates_and_deletes_a_cluster_in_up") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &[]);
@@ -264,16 +264,16 @@ fn exec_is_forwarded(up: &Up) {
 struct Postgres(Command);
 
 impl Postgres {
-    /// With its URL. CI installs PostgreSQL; elsewhere a machine without it gives `None`.
+    /// With its URL; `None` on a machine without PostgreSQL.
     fn start(folder: &Path) -> Option<(Self, String)> {
         const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../realkube/postgres.sh");
-        let is_ci = std::env::var_os("CI").is_some();
-        let found = Command::new(SCRIPT)
-            .arg(if is_ci { "install" } else { "find" })
+        if !Command::new(SCRIPT)
+            .arg("find")
             .output()
-            .unwrap();
-        if !found.status.success() {
-            assert!(!is_ci, "{found:?}");
+            .unwrap()
+            .status
+            .success()
+        {
             testkit::skip("needs `tests/realkube/postgres.sh install`");
             return None;
         }
@@ -345,7 +345,7 @@ fn write_search_kubeconfig(bench: &Bench, host: &ControlPlane, file: &Path, sear
 
 #[test]
 fn real_clusters_are_searched_through_a_real_host_on_both_databases() {
-    let Some(bench) = Bench::find("real_clusters_are_searched_through_a_real_host_on_both_databases") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();

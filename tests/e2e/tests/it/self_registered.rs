@@ -31,7 +31,7 @@ fn tokens(up: &Up) -> Vec<String> {
 
 #[test]
 fn a_hub_that_is_its_own_child_keeps_its_templates() {
-    let Some(bench) = Bench::find("a_hub_that_is_its_own_child_keeps_its_templates") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);

@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 /// and an informer may then list again without having seen a 410.
 #[test]
 fn informers_live_through_expired_watches_and_a_crash() {
-    let Some(bench) = Bench::find("informer") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let mut up = Up::start(&bench, &[]);

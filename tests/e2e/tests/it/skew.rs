@@ -1,6 +1,6 @@
 //! The version skew of docs/operate/upgrade.md: a hub and an agent of different releases, with a real member.
 //!
-//! `tests/e2e/skew.sh` builds the previous release and runs these tests. Without it they are skipped, also in CI.
+//! `tests/e2e/skew.sh` builds the previous release and runs these tests.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn releases() -> Option<(Bench, Bench)> {
         testkit::skip("TOMBOLO_PREVIOUS_BINARY is not set; tests/e2e/skew.sh builds the previous release");
         return None;
     };
-    let new = Bench::find("skew")?;
+    let new = Bench::find()?;
     let mut old = new.clone();
     old.binary = binary.into();
     Some((old, new))

@@ -3,38 +3,13 @@
 use std::process::Command;
 use std::time::Duration;
 
-use e2e::{Bench, Process, Up, contains, tombolo, wait_for};
+use e2e::cli::{eventually, expect, run};
+use e2e::{Bench, Process, Up, tombolo, wait_for};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const TEMPLATES: &str = include_str!("../../../../examples/rollout/templates.yaml");
 const EXTRA: &str = "---\n{apiVersion: v1, kind: ConfigMap, metadata: {namespace: shop, name: extra}}\n";
-
-/// Runs a command line without quotes: its exit code, and all that it printed.
-fn run(up: &Up, line: &str) -> (i32, String) {
-    let words: Vec<&str> = line.split(' ').collect();
-    let mut command = tombolo(&up.bench, &words);
-    command
-        .env("TOMBOLO_DATA_DIR", up.data())
-        .current_dir(up.folder.path());
-    let output = command.output().unwrap();
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.code().unwrap(), String::from_utf8(text).unwrap())
-}
-
-pub(crate) fn expect(up: &Up, line: &str, code: i32, wanted: &[&str]) -> String {
-    let (found, text) = run(up, line);
-    assert_eq!(found, code, "{line}: {text}");
-    contains(&text, wanted);
-    text
-}
-
-pub(crate) fn eventually(up: &Up, line: &str, code: i32, wanted: &[&str]) -> String {
-    wait_for(line, PATIENCE, || match run(up, line) {
-        (found, text) if found == code && wanted.iter().all(|it| text.contains(it)) => Ok(text),
-        (found, text) => Err(format!("exit code {found}: {text}")),
-    })
-}
 
 /// Writes `app.yaml` with an image, pods that fail in some way, and further objects.
 fn write_app(up: &Up, image: &str, failure: &str, extra: &str) {
@@ -96,7 +71,7 @@ fn other_edits_are_revisions(up: &Up) {
 
 #[test]
 fn a_broken_version_is_explained_and_rolled_back() {
-    let Some(bench) = Bench::find("a_broken_version_is_explained_and_rolled_back") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
@@ -225,7 +200,7 @@ fn overrides_without_effect_are_shown(up: &Up) {
 
 #[test]
 fn clusters_are_labeled_and_selected() {
-    let Some(bench) = Bench::find("clusters_are_labeled_and_selected") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
@@ -271,7 +246,7 @@ fn clusters_are_labeled_and_selected() {
 
 #[test]
 fn bash_completes_commands_and_flags() {
-    let Some(bench) = Bench::find("bash_completes_commands_and_flags") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();

@@ -60,7 +60,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn systemd_accepts_the_unit() {
-    let Some(bench) = Bench::find("systemd_accepts_the_unit") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let root = tempfile::tempdir().unwrap();
@@ -76,7 +76,7 @@ fn systemd_accepts_the_unit() {
 
 #[test]
 fn the_service_is_restored_from_a_scheduled_backup() {
-    let Some(bench) = Bench::find("the_service_is_restored_from_a_scheduled_backup") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();

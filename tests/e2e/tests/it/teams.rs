@@ -13,7 +13,7 @@ const MEMBER_RBAC: &str = "Team \"a\" has only its memberRole";
 
 #[test]
 fn two_teams_share_a_hub() {
-    let Some(bench) = Bench::find("two_teams_share_a_hub") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let hub = Hub::start(&bench);

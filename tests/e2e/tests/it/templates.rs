@@ -20,7 +20,7 @@ fn example(name: &str) -> PathBuf {
 /// An application with a chart, overrides for some of the clusters and overrides for one, as users of Clusternet have it.
 #[test]
 fn a_shop_with_a_chart_and_overrides_reaches_its_clusters() {
-    let Some(bench) = Bench::find("a_shop_with_a_chart_and_overrides_reaches_its_clusters") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let helm = bench.realkube.join("bin/helm4");
@@ -109,7 +109,7 @@ impl Drop for Terminated {
 
 #[test]
 fn an_unmodified_kubectl_works_on_templates() {
-    let Some(bench) = Bench::find("an_unmodified_kubectl_works_on_templates") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);
@@ -225,7 +225,7 @@ fn edits(up: &Up, bench: &Bench) {
 
 #[test]
 fn pods_of_a_member_are_reached_through_the_hub() {
-    let Some(bench) = Bench::find("pods_of_a_member_are_reached_through_the_hub") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);
@@ -345,8 +345,7 @@ fn follows(up: &Up, bench: &Bench, pod: &str) {
 /// is made of it.
 #[test]
 fn large_objects_and_secrets_arrive_and_secrets_are_sealed_on_their_way() {
-    let Some(bench) = Bench::find("large_objects_and_secrets_arrive_and_secrets_are_sealed_on_their_way")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
@@ -384,7 +383,7 @@ fn large_objects_and_secrets_arrive_and_secrets_are_sealed_on_their_way() {
 /// The hub's admission does not judge a template, but its RBAC still judges the author.
 #[test]
 fn a_template_needs_the_permissions_of_its_object_and_no_admission() {
-    let Some(bench) = Bench::find("a_template_needs_the_permissions_of_its_object_and_no_admission") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &[]);
@@ -430,8 +429,7 @@ fn a_template_needs_the_permissions_of_its_object_and_no_admission() {
 /// Feeds, overrides and feed protection tell apart kinds that share a name, and find names that no label can hold.
 #[test]
 fn templates_of_any_name_and_kind_are_rendered_overridden_and_protected() {
-    let Some(bench) = Bench::find("templates_of_any_name_and_kind_are_rendered_overridden_and_protected")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);

@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 #[test]
 fn standard_tools_manage_templates_on_the_embedded_hub() {
-    let Some(bench) = Bench::find("standard_tools_manage_templates_on_the_embedded_hub") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
@@ -20,7 +20,7 @@ fn standard_tools_manage_templates_on_the_embedded_hub() {
 
 #[test]
 fn standard_tools_manage_templates_on_a_real_hub() {
-    let Some(bench) = Bench::find("standard_tools_manage_templates_on_a_real_hub") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let settings = Settings {

@@ -13,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_embedded_control_plane_admits_as_kube_apiserver_does() {
-    if let Some(bench) = Bench::find("webhooks") {
+    if let Some(bench) = Bench::find() {
         let up = Up::start(&bench, &[]);
         check(&bench, &up.kubectl());
     }
@@ -21,7 +21,7 @@ fn the_embedded_control_plane_admits_as_kube_apiserver_does() {
 
 #[test]
 fn kube_apiserver_admits_the_same() {
-    if let Some(bench) = Bench::find("webhooks") {
+    if let Some(bench) = Bench::find() {
         let plane = ControlPlane::start(&bench, "webhooks", "api");
         check(&bench, &plane.kubectl());
     }

@@ -71,7 +71,7 @@ fn kill_after_first_write(up: &Up, line: &str, input: &str, main: &str) {
 
 #[test]
 fn members_never_get_part_of_an_apply() {
-    let Some(bench) = Bench::find("members_never_get_part_of_an_apply") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "1"]);
@@ -187,7 +187,7 @@ fn overrides_are_not_lost_or_misplanned(up: &Up) {
 
     // An edit that is waiting is part of a plan only if the planned change releases it.
     run(up, 0, "apply -f -", &patch("later"));
-    crate::status::eventually(up, "status", 0, &["Globalization patch"]);
+    e2e::cli::eventually(up, "status", 0, &["Globalization patch"]);
     let planned = run(up, 1, "plan -f -", &config_map("v4", "y"));
     assert!(
         planned.contains("x -> y") && !planned.contains("later"),
@@ -283,7 +283,7 @@ fn on_terminal(up: &Up, line: &str, file: &str, answer: &str) -> (bool, String) 
 
 #[test]
 fn a_terminal_is_asked_before_data_is_deleted() {
-    let Some(bench) = Bench::find("a_terminal_is_asked_before_data_is_deleted") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--members", "2"]);
@@ -361,7 +361,7 @@ fn a_terminal_is_asked_before_data_is_deleted() {
 
 #[test]
 fn a_chart_is_planned_and_rolled_back_with_its_values() {
-    let Some(bench) = Bench::find("a_chart_is_planned_and_rolled_back_with_its_values") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let charts = Charts::start(&bench, "helm4");

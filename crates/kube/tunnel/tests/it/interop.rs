@@ -1,6 +1,6 @@
 //! Interoperability with `rancher/remotedialer` in both roles. `tests/interop` has the Go peer.
 //!
-//! Without Go the tests are skipped with a message, or fail if `CI` is set.
+//! Without Go the tests are skipped.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -34,12 +34,7 @@ fn build() -> Option<PathBuf> {
     let binary =
         Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("tunnel-interop-{}", std::process::id()));
     static BUILT: std::sync::Once = std::sync::Once::new();
-    if Command::new("go").arg("version").output().is_err() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "the tests against the original tunnel library need Go"
-        );
-        testkit::skip("needs Go");
+    if !testkit::requires(&["go"]) {
         return None;
     }
     BUILT.call_once(|| {

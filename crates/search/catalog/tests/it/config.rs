@@ -177,6 +177,9 @@ fn openssl(folder: &Path, arguments: &str) -> String {
 
 #[tokio::test]
 async fn certificates_without_extensions_connect_unless_they_are_to_be_verified() {
+    if !testkit::requires(&["openssl"]) {
+        return;
+    }
     let files = tempfile::tempdir().unwrap();
     let file = |name: &str| files.path().join(name);
     let mut folder = None;

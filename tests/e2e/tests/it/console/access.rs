@@ -16,8 +16,7 @@ const PAUSE: &str = "/applications/default/shop/pause?rollout=shop";
 
 #[test]
 fn only_a_login_gets_in_and_only_with_its_own_permissions() {
-    let Some(bench) = Bench::find("console::access::only_a_login_gets_in_and_only_with_its_own_permissions")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &[]);

@@ -45,12 +45,11 @@ impl Visit {
 
 #[test]
 fn a_user_undoes_a_broken_rollout_searches_and_sees_markup_as_text() {
-    let test = "console::browser::a_user_undoes_a_broken_rollout_searches_and_sees_markup_as_text";
-    let Some(bench) = Bench::find(test) else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &["--demo"]);
-    let Some(browser) = Browser::start(test, up.folder.path()) else {
+    let Some(browser) = Browser::start(up.folder.path()) else {
         return;
     };
     let (login, origin) = wait_for("the console's URL", LIMIT, || login_in(&up.process.output()));

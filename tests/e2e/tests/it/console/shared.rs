@@ -157,12 +157,11 @@ fn tls_flags(folder: &Path) -> [String; 2] {
 
 #[test]
 fn two_teams_share_a_console_in_the_browser() {
-    let test = "console::shared::two_teams_share_a_console_in_the_browser";
-    let Some(bench) = Bench::find(test) else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let (provider, address) = (Provider::start(&bench), format!("127.0.0.1:{}", free_ports()));
-    let Some(browser) = Browser::start(test, provider.folder.path()) else {
+    let Some(browser) = Browser::start(provider.folder.path()) else {
         return;
     };
     let origin = format!("https://{address}");
@@ -322,8 +321,7 @@ fn serve_as_in_the_chart(up: &Up, provider: &Provider, address: &str) -> Process
 
 #[test]
 fn each_role_sees_only_its_own_and_follows_the_provider() {
-    let Some(bench) = Bench::find("console::shared::each_role_sees_only_its_own_and_follows_the_provider")
-    else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let (provider, address) = (Provider::start(&bench), format!("127.0.0.1:{}", free_ports()));

@@ -181,7 +181,7 @@ impl<'a> Node<'a> {
 
 #[test]
 fn kubectl_sees_the_same_through_the_proxy_online_offline_and_through_a_leader() {
-    let Some(bench) = Bench::find("edge::clients") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let (plane, folder) = (

@@ -8,7 +8,7 @@ use super::{PATIENCE, curl, wait_until};
 
 #[test]
 fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
-    let Some(bench) = Bench::find("edge::first_steps") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let mut up = Up::start(&bench, &[]);

@@ -67,14 +67,7 @@ impl<'a> Machine<'a> {
     }
 
     fn start_proxy(&mut self) {
-        let library = format!(
-            "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
-            std::env::consts::ARCH
-        );
-        assert!(
-            fs::exists(&library).unwrap(),
-            "install libfaketime, as .ci/run does"
-        );
+        let library = faketime();
         let line = format!(
             "LD_PRELOAD={library} FAKETIME_TIMESTAMP_FILE=../../clock FAKETIME_CACHE_DURATION=1 \
              FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1 {} \
@@ -242,8 +235,18 @@ fn assert_recovers(machines: &[Machine], what: &str, since: Instant) -> BTreeSet
     addresses[0].clone()
 }
 
+fn faketime() -> String {
+    format!(
+        "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
+        std::env::consts::ARCH
+    )
+}
+
 #[test]
 fn a_site_heals_after_offline_reboots_and_no_pod_is_recreated_afterwards() {
+    if !fs::exists(faketime()).unwrap() {
+        return testkit::skip("needs Debian's libfaketime");
+    }
     let test = "edge::kubelet::a_site_heals_after_offline_reboots_and_no_pod_is_recreated_afterwards";
     let flags = [("KCM_FLAGS", "--allocate-node-cidrs --cluster-cidr=10.244.0.0/16")];
     let Some(site) = Site::enter(test, &flags) else {

@@ -81,7 +81,7 @@ impl Proxy {
 
 #[test]
 fn thousands_of_watchers_that_vanish_leave_no_sockets_and_no_memory() {
-    let Some(bench) = Bench::find("edge::process::watchers") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &[]);
@@ -110,7 +110,7 @@ fn thousands_of_watchers_that_vanish_leave_no_sockets_and_no_memory() {
 
 #[test]
 fn cloud_mode_forwards_the_lease_and_keeps_nothing_on_disk() {
-    let Some(bench) = Bench::find("edge::process::cloud_mode") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let up = Up::start(&bench, &[]);

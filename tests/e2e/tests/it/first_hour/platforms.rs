@@ -30,7 +30,7 @@ fn refused(bench: &Bench, kubeconfig: &Path, line: &str, words: &[&str]) {
 
 #[test]
 fn join_names_the_cause_before_it_creates_a_token() {
-    let Some(bench) = Bench::find("join_names_the_cause_before_it_creates_a_token") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let hub = Up::start(&bench, &["--tls-san", "hub.test"]);
@@ -96,7 +96,7 @@ fn join_names_the_cause_before_it_creates_a_token() {
 
 #[test]
 fn a_hub_older_than_1_30_is_refused() {
-    let Some(bench) = Bench::find("a_hub_older_than_1_30_is_refused") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -125,7 +125,7 @@ fn a_hub_older_than_1_30_is_refused() {
 
 #[test]
 fn a_cluster_joins_a_hub_without_bootstrap_tokens_and_follows_it_to_another_url() {
-    let Some(bench) = Bench::find("a_cluster_joins_a_hub_without_bootstrap_tokens") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let like_eks = "--enable-bootstrap-token-auth=false --service-account-max-token-expiration=24h";

@@ -21,7 +21,7 @@ type Answers = Vec<(String, Value)>;
 
 #[test]
 fn identities_permissions_and_audit_events_are_those_of_kubernetes() {
-    let Some(bench) = Bench::find("identities") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();

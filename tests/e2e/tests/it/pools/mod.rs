@@ -165,7 +165,7 @@ fn node(name: &str, mut labels: Value, address: &str) -> Value {
 
 #[test]
 fn every_controller_and_webhook_works_on_a_real_control_plane() {
-    let Some(bench) = Bench::find("every_controller_and_webhook_works_on_a_real_control_plane") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let plane = ControlPlane::start(&bench, "pools", "api kcm scheduler kwok");
@@ -196,7 +196,7 @@ fn every_controller_and_webhook_works_on_a_real_control_plane() {
 
 #[test]
 fn up_defaults_validates_and_converts_pools_also_after_a_restart() {
-    let Some(bench) = Bench::find("up_defaults_validates_and_converts_pools_also_after_a_restart") else {
+    let Some(bench) = Bench::find() else {
         return;
     };
     let mut up = Up::start(&bench, &[]);

@@ -4,6 +4,8 @@ mod sources;
 mod transports;
 mod waiting;
 
+use std::process::Command;
+
 use e2e::Site;
 
 use super::Terminal;
@@ -17,6 +19,16 @@ commit() { git -C deploy add -A && git -C deploy commit -qm "$1"; }
 push() { commit "$1" && git -C deploy push -qf --tags ~/git/repos/deploy.git main; }
 setting() { mkdir -p deploy/$1 && kubectl create configmap $1 --from-literal=v=$2 --dry-run=client -o yaml > deploy/$1/map.yaml; }
 export TOMBOLO_SOURCE_WEBHOOK_ADDRESS=127.0.0.1:9292"#;
+
+/// Returns whether `argocd-health.sh` can run, and otherwise skips the test.
+fn requires_lua() -> bool {
+    let output = Command::new("lua5.1").args(["-l", "dkjson", "-e", ""]).output();
+    let is_installed = output.is_ok_and(|it| it.status.success());
+    if !is_installed {
+        testkit::skip("needs Debian's lua5.1 and lua-dkjson");
+    }
+    is_installed
+}
 
 fn open(site: &Site) -> Terminal {
     let mut terminal = Terminal::open(site);

@@ -13,6 +13,9 @@ const HEALTH: &str = "kubectl get source web -o json | argocd-health.sh";
 
 #[test]
 fn only_good_commits_reach_the_fleet() {
+    if !super::requires_lua() {
+        return;
+    }
     let Some(site) = Site::enter(
         "first_hour::gitops::sources::only_good_commits_reach_the_fleet",
         &[],

@@ -9,6 +9,9 @@ const HTTP: &str = "http://127.0.0.1:8080/deploy.git";
 
 #[test]
 fn sources_read_real_servers() {
+    if !testkit::requires(&["ssh", "ssh-keygen", "setpriv"]) {
+        return;
+    }
     let Some(site) = Site::enter("first_hour::gitops::transports::sources_read_real_servers", &[]) else {
         return;
     };

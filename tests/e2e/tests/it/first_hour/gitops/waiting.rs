@@ -16,6 +16,9 @@ spec:
 
 #[test]
 fn tools_fail_with_one_bad_cluster() {
+    if !super::requires_lua() {
+        return;
+    }
     let Some(site) = Site::enter(
         "first_hour::gitops::waiting::tools_fail_with_one_bad_cluster",
         &[],
