@@ -19,16 +19,10 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What only the long tests run.
-pub(crate) const LONG: [&str; 5] = [
-    "agnhost",
-    "sample-apiserver",
-    "converter",
-    "fluxwait",
-    "prometheus",
-];
+pub(crate) const LONG: [&str; 4] = ["agnhost", "sample-apiserver", "converter", "fluxwait"];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 9] = [
+pub(crate) const PROGRAMS: [&str; 10] = [
     "oidc-provider",
     "informer",
     "helm3",
@@ -38,6 +32,7 @@ pub(crate) const PROGRAMS: [&str; 9] = [
     "kustomize",
     "docker-registry",
     "git-server",
+    "prometheus",
 ];
 
 /// What runs on a real node.
