@@ -1,4 +1,4 @@
-//! The one entry for developers: `cargo xtask doctor|check|test|applications|conformance|differential|bench|screenshots|dist|image|codegen|tidy`.
+//! The one entry for developers: `cargo xtask COMMAND`. [`USAGE`] lists the commands.
 
 mod background;
 mod bench;
@@ -38,6 +38,7 @@ const USAGE: &str = "cargo xtask COMMAND
   codegen [NAME]      derives tables from the pinned Kubernetes, the CRDs, the command line's page and the
                       lints of crates that decide
   tidy                the house rules alone
+  lints               Clippy alone
   realkube DIR        puts the pinned Kubernetes binaries into DIR/bin
 ";
 
@@ -63,6 +64,7 @@ fn main() -> ExitCode {
         ["codegen"] => codegen::run(None),
         ["codegen", name] => codegen::run(Some(name)),
         ["tidy"] => tidy::run(),
+        ["lints"] => check::lints(&[]),
         ["realkube", directory] => shell::run(&mut realkube::command(directory.as_ref(), &realkube::CLUSTER)),
         ["help" | "--help" | "-h"] => {
             shell::say(USAGE);

@@ -1,10 +1,10 @@
 //! Running programs and talking to the terminal.
 
 use std::cell::RefCell;
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context as _, bail};
@@ -71,6 +71,25 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
     let status = command
         .status()
         .with_context(|| format!("cannot start {command:?}"))?;
+    succeeded(command, status)
+}
+
+/// Like [`run`], and calls `action` once the command writes to its standard output or closes it. Returns both outcomes.
+pub(crate) fn run_and_at_first_output<T>(
+    command: &mut Command,
+    action: impl FnOnce() -> T,
+) -> anyhow::Result<(anyhow::Result<()>, T)> {
+    let child = command.stdout(Stdio::piped()).spawn();
+    let mut child = child.with_context(|| format!("cannot start {command:?}"))?;
+    let mut output = BufReader::new(child.stdout.take().expect("the output is piped"));
+    output.fill_buf()?;
+    let outcome = action();
+    std::io::copy(&mut output, &mut std::io::stdout())?;
+    let status = child.wait()?;
+    Ok((succeeded(command, status), outcome))
+}
+
+fn succeeded(command: &Command, status: ExitStatus) -> anyhow::Result<()> {
     if !status.success() {
         bail!("{command:?} ended with {status}");
     }

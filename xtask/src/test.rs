@@ -107,13 +107,12 @@ fn steps(crate_tests: fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     check::style(&[])?;
     check::script()?;
     crate_tests()?;
-    shell::step("lints", || check::lints(&[]))?;
     let Some(kubernetes) = kubernetes else {
-        return Ok(());
+        return shell::step("lints", || check::lints(&[]));
     };
     build()?;
     kubernetes.wait()?;
-    real_kubernetes()
+    real_kubernetes_and_lints()
 }
 
 /// Runs the chosen end-to-end tests of Kubernetes that have `part` in their names, or `all`.
@@ -205,7 +204,8 @@ fn binaries() -> Vec<&'static str> {
     [&realkube::CLUSTER[..], &realkube::PROGRAMS, &realkube::NODE].concat()
 }
 
-fn real_kubernetes() -> anyhow::Result<()> {
+/// The lints use the processor time in which the tests wait.
+fn real_kubernetes_and_lints() -> anyhow::Result<()> {
     shell::step("the tables of built-in types", codegen::check_builtin)?;
     let image = test_image()?;
     shell::step("end to end on real Kubernetes", || {
@@ -220,8 +220,13 @@ fn real_kubernetes() -> anyhow::Result<()> {
             .chain(&OTHER_COMMANDS_TESTS)
             .chain(&["serial::"])
             .flat_map(|it| ["--skip", it]);
-        let parallel = shell::run(command().args(others));
-        parallel.and(shell::run(command().args(["--test-threads=1", "serial::"])))
+        // Cargo holds the lock on the target directory until the tests start, and the lints hold it until they end.
+        let (parallel, lints) = shell::run_and_at_first_output(command().args(others), || {
+            Background::start("lints", Command::new(std::env::current_exe()?).arg("lints"))
+        })?;
+        let lints = lints.and_then(Background::wait);
+        let serial = shell::run(command().args(["--test-threads=1", "serial::"]));
+        parallel.and(lints).and(serial)
     })
 }
 
