@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crd::{Column, Crd, Scope, Version};
 use k8s_openapi::api::core::v1::{NodeSelectorTerm, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,7 +25,7 @@ crd::kind! {
 }
 
 /// The pools, the template and the differences between pools.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct AppSetSpec {
     /// What runs in each pool. Each change is saved as a ControllerRevision.
@@ -41,7 +42,7 @@ pub struct AppSetSpec {
 }
 
 /// The union of pools that are named and pools that are selected.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolTarget {
     /// NodePools by name.
@@ -54,7 +55,7 @@ pub struct PoolTarget {
 }
 
 /// A template and its tweaks.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Workload {
     /// What all pools have in common.
@@ -65,7 +66,7 @@ pub struct Workload {
 }
 
 /// Exactly one template.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct WorkloadTemplate {
     /// Each pool gets a Deployment.
@@ -77,7 +78,7 @@ pub struct WorkloadTemplate {
 }
 
 /// A workload without its name.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct ObjectTemplate {
     /// Its labels and annotations.
     #[serde(default, skip_serializing_if = "Value::is_null")]
@@ -89,7 +90,7 @@ pub struct ObjectTemplate {
 }
 
 /// Changes for some pools.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct WorkloadTweak {
     /// The pools that they apply to.
     #[serde(flatten)]
@@ -99,7 +100,7 @@ pub struct WorkloadTweak {
 }
 
 /// Changes to a workload.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Tweaks {
     /// The number of pods.
@@ -114,7 +115,7 @@ pub struct Tweaks {
 }
 
 /// The image of one container.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ContainerImage {
     /// The name of a container or an init container.
@@ -124,7 +125,7 @@ pub struct ContainerImage {
 }
 
 /// One JSON patch operation (RFC 6902).
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct TweakPatch {
     /// A JSON pointer, such as `/spec/template/spec/volumes`.
     pub path: String,
@@ -138,7 +139,7 @@ pub struct TweakPatch {
 }
 
 /// How a change goes from pool to pool: first those of `spec.pools` in their order, then the others by name.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolRollout {
     /// How many pools are updated at a time. Default 1.
@@ -155,7 +156,7 @@ pub struct PoolRollout {
 }
 
 /// The state of a set's workloads.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct AppSetStatus {
     /// How many workloads there are.
@@ -171,7 +172,7 @@ pub struct AppSetStatus {
 }
 
 /// The status fields that all versions have.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct CommonStatus {
     /// The generation that this status describes.
@@ -201,7 +202,7 @@ pub struct CommonStatus {
 }
 
 /// A condition. All of its fields are optional.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct LenientCondition {
     /// What the condition is about.

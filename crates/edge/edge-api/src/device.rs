@@ -1,7 +1,5 @@
 //! Device, DeviceService and DeviceProfile: the metadata of one pool's EdgeX as objects, and their well-known keys.
 
-#![allow(unreachable_pub, reason = "`kind!` declares public types")]
-
 use std::collections::BTreeMap;
 
 use crd::{Column, Conversion, Crd, Scope, Version};
@@ -81,7 +79,7 @@ crd::kind! {
 macro_rules! schemas {
     ($($(#[$doc:meta])* $name:ident { $($(#[$meta:meta])* $field:ident: $type:ty,)* })*) => {$(
         $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+        #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, crd_derive::View)]
         #[serde(rename_all = "camelCase")]
         pub struct $name { $($(#[$meta])* $field: $type,)* }
     )*};

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crd::{Column, Crd, Scope, Version};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use crd_derive::View;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -31,7 +32,7 @@ crd::kind! {
 }
 
 /// The spec of v1beta1.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Spec {
     /// Has no effect: nodes join a Gateway by their label `raven.openyurt.io/gateway`.
@@ -52,7 +53,7 @@ pub struct Spec {
 }
 
 /// The layer 7 proxy of a region.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub struct ProxyConfig {
     /// How many proxy endpoints to elect.
     #[serde(rename = "Replicas")]
@@ -67,7 +68,7 @@ pub struct ProxyConfig {
 }
 
 /// The layer 3 tunnel of a region.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub struct TunnelConfig {
     /// How many tunnel endpoints to elect: 0 or 1.
     #[serde(rename = "Replicas")]
@@ -76,7 +77,7 @@ pub struct TunnelConfig {
 }
 
 /// A node that can connect its region to others.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Endpoint {
     /// The name of its Node.
@@ -106,7 +107,7 @@ pub struct Endpoint {
 }
 
 /// The status of v1beta1.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {
     /// The region's nodes, sorted by name.
@@ -124,7 +125,7 @@ pub struct Status {
 }
 
 /// A node of a region.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeInfo {
     /// The name of its Node.
@@ -138,7 +139,7 @@ pub struct NodeInfo {
 }
 
 /// What the agent on a tunnel candidate has generated or detected.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(default, rename_all = "camelCase")]
 pub struct AgentReport {
     /// Its WireGuard public key, in base64.
@@ -159,7 +160,7 @@ pub struct AgentReport {
 }
 
 /// A condition of a Gateway.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
     /// What the condition is about.
@@ -179,7 +180,7 @@ pub struct Condition {
 }
 
 /// The spec of v1alpha1.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SpecV1alpha1 {
     /// Has no effect: nodes join a Gateway by their label `raven.openyurt.io/gateway`.
@@ -191,7 +192,7 @@ pub struct SpecV1alpha1 {
 }
 
 /// A node that can be its region's end of the tunnel.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct EndpointV1alpha1 {
     /// The name of its Node.
@@ -207,7 +208,7 @@ pub struct EndpointV1alpha1 {
 }
 
 /// The status of v1alpha1.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct StatusV1alpha1 {
     /// The region's nodes, sorted by name.

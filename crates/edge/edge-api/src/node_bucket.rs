@@ -1,8 +1,7 @@
 //! NodeBucket: a share of a pool's node names, which the edge proxy watches instead of all Nodes.
 
-#![allow(unreachable_pub, reason = "`kind!` declares public types")]
-
 use crd::{Column, Conversion, Crd, Scope, Version};
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -20,7 +19,7 @@ crd::kind! {
 }
 
 /// A node of a bucket.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct Node {
     /// The name of the Node.
     name: Option<String>,

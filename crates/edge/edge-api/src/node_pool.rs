@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crd::{Column, Crd, Scope, Version};
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -42,7 +43,7 @@ crd::kind! {
 }
 
 /// The fields that the spec has in every version.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct CommonSpec {
     /// `Edge` (the default) or `Cloud`. Immutable.
     pub r#type: Option<String>,
@@ -55,7 +56,7 @@ pub struct CommonSpec {
 }
 
 /// The spec of v1alpha1.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct SpecV1alpha1 {
     /// The fields of every version.
     #[serde(flatten)]
@@ -65,7 +66,7 @@ pub struct SpecV1alpha1 {
 }
 
 /// The spec of v1beta1.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SpecV1beta1 {
     /// The fields of every version.
@@ -76,7 +77,7 @@ pub struct SpecV1beta1 {
 }
 
 /// The spec of v1beta2.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Spec {
     /// The fields of v1beta1.
@@ -97,7 +98,7 @@ pub struct Spec {
 }
 
 /// A resource of the API.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct Resource {
     /// The API group; empty for the core group.
     pub group: String,
@@ -108,7 +109,7 @@ pub struct Resource {
 }
 
 /// The status before v1beta2.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Members {
     /// The names of the pool's nodes, sorted.
@@ -120,7 +121,7 @@ pub struct Members {
 }
 
 /// The status of v1beta2.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
     /// The pool's nodes.
@@ -137,7 +138,7 @@ pub struct Status {
 }
 
 /// A leader of a pool.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Leader {
     /// The name of its Node.

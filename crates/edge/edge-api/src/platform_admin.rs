@@ -1,7 +1,5 @@
 //! PlatformAdmin: an EdgeX and its dock in each of some pools.
 
-#![allow(unreachable_pub, reason = "`kind!` declares public types")]
-
 use crd::{Column, Conversion, Crd, Scope, Version};
 use machinery::ApiResource;
 use schemars::JsonSchema;

@@ -1,10 +1,9 @@
 //! PoolService: the load balancer of one Service in one pool. The controller of its class fills in the status.
 
-#![allow(unreachable_pub, reason = "`kind!` declares public types")]
-
 use std::collections::BTreeMap;
 
 use crd::{Column, Conversion, Crd, Scope, Version};
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,7 +21,7 @@ crd::kind! {
 }
 
 /// Which controller provides the load balancer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Spec {
     /// A copy of the Service's.
@@ -30,7 +29,7 @@ pub struct Spec {
 }
 
 /// What the controller of the class reports.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
     /// Values for the Service's annotations `aggregated.KEY`.
@@ -44,7 +43,7 @@ pub struct Status {
 }
 
 /// The addresses of a load balancer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct LoadBalancer {
     /// They are copied into the status of the Service.
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
@@ -52,7 +51,7 @@ pub struct LoadBalancer {
 }
 
 /// One address of a load balancer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Ingress {
     /// A DNS name.
@@ -67,7 +66,7 @@ pub struct Ingress {
 }
 
 /// The state of one port.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct Port {
     /// What is wrong with it, in CamelCase with an optional DNS prefix.
     #[schemars(extend("maxLength" = 316, "pattern" = QUALIFIED_NAME))]

@@ -1,6 +1,7 @@
 //! YurtStaticSet: upgrades of a static pod on the nodes that have it.
 
 use crd::{Column, Conversion, Crd, Scope, Version};
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -21,7 +22,7 @@ crd::kind! {
 }
 
 /// A static pod's manifest and how it reaches the nodes.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct StaticSetSpec {
     /// The file in `/etc/kubernetes/manifests`, without `.yaml`.
@@ -40,7 +41,7 @@ pub struct StaticSetSpec {
 }
 
 /// Who starts the upgrade of a node.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct UpgradeStrategy {
     /// `AdvancedRollingUpdate` (the default): the controller, on ready nodes. `OTA`: the node's owner.
@@ -53,7 +54,7 @@ pub struct UpgradeStrategy {
 }
 
 /// How far the upgrade of a static pod has come.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct StaticSetStatus {
     /// How many nodes run the pod.

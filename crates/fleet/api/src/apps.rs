@@ -20,15 +20,14 @@ pub const HELM_RELEASES: ApiResource = ApiResource::namespaced(GROUP, VERSION, "
 pub const MANIFESTS: ApiResource = ApiResource::namespaced(GROUP, VERSION, "manifests", "Manifest");
 
 mod description;
-mod fields;
+
 mod helm;
 mod inventory;
 mod overrides;
 mod subscription;
 
-pub use crate::object::Feed;
 pub use description::*;
-pub use fields::*;
+
 pub use helm::*;
 pub use inventory::*;
 pub use overrides::*;

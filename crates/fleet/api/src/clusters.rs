@@ -24,23 +24,16 @@ use crate::annotations::FENCED;
 use crate::crd_spec::CrdSpec;
 use crate::{labels, reasons};
 use machinery::meta;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Returns `spec.clusterId` of a ManagedCluster or registration request, or an empty string.
-pub fn id(object: &Value) -> &str {
-    object["spec"]["clusterId"].as_str().unwrap_or_default()
-}
-
-/// Returns a ManagedCluster's `spec.taints`.
-pub fn taints(cluster: &Value) -> &[Value] {
-    machinery::json::list(&cluster["spec"]["taints"])
-}
-
-/// Returns whether a ManagedCluster's `status.useSocket` is true.
-pub fn uses_tunnel(cluster: &Value) -> bool {
-    cluster["status"]["useSocket"] == true
+impl ManagedClusterView<'_> {
+    /// Returns whether the agent keeps a tunnel to the hub.
+    pub fn uses_tunnel(self) -> bool {
+        self.status().use_socket() == Some(true)
+    }
 }
 
 /// Returns the edge nodes whose proxy reports that they may not survive a reboot offline.
@@ -54,14 +47,14 @@ pub fn nodes_at_risk(nodes: &[std::sync::Arc<Value>]) -> impl Iterator<Item = &V
 /// Returns a ManagedCluster's `spec.clusterId` if it matches the label of its namespace, which only the hub can write.
 pub fn trusted_id<'a>(cluster: &Value, namespace: Option<&'a Value>) -> Option<&'a str> {
     let id = meta::label(namespace?, labels::CLUSTER_ID)?;
-    (cluster["spec"]["clusterId"] == id).then_some(id)
+    (ManagedCluster::view(cluster).spec().cluster_id() == id).then_some(id)
 }
 
 /// Returns the labels that identify a ManagedCluster, derived from fields that are immutable after approval: its name
 /// and its id (which the CRD rule `self == oldSelf` protects). The member can write the stored labels, so these take
 /// precedence in cluster selection. Labels without a known value are omitted.
 pub fn identity_labels(cluster: &Value) -> impl Iterator<Item = (&'static str, &str)> {
-    let id = id(cluster);
+    let id = ManagedCluster::view(cluster).spec().cluster_id();
     [
         (labels::CLUSTER_ID, id),
         (labels::CLUSTER_NAME, meta::name(cluster)),
@@ -72,7 +65,7 @@ pub fn identity_labels(cluster: &Value) -> impl Iterator<Item = (&'static str, &
 
 /// Returns whether a ManagedCluster's `Ready` condition is `True`.
 pub fn is_ready(cluster: &Value) -> bool {
-    let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
+    let mut conditions = ManagedCluster::view(cluster).status().conditions().iter();
     conditions.any(|it| it["type"] == reasons::READY && it["status"] == "True")
 }
 
@@ -82,17 +75,13 @@ pub const REMOVED_PREFIX: &str = "the cluster was removed from the fleet";
 /// Returns whether a registration request belongs to a removed cluster. It is kept, denied, so that the agent cannot
 /// register again.
 pub fn is_removed(request: &Value) -> bool {
-    let status = &request["status"];
-    status["result"] == "Denied"
-        && status["errorMessage"]
-            .as_str()
-            .is_some_and(|it| it.starts_with(REMOVED_PREFIX))
+    let status = ClusterRegistrationRequest::view(request).status();
+    status.result() == Some("Denied") && status.error_message().is_some_and(|it| it.starts_with(REMOVED_PREFIX))
 }
 
 /// Returns whether a ManagedCluster is cordoned: it keeps its workloads and gets no new ones.
 pub fn is_cordoned(cluster: &Value) -> bool {
-    taints(cluster)
-        .iter()
+    ManagedCluster::view(cluster).spec().taints().iter()
         .any(|taint| taint["key"] == reasons::TAINT_CORDONED)
 }
 
@@ -109,7 +98,7 @@ pub fn label<'a>(cluster: &'a Value, key: &str) -> Option<&'a str> {
 }
 
 /// Which component applies objects to a member cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum SyncMode {
     /// The hub.
     Push,
@@ -117,24 +106,6 @@ pub enum SyncMode {
     Pull,
     /// The hub if the agent allows it, otherwise the agent.
     Dual,
-}
-
-impl SyncMode {
-    /// Returns the value as the API spells it.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Push => "Push",
-            Self::Pull => "Pull",
-            Self::Dual => "Dual",
-        }
-    }
-
-    /// Parses the value as the API spells it.
-    pub fn parse(text: &str) -> Option<Self> {
-        [Self::Push, Self::Pull, Self::Dual]
-            .into_iter()
-            .find(|mode| mode.as_str() == text)
-    }
 }
 
 pub(crate) const CRD_SPECS: &[CrdSpec] = &[

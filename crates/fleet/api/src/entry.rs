@@ -13,6 +13,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::apps::Description;
 use crate::feed::Feed;
 use crate::payloads::{GROUP, VERSION};
 
@@ -220,22 +221,18 @@ pub fn is_document(object: &Feed) -> bool {
 
 /// Returns the valid entries of a Description, in order.
 pub fn entries(description: &Value) -> impl Iterator<Item = Entry> {
-    raw(description)
-        .iter()
+    Description::view(description).spec().raw().iter()
         .filter_map(|entry| Entry::read(entry).ok())
 }
 
-/// Returns `spec.raw` of a Description.
-pub fn raw(description: &Value) -> &[Value] {
-    machinery::json::list(&description["spec"]["raw"])
-}
+
 
 /// Returns the digests of the payloads that a Description references. This is a hot path, so only entries with the
 /// prefix of a wrapper document are decoded.
 pub fn digests(description: &Value) -> impl Iterator<Item = Digest> {
     let prefix = document_prefix();
     let has_prefix = move |entry: &&Value| entry.as_str().is_some_and(|text| text.starts_with(&prefix));
-    let documents = raw(description).iter().filter(has_prefix);
+    let documents = Description::view(description).spec().raw().iter().filter(has_prefix);
     documents.filter_map(|entry| match Entry::read(entry) {
         Ok(Entry::Reference(reference)) => Some(reference.digest),
         Ok(Entry::Object(_) | Entry::Sealed(_)) | Err(_) => None,

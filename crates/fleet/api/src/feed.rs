@@ -1,11 +1,12 @@
 //! Feeds: references from a Subscription to the objects that it delivers.
-//!
-//! [`Feed`] reads any value with the four fields, even an incomplete one. The type in the schemas is used for writing.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
+use crd::view::Field;
 use machinery::{meta, resource};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::labels;
@@ -13,18 +14,37 @@ use crate::labels;
 /// The kind of a chart feed. Every other feed is stored as a Manifest.
 pub const HELM_CHART: &str = "HelmChart";
 
-/// A template that a Subscription refers to.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+/// A reference to an object that is delivered to member clusters.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct Feed {
+    /// Kind of the object.
     pub kind: String,
+    /// API group and version of the object.
     pub api_version: String,
-    /// Empty if the object is cluster-scoped.
+    /// Namespace of the object; unset for a cluster-scoped object.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub namespace: String,
+    /// Name of the object.
     pub name: String,
 }
 
+/// Views hand out a feed as a value, because it is compared and kept as a whole.
+impl Field for Feed {
+    type View<'a> = Self;
+    type Optional<'a> = Option<Self>;
+
+    fn read(json: &Value) -> Self {
+        Self::from_value(json)
+    }
+
+    fn read_optional(json: &Value) -> Option<Self> {
+        json.is_object().then(|| Self::from_value(json))
+    }
+}
+
 impl Feed {
-    /// Reads an element of `spec.feeds`, or any other value with the four fields.
+    /// Reads any value with the four fields, even an incomplete one.
     pub fn from_value(value: &Value) -> Self {
         let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
         Self {
@@ -45,9 +65,9 @@ impl Feed {
         }
     }
 
-    /// Returns all of an object's `spec.feeds`.
+    /// Returns `spec.feeds` of a Subscription, Base or FeedInventory.
     pub fn all_from_spec(object: &Value) -> Vec<Self> {
-        crate::apps::feeds(object).iter().map(Self::from_value).collect()
+        crate::apps::Base::view(object).spec().feeds().iter().collect()
     }
 
     /// Returns the feed that refers to a HelmChart or a Manifest, or `None` if the Manifest lacks its labels.

@@ -23,7 +23,7 @@ pub mod kubernetes;
 pub mod labels;
 pub mod mcs;
 pub mod names;
-mod object;
+mod patterns;
 pub mod overrides;
 pub mod payloads;
 pub mod proxies;

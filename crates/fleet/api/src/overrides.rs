@@ -3,8 +3,9 @@
 
 use crd::Column;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use machinery::json::text;
+
 use machinery::{ApiResource, meta};
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -28,7 +29,7 @@ pub fn subscription(object: &Value) -> &str {
 pub fn belongs_to(object: &Value, owner: &Value) -> bool {
     is_override(object)
         && meta::namespace(object) == meta::namespace(owner)
-        && subscription(object) == meta::name(owner)
+        && Override::view(object).spec().subscription() == meta::name(owner)
 }
 
 pub(crate) const CRD_SPECS: &[CrdSpec] = &[CrdSpec {
@@ -54,7 +55,7 @@ crd::kind! {
 }
 
 /// What an Override changes, and where. It has either `patch`, or `values` and `valuesFrom`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct OverrideSpec {
     /// Name of the Subscription, in the same namespace. Immutable.
@@ -91,7 +92,7 @@ pub struct OverrideSpec {
 }
 
 /// A values file. It has either `secretKeyRef` or `configMapKeyRef`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ValuesSource {
     /// A key of a Secret. The values are encrypted for each cluster.
@@ -103,7 +104,7 @@ pub struct ValuesSource {
 }
 
 /// A key of a Secret or ConfigMap.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct KeyReference {
     /// Name of the object.
     pub name: String,
@@ -112,7 +113,7 @@ pub struct KeyReference {
 }
 
 /// Identifies one of a Subscription's feeds.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 pub struct Target {
     /// API group of the object, needed only if several feeds have this kind and name.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -3,6 +3,7 @@
 use crd::Column;
 use k8s_openapi::ByteString;
 use machinery::ApiResource;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -30,7 +31,7 @@ crd::kind! {
 }
 
 /// A chunk of an object's JSON.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PayloadSpec {
     /// Digest of the whole object: `sha256:` and hexadecimal digits.
@@ -83,7 +84,7 @@ pub fn chunks(digest: &Digest, bytes: &[u8]) -> Vec<Value> {
 
 /// Returns the decoded bytes of a Payload.
 pub fn data(chunk: &Value) -> Option<Vec<u8>> {
-    secret::decode(&chunk["spec"]["data"])
+    secret::decode(Payload::view(chunk).spec().data())
 }
 
 #[cfg(test)]

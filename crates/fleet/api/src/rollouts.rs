@@ -5,9 +5,10 @@ use crd::Column;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use machinery::ApiResource;
+use crd_derive::View;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+
 
 use crate::crd_spec::CrdSpec;
 
@@ -17,32 +18,18 @@ pub const ROLLOUTS: ApiResource = ApiResource::namespaced(GROUP, VERSION, "rollo
 /// The type of the Secrets that store the content of versions.
 pub const REVISION_TYPE: &str = "apps.tombolo.io/revision.v1";
 
-/// Returns a Rollout's `spec.subscription`, or an empty string.
-pub fn subscription(rollout: &Value) -> &str {
-    rollout["spec"]["subscription"].as_str().unwrap_or_default()
-}
-
-/// Returns whether a Rollout's `spec.paused` is true.
-pub fn is_paused(rollout: &Value) -> bool {
-    rollout["spec"]["paused"] == true
-}
-
-/// Returns a Rollout's `status.phase`, if it is valid.
-pub fn phase(rollout: &Value) -> Option<RolloutPhase> {
-    RolloutPhase::parse(rollout["status"]["phase"].as_str()?)
-}
-
-/// Returns the name of a Rollout's current wave if that needs an approval.
-pub fn unapproved_wave(rollout: &Value) -> Option<&str> {
-    let status = &rollout["status"];
-    let index = usize::try_from(status["currentWave"].as_u64()?)
-        .ok()?
-        .checked_sub(1)?;
-    let is_due = matches!(phase(rollout)?, RolloutPhase::Progressing | RolloutPhase::Paused)
-        && status["targetVersion"] != status["stableVersion"]
-        && rollout["spec"]["waves"][index]["approval"] == true
-        && status["waves"][index]["approvedAt"].is_null();
-    status["waves"][index]["name"].as_str().filter(|_| is_due)
+impl<'a> RolloutView<'a> {
+    /// Returns the name of the current wave if that needs an approval.
+    pub fn unapproved_wave(self) -> Option<&'a str> {
+        let status = self.status();
+        let index = usize::try_from(status.current_wave()?).ok()?.checked_sub(1)?;
+        let wave = status.waves().iter().nth(index)?;
+        let is_due = matches!(status.phase()?, RolloutPhase::Progressing | RolloutPhase::Paused)
+            && status.target_version() != status.stable_version()
+            && self.spec().waves().at(index).approval() == Some(true)
+            && wave.approved_at().is_none();
+        is_due.then(|| wave.name())
+    }
 }
 
 pub(crate) const CRD_SPECS: &[CrdSpec] = &[CrdSpec {
@@ -74,7 +61,7 @@ crd::kind! {
 }
 
 /// How new content is rolled out to a Subscription's clusters.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutSpec {
     /// Name of the Subscription, in the same namespace.
@@ -115,7 +102,7 @@ pub struct RolloutSpec {
 }
 
 /// A recurring period in which clusters may start an update.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Window {
     /// When the window opens, in cron format, such as `0 22 * * 1-5`.
@@ -130,7 +117,7 @@ pub struct Window {
 }
 
 /// A group of clusters that is updated before the next one starts.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [
     {"rule": "has(self.clusterSelector) != has(self.count)", "message": "a wave must have either clusterSelector or count"}
@@ -161,7 +148,7 @@ pub struct Wave {
 }
 
 /// What happens when too many clusters have failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum OnFailure {
     /// All clusters roll back to the stable version.
     RollBack,
@@ -170,7 +157,7 @@ pub enum OnFailure {
 }
 
 /// The progress of a Rollout.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutStatus {
     /// The `metadata.generation` that the status is based on.
@@ -216,7 +203,7 @@ pub struct RolloutStatus {
 }
 
 /// The phase of a Rollout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum RolloutPhase {
     /// The target version is being rolled out.
     Progressing,
@@ -241,27 +228,10 @@ impl RolloutPhase {
         Self::RollingBack,
         Self::RolledBack,
     ];
-
-    /// Returns the value as the API spells it.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Progressing => "Progressing",
-            Self::Paused => "Paused",
-            Self::Complete => "Complete",
-            Self::Failed => "Failed",
-            Self::RollingBack => "RollingBack",
-            Self::RolledBack => "RolledBack",
-        }
-    }
-
-    /// Parses the value as the API spells it.
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|phase| phase.as_str() == text)
-    }
 }
 
 /// The progress of one wave.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct WaveStatus {
     /// Name of the wave.
@@ -292,7 +262,7 @@ pub struct WaveStatus {
 }
 
 /// A cluster that failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterFailure {
     /// Name of the cluster.

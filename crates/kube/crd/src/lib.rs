@@ -2,12 +2,14 @@
 //!
 //! [`kind!`] declares a type, a [`Crd`] lists the [`Version`]s, and [`Crd::generate`] gives the manifest. [`schema`] has the
 //! schemas of fields that `schemars` cannot derive. [`facts`] compares a CRD with one that it must be compatible with.
+//! [`view`] reads JSON through the same types.
 
 mod condition;
 mod definition;
 pub mod facts;
 pub mod schema;
 mod version;
+pub mod view;
 
 pub use condition::{Condition, ConditionStatus};
 pub use definition::{Conversion, Crd, Error, Scope};
@@ -15,12 +17,12 @@ pub use version::{Column, Scale, Version};
 
 /// Declares the type of a kind: `apiVersion`, `kind`, `metadata`, and the fields named.
 ///
-/// The calling crate must depend on `crd`, `k8s-openapi`, `schemars` and `serde`.
+/// The calling crate must depend on `crd`, `crd-derive`, `k8s-openapi`, `schemars`, `serde` and `serde_json`.
 #[macro_export]
 macro_rules! kind {
     ($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+        #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema, crd_derive::View)]
         #[serde(rename_all = "camelCase")]
         pub struct $name {
             /// Version of the schema of this object.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ crd::kind! {
 }
 
 /// How to reach a cluster and what to synchronize.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PediaClusterSpec {
     /// A kubeconfig in base64. It takes precedence over the other credentials and over `apiserver`.
@@ -83,7 +84,7 @@ impl fmt::Debug for PediaClusterSpec {
 }
 
 /// Credentials that are kept in Secrets, in the namespace that search runs in.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct AuthenticationFrom {
     /// A kubeconfig. It takes precedence over the others.
@@ -104,7 +105,7 @@ pub struct AuthenticationFrom {
 }
 
 /// One key of a Secret.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SecretKey {
     /// The Secret's name.
@@ -114,7 +115,7 @@ pub struct SecretKey {
 }
 
 /// A ManagedCluster of this fleet.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ManagedClusterRef {
     /// Its namespace.
@@ -124,7 +125,7 @@ pub struct ManagedClusterRef {
 }
 
 /// Resources of one API group that are synchronized.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SyncResources {
     /// The API group: empty for the core group, `*` for all groups.
@@ -156,7 +157,7 @@ pub struct SyncResources {
 }
 
 /// The state of a cluster's synchronization.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PediaClusterStatus {
     /// The URL that the cluster is reached at.
@@ -186,7 +187,7 @@ pub struct PediaClusterStatus {
 }
 
 /// The synchronized resources of one API group.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct GroupStatus {
     /// The API group.
@@ -196,7 +197,7 @@ pub struct GroupStatus {
 }
 
 /// One synchronized resource.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceStatus {
     /// The plural name.
@@ -210,7 +211,7 @@ pub struct ResourceStatus {
 }
 
 /// The state of one version of a synchronized resource.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SyncCondition {
     /// The version.
@@ -246,7 +247,7 @@ pub struct SyncCondition {
 }
 
 /// What the stored objects of one version of a resource cover.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Extent {
     /// The versions that the cluster serves and that search can convert the stored objects to.
@@ -288,7 +289,7 @@ crd::kind! {
 }
 
 /// A shared list of resources.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSyncResourcesSpec {
     /// The resources to synchronize.

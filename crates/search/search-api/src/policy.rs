@@ -1,5 +1,6 @@
 //! `policy.clusterpedia.io/v1alpha1`: importing clusters from the objects of the platform that owns them.
 
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,7 @@ crd::kind! {
 }
 
 /// The source and the templates of a policy. Templates are Go templates with the sprig functions.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicySpec {
     /// The resource whose objects stand for clusters.
@@ -33,7 +34,7 @@ pub struct PolicySpec {
 }
 
 /// The resource whose objects stand for clusters.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicySource {
     /// The API group, empty for the core group.
@@ -49,7 +50,7 @@ pub struct PolicySource {
 }
 
 /// An object that templates read as `.references.KEY`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyReference {
     /// Which object it is.
@@ -61,7 +62,7 @@ pub struct PolicyReference {
 }
 
 /// Which object a reference means.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ReferenceTarget {
     /// Its key in `.references`.
@@ -78,7 +79,7 @@ pub struct ReferenceTarget {
 }
 
 /// When and how a PediaCluster is created, updated and deleted.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRules {
     /// Renders the PediaCluster as YAML or JSON.
@@ -105,7 +106,7 @@ pub struct ClusterRules {
 }
 
 /// Whether a policy is valid and applied.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyStatus {
     /// `Validated` and `Reconciling`.
@@ -129,7 +130,7 @@ crd::kind! {
 }
 
 /// The source object and the templates of a lifecycle.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct LifecycleSpec {
     /// The object that stands for the cluster.
@@ -144,7 +145,7 @@ pub struct LifecycleSpec {
 }
 
 /// An object that templates read as `.references.KEY`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct LifecycleReference {
     /// Which object it is.
@@ -155,7 +156,7 @@ pub struct LifecycleReference {
 }
 
 /// One object of any resource.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectRef {
     /// The API group, empty for the core group.
@@ -172,7 +173,7 @@ pub struct ObjectRef {
 }
 
 /// Whether a lifecycle's PediaCluster is created and current.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct LifecycleStatus {
     /// `Created` and `Updating`.
@@ -188,7 +189,7 @@ pub struct LifecycleStatus {
 }
 
 /// A field of the PediaCluster that `template` sets.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, View)]
 pub struct RenderedField {
     /// Such as `spec.syncResources` or `metadata.labels.KEY`.
     pub path: String,

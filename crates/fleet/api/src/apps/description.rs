@@ -1,11 +1,12 @@
 //! Base, Description and Manifest: templates and what is rendered from them for each cluster.
 
 use k8s_openapi::ByteString;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::object::Feed;
+use crate::feed::Feed;
 
 crd::kind! {
     /// A Base binds one Subscription to one member cluster. Created by the controllers; do not edit.
@@ -16,7 +17,7 @@ crd::kind! {
 }
 
 /// The feeds to deliver to one cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct BaseSpec {
     /// The objects to deliver.
@@ -35,8 +36,20 @@ crd::kind! {
     }
 }
 
+impl DescriptionView<'_> {
+    /// Returns whether it holds charts and not objects.
+    pub fn is_helm(self) -> bool {
+        self.spec().deployer() == Some(Deployer::Helm)
+    }
+
+    /// Returns whether `status.phase` is `Success`, for any generation.
+    pub fn is_success(self) -> bool {
+        self.status().phase() == Some(DescriptionPhase::Success)
+    }
+}
+
 /// The rendered objects for one cluster.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct DescriptionSpec {
     /// How the objects are deployed: `Generic` applies manifests, `Helm` installs charts.
@@ -56,7 +69,7 @@ pub struct DescriptionSpec {
 }
 
 /// How objects are deployed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum Deployer {
     /// Installs charts as Helm releases.
     Helm,
@@ -65,7 +78,7 @@ pub enum Deployer {
 }
 
 /// A reference to a HelmChart.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ChartReference {
     /// Namespace of the HelmChart.
@@ -75,7 +88,7 @@ pub struct ChartReference {
 }
 
 /// The observed state of a Description.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct DescriptionStatus {
     /// The current phase.
@@ -97,7 +110,7 @@ pub struct DescriptionStatus {
 }
 
 /// The phase of a Description.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum DescriptionPhase {
     /// Deployment has not started.
     Pending,
@@ -118,7 +131,7 @@ pub enum DescriptionPhase {
 }
 
 /// The status of one object in the member cluster.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ManifestStatus {
     /// The object.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::ByteString;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,7 @@ crd::kind! {
 }
 
 /// How a chart is found and installed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmOptions {
     /// URL of the repository: `http://`, `https://` or `oci://`.
@@ -87,7 +88,7 @@ pub struct HelmOptions {
 }
 
 /// Names a Secret with a repository's credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PullSecret {
     /// Name of the Secret.
@@ -99,7 +100,7 @@ pub struct PullSecret {
 }
 
 /// The desired state of a HelmChart.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmChartSpec {
     /// The chart's location and install options.
@@ -110,7 +111,7 @@ pub struct HelmChartSpec {
 }
 
 /// Whether a chart was found.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmChartStatus {
     /// Whether the chart was found in its repository.
@@ -131,7 +132,7 @@ pub struct HelmChartStatus {
 }
 
 /// Whether a chart was found.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum HelmChartPhase {
     /// The chart was found.
     Found,
@@ -140,7 +141,7 @@ pub enum HelmChartPhase {
 }
 
 /// The desired state of a HelmRelease.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmReleaseSpec {
     /// The chart's location and install options.
@@ -158,7 +159,7 @@ pub struct HelmReleaseSpec {
 }
 
 /// The observed state of a HelmRelease.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct HelmReleaseStatus {
     /// When the release was first installed.

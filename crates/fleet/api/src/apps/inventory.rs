@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Affinity, ResourceRequirements, Toleration};
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::Feed;
+use crate::feed::Feed;
 
 crd::kind! {
     /// A FeedInventory lists the replicas and resource requirements of the feeds of the Subscription of the same name.
@@ -18,7 +19,7 @@ crd::kind! {
 }
 
 /// The requirements of a Subscription's feeds.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedInventorySpec {
     /// The requirements of each feed, in the Subscription's order.
@@ -26,7 +27,7 @@ pub struct FeedInventorySpec {
 }
 
 /// The requirements of one feed.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedOrder {
     /// The feed.
@@ -44,7 +45,7 @@ pub struct FeedOrder {
 }
 
 /// The scheduling requirements of one replica.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaRequirements {
     /// The replica's node selector.

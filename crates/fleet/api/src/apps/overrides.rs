@@ -1,10 +1,11 @@
 //! Localization and Globalization: per-cluster overrides of feeds.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::Feed;
+use crate::feed::Feed;
 
 crd::kind! {
     /// A Localization overrides a feed for one member cluster: the one whose namespace it is in.
@@ -23,7 +24,7 @@ crd::kind! {
 }
 
 /// Overrides for one cluster.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalizationSpec {
     /// `ApplyNow` updates delivered objects immediately; `ApplyLater` waits for their next change.
@@ -43,7 +44,7 @@ pub struct LocalizationSpec {
 }
 
 /// Overrides for the selected clusters.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct GlobalizationSpec {
     /// Label selector for ManagedClusters. Unset matches all clusters.
@@ -66,7 +67,7 @@ pub struct GlobalizationSpec {
 }
 
 /// When an override takes effect on objects that are already delivered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum OverridePolicy {
     /// Immediately.
     ApplyNow,
@@ -75,7 +76,7 @@ pub enum OverridePolicy {
 }
 
 /// One patch, or one set of Helm values.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Override {
     /// Name of the override, shown in messages.
@@ -98,7 +99,7 @@ pub struct Override {
 }
 
 /// How an override is applied.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum OverrideType {
     /// Merged into a chart's values.
     Helm,
@@ -115,7 +116,7 @@ pub enum OverrideType {
 }
 
 /// The format of the text in a string field.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum FieldFormat {
     /// YAML.
     #[serde(rename = "YAML")]

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use machinery::ApiResource;
 use k8s_openapi::api::core::v1::{PreferredSchedulingTerm, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::object::{CLUSTER_NAME, Feed, UUID};
+use crate::feed::Feed;
+use crate::patterns::{CLUSTER_NAME, UUID};
 
 crd::kind! {
     /// A Subscription delivers a set of objects (feeds) to the member clusters that it selects.
@@ -21,8 +24,15 @@ crd::kind! {
     }
 }
 
+impl SubscriptionView<'_> {
+    /// Returns whether the replicas are divided among the clusters.
+    pub fn is_dividing(self) -> bool {
+        self.spec().scheduling_strategy() == Some(SchedulingStrategy::Dividing)
+    }
+}
+
 /// The desired state of a Subscription.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionSpec {
     /// Name of the scheduler that schedules this Subscription.
@@ -56,7 +66,7 @@ pub struct SubscriptionSpec {
 }
 
 /// Whether each cluster gets a full copy or a share of the replicas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum SchedulingStrategy {
     /// Each cluster gets each object as it is.
     Replication,
@@ -65,7 +75,7 @@ pub enum SchedulingStrategy {
 }
 
 /// Whether Subscriptions of lower priority may be preempted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum PreemptionPolicy {
     /// They may be preempted.
     PreemptLowerPriority,
@@ -74,7 +84,7 @@ pub enum PreemptionPolicy {
 }
 
 /// How replicas are divided.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct DividingScheduling {
     /// `Static` divides by the subscribers' weights; `Dynamic` by the clusters' free capacity.
@@ -86,7 +96,7 @@ pub struct DividingScheduling {
 }
 
 /// What replicas are divided by.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum DividingType {
     /// The subscribers' weights.
     Static,
@@ -95,7 +105,7 @@ pub enum DividingType {
 }
 
 /// Division by free capacity.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct DynamicDividing {
     /// `Spread` distributes replicas over the clusters. `Binpack` is not supported.
@@ -116,7 +126,7 @@ pub struct DynamicDividing {
 }
 
 /// How replicas are spread over the clusters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum DynamicStrategy {
     /// Evenly.
     Spread,
@@ -125,7 +135,7 @@ pub enum DynamicStrategy {
 }
 
 /// A group of member clusters, selected by labels.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Subscriber {
     /// Label selector for ManagedClusters. An empty selector matches all clusters.
@@ -140,7 +150,7 @@ pub struct Subscriber {
 }
 
 /// How many of a subscriber's clusters to select.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SubGroupStrategy {
     /// Number of clusters to select, if that many are feasible.
@@ -150,7 +160,7 @@ pub struct SubGroupStrategy {
 }
 
 /// The observed state of a Subscription.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionStatus {
     /// The `metadata.generation` that the condition `Ready` is based on.
@@ -182,8 +192,37 @@ pub struct SubscriptionStatus {
     pub conditions: Vec<crd::Condition>,
 }
 
+impl<'a> SubscriptionStatusView<'a> {
+    /// Returns whether the scheduler has written `bindingClusters`, even an empty list.
+    pub fn is_scheduled(self) -> bool {
+        self.binding_clusters().is_present()
+    }
+
+    /// Returns the namespace and name of each bound cluster. Malformed keys are skipped.
+    pub fn bound_clusters(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        self.binding_clusters().iter().filter_map(|key| key.split_once('/'))
+    }
+
+    /// Returns the namespaces of the bound clusters, in binding order.
+    pub fn bound_namespaces(self) -> impl Iterator<Item = &'a str> {
+        self.bound_clusters().map(|(namespace, _)| namespace)
+    }
+}
+
+/// The entries of available clusters in a Subscription's status, as a path for lists to omit. They are most of its size.
+pub const AVAILABLE_DETAILS: &[&str] = &["status", "aggregatedStatuses", "feedStatusDetails", "available"];
+
+/// Returns the path for lists of any resource to omit: [`AVAILABLE_DETAILS`] for Subscriptions, and else none.
+pub fn available_details(resource: &ApiResource) -> &'static [&'static str] {
+    if *resource == super::SUBSCRIPTIONS {
+        AVAILABLE_DETAILS
+    } else {
+        &[]
+    }
+}
+
 /// The status of one feed across all clusters.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct AggregatedStatus {
     /// The feed.
@@ -198,7 +237,7 @@ pub struct AggregatedStatus {
 }
 
 /// The state of a feed over all clusters.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedStatusSummary {
     /// Whether the feed is available in all clusters.
@@ -210,7 +249,7 @@ pub struct FeedStatusSummary {
 }
 
 /// The status of a feed in one cluster.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct FeedStatusDetail {
     /// The cluster's id.
@@ -230,7 +269,7 @@ pub struct FeedStatusDetail {
 }
 
 /// The replica counts of a workload.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaStatus {
     /// The generation that the workload's controller has observed.

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::SyncMode;
-use crate::object::UUID;
+use crate::patterns::UUID;
 
 crd::kind! {
     /// A ManagedCluster is a member cluster that is registered with the hub.
@@ -24,7 +25,7 @@ crd::kind! {
 }
 
 /// The desired state of a ManagedCluster.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [{
     "rule": "!has(oldSelf.clusterInitBaseName) || has(self.clusterInitBaseName)",
@@ -56,7 +57,7 @@ pub struct ManagedClusterSpec {
 }
 
 /// The status that a member's agent reports.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ManagedClusterStatus {
     /// When the agent last collected this status.
@@ -143,7 +144,7 @@ pub struct ManagedClusterStatus {
 }
 
 /// Node counts by readiness.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatistics {
     /// Number of nodes whose `Ready` condition is `True`.
@@ -161,7 +162,7 @@ pub struct NodeStatistics {
 }
 
 /// Pod counts.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct PodStatistics {
     /// Number of running pods.
@@ -173,7 +174,7 @@ pub struct PodStatistics {
 }
 
 /// Current resource usage.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceUsage {
     /// Processors.

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::ByteString;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::SyncMode;
-use crate::object::{CLUSTER_NAME, UUID};
+use crate::patterns::{CLUSTER_NAME, UUID};
 
 crd::kind! {
     /// A ClusterRegistrationRequest is a cluster's request to join the hub as a member.
@@ -22,7 +23,7 @@ crd::kind! {
 }
 
 /// The identity and requested settings of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRegistrationRequestSpec {
     /// The cluster's unique id: the UID of its agent's Lease.
@@ -49,7 +50,7 @@ pub struct ClusterRegistrationRequestSpec {
 }
 
 /// The result of a registration.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRegistrationRequestStatus {
     /// The cluster's dedicated namespace on the hub.

@@ -1,6 +1,7 @@
 //! ServiceExport and ServiceImport.
 
 use k8s_openapi::api::core::v1::SessionAffinityConfig;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,7 @@ crd::kind! {
 }
 
 /// The observed state of a ServiceExport.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceExportStatus {
     /// The conditions `Valid` and `Conflict`.
@@ -36,7 +37,7 @@ crd::kind! {
 }
 
 /// How an imported Service is reached.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceImportSpec {
     /// The Service's ports.
@@ -57,7 +58,7 @@ pub struct ServiceImportSpec {
 }
 
 /// Whether a Service has one virtual IP address or is headless.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 pub enum ServiceImportType {
     /// One virtual address.
     ClusterSetIP,
@@ -66,7 +67,7 @@ pub enum ServiceImportType {
 }
 
 /// A port of an imported Service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceImportPort {
     /// Name of the port.
@@ -83,7 +84,7 @@ pub struct ServiceImportPort {
 }
 
 /// Where an imported Service comes from.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceImportStatus {
     /// The exporting clusters.
@@ -93,7 +94,7 @@ pub struct ServiceImportStatus {
 }
 
 /// A cluster that exports a Service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceCluster {
     /// Name of the cluster.

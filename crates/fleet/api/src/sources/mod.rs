@@ -1,16 +1,16 @@
 //! Source (`apps.tombolo.io/v1alpha1`), a kind that Clusternet does not have: a directory in Git or in an OCI artifact
 //! that the hub delivers. [`Spec`] is its validated form.
 
-pub mod types;
+mod types;
 
 use std::time::Duration;
 
-use machinery::json::text;
+
 use machinery::selector::LabelSelector;
 use machinery::{ApiResource, names};
 use serde_json::Value;
 
-pub(crate) use self::types::CRD_SPECS;
+pub use self::types::*;
 use crate::rollouts::{GROUP, VERSION};
 use crate::teams::Bounds;
 
@@ -44,8 +44,8 @@ pub fn account_user(team: Option<&Bounds>) -> String {
 }
 
 /// Formats a `status.revision` as `main@1a2b3c4d: SUBJECT (AUTHOR)`.
-pub fn describe(revision: &Value) -> String {
-    match ["name", "subject", "author"].map(|field| text(&revision[field])) {
+pub fn describe(revision: RevisionView<'_>) -> String {
+    match [revision.name(), revision.subject(), revision.author()] {
         [name, "", _] => name.to_owned(),
         [name, subject, ""] => format!("{name}: {subject}"),
         [name, subject, author] => format!("{name}: {subject} ({author})"),
@@ -80,9 +80,10 @@ impl<'a> Spec<'a> {
     /// # Errors
     /// Names the first invalid field. An invalid URL is not quoted, because it may hold a credential.
     pub fn parse(source: &'a Value) -> Result<Self, String> {
-        let spec = &source["spec"];
-        let invalid = |field: &str, problem: &str| format!("spec.{field}: {}: {problem}", spec[field]);
-        let [url, reference, path] = ["url", "ref", "path"].map(|field| text(&spec[field]));
+        let spec = Source::view(source).spec();
+        let invalid = |field: &str, problem: &str| format!("spec.{field}: {}: {problem}", spec.json()[field]);
+        let url = spec.url();
+        let (reference, path) = (spec.reference().unwrap_or_default(), spec.path().unwrap_or_default());
         let transport = transport(url).map_err(|problem| format!("spec.url: {problem}"))?;
         if reference.starts_with('-') || reference.contains(char::is_control) {
             return Err(invalid("ref", "not a branch, tag, commit or semver range"));
@@ -90,18 +91,18 @@ impl<'a> Spec<'a> {
         if path.split('/').any(|it| it == "..") || path.contains(char::is_control) {
             return Err(invalid("path", "must be a directory inside the repository"));
         }
-        let interval = machinery::cel::duration(spec["interval"].as_str().unwrap_or("1m"))
+        let interval = machinery::cel::duration(spec.interval().unwrap_or("1m"))
             .filter(|it| (1..=86_400).contains(&it.as_secs()))
             .ok_or_else(|| invalid("interval", "must be a duration from 1s to 24h"))?;
-        if let Some(Err(problem)) = spec["defaultNamespace"].as_str().map(names::is_dns1123_label) {
+        if let Some(Err(problem)) = spec.default_namespace().map(names::is_dns1123_label) {
             return Err(invalid("defaultNamespace", &problem.to_string()));
         }
-        for field in ["secretRef", "webhookSecretRef"] {
-            if let Some(Err(problem)) = spec[field]["name"].as_str().map(names::is_dns1123_subdomain) {
+        for (field, secret) in [("secretRef", spec.secret_ref()), ("webhookSecretRef", spec.webhook_secret_ref())] {
+            if secret.is_present() && let Err(problem) = names::is_dns1123_subdomain(secret.name()) {
                 return Err(invalid(field, &problem.to_string()));
             }
         }
-        LabelSelector::from_value(&spec["clusterSelector"])
+        LabelSelector::from_value(spec.cluster_selector())
             .map_err(|error| invalid("clusterSelector", &error.to_string()))?;
         Ok(Self {
             url,
@@ -109,7 +110,7 @@ impl<'a> Spec<'a> {
             reference,
             path: path.trim_matches('/'),
             interval: interval.unsigned_abs(),
-            insecure: spec["insecure"] == true,
+            insecure: spec.insecure() == Some(true),
         })
     }
 }

@@ -2,6 +2,7 @@
 
 use crd::Column;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +38,7 @@ crd::kind! {
 }
 
 /// What a Source delivers, and where.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceSpec {
     /// The repository: `https://`, `http://`, `ssh://`, `USER@HOST:PATH`, `git://` or `oci://`.
@@ -82,7 +83,7 @@ pub struct SourceSpec {
 }
 
 /// A Secret in the Source's namespace.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SecretName {
     /// Name of the Secret.
@@ -90,7 +91,7 @@ pub struct SecretName {
 }
 
 /// CEL expressions that judge the objects of a kind. The first that is true decides: `inProgress`, `failed`, `current`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct HealthCheck {
     /// The API group and version. The version is ignored.
@@ -108,7 +109,7 @@ pub struct HealthCheck {
 }
 
 /// The observed state of a Source.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceStatus {
     /// The `metadata.generation` that the status is based on.
@@ -130,7 +131,7 @@ pub struct SourceStatus {
 }
 
 /// A commit or an artifact.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct Revision {
     /// A short form, such as `main@1a2b3c4d`.

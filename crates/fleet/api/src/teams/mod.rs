@@ -2,13 +2,13 @@
 //! namespaces in some clusters. [`Tenancy`] tells who owns a namespace on the hub.
 
 mod tenancy;
-pub mod types;
+mod types;
 
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 
 pub use self::tenancy::{Bounds, Owner, Tenancy};
-pub(crate) use self::types::CRD_SPECS;
+pub use self::types::*;
 use crate::rollouts::{GROUP, VERSION};
 
 pub const TEAMS: ApiResource = ApiResource::cluster(GROUP, VERSION, "teams", "Team");
@@ -45,7 +45,7 @@ pub fn set_up_by(description: &Value) -> Option<&str> {
 
 /// Returns whether a ManagedCluster announces [`FEATURE`].
 pub fn is_supported(cluster: &Value) -> bool {
-    machinery::json::items(&cluster["status"]["features"]).any(|it| it == FEATURE)
+    crate::clusters::ManagedCluster::view(cluster).status().features().contains(FEATURE)
 }
 
 /// Returns the user name of a Team's ServiceAccount in a member.

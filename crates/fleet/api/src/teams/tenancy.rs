@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use machinery::json::items;
+
 use machinery::meta;
 use machinery::names::is_dns1123_label;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
-use super::{LABEL, SKIP_HUB_CHECKS};
+use super::{LABEL, SKIP_HUB_CHECKS, Team};
 use crate::feed::Feed;
 use crate::{clusters, labels};
 
@@ -33,7 +33,8 @@ impl Bounds {
     /// A message with the invalid field.
     pub fn new(team: &Value, owns: impl Fn(&str) -> bool) -> Result<Self, String> {
         is_dns1123_label(meta::name(team)).map_err(|problem| format!("metadata.name: {problem}"))?;
-        let selector = LabelSelector::from_value(&team["spec"]["clusterSelector"])
+        let spec = Team::view(team).spec();
+let selector = LabelSelector::from_value(spec.cluster_selector())
             .map_err(|problem| format!("spec.clusterSelector: {problem}"))?;
         let mut keys = selector.requirements().iter().map(|it| it.key());
         if let Some(key) = keys.find(|it| it.starts_with(labels::NODE_PREFIX)) {
@@ -43,8 +44,7 @@ impl Bounds {
         }
         Ok(Self {
             team: meta::name(team).to_owned(),
-            namespaces: strings(&team["spec"]["namespaces"])
-                .filter(|it| owns(it))
+            namespaces: spec.namespaces().iter().filter(|it| owns(it)).map(str::to_owned)
                 .collect(),
             selector,
             is_enforced: meta::annotation(team, SKIP_HUB_CHECKS) != Some("true"),
@@ -56,9 +56,7 @@ impl Bounds {
     /// # Errors
     /// A message with the invalid field.
     pub fn from_status(team: &Value) -> Result<Self, String> {
-        Self::new(team, |name| {
-            items(&team["status"]["namespaces"]).any(|it| it == name)
-        })
+        Self::new(team, |name| Team::view(team).status().namespaces().contains(name))
     }
 
     /// Returns whether a ManagedCluster is one of the Team's.
@@ -131,9 +129,10 @@ impl Tenancy {
             .iter()
             .filter_map(|it| Some((meta::name(it), super::of(it)?)));
         let labelled: BTreeMap<&str, &str> = labelled.collect();
-        let admin_namespaces = teams.iter().find_map(|it| it["status"].get("adminNamespaces"));
+        let mut admin_namespaces = teams.iter().map(|it| Team::view(it).status().admin_namespaces());
+let admin_namespaces = admin_namespaces.find(|it| it.is_present());
         let mut tenancy = Self {
-            admin_namespaces: admin_namespaces.map(|it| strings(it).collect()),
+            admin_namespaces: admin_namespaces.map(|it| it.iter().map(str::to_owned).collect()),
             ..Self::default()
         };
         for team in teams.iter().filter(|it| !meta::is_deleting(it)) {
@@ -142,7 +141,7 @@ impl Tenancy {
                 Ok(bounds) => Owner::Team(Arc::new(bounds)),
                 Err(problem) => Owner::Frozen(format!("Team {name:?} is invalid: {problem}")),
             };
-            for namespace in strings(&team["spec"]["namespaces"]) {
+            for namespace in Team::view(team).spec().namespaces().iter().map(str::to_owned) {
                 let owner = match labelled.get(namespace.as_str()) {
                     Some(label) if *label != name => continue,
                     None if tenancy.admin_namespaces.iter().any(|it| it.contains(&namespace)) => continue,
@@ -233,9 +232,7 @@ impl Tenancy {
     }
 }
 
-fn strings(list: &Value) -> impl Iterator<Item = String> {
-    machinery::json::strings(list).map(str::to_owned)
-}
+
 
 #[cfg(test)]
 mod tests {

@@ -2,6 +2,7 @@
 
 use crd::Column;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +35,7 @@ crd::kind! {
 }
 
 /// The bounds and people of a Team.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct TeamSpec {
     /// The Team's namespaces on the hub, and the only ones that it delivers into. A namespace belongs to one Team.
@@ -68,7 +69,7 @@ pub struct TeamSpec {
 }
 
 /// An RBAC subject on the hub.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [{
     "rule": "(self.kind == 'ServiceAccount') == has(self.__namespace__)",
@@ -91,7 +92,7 @@ pub struct Subject {
 }
 
 /// The observed state of a Team.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct TeamStatus {
     /// The namespaces in `spec.namespaces` that the Team owns.
