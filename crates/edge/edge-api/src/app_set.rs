@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use crd::{Column, Crd, Scope, Version};
+use crd_derive::View;
 use k8s_openapi::api::core::v1::{NodeSelectorTerm, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
-use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -225,11 +225,11 @@ pub struct LenientCondition {
     pub message: Option<String>,
 }
 
-/// The deprecated version. Only its schema is used: conversion works on JSON.
-#[expect(dead_code, reason = "the types exist for their schemas")]
-mod v1alpha1 {
+/// The deprecated version, which only the conversion reads.
+#[expect(dead_code, reason = "the types exist for their schemas and views")]
+pub mod v1alpha1 {
     use super::{
-        CommonStatus, JsonSchema, LabelSelector, NodeSelectorTerm, Toleration, Value, WorkloadTemplate,
+        CommonStatus, JsonSchema, LabelSelector, NodeSelectorTerm, Toleration, Value, View, WorkloadTemplate,
     };
 
     /// Runs one Deployment or StatefulSet in each pool of a topology.
@@ -246,9 +246,9 @@ mod v1alpha1 {
         status: Option<Status>,
     }
 
-    #[derive(JsonSchema)]
+    #[derive(Debug, JsonSchema, View)]
     #[serde(rename_all = "camelCase")]
-    struct Spec {
+    pub struct Spec {
         /// The selector of the workloads, if the template has none.
         selector: LabelSelector,
         /// What all pools have in common.
@@ -259,15 +259,15 @@ mod v1alpha1 {
         revision_history_limit: Option<i32>,
     }
 
-    #[derive(JsonSchema)]
-    struct Topology {
+    #[derive(Debug, JsonSchema, View)]
+    pub struct Topology {
         /// One entry for each pool.
         pools: Option<Vec<Pool>>,
     }
 
-    #[derive(JsonSchema)]
+    #[derive(Debug, JsonSchema, View)]
     #[serde(rename_all = "camelCase")]
-    struct Pool {
+    pub struct Pool {
         /// The NodePool, unless `nodeSelectorTerm` names some.
         name: String,
         /// NodePools, by an `In` expression on `apps.openyurt.io/nodepool`.

@@ -292,6 +292,23 @@ schemas! {
     }
 }
 
+/// Returns the spec fields that a Device, a DeviceService and a DeviceProfile share.
+pub fn common_spec(object: &Value) -> CommonSpecView<'_> {
+    Device::view(object).spec().common()
+}
+
+/// Returns the status fields that a Device, a DeviceService and a DeviceProfile share.
+pub fn common_status(object: &Value) -> CommonStatusView<'_> {
+    DeviceService::view(object).status().common()
+}
+
+impl CommonSpecView<'_> {
+    /// Returns whether the spec overrules EdgeX.
+    pub fn is_managed(self) -> bool {
+        self.managed() == Some(true)
+    }
+}
+
 pub(crate) fn device_crd() -> Value {
     crd(&DEVICES, "dev", Device::json_schema)
 }

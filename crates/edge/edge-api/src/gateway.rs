@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crd::{Column, Crd, Scope, Version};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use crd_derive::View;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;

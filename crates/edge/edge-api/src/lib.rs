@@ -19,6 +19,7 @@ use crd::Conversion;
 use machinery::ApiResource;
 use serde_json::Value;
 
+pub use crd::view;
 pub use rbac::Rule;
 
 /// The default working namespace of the controllers.

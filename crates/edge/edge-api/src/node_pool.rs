@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use crd::{Column, Crd, Scope, Version};
+use crd_derive::View;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
-use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -145,6 +145,23 @@ pub struct Leader {
     pub node_name: String,
     /// Its InternalIP.
     pub address: String,
+}
+
+impl<'a> SpecView<'a> {
+    /// Returns the fields that every version has.
+    pub fn common(self) -> CommonSpecView<'a> {
+        self.v1beta1().common()
+    }
+
+    pub fn is_host_network(self) -> bool {
+        self.v1beta1().host_network() == Some(true)
+    }
+}
+
+impl NodePoolView<'_> {
+    pub fn has_ready_node(self) -> bool {
+        self.status().members().ready_node_num() > Some(0)
+    }
 }
 
 const TYPE: Column = Column::text("Type", ".spec.type");

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Mutex, MutexGuard};
 
 use clock::MutexExt as _;
-use edge_api::device::{NAME_ANNOTATION, NAME_LABEL};
+use edge_api::device::{Device, DeviceProfile, DeviceService, NAME_ANNOTATION, NAME_LABEL, common_spec};
 use kubeio::controller::Controller;
 use kubeio::{Bounds, Cache, CacheOptions, Changes, Client};
 use machinery::meta;
@@ -46,7 +46,11 @@ impl Entry {
     }
 
     fn foreign(kind: Kind, object: &Value) -> Self {
-        let id = object["status"][if kind == Kind::Profile { "id" } else { "edgeId" }].as_str();
+        let id = match kind {
+            Kind::Profile => DeviceProfile::view(object).status().id(),
+            Kind::Service => DeviceService::view(object).status().edge_id(),
+            Kind::Device => Device::view(object).status().common().edge_id(),
+        };
         let id = id.filter(|_| status::is_synced(object) && !meta::is_deleting(object));
         Self::Foreign(id.map(|id| digest(names::edgex_name(object), id)))
     }
@@ -87,11 +91,14 @@ fn store(mut object: Value) -> Stored {
         finalizers,
     )
         .hash(&mut intent);
-    let spec = &object["spec"];
-    let needs = [(Kind::Profile, "profileName"), (Kind::Service, "serviceName")]
-        .map(|(kind, field)| digest(kind.path(), spec[field].as_str().unwrap_or_default()));
+    let spec = Device::view(&object).spec();
+    let needs = [
+        (Kind::Profile, spec.profile_name()),
+        (Kind::Service, spec.service_name()),
+    ]
+    .map(|(kind, name)| digest(kind.path(), name));
     Stored {
-        needs: (spec["managed"] == true && !meta::is_deleting(&object)).then_some(needs),
+        needs: (spec.common().is_managed() && !meta::is_deleting(&object)).then_some(needs),
         edgex_name: name.into(),
         // A copy, because a string that has grown keeps its larger allocation.
         json: object.to_string().as_str().into(),
@@ -108,7 +115,7 @@ impl Objects {
         });
         let (pool, options) = (config.pool.clone(), CacheOptions::namespace(&config.namespace));
         let read = move |object: Value| {
-            if object["spec"]["nodePool"] == pool {
+            if common_spec(&object).node_pool() == Some(&pool) {
                 Entry::Own(store(object))
             } else {
                 Entry::foreign(kind, &object)

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use clock::MutexExt as _;
+use edge_api::device::Device;
 use kubeio::controller::{EventKind, is_stale};
 use kubeio::{DeleteOptions, Outcome, Patch};
 use machinery::json::list;
@@ -226,14 +227,18 @@ impl Term<'_> {
         if meta::is_deleting(object) {
             return format!("the deletion is pending: {message}");
         }
-        let hint = |(kind, field): (Kind, &str)| {
-            let (given, objects) = (object["spec"][field].as_str()?, self.objects(kind));
+        let hint = |(kind, field, given): (Kind, &str, &str)| {
+            let objects = self.objects(kind);
             let name = objects
                 .edgex_name_of(given)
                 .filter(|_| objects.find(given).is_empty())?;
             Some(format!("; spec.{field} must be the name in EdgeX, {name:?}"))
         };
-        let references = [(Kind::Service, "serviceName"), (Kind::Profile, "profileName")];
+        let spec = Device::view(object).spec();
+        let references = [
+            (Kind::Service, "serviceName", spec.service_name()),
+            (Kind::Profile, "profileName", spec.profile_name()),
+        ];
         std::iter::once(message)
             .chain(references.into_iter().filter_map(hint))
             .collect()

@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use edge_api::POOL_SERVICES;
 use edge_api::builtin::SERVICES;
 use edge_api::keys::{
     NODE_POOL_SELECTOR_ANNOTATION, OWNING_POOL_LABEL, POOL_SERVICE_FINALIZER, POOL_SERVICE_MANAGED_BY_LABEL,
     SERVICE_NAME_LABEL,
 };
+use edge_api::pool_service::PoolService;
+use edge_api::{POOL_SERVICES, view};
 use machinery::json::items;
 use machinery::meta::{self, OwnerReference};
 use machinery::names;
@@ -142,11 +143,12 @@ fn repair(existing: &Value, wanted: &Value) -> Vec<Action> {
             .map(|it| (it.kind, it.name, it.uid, it.controller))
             .collect::<BTreeSet<_>>()
     };
+    let class = |object| PoolService::view(object).spec().load_balancer_class();
     let is_intact = owners(wanted).is_subset(&owners(existing))
         && [SERVICE_NAME_LABEL, OWNING_POOL_LABEL]
             .iter()
             .all(|key| meta::label(existing, key) == meta::label(wanted, key))
-        && existing["spec"]["loadBalancerClass"] == wanted["spec"]["loadBalancerClass"];
+        && class(existing) == class(wanted);
     if is_intact {
         return Vec::new();
     }
@@ -177,11 +179,14 @@ fn release(service: &Value, own: &BTreeMap<&str, &Value>) -> Plan {
 fn aggregate(service: &Value, pool_services: &[&Value]) -> Vec<Action> {
     let mut actions = Vec::new();
     let mut metadata = Map::new();
-    for (field, source) in [
-        ("annotations", "aggregateToAnnotations"),
-        ("labels", "aggregateToLabels"),
+    let statuses = || pool_services.iter().map(|it| PoolService::view(it).status());
+    for (field, mut wanted) in [
+        (
+            "annotations",
+            joined(statuses().map(|it| it.aggregate_to_annotations())),
+        ),
+        ("labels", joined(statuses().map(|it| it.aggregate_to_labels()))),
     ] {
-        let mut wanted = joined(pool_services, source);
         wanted.retain(|key, value| {
             let valid_value = if field == "labels" {
                 names::validate_label_value(value)
@@ -231,17 +236,13 @@ fn aggregate(service: &Value, pool_services: &[&Value]) -> Vec<Action> {
 }
 
 /// For each key of a map in the statuses: the distinct values, sorted and joined by commas.
-fn joined(pool_services: &[&Value], field: &str) -> BTreeMap<String, String> {
+fn joined<'a>(maps: impl Iterator<Item = view::Map<'a, String>>) -> BTreeMap<String, String> {
     let mut values: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for (key, value) in pool_services
-        .iter()
-        .filter_map(|it| it["status"][field].as_object())
-        .flatten()
-    {
+    for (key, value) in maps.flat_map(view::Map::iter) {
         values
             .entry(format!("{AGGREGATED}{key}"))
             .or_default()
-            .extend(value.as_str());
+            .insert(value);
     }
     values
         .into_iter()

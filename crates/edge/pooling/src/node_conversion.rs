@@ -9,6 +9,7 @@ use edge_api::builtin::{JOBS, NODES};
 use edge_api::keys::{
     EDGE_WORKER_LABEL, NODE_CONVERSION_FAILED_CONDITION, NODE_CONVERSION_FINALIZER, WAS_CORDONED_ANNOTATION,
 };
+use edge_api::node_pool::NodePool;
 use jiff::Timestamp;
 use machinery::json::{items, list};
 use machinery::patch::{merge_diff, merge_patch};
@@ -126,7 +127,7 @@ impl Conversion<'_> {
     fn wanted(&self) -> Option<Direction> {
         let is_edge_pool = |name| {
             self.find_pool(name)
-                .is_some_and(|pool| pool["spec"]["type"] != "Cloud")
+                .is_some_and(|pool| NodePool::view(pool).spec().common().r#type() != Some("Cloud"))
         };
         asked(self.node).filter(|_| pool(self.node).is_none_or(is_edge_pool))
     }

@@ -1,6 +1,7 @@
 //! A spec as an EdgeX object, and back. A spec has strings where EdgeX has any JSON, and lacks some of EdgeX's fields;
 //! [`to_edgex`] therefore edits the object that EdgeX has, and keeps its types and those fields.
 
+use edge_api::device::{AutoEvent, CommonSpec, Resource};
 use machinery::json::list;
 use serde_json::{Map, Value, json};
 
@@ -131,7 +132,7 @@ fn command_spec(command: &Value) -> Value {
 pub fn to_edgex(kind: Kind, name: &str, spec: &Value, remote: &Value) -> Result<Value, String> {
     let mut wanted = object_or_empty(remote);
     wanted["name"] = json!(name);
-    let is_managed = spec["managed"] == true;
+    let is_managed = CommonSpec::view(spec).is_managed();
     for &field in fields(kind) {
         let (ours, theirs) = (&spec[field], &remote[field]);
         let is_left_to_edgex = is_managed && ours.is_null() && !theirs.is_null();
@@ -145,17 +146,21 @@ pub fn to_edgex(kind: Kind, name: &str, spec: &Value, remote: &Value) -> Result<
                 .map(|(name, it)| (name.clone(), settings(it, &theirs[name], is_managed)))
                 .collect(),
             "autoEvents" => edit_items(ours, theirs, "sourceName", |_, it, _| {
-                Ok(
-                    json!({"sourceName": it["sourceName"], "interval": it["interval"], "onChange": it["onChange"] == true}),
-                )
+                let event = AutoEvent::view(it);
+                Ok(json!({
+                    "sourceName": event.source_name(), "interval": event.interval(),
+                    "onChange": event.on_change().unwrap_or(false),
+                }))
             })?,
             "deviceCommands" => edit_items(ours, theirs, "name", |_, it, _| Ok(command_spec(it)))?,
             "deviceResources" => edit_items(ours, theirs, "name", |index, it, old| {
-                let properties = resource_properties(&it["properties"], &old["properties"])
+                let resource = Resource::view(it);
+                let properties = resource_properties(resource.properties().json(), &old["properties"])
                     .map_err(|problem| format!("spec.deviceResources[{index}].properties.{problem}"))?;
                 Ok(json!({
-                    "name": it["name"], "description": text(&it["description"]), "isHidden": it["isHidden"] == true,
-                    "properties": properties, "attributes": settings(&it["attributes"], &old["attributes"], is_managed),
+                    "name": resource.name(), "description": resource.description(), "isHidden": resource.is_hidden(),
+                    "properties": properties,
+                    "attributes": settings(resource.attributes().json(), &old["attributes"], is_managed),
                 }))
             })?,
             _ => json!(text(ours)),

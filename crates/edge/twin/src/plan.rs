@@ -1,6 +1,6 @@
 //! What to do next about one EdgeX name: which object stands for it, and which side is written.
 
-use machinery::json::items;
+use edge_api::device::{ProfileSpec, common_spec};
 use machinery::meta;
 use machinery::patch::merge_diff;
 use serde_json::{Value, json};
@@ -99,7 +99,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
         );
         return problem(status::DUPLICATE, message);
     }
-    let is_managed = spec["managed"] == true;
+    let is_managed = common_spec(object).is_managed();
     let follows_deletion = !is_managed && !is_needed && status::is_synced(object);
     let theirs = match remote {
         Remote::Unavailable(why) => return problem(status::UNAVAILABLE, why.clone()),
@@ -138,9 +138,10 @@ fn adopt(kind: Kind, spec: &Value, remote: &Value, fields: &[&str]) -> Step {
         .into_iter()
         .flatten()
     {
-        let ours = items(&spec["deviceResources"]).find(|it| it["name"] == resource["name"]);
-        if let Some(tag) = ours.and_then(|it| it.get("tag")) {
-            resource["tag"] = tag.clone();
+        let mut resources = ProfileSpec::view(spec).device_resources().iter();
+        let ours = resources.find(|it| resource["name"] == it.name());
+        if let Some(tag) = ours.and_then(|it| it.tag()) {
+            resource["tag"] = json!(tag);
         }
     }
     let only = |spec: &Value| -> Value {

@@ -3,6 +3,7 @@
 //! A desired value is written when the reading differs from it, and then remembered as `writtenValue` until a reading
 //! shows it. So a device that is slow, rounds the value or cannot be read gets one write, and drift is corrected.
 
+use edge_api::device::{ActualProperty, DesiredProperty, DesiredPropertyView, Device, common_spec};
 use machinery::json::list;
 use serde_json::{Map, Value, json};
 
@@ -53,19 +54,16 @@ pub fn has_listed(object: &Value) -> bool {
 /// Whether a reconcile must look at the properties: the spec names some, or did so before its last edit.
 pub fn is_affected(object: &Value) -> bool {
     has_listed(object)
-        || (crate::status::is_edited(object) && object["status"]["deviceProperties"].is_object())
+        || (crate::status::is_edited(object)
+            && Device::view(object).status().device_properties().is_present())
 }
 
 /// The name and entry of each property in the spec.
-fn listed(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    entries(&object["spec"]["deviceProperties"]).map(|(key, entry)| {
-        (
-            entry["name"]
-                .as_str()
-                .filter(|name| !name.is_empty())
-                .unwrap_or(key),
-            entry,
-        )
+fn listed(object: &Value) -> impl Iterator<Item = (&str, DesiredPropertyView<'_>)> {
+    let properties = Device::view(object).spec().device_properties().iter();
+    properties.map(|(key, entry)| match entry.name() {
+        "" => (key, entry),
+        name => (name, entry),
     })
 }
 
@@ -86,11 +84,15 @@ pub fn select<'a>(object: &'a Value, commands: &'a [Value], scope: Scope) -> Vec
     // A binary reading, such as a camera's image, has no place in a status.
     let get = |name: &str| find(name, "get").filter(|it| parameters(it).all(|(_, kind)| kind != "Binary"));
     let mut all: Vec<Property<'a>> = Vec::new();
-    let others = commands.iter().map(|it| (text(&it["name"]), &Value::Null));
+    let others = commands
+        .iter()
+        .map(|it| (text(&it["name"]), DesiredProperty::view(&Value::Null)));
     for (name, entry) in
         listed(object).chain(others.filter(|(name, _)| scope == Scope::All && get(name).is_some()))
     {
-        let named_by_url = text(&entry["putURL"])
+        let named_by_url = entry
+            .put_url()
+            .unwrap_or_default()
             .rsplit('/')
             .next()
             .filter(|it| !it.is_empty());
@@ -99,7 +101,7 @@ pub fn select<'a>(object: &'a Value, commands: &'a [Value], scope: Scope) -> Vec
                 name,
                 get: get(name),
                 set: find(named_by_url.unwrap_or(name), "set"),
-                desired: text(&entry["desiredValue"]),
+                desired: entry.desired_value(),
                 commands,
             });
         }
@@ -197,13 +199,11 @@ pub struct Report {
 impl Report {
     /// Starts from a Device's status.
     pub fn new(object: &Value) -> Self {
+        let stored = Device::view(object).status().device_properties();
         Self {
-            values: object["status"]["deviceProperties"]
-                .as_object()
-                .cloned()
-                .unwrap_or_default(),
+            values: stored.json().as_object().cloned().unwrap_or_default(),
             problem: None,
-            is_managed: object["spec"]["managed"] == true,
+            is_managed: common_spec(object).is_managed(),
         }
     }
 
@@ -246,7 +246,7 @@ impl Report {
             && self
                 .values
                 .get(name)
-                .is_some_and(|it| it["writtenValue"] == desired);
+                .is_some_and(|it| ActualProperty::view(it).written_value() == Some(desired));
         let mut entry = json!({"name": name, "actualValue": clip(actual.unwrap_or_default(), VALUE_LIMIT)});
         if let Some(command) = get {
             entry["getURL"] = json!(format!("{}{}", text(&command["url"]), text(&command["path"])));

@@ -1,7 +1,8 @@
 //! The status of an object: EdgeX's id and states, the values of properties, and the conditions.
 
+use edge_api::app_set::LenientConditionView;
+use edge_api::device::{Device, common_spec, common_status};
 use jiff::Timestamp;
-use machinery::json::{items, list};
 use machinery::patch::merge_diff;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
@@ -31,38 +32,36 @@ pub struct Problem {
 fn identity(object: &Value) -> String {
     format!(
         "{}/{}",
-        text(&object["spec"]["nodePool"]),
+        common_spec(object).node_pool().unwrap_or_default(),
         names::edgex_name(object)
     )
 }
 
 /// Whether EdgeX has had the object. One that was given another pool or EdgeX name since is new again.
 pub fn is_synced(object: &Value) -> bool {
-    let status = &object["status"];
-    status["synced"] == true
-        && status["syncedAs"]
-            .as_str()
-            .is_none_or(|it| it == identity(object))
+    let status = common_status(object);
+    status.synced() == Some(true) && status.synced_as().is_none_or(|it| it == identity(object))
 }
 
 /// Whether EdgeX has ever had the object under its present pool and name, even if it has lost it since.
 pub fn has_been_synced(object: &Value) -> bool {
-    object["status"]["syncedAs"] == identity(object)
+    common_status(object).synced_as() == Some(&identity(object))
 }
 
 /// Whether the spec has been edited since the status was written.
 pub fn is_edited(object: &Value) -> bool {
-    let observed = object["status"]["conditions"][0]["observedGeneration"].as_i64();
+    let observed = common_status(object).conditions().at(0).observed_generation();
     observed.is_some_and(|observed| observed != meta::generation(object))
 }
 
-fn properties_condition(object: &Value) -> Option<&Value> {
-    items(&object["status"]["conditions"]).find(|it| it["type"] == PROPERTIES_SYNCED)
+fn properties_condition(object: &Value) -> Option<LenientConditionView<'_>> {
+    let mut conditions = common_status(object).conditions().iter();
+    conditions.find(|it| it.r#type() == Some(PROPERTIES_SYNCED))
 }
 
 /// Whether a Device's status reports a problem with its properties.
 pub fn has_property_problem(object: &Value) -> bool {
-    properties_condition(object).is_some_and(|it| it["status"] != "True")
+    properties_condition(object).is_some_and(|it| it.status() != Some("True"))
 }
 
 /// What one reconcile found.
@@ -99,7 +98,7 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
         Remote::Unavailable(_) => {}
         Remote::Found(_) | Remote::Absent | Remote::Unconfirmed => new["synced"] = json!(false),
     }
-    let mut merged = list(&old["conditions"]).to_vec();
+    let mut merged = common_status(object).conditions().as_slice().to_vec();
     let mut set = |name: &str, good: &str, problem: Option<&Problem>| {
         let (status, reason) = match problem {
             None => ("True", good),
@@ -124,11 +123,11 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
     set(
         &format!("{prefix}Managing"),
         "Managed",
-        (object["spec"]["managed"] != true).then_some(&unmanaged),
+        (!common_spec(object).is_managed()).then_some(&unmanaged),
     );
     if let Some(report) = properties {
         set(PROPERTIES_SYNCED, "Synced", report.problem.as_ref());
-        if !report.values.is_empty() || old.get("deviceProperties").is_some() {
+        if !report.values.is_empty() || Device::view(object).status().device_properties().is_present() {
             new["deviceProperties"] = Value::Object(report.values.clone());
         }
     } else if problem.is_some()

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machinery::json::{items, text};
+use edge_api::node_bucket::NodeBucket;
+use edge_api::node_pool::NodePool;
+use machinery::json::text;
 use serde_json::Value;
 
 use super::rules::elements;
@@ -69,10 +71,14 @@ impl Topology {
             .into_iter()
             .filter_map(|json| serde_json::from_slice::<Value>(json).ok())
         {
-            let of_pool = items(&object["status"]["nodes"]);
-            let of_bucket = items(&object["nodes"]).map(|node| &node["name"]);
-            let names = of_pool.chain(of_bucket).filter_map(Value::as_str);
-            nodes.get_or_insert_default().extend(names.map(str::to_owned));
+            let of_pool = NodePool::view(&object).status().members().nodes().iter();
+            let of_bucket = NodeBucket::view(&object)
+                .nodes()
+                .iter()
+                .filter_map(|node| node.name());
+            nodes
+                .get_or_insert_default()
+                .extend(of_pool.chain(of_bucket).map(str::to_owned));
         }
         let changed = nodes != self.pool_nodes;
         self.pool_nodes = nodes;

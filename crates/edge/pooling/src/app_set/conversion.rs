@@ -2,6 +2,7 @@
 //!
 //! What the other version cannot express is stashed in an annotation, and comes back unless an edit has overruled it.
 
+use edge_api::app_set::{AppSetSpec, WorkloadTweak, v1alpha1};
 use edge_api::keys::NODE_POOL_LABEL;
 use machinery::json::{items, list};
 use machinery::{Gvk, builtin, meta, patch};
@@ -26,21 +27,23 @@ pub(crate) fn convert(mut set: Value, version: &str) -> Result<Value, String> {
                 ["templateType", "overriderRef", "workloadSummary"],
                 json!({"totalWorkloads": 0, "readyWorkloads": 0}),
             );
-            let beta = to_beta(&spec, &stashed);
+            let (alpha, beta) = (v1alpha1::Spec::view(&spec), to_beta(&spec, &stashed));
             let lost = json!({
-                "selector": spec["selector"], "topology": spec["topology"],
-                "lendsSelector": template(&spec["workloadTemplate"])["spec"]["selector"].is_null(),
+                "selector": alpha.selector(), "topology": alpha.topology().json(),
+                "lendsSelector": template(alpha.workload_template().json())["spec"]["selector"].is_null(),
             });
             let is_lossless = to_alpha(&beta, &Value::Null) == spec;
             (beta, (!is_lossless).then_some(lost))
         }
         (Some("v1beta1"), "v1alpha1") => {
-            let kind = template_of(&spec["workload"]["workloadTemplate"]).map_or("", |(_, kind)| kind);
+            let beta = AppSetSpec::view(&spec);
+            let (target, workload) = (beta.target(), beta.workload());
+            let kind = template_of(workload.workload_template().json()).map_or("", |(_, kind)| kind);
             convert_status(&mut set, [], json!({"templateType": kind, "replicas": 0}));
             let alpha = to_alpha(&spec, &stashed);
             let lost = json!({
-                "pools": spec["pools"], "nodepoolSelector": spec["nodepoolSelector"], "rollout": spec["rollout"],
-                "tweaks": spec["workload"]["workloadTweaks"],
+                "pools": target.pools().json(), "nodepoolSelector": target.nodepool_selector(),
+                "rollout": beta.rollout().json(), "tweaks": workload.workload_tweaks().json(),
             });
             let is_lossless = to_beta(&alpha, &Value::Null) == spec;
             (alpha, (!is_lossless).then_some(lost))
@@ -94,11 +97,10 @@ fn non_empty(items: Vec<Value>) -> Value {
 
 /// The entry of the topology for a pool of `spec.pools`.
 fn entry(pool: &Value, templates: &Value, tweaks: &Value) -> Value {
-    let mut naming = items(tweaks).filter(|tweak| list(&tweak["pools"]).contains(pool));
-    let tweaked = naming
-        .by_ref()
-        .rev()
-        .find_map(|tweak| tweak["tweaks"]["replicas"].as_i64());
+    let mut naming = items(tweaks)
+        .map(WorkloadTweak::view)
+        .filter(|tweak| tweak.target().pools().as_slice().contains(pool));
+    let tweaked = naming.by_ref().rev().find_map(|tweak| tweak.tweaks().replicas());
     let replicas = tweaked
         .or(template(templates)["spec"]["replicas"].as_i64())
         .unwrap_or(1);
@@ -107,11 +109,12 @@ fn entry(pool: &Value, templates: &Value, tweaks: &Value) -> Value {
 }
 
 fn to_alpha(beta: &Value, stashed: &Value) -> Value {
-    let templates = &beta["workload"]["workloadTemplate"];
+    let spec = AppSetSpec::view(beta);
+    let templates = spec.workload().workload_template().json();
     let with = |selector: &Value, topology: &Value| {
         compact(json!({
             "selector": selector, "topology": topology, "workloadTemplate": templates,
-            "revisionHistoryLimit": beta["revisionHistoryLimit"],
+            "revisionHistoryLimit": spec.revision_history_limit(),
         }))
     };
     let mut restored = with(&stashed["selector"], &stashed["topology"]);
@@ -125,7 +128,8 @@ fn to_alpha(beta: &Value, stashed: &Value) -> Value {
     if stashed["selector"].is_object() && to_beta(&restored, &Value::Null) == *beta {
         return restored;
     }
-    let pools = items(&beta["pools"]).map(|pool| entry(pool, templates, &beta["workload"]["workloadTweaks"]));
+    let tweaks = spec.workload().workload_tweaks().json();
+    let pools = items(spec.target().pools().json()).map(|pool| entry(pool, templates, tweaks));
     let selector = template(templates)["spec"]["selector"]
         .as_object()
         .cloned()
@@ -137,28 +141,38 @@ fn to_alpha(beta: &Value, stashed: &Value) -> Value {
 }
 
 fn to_beta(alpha: &Value, stashed: &Value) -> Value {
-    let mut templates = json!(alpha["workloadTemplate"].as_object().cloned().unwrap_or_default());
+    let alpha = v1alpha1::Spec::view(alpha);
+    let mut templates = json!(
+        alpha
+            .workload_template()
+            .json()
+            .as_object()
+            .cloned()
+            .unwrap_or_default()
+    );
     if let Some((field, _)) = template_of(&templates)
         && templates[field]["spec"]["selector"].is_null()
-        && alpha["selector"] != json!({})
+        && *alpha.selector() != json!({})
         && let Some(spec) = templates[field].get_mut("spec")
     {
-        set_field(spec, "selector", alpha["selector"].clone());
+        set_field(spec, "selector", alpha.selector().clone());
     }
     let (mut pools, mut tweaks) = (Vec::new(), list(&stashed["tweaks"]).to_vec());
-    for pool in items(&alpha["topology"]["pools"]) {
-        let mut expressions = items(&pool["nodeSelectorTerm"]["matchExpressions"]);
+    for pool in alpha.topology().pools() {
+        let name = json!(pool.name());
+        let mut expressions = items(&pool.node_selector_term()["matchExpressions"]);
         let by_label = expressions.find(|it| it["key"] == NODE_POOL_LABEL && it["operator"] == "In");
-        let names = by_label.map_or_else(|| vec![pool["name"].clone()], |it| list(&it["values"]).to_vec());
-        let is_unchanged = list(&stashed["pools"]).contains(&pool["name"])
-            && entry(&pool["name"], &templates, &stashed["tweaks"]) == *pool;
+        let names = by_label.map_or_else(|| vec![name.clone()], |it| list(&it["values"]).to_vec());
+        let is_unchanged = list(&stashed["pools"]).contains(&name)
+            && entry(&name, &templates, &stashed["tweaks"]) == *pool.json();
         if !is_unchanged {
             // The tweak that an earlier edit of this entry's replicas left.
             tweaks.retain(|it| {
-                *it != json!({"pools": names, "tweaks": {"replicas": it["tweaks"]["replicas"]}})
+                let replicas = WorkloadTweak::view(it).tweaks().replicas();
+                *it != json!({"pools": names, "tweaks": {"replicas": replicas}})
             });
             let changes =
-                json!({"replicas": pool["replicas"], "patches": non_empty(patches(pool, &templates))});
+                json!({"replicas": pool.json()["replicas"], "patches": non_empty(patches(pool, &templates))});
             tweaks.push(json!({"pools": names, "tweaks": compact(changes)}));
         }
         pools.extend(names);
@@ -166,12 +180,12 @@ fn to_beta(alpha: &Value, stashed: &Value) -> Value {
     compact(json!({
         "workload": compact(json!({"workloadTemplate": templates, "workloadTweaks": non_empty(tweaks)})),
         "pools": non_empty(pools), "nodepoolSelector": stashed["nodepoolSelector"], "rollout": stashed["rollout"],
-        "revisionHistoryLimit": alpha["revisionHistoryLimit"],
+        "revisionHistoryLimit": alpha.revision_history_limit(),
     }))
 }
 
 /// An entry's tolerations and strategic merge patch as the patches of a tweak.
-fn patches(pool: &Value, templates: &Value) -> Vec<Value> {
+fn patches(pool: v1alpha1::PoolView<'_>, templates: &Value) -> Vec<Value> {
     let Some((field, kind)) = template_of(templates) else {
         return Vec::new();
     };
@@ -186,20 +200,20 @@ fn patches(pool: &Value, templates: &Value) -> Vec<Value> {
         child(&mut before, path);
     }
     let mut after = before.clone();
-    if !list(&pool["tolerations"]).is_empty()
+    if !pool.tolerations().is_empty()
         && let Some(tolerations) = list_mut(child(&mut after, &["spec", "template", "spec"]), "tolerations")
     {
-        tolerations.extend(items(&pool["tolerations"]).cloned());
+        tolerations.extend(pool.tolerations().iter().cloned());
     }
     let mut operations = Vec::new();
     if let (true, Some(schema)) = (
-        pool["patch"].is_object(),
+        pool.patch().is_object(),
         builtin::schema(&Gvk::new("apps/v1", kind)),
     ) {
-        match patch::strategic_merge(&after, &pool["patch"], schema) {
+        match patch::strategic_merge(&after, pool.patch(), schema) {
             Ok(merged) => after = merged,
             // A conversion must not fail, or the set could not be read. Validation refuses what this leads to.
-            Err(_) => patch::merge_patch(&mut after, &pool["patch"]),
+            Err(_) => patch::merge_patch(&mut after, pool.patch()),
         }
     }
     diff("", &before, &after, &mut operations);

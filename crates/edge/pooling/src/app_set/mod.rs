@@ -17,8 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use edge_api::YURT_APP_SETS;
+use edge_api::app_set::YurtAppSet;
+use edge_api::node_pool::NodePool;
 use jiff::Timestamp;
-use machinery::json::list;
 use machinery::patch::merge_diff;
 use machinery::{conditions, meta};
 use reconcile::{Action, Next, Plan, Target};
@@ -111,7 +112,7 @@ pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
         .collect();
     all.retain(|it| !it.pool.is_empty() && it.owner.as_ref().is_none_or(|uid| uid == meta::uid(set)));
     all.sort_by_cached_key(|it| (it.metadata.creation_timestamp.clone(), it.metadata.name.clone()));
-    let stable = set["status"]["stableRevision"].as_str();
+    let stable = YurtAppSet::view(set).status().common().stable_revision();
     let mut in_use: Vec<&str> = all.iter().map(|it| it.revision.as_str()).collect();
     in_use.extend(stable.filter(|_| desired.rollout.is_some()));
     let (revision, history) = revision::plan(set, &desired.digest, snapshot.revisions, &in_use);
@@ -191,7 +192,7 @@ impl Decision<'_> {
     fn has_failed(&self) -> bool {
         let set = self.snapshot.set;
         condition(set, ROLLOUT_COMPLETE)["reason"] == "PoolFailed"
-            && set["status"]["currentRevision"] == self.revision
+            && YurtAppSet::view(set).status().common().current_revision() == self.revision
     }
 
     /// The ControllerRevision that missing workloads are created from, unless that is the current one: a rollout that is
@@ -209,7 +210,7 @@ impl Decision<'_> {
     /// A pool's workload as a ControllerRevision has it, if that can be rendered for the pool.
     fn render_revision(&self, revision: &Value, pool: &str) -> Option<Value> {
         let mut set = self.snapshot.set.clone();
-        set["spec"]["workload"] = revision["data"]["spec"]["workload"].clone();
+        set["spec"]["workload"] = revision::workload(revision).clone();
         let pool = self.snapshot.pools.iter().find(|it| meta::name(it) == pool)?;
         let desired = Desired::new(&set, std::slice::from_ref(pool)).ok()?;
         Parsed::of(&set).ok()?.render(&set, desired.pools.first()?).ok()
@@ -236,9 +237,8 @@ impl Decision<'_> {
             {
                 self.steps.push(step(Verb::Relabel, workload));
             }
-            let has_nodes = |it: &Arc<Value>| {
-                meta::name(it) == pool.name && it["status"]["readyNodeNum"].as_i64() > Some(0)
-            };
+            let has_nodes =
+                |it: &Arc<Value>| meta::name(it) == pool.name && NodePool::view(it).has_ready_node();
             stages.push(rollout::Stage {
                 workload,
                 is_current,
@@ -427,7 +427,7 @@ pub fn report_invalid(set: &Value, why: &str, now: Timestamp) -> Plan {
         &json!(set["status"].as_object().cloned().unwrap_or_default()),
     );
     let mut conditions = vec![new_condition("AppUpdated", false, "InvalidSpec", why, now)];
-    if !set["spec"]["rollout"].is_null() {
+    if YurtAppSet::view(set).spec().rollout().is_present() {
         conditions.push(new_condition(ROLLOUT_COMPLETE, false, "InvalidSpec", why, now));
     }
     save(set, status, conditions)
@@ -436,8 +436,13 @@ pub fn report_invalid(set: &Value, why: &str, now: Timestamp) -> Plan {
 /// Writes fields of the status and merges conditions, with a warning for each problem that is new.
 fn save(set: &Value, fields: Value, new_conditions: Vec<Value>) -> Plan {
     let old = Value::Object(set["status"].as_object().cloned().unwrap_or_default());
-    let mut merged = list(&old["conditions"]).to_vec();
-    merged.retain(|it| it["type"] != ROLLOUT_COMPLETE || !set["spec"]["rollout"].is_null());
+    let mut merged = YurtAppSet::view(set)
+        .status()
+        .common()
+        .conditions()
+        .as_slice()
+        .to_vec();
+    merged.retain(|it| it["type"] != ROLLOUT_COMPLETE || YurtAppSet::view(set).spec().rollout().is_present());
     let mut warnings = Vec::new();
     for mut new in new_conditions {
         let text = |field: &str| new[field].as_str().unwrap_or_default();

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use edge_api::app_set::Workload;
+use edge_api::app_set::{Workload, YurtAppSet};
 use edge_api::builtin::CONTROLLER_REVISIONS;
 use edge_api::keys::APP_SET_LABEL;
+use edge_api::view::unsigned;
 use machinery::meta::{self, OwnerReference};
 use reconcile::Action;
 use serde::Deserialize as _;
@@ -26,6 +27,11 @@ pub(super) fn digest(workload: &Value) -> String {
     template::digest(&json!([object, parsed.workload_tweaks]))
 }
 
+/// Returns the `spec.workload` that a ControllerRevision has saved.
+pub(super) fn workload(revision: &Value) -> &Value {
+    YurtAppSet::view(&revision["data"]).spec().workload().json()
+}
+
 /// What an informer keeps of a ControllerRevision: a digest instead of its data.
 pub fn project_revision(revision: Value) -> Value {
     let metadata = &revision["metadata"];
@@ -36,12 +42,13 @@ pub fn project_revision(revision: Value) -> Value {
         },
         "set": meta::label(&revision, APP_SET_LABEL),
         "revision": revision["revision"],
-        "digest": digest(&revision["data"]["spec"]["workload"]),
+        "digest": digest(workload(&revision)),
     })
 }
 
 /// The name of the current revision, and the writes that save it and prune those that are not `in_use`.
 pub(super) fn plan(set: &Value, digest: &str, all: &[Arc<Value>], in_use: &[&str]) -> (String, Vec<Action>) {
+    let spec = YurtAppSet::view(set).spec();
     let number = |revision: &Value| revision["revision"].as_i64().unwrap_or_default();
     let mut history: Vec<&Value> = all.iter().map(Arc::as_ref).collect();
     history.retain(|revision| is_controlled_by(revision, set) || meta::controller(revision).is_none());
@@ -72,7 +79,7 @@ pub(super) fn plan(set: &Value, digest: &str, all: &[Arc<Value>], in_use: &[&str
                 "ownerReferences": [OwnerReference::controller_of(set).to_value()],
             },
             "revision": next,
-            "data": {"spec": {"workload": set["spec"]["workload"]}},
+            "data": {"spec": {"workload": spec.workload().json()}},
         });
         revision["data"]["spec"]["workload"]["$patch"] = json!("replace");
         meta::set_label(&mut revision, APP_SET_LABEL, meta::name(set));
@@ -83,9 +90,7 @@ pub(super) fn plan(set: &Value, digest: &str, all: &[Arc<Value>], in_use: &[&str
         name
     };
     history.retain(|revision| is_controlled_by(revision, set));
-    let limit = set["spec"]["revisionHistoryLimit"]
-        .as_u64()
-        .unwrap_or(DEFAULT_HISTORY_LIMIT);
+    let limit = unsigned(spec.revision_history_limit()).unwrap_or(DEFAULT_HISTORY_LIMIT);
     let excess = (history.len() + 1).saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
     let unused = history
         .into_iter()

@@ -2,7 +2,7 @@
 //! accepts them, and a newer cluster may know a field that this release does not.
 
 use edge_api::NODE_POOLS;
-use edge_api::app_set::{PoolTarget, Tweaks};
+use edge_api::app_set::{PoolTarget, Tweaks, YurtAppSet};
 use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
@@ -20,7 +20,8 @@ pub(super) fn warnings(set: &Value, lookups: &Lookups) -> Vec<String> {
         return Vec::new();
     };
     let (resource, field) = (&parsed.template.resource, parsed.template.field);
-    let of_template = unknown_fields(resource, &set["spec"]["workload"]["workloadTemplate"][field]);
+    let templates = YurtAppSet::view(set).spec().workload().workload_template();
+    let of_template = unknown_fields(resource, &templates.json()[field]);
     let mut warnings: Vec<String> = of_template
         .iter()
         .map(|path| format!("unknown field \"spec.workload.workloadTemplate.{field}.{path}\""))

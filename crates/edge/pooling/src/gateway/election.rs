@@ -9,15 +9,16 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use edge_api::gateway::{AgentReport, Endpoint, Gateway, NodeInfo};
+use edge_api::gateway::{AgentReport, Endpoint, Gateway, NodeInfo, SpecView};
 use edge_api::raven::{
     ENABLE_PROXY, ENABLE_TUNNEL, EXPOSE_LOAD_BALANCER, EXTRA_CIDRS_ANNOTATION, GATEWAY_LABEL, GATEWAYS,
     PROXY, PROXY_ELECTED_CONDITION, PUBLIC_KEY, SWITCHES_CONFIG_MAP, TUNNEL, TUNNEL_ELECTED_CONDITION,
     VALID_CONDITION, is_enabled,
 };
+use edge_api::view::unsigned;
 use ipnet::IpNet;
 use jiff::Timestamp;
-use machinery::json::{items, list};
+use machinery::json::items;
 use machinery::{conditions, meta};
 use reconcile::{Action, Plan};
 use serde_json::{Value, json};
@@ -53,6 +54,7 @@ struct Layer {
     switch: &'static str,
     condition: &'static str,
     config: &'static str,
+    replicas: fn(SpecView<'_>) -> i64,
 }
 
 const LAYERS: [Layer; 2] = [
@@ -61,12 +63,14 @@ const LAYERS: [Layer; 2] = [
         switch: ENABLE_PROXY,
         condition: PROXY_ELECTED_CONDITION,
         config: "proxyConfig",
+        replicas: |spec| spec.proxy_config().replicas(),
     },
     Layer {
         r#type: TUNNEL,
         switch: ENABLE_TUNNEL,
         condition: TUNNEL_ELECTED_CONDITION,
         config: "tunnelConfig",
+        replicas: |spec| spec.tunnel_config().replicas(),
     },
 ];
 
@@ -83,7 +87,9 @@ pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
     };
     let stored = gateway.status.clone().unwrap_or_default();
     let (mut active, mut problems) = (Vec::new(), Problems::new());
-    let mut conditions = list(&object["status"]["conditions"]).to_vec();
+    let spec = Gateway::view(object).spec();
+    let stored_conditions = Gateway::view(object).status().conditions().as_slice();
+    let mut conditions = stored_conditions.to_vec();
     let mut set_condition = |r#type: &str, verdict: Verdict| {
         let status = if verdict.is_ok() { "True" } else { "False" };
         let (Ok((reason, message)) | Err((reason, message))) = verdict;
@@ -94,11 +100,11 @@ pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
         conditions = conditions::merge(&conditions, condition);
     };
     for layer in &LAYERS {
-        let replicas = object["spec"][layer.config]["Replicas"].as_u64().unwrap_or(0);
-        let (elected, verdict) = elect(&gateway, layer, replicas as usize, snapshot);
+        let replicas = unsigned((layer.replicas)(spec)).unwrap_or(0);
+        let (elected, verdict) = elect(&gateway, layer, replicas, snapshot);
         set_condition(layer.condition, verdict);
         for mut endpoint in elected {
-            if object["spec"]["exposeType"] == EXPOSE_LOAD_BALANCER && endpoint.public_ip.is_empty() {
+            if spec.expose_type() == EXPOSE_LOAD_BALANCER && endpoint.public_ip.is_empty() {
                 endpoint.public_ip = load_balancer_address(snapshot.services, &endpoint).unwrap_or_default();
             }
             if let Some(report) = stored.agents.get(&endpoint.node_name) {
@@ -118,7 +124,7 @@ pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
     let obsolete: BTreeMap<&String, Value> = obsolete.map(|node| (node, Value::Null)).collect();
     if nodes == stored.nodes
         && active == stored.active_endpoints
-        && conditions == list(&object["status"]["conditions"])
+        && conditions == stored_conditions
         && obsolete.is_empty()
     {
         return Plan::default();

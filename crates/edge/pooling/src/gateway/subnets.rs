@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use edge_api::gateway::Gateway;
 use edge_api::raven::GATEWAY_LABEL;
 use ipnet::IpNet;
-use machinery::json::items;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -57,10 +57,14 @@ pub struct Subnets {
 impl Subnets {
     /// Reads them from `status.nodes`.
     pub fn of(gateway: &Value) -> Self {
-        let all = items(&gateway["status"]["nodes"]).flat_map(|node| items(&node["subnets"]));
+        let all = Gateway::view(gateway)
+            .status()
+            .nodes()
+            .iter()
+            .flat_map(|node| node.subnets());
         Self {
             gateway: meta::name(gateway).to_owned(),
-            networks: all.filter_map(|cidr| cidr.as_str()?.parse().ok()).collect(),
+            networks: all.filter_map(|cidr| cidr.parse().ok()).collect(),
         }
     }
 

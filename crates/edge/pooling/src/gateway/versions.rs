@@ -1,7 +1,9 @@
 //! Lossless conversion between the versions of Gateway. v1alpha1 shows the tunnel endpoints; the rest travels in an
 //! annotation.
 
+use edge_api::gateway::{Endpoint, Gateway};
 use edge_api::raven::{TUNNEL, TUNNEL_PORT};
+use edge_api::view::List;
 use machinery::json::items;
 use machinery::meta;
 use machinery::resource::split_api_version;
@@ -40,14 +42,15 @@ fn downgrade(original: Value) -> Value {
             lacking[part][field] = value;
         }
     }
-    let tunnels = |endpoints: &Value| -> Vec<Value> {
-        let all = items(endpoints).filter(|it| it["type"] == TUNNEL);
-        all.map(|it| with_common(json!({}), it)).collect()
+    let tunnels = |endpoints: List<'_, Endpoint>| -> Vec<Value> {
+        let all = endpoints.iter().filter(|it| it.r#type() == TUNNEL);
+        all.map(|it| with_common(json!({}), it.json())).collect()
     };
+    let taken = Gateway::view(&lacking);
     if gateway["spec"].is_object() {
-        gateway["spec"]["endpoints"] = json!(tunnels(&lacking["spec"]["endpoints"]));
+        gateway["spec"]["endpoints"] = json!(tunnels(taken.spec().endpoints()));
     }
-    if let Some(active) = tunnels(&lacking["status"]["activeEndpoints"]).into_iter().next() {
+    if let Some(active) = tunnels(taken.status().active_endpoints()).into_iter().next() {
         gateway["status"]["activeEndpoint"] = active;
     }
     if upgrade(gateway.clone()) != original {
@@ -103,11 +106,13 @@ fn is_typed(data: &Value) -> bool {
 
 /// The stashed endpoints, with those that v1alpha1 shows in the places of the tunnel endpoints.
 fn merge(stashed: &Value, shown: &Value) -> Vec<Value> {
-    let mut unused: Vec<&Value> = items(stashed).filter(|it| it["type"] == TUNNEL).collect();
+    let is_tunnel = |endpoint: &Value| Endpoint::view(endpoint).r#type() == TUNNEL;
+    let mut unused: Vec<&Value> = items(stashed).filter(|it| is_tunnel(it)).collect();
     let mut tunnels = items(shown).map(|endpoint| {
+        let node = Endpoint::view(endpoint).node_name();
         let known = unused
             .iter()
-            .position(|it| it["nodeName"] == endpoint["nodeName"]);
+            .position(|it| Endpoint::view(it).node_name() == node);
         let base = known.map_or_else(
             || json!({"type": TUNNEL, "port": TUNNEL_PORT}),
             |at| unused.remove(at).clone(),
@@ -115,7 +120,7 @@ fn merge(stashed: &Value, shown: &Value) -> Vec<Value> {
         with_common(base, endpoint)
     });
     let place = |it: &Value| {
-        if it["type"] == TUNNEL {
+        if is_tunnel(it) {
             tunnels.next()
         } else {
             Some(it.clone())

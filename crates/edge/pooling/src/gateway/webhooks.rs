@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use edge_api::gateway::parse_ports;
+use edge_api::gateway::{Endpoint, parse_ports};
 use edge_api::raven::{
     EXPOSE_LOAD_BALANCER, EXPOSE_PUBLIC_IP, GATEWAY_LABEL, GATEWAYS, PROXY, PROXY_PORT, TUNNEL, TUNNEL_PORT,
 };
@@ -47,12 +47,12 @@ fn default(gateway: &mut Value) {
         .pointer_mut("/spec/endpoints")
         .and_then(Value::as_array_mut);
     for endpoint in endpoints.into_iter().flatten() {
-        let port = match endpoint["type"].as_str() {
-            Some(PROXY) => PROXY_PORT,
-            Some(TUNNEL) => TUNNEL_PORT,
-            Some(_) | None => continue,
+        let port = match Endpoint::view(endpoint).r#type() {
+            PROXY => PROXY_PORT,
+            TUNNEL => TUNNEL_PORT,
+            _ => continue,
         };
-        if endpoint["port"].as_i64().unwrap_or(0) == 0 {
+        if Endpoint::view(endpoint).port().unwrap_or(0) == 0 {
             endpoint["port"] = json!(port);
         }
     }
@@ -85,7 +85,10 @@ fn spec(spec: Field) {
     spec.at("tunnelConfig.Replicas").between(0, 1);
 
     let (endpoints, mut seen) = (spec.at("endpoints"), BTreeSet::new());
-    let first_is_under_nat = endpoints.list().first().is_some_and(|it| it["underNAT"] == true);
+    let first_is_under_nat = endpoints
+        .list()
+        .first()
+        .is_some_and(|it| Endpoint::view(it).under_nat());
     for endpoint in endpoints.items() {
         endpoint
             .at("nodeName")
@@ -114,7 +117,11 @@ fn spec(spec: Field) {
         }
     }
 
-    let proxies = endpoints.list().iter().filter(|it| it["type"] == PROXY).count();
+    let proxies = endpoints
+        .list()
+        .iter()
+        .filter(|it| Endpoint::view(it).r#type() == PROXY)
+        .count();
     let fits = spec.int_at("proxyConfig.Replicas") <= proxies.max(1) as i64;
     spec.at("proxyConfig.Replicas").not_negative().must(
         fits,

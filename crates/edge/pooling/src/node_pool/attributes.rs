@@ -8,7 +8,9 @@ use edge_api::keys::{
     DESIRED_NODE_POOL_LABEL, EDGE_WORKER_LABEL, HOST_NETWORK_LABEL, NODE_POOL_LABEL,
     PREVIOUS_ATTRIBUTES_ANNOTATION,
 };
-use machinery::json::list;
+use edge_api::node_pool::{CommonSpec, CommonSpecView, NodePool};
+use edge_api::view;
+use machinery::json::{entries, list};
 use machinery::meta;
 use reconcile::{Action, Plan};
 use serde::Serialize;
@@ -40,18 +42,17 @@ struct Attributes {
 }
 
 impl Attributes {
-    fn of(fields: &Value) -> Self {
-        let strings = |map: &Value| {
-            let entries = map.as_object().into_iter().flatten();
-            let allowed = entries.filter(|(key, _)| !RESERVED_KEYS.contains(&key.as_str()));
+    fn of(spec: CommonSpecView<'_>) -> Self {
+        let strings = |map: view::Map<'_, String>| {
+            let allowed = entries(map.json()).filter(|(key, _)| !RESERVED_KEYS.contains(&key.as_str()));
             allowed
                 .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
                 .collect()
         };
         Self {
-            labels: strings(&fields["labels"]),
-            annotations: strings(&fields["annotations"]),
-            taints: list(&fields["taints"]).to_vec(),
+            labels: strings(spec.labels()),
+            annotations: strings(spec.annotations()),
+            taints: spec.taints().as_slice().to_vec(),
         }
     }
 }
@@ -71,8 +72,8 @@ pub fn differs(old: &Value, new: &Value) -> bool {
 /// Gives a node the attributes of `pool`, which is its [`wanted_pool`] if that exists, and no others from a pool.
 pub fn plan(node: &Value, pool: Option<&Value>) -> Plan {
     let mut plan = Plan::default();
-    let spec = pool.map_or(&Value::Null, |pool| &pool["spec"]);
-    let wanted = Attributes::of(spec);
+    let spec = NodePool::view(pool.unwrap_or(&Value::Null)).spec();
+    let wanted = Attributes::of(spec.common());
     let recorded = meta::annotation(node, PREVIOUS_ATTRIBUTES_ANNOTATION).map(serde_json::from_str::<Value>);
     let is_unreadable = matches!(recorded, Some(Err(_)));
     if is_unreadable {
@@ -81,7 +82,9 @@ pub fn plan(node: &Value, pool: Option<&Value>) -> Plan {
         );
         plan.push(Action::warning(node, "InvalidPreviousAttributes", note));
     }
-    let previous = Attributes::of(&recorded.and_then(Result::ok).unwrap_or_default());
+    let previous = Attributes::of(CommonSpec::view(
+        &recorded.and_then(Result::ok).unwrap_or_default(),
+    ));
 
     let mut labels = changes(meta::labels(node), &previous.labels, &wanted.labels);
     let mut annotations = changes(
@@ -104,7 +107,7 @@ pub fn plan(node: &Value, pool: Option<&Value>) -> Plan {
             format!("NodePool {name:?} does not exist"),
         ));
     } else {
-        let host_network = (spec["hostNetwork"] == true).then_some("true");
+        let host_network = spec.is_host_network().then_some("true");
         if meta::label(node, HOST_NETWORK_LABEL) != host_network {
             labels.insert(HOST_NETWORK_LABEL.to_owned(), json!(host_network));
         }

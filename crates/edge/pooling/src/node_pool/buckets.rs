@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use edge_api::NODE_BUCKETS;
 use edge_api::keys::OWNING_POOL_LABEL;
-use machinery::json::items;
+use edge_api::node_bucket::NodeBucket;
+use edge_api::view::unsigned;
 use machinery::meta;
 use reconcile::{Action, Plan};
 use serde_json::{Value, json};
@@ -58,7 +59,7 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], buckets: &[Arc<Value>], capacity
     }
     for (bucket, members) in contents {
         let is_current = names(bucket).eq(members.iter().copied())
-            && bucket["numNodes"] == members.len()
+            && unsigned(NodeBucket::view(bucket).num_nodes()) == Some(members.len())
             && meta::label(bucket, OWNING_POOL_LABEL) == Some(meta::name(pool))
             && is_owned_by(bucket, pool);
         if members.is_empty() {
@@ -73,7 +74,10 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], buckets: &[Arc<Value>], capacity
 }
 
 fn names(bucket: &Value) -> impl Iterator<Item = &str> {
-    items(&bucket["nodes"]).map(|node| node["name"].as_str().unwrap_or_default())
+    NodeBucket::view(bucket)
+        .nodes()
+        .iter()
+        .map(|node| node.name().unwrap_or_default())
 }
 
 /// They follow from the pool's name, so a plan that has not seen a new bucket yet fails instead of creating it twice.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use edge_api::builtin::{CLUSTER_ROLES, CONFIG_MAPS};
 use edge_api::keys::CONFIG_MAP_NAME_LABEL;
+use edge_api::node_pool::NodePool;
 use machinery::json::{items, list, text};
 use machinery::meta;
 use machinery::patch::merge_diff;
@@ -31,18 +32,19 @@ pub fn config_map(pool: &Value, nodes: &[Arc<Value>], stored: Option<&Value>, na
     if meta::is_deleting(pool) {
         return Plan::default();
     }
-    let spec = &pool["spec"];
+    let (spec, status) = (NodePool::view(pool).spec(), NodePool::view(pool).status());
     let name = format!("{CONFIG_MAP_PREFIX}{}", meta::name(pool));
     let label = name[..name.floor_char_boundary(63)].trim_end_matches(['-', '.']);
     let members = nodes.iter().filter(|_| nodes.len() <= MAX_MEMBERS);
-    let members =
-        members.filter_map(|it| Some(json!({"name": meta::name(it), "ip": node::internal_ip(it)?})));
+    let members = members.filter_map(|it| Some([meta::name(it), node::internal_ip(it)?]));
+    let leaders = status.leader_endpoints().iter();
+    let resources = spec.pool_scope_metadata().iter();
     let data = json!({
-        "members": joined(&members.collect(), &["name", "ip"]),
-        "leaders": joined(&pool["status"]["leaderEndpoints"], &["nodeName", "address"]),
-        "pool-scoped-metadata": joined(&spec["poolScopeMetadata"], &["group", "version", "resource"]),
-        "interconnectivity": (spec["interConnectivity"] == true).to_string(),
-        "enable-leader-election": (spec["enableLeaderElection"] == true).to_string(),
+        "members": joined(members),
+        "leaders": joined(leaders.map(|it| [it.node_name(), it.address()])),
+        "pool-scoped-metadata": joined(resources.map(|it| [it.group(), it.version(), it.resource()])),
+        "interconnectivity": spec.inter_connectivity().unwrap_or(false).to_string(),
+        "enable-leader-election": spec.enable_leader_election().unwrap_or(false).to_string(),
     });
     let mut object = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "data": data,
@@ -67,15 +69,9 @@ pub fn config_map(pool: &Value, nodes: &[Arc<Value>], stored: Option<&Value>, na
 }
 
 /// `a/b,a/b`, sorted.
-fn joined(entries: &Value, fields: &[&str]) -> String {
-    let line = |entry: &Value| {
-        fields
-            .iter()
-            .map(|field| text(&entry[field]))
-            .collect::<Vec<_>>()
-            .join("/")
-    };
-    Vec::from_iter(items(entries).map(line).collect::<BTreeSet<_>>()).join(",")
+fn joined<'a, const N: usize>(entries: impl Iterator<Item = [&'a str; N]>) -> String {
+    let lines: BTreeSet<String> = entries.map(|fields| fields.join("/")).collect();
+    Vec::from_iter(lines).join(",")
 }
 
 /// Keeps the leaders' ClusterRole at the pool-scope resources of all pools. A wildcard is never granted.
@@ -83,9 +79,9 @@ pub fn cluster_role(pools: &[Arc<Value>], stored: Option<&Value>) -> Plan {
     let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for entry in pools
         .iter()
-        .flat_map(|pool| items(&pool["spec"]["poolScopeMetadata"]))
+        .flat_map(|pool| NodePool::view(pool).spec().pool_scope_metadata())
     {
-        let (group, resource) = (text(&entry["group"]), text(&entry["resource"]));
+        let (group, resource) = (entry.group(), entry.resource());
         if !resource.is_empty() && !group.contains('*') && !resource.contains('*') {
             groups.entry(group).or_default().insert(resource);
         }

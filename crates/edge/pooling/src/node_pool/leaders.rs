@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use edge_api::NODE_POOLS;
+use edge_api::node_pool::{Leader, NodePool, SpecView};
+use edge_api::view::{List, unsigned};
 use jiff::{SignedDuration, Timestamp};
-use machinery::json::list;
 use machinery::{conditions, meta};
 use reconcile::{Action, Next, Plan};
 use serde_json::{Value, json};
@@ -39,17 +40,13 @@ pub fn differs(old: &Value, new: &Value) -> bool {
 
 /// Elects the leaders among a pool's nodes, and reports them in its status.
 pub fn plan(pool: &Value, nodes: &[Arc<Value>], now: Timestamp) -> Plan {
-    let (spec, status) = (&pool["spec"], &pool["status"]);
-    let stored = list(&status["leaderEndpoints"]);
+    let (spec, status) = (NodePool::view(pool).spec(), NodePool::view(pool).status());
+    let stored = status.leader_endpoints();
     let mut plan = Plan::default();
-    let mut conditions = list(&status["conditions"]).to_vec();
+    let mut conditions = status.conditions().as_slice().to_vec();
     let mut leaders = Vec::new();
-    if spec["enableLeaderElection"] == true {
-        let seats = spec["leaderReplicas"]
-            .as_u64()
-            .and_then(|it| usize::try_from(it).ok())
-            .unwrap_or(1)
-            .max(1);
+    if spec.enable_leader_election() == Some(true) {
+        let seats = unsigned(spec.leader_replicas()).unwrap_or(1_usize).max(1);
         let mut eligible: Vec<Eligible> = nodes
             .iter()
             .filter_map(|node| eligible(spec, node, now))
@@ -71,22 +68,22 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], now: Timestamp) -> Plan {
         conditions.retain(|condition| condition["type"] != CONDITION);
     }
 
-    let is_counted = status["leaderNum"].as_u64().unwrap_or(0) == leaders.len() as u64;
-    if leaders == stored && is_counted && conditions == list(&status["conditions"]) {
+    let is_counted = unsigned::<usize>(status.leader_num()).unwrap_or(0) == leaders.len();
+    if leaders == stored.as_slice() && is_counted && conditions == status.conditions().as_slice() {
         return plan;
     }
     let mut patch = json!({"leaderEndpoints": leaders, "leaderNum": leaders.len(), "conditions": conditions});
-    if leaders != stored {
+    if leaders != stored.as_slice() {
         patch["leaderLastElectedTime"] = json!(conditions::time(now));
     }
     plan.push(Action::patch_status(&NODE_POOLS, pool, patch));
     plan
 }
 
-fn eligible<'a>(spec: &Value, node: &'a Value, now: Timestamp) -> Option<Eligible<'a>> {
-    let mut marks = spec["leaderNodeLabelSelector"].as_object().into_iter().flatten();
-    let is_marked = marks.all(|(key, value)| meta::label(node, key) == value.as_str());
-    if meta::is_deleting(node) || (spec["leaderElectionStrategy"] == "mark" && !is_marked) {
+fn eligible<'a>(spec: SpecView<'_>, node: &'a Value, now: Timestamp) -> Option<Eligible<'a>> {
+    let mut marks = spec.leader_node_label_selector().iter();
+    let is_marked = marks.all(|(key, value)| meta::label(node, key) == Some(value));
+    if meta::is_deleting(node) || (spec.leader_election_strategy() == Some("mark") && !is_marked) {
         return None;
     }
     let is_ready = node::is_ready(node);
@@ -106,8 +103,8 @@ fn eligible<'a>(spec: &Value, node: &'a Value, now: Timestamp) -> Option<Eligibl
 }
 
 /// The leaders that stay, in their order, and then the new ones.
-fn elect<'a>(stored: &[Value], eligible: &'a [Eligible<'a>], seats: usize) -> Vec<&'a Eligible<'a>> {
-    let seat = |node: &Eligible| stored.iter().position(|leader| leader["nodeName"] == node.name);
+fn elect<'a>(stored: List<'_, Leader>, eligible: &'a [Eligible<'a>], seats: usize) -> Vec<&'a Eligible<'a>> {
+    let seat = |node: &Eligible| stored.iter().position(|leader| leader.node_name() == node.name);
     let is_pool_up = eligible.iter().any(|it| it.is_ready && it.settles_in.is_none());
     let mut elected: Vec<&Eligible> = eligible
         .iter()
@@ -129,7 +126,7 @@ fn elect<'a>(stored: &[Value], eligible: &'a [Eligible<'a>], seats: usize) -> Ve
 fn condition(pool: &Value, elected: &[&Eligible], seats: usize, now: Timestamp) -> Value {
     let ready = elected.iter().filter(|it| it.is_ready).count();
     let (status, reason, message) = if elected.is_empty() {
-        let selected = if pool["spec"]["leaderElectionStrategy"] == "mark" {
+        let selected = if NodePool::view(pool).spec().leader_election_strategy() == Some("mark") {
             " that leaderNodeLabelSelector selects"
         } else {
             ""

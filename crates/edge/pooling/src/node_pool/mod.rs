@@ -12,7 +12,8 @@ pub(crate) mod webhooks;
 use std::sync::Arc;
 
 use edge_api::NODE_POOLS;
-use machinery::json::list;
+use edge_api::node_pool::NodePool;
+use edge_api::view::unsigned;
 use machinery::meta::{self, OwnerReference};
 use reconcile::{Action, Plan, Target};
 use serde_json::{Value, json};
@@ -28,10 +29,10 @@ pub fn status(pool: &Value, nodes: &[Arc<Value>]) -> Plan {
     names.sort_unstable();
     let ready = nodes.iter().filter(|node| node::is_ready(node)).count();
     let unready = nodes.len() - ready;
-    let stored = &pool["status"];
-    if stored["readyNodeNum"] == ready
-        && stored["unreadyNodeNum"] == unready
-        && *list(&stored["nodes"]) == *names
+    let stored = NodePool::view(pool).status().members();
+    if unsigned(stored.ready_node_num()) == Some(ready)
+        && unsigned(stored.unready_node_num()) == Some(unready)
+        && stored.nodes().as_slice() == names
     {
         return Plan::default();
     }

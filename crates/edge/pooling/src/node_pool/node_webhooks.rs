@@ -4,6 +4,7 @@ use edge_api::builtin::{NODES, PODS};
 use edge_api::keys::{
     EDGE_WORKER_LABEL, EXCLUDE_HOST_NETWORK_POOL_ANNOTATION, HOST_NETWORK_LABEL, NODE_POOL_LABEL,
 };
+use edge_api::node_pool::NodePool;
 use edge_api::{APPS_GROUP, NODE_POOLS, Rule, SERVICE_ACCOUNT};
 use machinery::{ApiError, Cause, meta};
 use serde_json::{Value, json};
@@ -73,7 +74,7 @@ fn join_pool(request: &Request, lookups: &Lookups, node: &mut Value) -> Result<(
     meta::set_label(node, NODE_POOL_LABEL, name);
     if lookups
         .get(&NODE_POOLS, "", name)
-        .is_some_and(|pool| pool["spec"]["hostNetwork"] == true)
+        .is_some_and(|pool| NodePool::view(pool).spec().is_host_network())
     {
         meta::set_label(node, HOST_NETWORK_LABEL, "true");
     }

@@ -61,7 +61,7 @@ pub(crate) fn convert(mut pool: Value, to: &str) -> Result<Value, String> {
 
     let mut lacking = json!({});
     if to != HUB {
-        let is_host_network = pool["spec"]["hostNetwork"] == true;
+        let is_host_network = NodePool::view(&pool).spec().is_host_network();
         if is_host_network && meta::annotation(&pool, HOST_NETWORK_LABEL).is_none() {
             meta::set_annotation(&mut pool, HOST_NETWORK_LABEL, "true");
             lacking[ANNOTATION_IS] = json!("added");

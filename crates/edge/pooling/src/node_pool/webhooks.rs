@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use edge_api::builtin::NODES;
 use edge_api::keys::{NODE_POOL_LABEL, POOL_TYPE_LABEL};
+use edge_api::node_pool::Spec;
 use edge_api::{NODE_POOLS, Rule};
 use machinery::{ApiError, Reason, meta, names};
 use serde_json::{Value, json};
@@ -44,10 +45,10 @@ fn default(request: &Request, _: &Lookups, pool: &mut Value) -> Result<(), ApiEr
             spec[field] = json!(default);
         }
     }
-    if spec["leaderReplicas"].as_i64().unwrap_or(0) == 0 {
+    if Spec::view(spec).leader_replicas().unwrap_or(0) == 0 {
         spec["leaderReplicas"] = json!(1);
     }
-    if (request.operation == Operation::Create || spec["poolScopeMetadata"].is_null())
+    if (request.operation == Operation::Create || Spec::view(spec).pool_scope_metadata().json().is_null())
         && let Some(resources) = list_mut(spec, "poolScopeMetadata")
     {
         for (group, resource) in [("", "services"), ("discovery.k8s.io", "endpointslices")] {
@@ -58,8 +59,9 @@ fn default(request: &Request, _: &Lookups, pool: &mut Value) -> Result<(), ApiEr
         }
     }
     // An unsupported type is reported as such, not as an invalid label.
-    let label = spec["type"]
-        .as_str()
+    let label = Spec::view(spec)
+        .common()
+        .r#type()
         .filter(|it| TYPES.contains(it))
         .map(str::to_lowercase);
     if let Some(label) = label {

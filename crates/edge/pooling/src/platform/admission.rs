@@ -1,9 +1,8 @@
 //! Defaults and validation of PlatformAdmins.
 
 use edge_api::device::GROUP;
-use edge_api::platform_admin::PLATFORM_ADMINS;
+use edge_api::platform_admin::{PLATFORM_ADMINS, PlatformAdmin, SpecView};
 use edge_api::{APPS_GROUP, NODE_POOLS, Rule};
-use machinery::json::list;
 use machinery::{Cause, meta};
 use serde_json::{Value, json};
 
@@ -51,30 +50,26 @@ pub(crate) const VALIDATE: Webhook = Webhook {
 };
 
 /// What the controller cannot deploy. Yurt-Manager's webhook is never called, so stored objects may have any of it.
-pub(super) fn unsupported(spec: &Value) -> Vec<Cause> {
+pub(super) fn unsupported(spec: SpecView<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
-    for (field, known) in [("version", &VERSIONS[..]), ("platform", &[PLATFORM])] {
-        if spec[field]
-            .as_str()
-            .is_some_and(|it| !it.is_empty() && !known.contains(&it))
-        {
-            causes.push(Cause::not_supported(
-                &format!("spec.{field}"),
-                &spec[field],
-                known,
-            ));
+    for (field, given, known) in [
+        ("spec.version", spec.version(), &VERSIONS[..]),
+        ("spec.platform", spec.platform(), &[PLATFORM]),
+    ] {
+        if given.is_some_and(|it| !it.is_empty() && !known.contains(&it)) {
+            causes.push(Cause::not_supported(field, &json!(given), known));
         }
     }
-    if spec["security"] == true {
+    if spec.security() == Some(true) {
         let why =
             "EdgeX's secure mode is not supported; deploy it yourself and run `tombolo iot --token-file`";
-        causes.push(Cause::invalid("spec.security", &spec["security"], why));
+        causes.push(Cause::invalid("spec.security", &json!(true), why));
     }
-    let registry = spec["imageRegistry"].as_str().unwrap_or_default();
+    let registry = spec.image_registry().unwrap_or_default();
     if registry.contains("://") || registry.contains(char::is_whitespace) {
         causes.push(Cause::invalid(
             "spec.imageRegistry",
-            &spec["imageRegistry"],
+            &json!(registry),
             "must be HOST[:PORT][/PATH]",
         ));
     }
@@ -87,7 +82,8 @@ fn problems(request: &Request, lookups: &Lookups) -> Vec<Cause> {
     if meta::is_deleting(admin) || admin["spec"] == old["spec"] {
         return Vec::new();
     }
-    let mut causes = unsupported(&admin["spec"]);
+    let spec = PlatformAdmin::view(admin).spec();
+    let mut causes = unsupported(spec);
     let longest = component_names(admin)
         .into_iter()
         .max_by_key(|name| name.len())
@@ -97,7 +93,7 @@ fn problems(request: &Request, lookups: &Lookups) -> Vec<Cause> {
             format!("the name of the YurtAppSet NAME-{longest} may have at most {NAME_LIMIT} characters");
         causes.push(Cause::invalid("metadata.name", &json!(meta::name(admin)), &why));
     }
-    let pools = list(&admin["spec"]["nodepools"]);
+    let pools = spec.nodepools().as_slice();
     if pools.is_empty() {
         causes.push(Cause::required("spec.nodepools", "name at least one NodePool"));
     }
@@ -110,7 +106,7 @@ fn problems(request: &Request, lookups: &Lookups) -> Vec<Cause> {
         );
         if pools[..index].contains(pool) {
             causes.push(Cause::duplicate(&field, pool));
-        } else if list(&old["spec"]["nodepools"]).contains(pool) {
+        } else if PlatformAdmin::view(old).spec().nodepools().contains(name) {
             // It may have been deleted since, which must not block other edits.
         } else if machinery::names::is_dns1123_subdomain(name).is_err()
             || lookups.get(&NODE_POOLS, "", name).is_none()
@@ -120,7 +116,7 @@ fn problems(request: &Request, lookups: &Lookups) -> Vec<Cause> {
             .list(&PLATFORM_ADMINS, "", "")
             .iter()
             .filter(is_other)
-            .find(|it| list(&it["spec"]["nodepools"]).contains(pool))
+            .find(|it| PlatformAdmin::view(it).spec().nodepools().contains(name))
         {
             let why = format!(
                 "already in PlatformAdmin {}/{}",

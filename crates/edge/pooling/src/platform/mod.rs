@@ -9,13 +9,15 @@ mod owned;
 use std::sync::Arc;
 
 use edge_api::YURT_APP_SETS;
+use edge_api::app_set::YurtAppSet;
 use edge_api::builtin::{CONFIG_MAPS, SERVICES};
 use edge_api::device::DOCK_ACCOUNT;
 use edge_api::keys::{APP_SET_LABEL, POOL_NAME_LABEL, REVISION_HASH_LABEL, TOPOLOGY_KEYS_ANNOTATION};
-use edge_api::platform_admin::{FRAMEWORK_CONFIG_MAP, GENERATED_LABEL, PLATFORM_ADMINS};
+use edge_api::platform_admin::{FRAMEWORK_CONFIG_MAP, GENERATED_LABEL, PLATFORM_ADMINS, PlatformAdmin};
 use jiff::Timestamp;
-use machinery::json::{items, list, text};
+use machinery::json::text;
 use machinery::patch::merge_diff;
+use machinery::workload::{Counts, desired_replicas};
 use machinery::{ApiResource, conditions, meta};
 use reconcile::{Action, Plan};
 use serde_json::{Value, json};
@@ -69,12 +71,10 @@ pub fn project(object: Value) -> Value {
 
 /// A Deployment's set and pool, and its revision if all of its pods run that and are ready.
 pub fn project_deployment(deployment: Value) -> Value {
-    let count = |field: &str| deployment["status"][field].as_i64().unwrap_or_default();
-    let wanted = deployment["spec"]["replicas"].as_i64().unwrap_or(1);
-    let is_ready = count("observedGeneration") >= meta::generation(&deployment)
-        && ["replicas", "updatedReplicas", "readyReplicas"]
-            .into_iter()
-            .all(|field| count(field) == wanted);
+    let counts = Counts::from_status(&deployment["status"]).or_zero();
+    let wanted = desired_replicas(&deployment).unwrap_or(1);
+    let is_ready = counts.observed_generation >= meta::generation(&deployment)
+        && [counts.total, counts.updated, counts.ready] == [wanted; 3];
     let label = |key| meta::label(&deployment, key);
     json!({
         "metadata": {"name": meta::name(&deployment), "namespace": meta::namespace(&deployment)},
@@ -91,7 +91,8 @@ fn component_names(admin: &Value) -> Vec<&str> {
             .map(|it| it.name)
             .chain([DOCK]),
     );
-    for name in items(&admin["spec"]["components"]).filter_map(|it| it["name"].as_str()) {
+    let components = PlatformAdmin::view(admin).spec().components();
+    for name in components.iter().map(|it| it.name()) {
         if !names.contains(&name) {
             names.push(name);
         }
@@ -122,7 +123,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     let stop = |condition, problem| {
         Plan::from_iter(snapshot.report(json!({"ready": false}), [(condition, Some(problem))]))
     };
-    let unsupported = admission::unsupported(&admin["spec"]);
+    let unsupported = admission::unsupported(PlatformAdmin::view(admin).spec());
     if !unsupported.is_empty() {
         return stop(COMPONENTS_AVAILABLE, ("Unsupported", describe(&unsupported)));
     }
@@ -199,18 +200,18 @@ impl<'a> Snapshot<'a> {
 
     /// Returns the status fields about components and pools.
     fn components(&self, framework: &Framework, writes: &mut Vec<Action>) -> (Value, Option<Problem>) {
-        let spec = &self.admin["spec"];
+        let spec = PlatformAdmin::view(self.admin).spec();
         let images = Images {
             version: VERSIONS
                 .iter()
-                .position(|it| spec["version"] == *it)
+                .position(|it| spec.version() == Some(it))
                 .unwrap_or_default(),
-            registry: text(&spec["imageRegistry"]).trim_end_matches('/'),
+            registry: spec.image_registry().unwrap_or_default().trim_end_matches('/'),
             own: self.image,
         };
         let sets = self.owned(YURT_APP_SETS, "Deployment", self.sets);
         let services = self.owned(SERVICES, "Service", self.services);
-        let (names, pools) = (component_names(self.admin), list(&spec["nodepools"]));
+        let (names, pools) = (component_names(self.admin), spec.nodepools().as_slice());
         // An account or a binding that the user has created serves as well.
         let subject =
             json!({"kind": "ServiceAccount", "name": DOCK_ACCOUNT, "namespace": meta::namespace(self.admin)});
@@ -286,9 +287,9 @@ impl<'a> Snapshot<'a> {
     }
 
     fn is_ready(&self, set: &Value, pool: &Value) -> bool {
-        let is_current =
-            |it: &Value| it["ready"].is_string() && it["ready"] == set["status"]["currentRevision"];
-        set["status"]["observedGeneration"] == meta::generation(set)
+        let status = YurtAppSet::view(set).status().common();
+        let is_current = |it: &Value| it["ready"] == status.current_revision();
+        status.observed_generation() == Some(meta::generation(set))
             && self
                 .deployments
                 .iter()
@@ -297,9 +298,10 @@ impl<'a> Snapshot<'a> {
 
     /// The status write, with a warning for each failure that is new.
     fn report<const N: usize>(&self, fields: Value, problems: [(&str, Option<Problem>); N]) -> Vec<Action> {
-        let old = Value::Object(self.admin["status"].as_object().cloned().unwrap_or_default());
+        let stored = PlatformAdmin::view(self.admin).status();
+        let old = Value::Object(stored.json().as_object().cloned().unwrap_or_default());
         let (mut status, mut merged, mut warnings) =
-            (old.clone(), list(&old["conditions"]).to_vec(), Vec::new());
+            (old.clone(), stored.conditions().as_slice().to_vec(), Vec::new());
         for (kind, problem) in problems {
             let mut condition = json!({
                 "type": kind, "status": if problem.is_none() { "True" } else { "False" },
@@ -331,7 +333,8 @@ fn component_writes(
 ) -> Result<Vec<Action>, String> {
     let name = text(&component["name"]);
     let template = json!({"metadata": {"labels": {"app": name}}, "spec": component["deployment"]});
-    let (set_name, pools) = (set_name(sets.admin, name), list(&sets.admin["spec"]["nodepools"]));
+    let set_name = set_name(sets.admin, name);
+    let pools = PlatformAdmin::view(sets.admin).spec().nodepools().as_slice();
     let set = json!({"spec": {
         "pools": pools, "revisionHistoryLimit": 10, "workload": {"workloadTemplate": {"deploymentTemplate": template}},
     }});

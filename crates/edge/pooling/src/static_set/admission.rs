@@ -1,6 +1,7 @@
 //! Defaults and validation of YurtStaticSets.
 
 use edge_api::YURT_STATIC_SETS;
+use edge_api::static_set::YurtStaticSet;
 use machinery::{Cause, meta};
 use serde_json::Value;
 use strategy::{Problems, default_field, field_mut};
@@ -43,7 +44,7 @@ pub(crate) const VALIDATE: Webhook = Webhook {
             )
         },
         |set, _| {
-            let unknown = template::unknown_pod_fields(&set["spec"]["template"]);
+            let unknown = template::unknown_pod_fields(YurtStaticSet::view(set).spec().template());
             unknown
                 .iter()
                 .map(|path| format!("unknown field \"spec.{path}\""))
@@ -94,7 +95,7 @@ pub(super) fn problems(set: &Value) -> Vec<Cause> {
             }
         }
     });
-    let in_template = template::pod_problems(&set["spec"]["template"]).into_iter();
+    let in_template = template::pod_problems(YurtStaticSet::view(set).spec().template()).into_iter();
     problems.extend(
         in_template
             .map(|cause| Cause {

@@ -2,6 +2,7 @@
 
 use edge_api::builtin::CONFIG_MAPS;
 use edge_api::keys::STATIC_POD_HASH_ANNOTATION;
+use edge_api::static_set::YurtStaticSet;
 use machinery::json::list;
 use machinery::meta::{self, OwnerReference};
 use machinery::patch::merge_diff;
@@ -40,7 +41,8 @@ fn with_pull_policies_of(saved: &Value, template: &Value) -> Value {
 /// The hash of a set's template, and the write that its ConfigMap needs. A ConfigMap that has the same pod keeps its
 /// hash, whoever computed it: taking over from Yurt-Manager upgrades no node.
 pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<Action>) {
-    let pod = &set["spec"]["template"];
+    let spec = YurtStaticSet::view(set).spec();
+    let pod = spec.template();
     let wanted = essence(pod);
     let saved = config_map.and_then(|config_map| {
         let hash = meta::annotation(config_map, STATIC_POD_HASH_ANNOTATION)?;
@@ -64,7 +66,7 @@ pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<A
         meta::set_annotation(&mut manifest, STATIC_POD_HASH_ANNOTATION, &hash);
         (hash, codec::yaml::to_string(&manifest))
     });
-    let data = json!({set["spec"]["staticPodManifest"].as_str().unwrap_or_default(): text});
+    let data = json!({spec.static_pod_manifest(): text});
     let action = match config_map {
         None => Some(Action::Create {
             resource: CONFIG_MAPS,
@@ -98,7 +100,10 @@ pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<A
 pub(super) fn is_current(mirror: &Value, set: &Value, hash: &str) -> bool {
     match meta::annotation(mirror, STATIC_POD_HASH_ANNOTATION) {
         Some(its) => its == hash,
-        None => is_within(&essence(&set["spec"]["template"]), &essence(&mirror["unhashed"])),
+        None => is_within(
+            &essence(YurtStaticSet::view(set).spec().template()),
+            &essence(&mirror["unhashed"]),
+        ),
     }
 }
 

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use edge_api::YURT_STATIC_SETS;
 use edge_api::builtin::PODS;
 use edge_api::keys::{POD_NEED_UPGRADE_CONDITION, STATIC_POD_HASH_ANNOTATION, UPGRADE_CONFIRMED_ANNOTATION};
+use edge_api::static_set::YurtStaticSet;
+use edge_api::view::unsigned;
 use jiff::Timestamp;
-use machinery::json::list;
 use machinery::{conditions, meta};
 use reconcile::{Action, Plan};
 use serde_json::{Value, json};
@@ -118,8 +119,13 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     admission::default(&mut set);
     let problems = admission::problems(&set);
     if !problems.is_empty() {
-        let counts = ["totalNumber", "readyNumber", "upgradedNumber"]
-            .map(|it| stored["status"][it].as_u64().unwrap_or_default());
+        let status = YurtStaticSet::view(stored).status();
+        let counts = [
+            status.total_number(),
+            status.ready_number(),
+            status.upgraded_number(),
+        ]
+        .map(|count| unsigned(count).unwrap_or_default());
         return report(
             stored,
             counts,
@@ -146,8 +152,8 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     }
     let mut plan = Plan::default();
     let failures = tend_workers(&sites, &hash, &mut plan);
-    let upgrade_strategy = &set["spec"]["upgradeStrategy"];
-    let is_ota = upgrade_strategy["type"].as_str().and_then(Strategy::parse) == Some(Strategy::Ota);
+    let upgrade_strategy = YurtStaticSet::view(&set).spec().upgrade_strategy();
+    let is_ota = Strategy::parse(upgrade_strategy.r#type()) == Some(Strategy::Ota);
     let waiting = sites
         .iter()
         .filter(|(_, site)| is_ota && site.mirror.is_some() && !site.is_current);
@@ -162,7 +168,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     plan.actions
         .extend(sites.values().filter_map(|site| site.offer(is_ota, now)));
     if let Some(image) = snapshot.image.filter(|_| !is_ota && failures.is_empty()) {
-        let limit = upgrade::max_unavailable(&upgrade_strategy["maxUnavailable"], sites.len()).unwrap_or(1);
+        let limit = upgrade::max_unavailable(upgrade_strategy.max_unavailable(), sites.len()).unwrap_or(1);
         plan.actions.extend(
             next_nodes(&sites, limit, snapshot.is_node_ready).map(|node| Action::Create {
                 resource: PODS,
@@ -267,10 +273,11 @@ fn report(set: &Value, [total, ready, upgraded]: [u64; 3], mut new: Value) -> Pl
         && condition(set, UPGRADED)["reason"] != new["reason"];
     let warning = is_new_problem.then(|| Action::warning(set, text("reason"), text("message")));
     new["observedGeneration"] = json!(meta::generation(set));
+    let stored = YurtStaticSet::view(set).status();
     let status = json!({
         "totalNumber": total, "readyNumber": ready, "upgradedNumber": upgraded, "observedGeneration": meta::generation(set),
-        "conditions": conditions::merge(list(&set["status"]["conditions"]), new),
+        "conditions": conditions::merge(stored.conditions().as_slice(), new),
     });
-    let write = (set["status"] != status).then(|| Action::patch_status(&YURT_STATIC_SETS, set, status));
+    let write = (*stored.json() != status).then(|| Action::patch_status(&YURT_STATIC_SETS, set, status));
     write.into_iter().chain(warning).collect()
 }

@@ -5,6 +5,7 @@
 //! cuts the node off the cloud is undone.
 
 use edge_api::keys::{STATIC_POD_HASH_ANNOTATION, UPGRADE_CONFIRMED_ANNOTATION};
+use edge_api::static_set::YurtStaticSet;
 use machinery::meta::{self, OwnerReference};
 use serde_json::{Value, json};
 
@@ -27,7 +28,7 @@ pub enum Image<'a> {
 pub(super) fn pod(set: &Value, node: &str, hash: &str, image: Image<'_>) -> Value {
     let (Image::Own(reference) | Image::NodeServant(reference)) = image;
     let (name, namespace) = (meta::name(set), meta::namespace(set));
-    let manifest = set["spec"]["staticPodManifest"].as_str().unwrap_or_default();
+    let manifest = YurtStaticSet::view(set).spec().static_pod_manifest();
     let mut container = json!({
         "name": "upgrade-worker", "image": reference, "imagePullPolicy": "IfNotPresent",
         "args": [

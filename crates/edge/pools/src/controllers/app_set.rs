@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
+use edge_api::app_set::YurtAppSet;
 use edge_api::builtin::{CONTROLLER_REVISIONS, DEPLOYMENTS, STATEFUL_SETS};
 use edge_api::keys::APP_SET_LABEL;
+use edge_api::node_pool::NodePool;
 use edge_api::{APPS_GROUP, Rule, YURT_APP_SETS};
 use futures::future::join_all;
 use kubeio::controller::{Context, EventKind, Index, Plan, is_stale};
@@ -97,10 +99,9 @@ struct Shell {
 impl Shell {
     /// All sets if a pool comes, goes or is relabelled; those with a rollout if it gains or loses its last ready node.
     fn affected_by(&self, pool: &Change) -> Vec<ObjectKey> {
-        let is_reachable = |pool: &Value| pool["status"]["readyNodeNum"].as_i64() > Some(0);
         let affects_all = match (&pool.old, &pool.new) {
             (Some(old), Some(new)) if meta::labels(old) == meta::labels(new) => {
-                if is_reachable(old) == is_reachable(new) {
+                if NodePool::view(old).has_ready_node() == NodePool::view(new).has_ready_node() {
                     return Vec::new();
                 }
                 false
@@ -108,7 +109,7 @@ impl Shell {
             _ => true,
         };
         let sets = self.sets.list().into_iter();
-        sets.filter(|set| affects_all || !set["spec"]["rollout"].is_null())
+        sets.filter(|set| affects_all || YurtAppSet::view(set).spec().rollout().is_present())
             .map(|set| ObjectKey::from_object(&set))
             .collect()
     }

@@ -127,8 +127,8 @@ fn exposed(gateways: &Cache) -> Index<(), Option<Arc<Gateway>>> {
 }
 
 fn if_exposed(gateway: &Value) -> Vec<()> {
-    let expose_type = gateway["spec"]["exposeType"].as_str();
-    Vec::from_iter(expose_type.filter(|it| !it.is_empty()).map(drop))
+    let is_exposed = !Gateway::view(gateway).spec().expose_type().is_empty();
+    Vec::from_iter(is_exposed.then_some(()))
 }
 
 async fn elect(host: Host) {
