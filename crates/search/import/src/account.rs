@@ -7,10 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kubeio::Discovery;
-use machinery::json::list;
+use search_api::{ClusterSyncResources, PediaCluster, PediaClusterStatus, SyncResources, check_kubeconfig};
 use machinery::{ApiResource, builtin, conditions, meta};
 use query::selection::includes;
-use search_api::{SyncResources, check_kubeconfig};
 use serde_json::{Map, Value, json};
 
 use crate::members::{digest, suffixed};
@@ -71,14 +70,13 @@ pub(crate) fn keep_only_refusals(cluster: &mut Value) {
         .as_object_mut()
         .and_then(|it| it.remove("status"))
         .unwrap_or_default();
-    let resources = list(&status["syncResources"])
-        .iter()
-        .flat_map(|it| list(&it["resources"]));
-    let all = resources
-        .flat_map(|it| list(&it["syncConditions"]))
-        .chain(list(&status["conditions"]));
-    let refusals: BTreeSet<&str> = all
-        .filter_map(|it| it["message"].as_str())
+    let status = PediaClusterStatus::view(&status);
+    let resources = status.sync_resources().iter().flat_map(|it| it.resources());
+    let of_resources = resources
+        .flat_map(|it| it.sync_conditions())
+        .map(|it| it.message());
+    let refusals: BTreeSet<&str> = of_resources
+        .chain(status.conditions().iter().filter_map(|it| it["message"].as_str()))
         .filter(|it| it.contains("Unauthorized") || it.contains("forbidden"))
         .collect();
     if !refusals.is_empty() {
@@ -108,12 +106,11 @@ impl Request {
             check_kubeconfig(&kubeconfig).map_err(|error| in_field(error.to_string()))?;
         }
         let endpoint = endpoint(&kubeconfig).map_err(|problem| in_field(problem.to_owned()))?;
-        let lists = [Some(cluster), shared].into_iter().flatten();
-        let items = lists
-            .filter_map(|it| it["spec"]["syncResources"].as_array())
-            .flatten();
+        let spec = PediaCluster::view(cluster).spec();
+        let shared = ClusterSyncResources::view(shared.unwrap_or(&Value::Null)).spec();
+        let items = spec.sync_resources().iter().chain(shared.sync_resources());
         let resources: Vec<SyncResources> = items
-            .filter_map(|it| serde_json::from_value(it.clone()).ok())
+            .filter_map(|it| serde_json::from_value(it.json().clone()).ok())
             .collect();
         let name = format!("{NAMESPACE}-{}", meta::name(cluster));
         let name = if name.len() > 253 {
@@ -126,7 +123,7 @@ impl Request {
             name,
             endpoint,
             resources,
-            all_custom_resources: cluster["spec"]["syncAllCustomResources"] == true,
+            all_custom_resources: spec.sync_all_custom_resources(),
         })
     }
 
@@ -208,7 +205,7 @@ impl Request {
     /// The token that a PediaCluster has, unless that is due, was edited, or was made for another request.
     pub(crate) fn current_token(&self, cluster: &Value, now: Timestamp) -> Option<Token> {
         let renew_at = renew_at(cluster).filter(|due| now < *due)?;
-        let encoded = cluster["spec"]["kubeconfig"].as_str();
+        let encoded = Some(PediaCluster::view(cluster).spec().kubeconfig());
         let encoded = encoded.filter(|it| meta::annotation(cluster, ACCOUNT_HASH) == Some(&self.hash(it)))?;
         let kubeconfig: Value = serde_json::from_slice(&STANDARD.decode(encoded).ok()?).ok()?;
         let token = kubeconfig["users"][0]["user"]["token"].as_str()?.to_owned();

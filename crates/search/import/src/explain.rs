@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use kubeio::ObjectKey;
 use kubeio::controller::Action;
 use machinery::{ApiResource, meta};
-use search_api::{IMPORT_POLICIES, LifecycleSpec, ObjectRef};
+use search_api::{IMPORT_POLICIES, LifecycleSpec, ObjectRef, PediaCluster};
 use serde_json::{Value, json};
 
 use crate::account::{self, Token};
@@ -187,7 +187,7 @@ impl Explanation {
                         "  Creates a read-only ServiceAccount in the cluster's namespace {namespace}."
                     ));
                 }
-                let address = STANDARD.decode(cluster["spec"]["apiserver"].as_str().unwrap_or_default());
+                let address = STANDARD.decode(PediaCluster::view(&cluster).spec().apiserver());
                 if address.is_ok_and(|decoded| decoded.starts_with(b"http")) {
                     self.fail("  Failed: spec.apiserver is still base64: decode it with b64dec");
                 }

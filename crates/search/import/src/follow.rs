@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use machinery::meta;
-use search_api::RenderedField;
+use search_api::{PediaClusterLifecycle, RenderedField};
 use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
@@ -47,7 +47,8 @@ pub(crate) fn hashes(template: &Value) -> Vec<RenderedField> {
 /// remembers nothing, as after an upgrade.
 pub(crate) fn apply_changes(lifecycle: &Value, cluster: &Value, template: &Value) -> Value {
     let mut cluster = cluster.clone();
-    let Ok(before) = BTreeSet::<RenderedField>::deserialize(&lifecycle["status"]["renderedFields"]) else {
+    let rendered = PediaClusterLifecycle::view(lifecycle).status().rendered_fields();
+    let Ok(before) = BTreeSet::<RenderedField>::deserialize(rendered.json()) else {
         return cluster;
     };
     let (now, fields) = (BTreeSet::from_iter(hashes(template)), fields(template));

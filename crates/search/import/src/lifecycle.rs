@@ -8,7 +8,9 @@ use kubeio::controller::Action;
 use machinery::meta::{self, OwnerReference};
 use machinery::names;
 use machinery::patch::merge_diff;
-use search_api::{ClusterRules, LIFECYCLES, LifecycleSpec, ObjectRef, PEDIA_CLUSTERS, RenderedField};
+use search_api::{
+    ClusterRules, LIFECYCLES, LifecycleSpec, ObjectRef, PEDIA_CLUSTERS, PediaCluster, RenderedField,
+};
 use serde_json::{Value, json};
 
 use crate::account::{self, Token};
@@ -299,8 +301,8 @@ fn with_account(
     if template.is_empty() {
         return Ok(step(wanted));
     }
-    let shared = wanted["spec"]["syncResourcesRefName"]
-        .as_str()
+    let shared = Some(PediaCluster::view(&wanted).spec().sync_resources_ref_name())
+        .filter(|name| !name.is_empty())
         .and_then(snapshot.shared_resources);
     let request = render("adminKubeConfig", template, scope)
         .and_then(|text| account::Request::new(&text, &wanted, shared.as_deref(), snapshot.config))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kubeio::ObjectKey;
 use kubeio::controller::{Action, Plan};
 use machinery::meta;
-use search_api::{IMPORT_LABEL, PEDIA_CLUSTERS};
+use search_api::{IMPORT_LABEL, PEDIA_CLUSTERS, PediaCluster};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -20,9 +20,12 @@ pub(crate) fn project(member: Value) -> Value {
 
 /// The member that a PediaCluster stands for, if any.
 pub(crate) fn member_of(cluster: &Value) -> Vec<ObjectKey> {
-    let member = &cluster["spec"]["managedCluster"];
-    let key = member["namespace"].as_str().zip(member["name"].as_str());
-    Vec::from_iter(key.map(|(namespace, name)| ObjectKey::new(namespace, name)))
+    let member = PediaCluster::view(cluster).spec().managed_cluster();
+    Vec::from_iter(
+        member
+            .is_present()
+            .then(|| ObjectKey::new(member.namespace(), member.name())),
+    )
 }
 
 /// `member` is what [`project`] kept, `clusters` are the PediaClusters that stand for it, and `by_name` finds any.

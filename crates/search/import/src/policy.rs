@@ -9,7 +9,10 @@ use kubeio::{Discovery, ObjectKey};
 use machinery::meta::{self, OwnerReference};
 use machinery::patch::merge_diff;
 use machinery::{ApiResource, names};
-use search_api::{IMPORT_POLICIES, LIFECYCLES, LifecycleReference, LifecycleSpec, ObjectRef, PolicySpec};
+use search_api::{
+    IMPORT_POLICIES, LIFECYCLES, LifecycleReference, LifecycleSpec, ObjectRef, PediaClusterLifecycle,
+    PolicySpec,
+};
 use serde_json::{Value, json};
 
 use crate::problem::Problem;
@@ -252,10 +255,9 @@ impl Policy<'_> {
 
     /// A lifecycle's source object, unless that is of another resource.
     fn source_of(&self, lifecycle: &Value) -> Option<ObjectKey> {
-        let source = &lifecycle["spec"]["source"];
-        let text = |field: &str| source[field].as_str().unwrap_or_default();
-        (text("group") == self.source.group && text("resource") == self.source.plural)
-            .then(|| ObjectKey::new(text("namespace"), text("name")))
+        let source = PediaClusterLifecycle::view(lifecycle).spec().source();
+        (source.group() == self.source.group && source.resource() == self.source.plural)
+            .then(|| ObjectKey::new(source.namespace(), source.name()))
     }
 
     fn lifecycle_spec(&self, source: &ObjectKey) -> LifecycleSpec {

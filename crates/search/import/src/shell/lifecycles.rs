@@ -12,7 +12,10 @@ use kubeio::controller::{
 use kubeio::{Cache, CacheOptions, Error, ObjectKey};
 use machinery::{ApiError, ApiResource, Reason, meta};
 use runtime::Chain;
-use search_api::{CLUSTER_SYNC_RESOURCES, IMPORT_POLICIES, LIFECYCLES, LifecycleSpec, ObjectRef};
+use search_api::{
+    CLUSTER_SYNC_RESOURCES, IMPORT_POLICIES, LIFECYCLES, LifecycleSpec, ObjectRef, PediaCluster,
+    PediaClusterLifecycle,
+};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -39,17 +42,14 @@ struct Dependency {
 /// The source and the references. A reference that appears before the status names it is found by the reconcile that
 /// the status write causes.
 fn dependencies(lifecycle: &Value) -> Vec<Dependency> {
-    let references = lifecycle["status"]["references"].as_array().into_iter().flatten();
-    let dependency = |object: &Value| {
-        let text = |field: &str| object[field].as_str().unwrap_or_default();
-        Dependency {
-            resource: qualified(text("group"), text("resource")),
-            key: ObjectKey::new(text("namespace"), text("name")),
-        }
-    };
+    let lifecycle = PediaClusterLifecycle::view(lifecycle);
+    let references = lifecycle.status().references().iter();
     references
-        .chain([&lifecycle["spec"]["source"]])
-        .map(dependency)
+        .chain([lifecycle.spec().source()])
+        .map(|object| Dependency {
+            resource: qualified(object.group(), object.resource()),
+            key: ObjectKey::new(object.namespace(), object.name()),
+        })
         .collect()
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn run(host: &Host) {
         })
         .watches(&shared_resources, |list| {
             keys(&host.clusters, |it| {
-                it["spec"]["syncResourcesRefName"] == meta::name(list)
+                PediaCluster::view(it).spec().sync_resources_ref_name() == meta::name(list)
             })
         });
     let lifecycles = Lifecycles {

@@ -8,7 +8,7 @@ use machinery::{ApiResource, builtin, meta};
 use query::{Filter, Grant, Gvr, Pattern, Query, ResourceFilter, Test};
 use rest::kinds::Kind;
 use rest::resource::version_rank;
-use search_api::Extent;
+use search_api::{Extent, ManagedClusterRef, PediaCluster, ResourceStatus, SyncCondition};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -49,19 +49,28 @@ pub(super) struct Synced {
 
 impl Cluster {
     pub(super) fn of(object: &Value) -> Self {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let status = &object["status"];
-        let mut conditions = machinery::json::list(&status["conditions"]).iter();
+        let (spec, status) = (
+            PediaCluster::view(object).spec(),
+            PediaCluster::view(object).status(),
+        );
+        let mut conditions = status.conditions().iter();
         let healthy = conditions
             .find(|condition| condition["type"] == "ClusterHealthy")
             .unwrap_or(&Value::Null);
-        let resources = entries(status).map(|(gvr, resource, condition)| Synced {
-            gvr,
-            kind: text(&resource["kind"]),
-            namespaced: resource["namespaced"] == true,
-            stale: (condition["status"] != "Syncing" || condition["initialListPhase"] == true)
-                .then(|| condition["reason"].as_str().unwrap_or("Listing").to_owned()),
-            extent: Extent::deserialize(condition).unwrap_or_default(),
+        let resources = entries(status.json()).map(|(gvr, resource, condition)| {
+            let (resource, condition) = (ResourceStatus::view(resource), SyncCondition::view(condition));
+            Synced {
+                gvr,
+                kind: resource.kind().to_owned(),
+                namespaced: resource.namespaced(),
+                stale: (condition.status() != "Syncing" || condition.initial_list_phase()).then(|| {
+                    match condition.reason() {
+                        "" => "Listing".to_owned(),
+                        reason => reason.to_owned(),
+                    }
+                }),
+                extent: Extent::deserialize(condition.json()).unwrap_or_default(),
+            }
         });
         let resources: Vec<Synced> = resources.collect();
         let mut aliases: Vec<Synced> = Vec::new();
@@ -81,23 +90,25 @@ impl Cluster {
         }
         Self {
             name: meta::name(object).to_owned(),
-            member_id: object["spec"]["managedCluster"]
-                .is_object()
-                .then(|| text(&status["clusterId"])),
-            member: object["spec"]["managedCluster"].clone(),
+            member_id: spec
+                .managed_cluster()
+                .is_present()
+                .then(|| status.cluster_id().to_owned()),
+            member: spec.managed_cluster().json().clone(),
             labels: object["metadata"]["labels"].clone(),
             unhealthy: (healthy["status"] != "True")
                 .then(|| healthy["reason"].as_str().unwrap_or("MonitorStop").to_owned()),
-            has_secret_values: object["spec"]["syncSecretValues"] == true,
+            has_secret_values: spec.sync_secret_values(),
             resources,
             aliases,
-            unsynchronized: status["unsynchronizedResources"].as_str().map(str::to_owned),
+            unsynchronized: status.unsynchronized_resources().map(str::to_owned),
         }
     }
 
     /// The namespace and name of its ManagedCluster; empty if it is no member of the fleet.
     pub(super) fn member_key(&self) -> [&str; 2] {
-        ["namespace", "name"].map(|field| self.member[field].as_str().unwrap_or_default())
+        let member = ManagedClusterRef::view(&self.member);
+        [member.namespace(), member.name()]
     }
 
     /// Whether it may have objects of a resource that it does not synchronize.

@@ -21,7 +21,10 @@ use futures::future::BoxFuture;
 use kubeio::controller::{Action, Context, Controller, Handle, Index, Next, Plan};
 use kubeio::{Cache, CacheOptions, CancellationToken, Client, ObjectKey};
 use machinery::{ApiResource, meta};
-use search_api::{CLUSTER_SYNC_RESOURCES, FLEET_RESOURCES, PEDIA_CLUSTERS, PediaClusterSpec, SyncResources};
+use search_api::{
+    CLUSTER_SYNC_RESOURCES, ClusterSyncResources, FLEET_RESOURCES, PEDIA_CLUSTERS, PediaCluster,
+    PediaClusterSpec, SyncResources,
+};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
@@ -138,21 +141,24 @@ pub fn run(
 }
 
 fn reference_of(cluster: &Value) -> Vec<String> {
-    let spec = &cluster["spec"];
-    let fleet_wide = spec["managedCluster"].is_object().then_some(FLEET_RESOURCES);
-    let names = spec["syncResourcesRefName"]
-        .as_str()
-        .into_iter()
-        .chain(fleet_wide);
-    names.map(str::to_owned).collect()
+    let spec = PediaCluster::view(cluster).spec();
+    let named = Some(spec.sync_resources_ref_name()).filter(|name| !name.is_empty());
+    let fleet_wide = spec.managed_cluster().is_present().then_some(FLEET_RESOURCES);
+    named.into_iter().chain(fleet_wide).map(str::to_owned).collect()
 }
 
 pub(crate) fn secrets_of(cluster: &Value) -> Vec<String> {
-    let keys = cluster["spec"]["authenticationFrom"]
-        .as_object()
-        .into_iter()
-        .flatten();
-    keys.filter_map(|(_, key)| key["name"].as_str().map(str::to_owned))
+    let from = PediaCluster::view(cluster).spec().authentication_from();
+    let keys = [
+        from.ca(),
+        from.cert(),
+        from.key(),
+        from.kubeconfig(),
+        from.token(),
+    ];
+    keys.into_iter()
+        .filter(|key| key.is_present())
+        .map(|key| key.name().to_owned())
         .collect()
 }
 
@@ -167,8 +173,9 @@ impl Manager {
             return Plan::default();
         };
         let shard = self.shared.config.sharding_name.as_str();
-        let wanted_by = cluster["spec"]["shardingName"].as_str().unwrap_or_default();
-        if cluster["status"]["shardingName"].as_str().unwrap_or(wanted_by) != shard {
+        let view = PediaCluster::view(&cluster);
+        let wanted_by = view.spec().sharding_name();
+        if view.status().sharding_name().unwrap_or(wanted_by) != shard {
             self.halt(name).await;
             return Plan::default();
         }
@@ -253,7 +260,8 @@ impl Manager {
         let name = &spec.sync_resources_ref_name;
         let entries = |name: &str| {
             let found = self.references.get(None, name)?;
-            Some(Vec::<SyncResources>::deserialize(&found["spec"]["syncResources"]).unwrap_or_default())
+            let entries = ClusterSyncResources::view(&found).spec().sync_resources();
+            Some(Vec::<SyncResources>::deserialize(entries.json()).unwrap_or_default())
         };
         let fleet_wide = entries(FLEET_RESOURCES).filter(|_| spec.managed_cluster.is_some());
         let (referred, mut warning) = match entries(name) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use machinery::conditions;
 use query::Gvr;
-use search_api::Extent;
+use search_api::{Extent, PediaClusterStatus, ResourceStatus, SyncCondition};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -102,7 +102,7 @@ pub(super) fn status(
     // What is stored stays searchable while the cluster is unreachable.
     let resources = found.resources.clone().unwrap_or_else(|| paused(old));
     status["syncResources"] = groups(&resources, old, now);
-    let mut merged = old["conditions"].as_array().cloned().unwrap_or_default();
+    let mut merged = PediaClusterStatus::view(old).conditions().as_slice().to_vec();
     merged.retain(|condition| condition["type"] != "ClusterSynchroInitialized");
     for (kind, holds, reason, message) in verdicts(validation, report, &resources) {
         let condition = json!({
@@ -220,17 +220,16 @@ fn synced(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> Verdict {
 
 /// The resources of a status, each with its sync condition.
 pub(crate) fn entries(status: &Value) -> impl Iterator<Item = (Gvr, &Value, &Value)> {
-    use machinery::json::list;
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    list(&status["syncResources"]).iter().flat_map(move |group| {
-        list(&group["resources"]).iter().flat_map(move |resource| {
-            list(&resource["syncConditions"]).iter().map(move |condition| {
+    let groups = PediaClusterStatus::view(status).sync_resources().iter();
+    groups.flat_map(|group| {
+        group.resources().iter().flat_map(move |resource| {
+            resource.sync_conditions().iter().map(move |condition| {
                 let gvr = Gvr {
-                    group: text(&group["group"]),
-                    version: text(&condition["version"]),
-                    resource: text(&resource["name"]),
+                    group: group.group().to_owned(),
+                    version: condition.version().to_owned(),
+                    resource: resource.name().to_owned(),
                 };
-                (gvr, resource, condition)
+                (gvr, resource.json(), condition.json())
             })
         })
     })
@@ -238,8 +237,8 @@ pub(crate) fn entries(status: &Value) -> impl Iterator<Item = (Gvr, &Value, &Val
 
 pub(super) fn paused(status: &Value) -> BTreeMap<Gvr, Resource> {
     let paused = |resource: &Value, condition: &Value| Resource {
-        kind: resource["kind"].as_str().unwrap_or_default().to_owned(),
-        namespaced: resource["namespaced"] == true,
+        kind: ResourceStatus::view(resource).kind().to_owned(),
+        namespaced: ResourceStatus::view(resource).namespaced(),
         state: State::Paused,
         extent: Extent::deserialize(condition).unwrap_or_default(),
     };
@@ -249,14 +248,16 @@ pub(super) fn paused(status: &Value) -> BTreeMap<Gvr, Resource> {
 }
 
 fn groups(resources: &BTreeMap<Gvr, Resource>, old: &Value, now: Timestamp) -> Value {
-    let old: BTreeMap<Gvr, &Value> = entries(old).map(|(gvr, _, condition)| (gvr, condition)).collect();
+    let old: BTreeMap<Gvr, _> = entries(old)
+        .map(|(gvr, _, condition)| (gvr, SyncCondition::view(condition)))
+        .collect();
     let mut groups: BTreeMap<&str, BTreeMap<&str, (&Resource, Vec<Value>)>> = BTreeMap::new();
     for (gvr, resource) in resources {
         let (status, reason, message) = resource.state.words();
         let since = old
             .get(gvr)
-            .filter(|old| old["status"] == status)
-            .map(|old| old["lastTransitionTime"].clone());
+            .filter(|old| old.status() == status)
+            .map(|old| json!(old.last_transition_time()));
         let mut condition = json!({
             "version": gvr.version, "storageVersion": gvr.version, "status": status,
             "lastTransitionTime": since.unwrap_or_else(|| conditions::time(now).into()),
