@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kubeio::Discovery;
-use search_api::{ClusterSyncResources, PediaCluster, PediaClusterStatus, SyncResources, check_kubeconfig};
 use machinery::{ApiResource, builtin, conditions, meta};
 use query::selection::includes;
+use search_api::{ClusterSyncResources, PediaCluster, PediaClusterStatus, SyncResources, check_kubeconfig};
 use serde_json::{Map, Value, json};
 
 use crate::members::{digest, suffixed};
