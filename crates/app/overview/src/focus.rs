@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use api::apps::Subscription;
+use api::cause::{self, Cause, Group, Reason};
 use api::feed::Feed;
 use api::{labels, reasons};
 use machinery::meta;
@@ -20,14 +22,20 @@ pub fn focus(
 ) {
     let key = qualified_name(&cluster);
     let subscriptions = &mut snapshot.subscriptions;
-    subscriptions.retain(|it| api::apps::bound_keys(it).any(|bound| bound == key));
+    subscriptions.retain(|it| {
+        Subscription::view(it)
+            .status()
+            .binding_clusters()
+            .iter()
+            .any(|bound| bound == key)
+    });
     for subscription in subscriptions {
         *subscription = Arc::new(narrow_subscription(subscription, &cluster, bases, descriptions));
     }
-    let reference = json!({"namespace": meta::namespace(&cluster), "name": meta::name(&cluster)});
-    snapshot
-        .pedia_clusters
-        .retain(|it| it["spec"]["managedCluster"] == reference);
+    snapshot.pedia_clusters.retain(|it| {
+        let member = search_api::PediaCluster::view(it).spec().managed_cluster();
+        (member.namespace(), member.name()) == (meta::namespace(&cluster), meta::name(&cluster))
+    });
     snapshot.requests.clear();
     snapshot.sources.retain(|source| {
         snapshot
@@ -50,9 +58,9 @@ fn narrow_subscription(
     own_descriptions.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
     let feeds = Feed::all_from_spec(subscription);
     let states = distribution::status::feed_states(subscription, &feeds, cluster, &own_descriptions);
-    // This matches the format of the controllers' condition messages.
-    let message = |cause: &str| format!("1 of 1 cluster(s): {cause} ({})", meta::name(cluster));
-    let mut causes = Vec::from_iter(distribution::status::blocked(subscription, bases).map(message));
+    let group = |cause: Cause| Group::new(cause, (1, 1), vec![meta::name(cluster).to_owned()]);
+    let blocked = distribution::status::blocked(subscription, bases);
+    let mut causes = Vec::from_iter(blocked.map(|it| group(Reason::Other(it.to_owned()).into())));
     let mut statuses = Vec::new();
     for (feed, state) in feeds.iter().zip(states) {
         let (mut status, available) = (feed.to_value(), state.cause.is_none());
@@ -60,16 +68,19 @@ fn narrow_subscription(
             .replicas
             .map(|(ready, all)| json!({"readyReplicas": ready, "replicas": all}));
         status["feedStatusSummary"] = json!({"available": available, "replicaStatus": replicas});
-        status["feedStatusDetails"] =
-            json!([{"clusterId": cluster["spec"]["clusterId"], "available": available}]);
+        status["feedStatusDetails"] = json!([{"clusterId": api::clusters::ManagedCluster::view(cluster).spec().cluster_id(), "available": available}]);
         statuses.push(status);
-        causes.extend(state.cause.map(|cause| message(&format!("{feed}: {cause}"))));
+        causes.extend(
+            state
+                .cause
+                .map(|it| group(Cause::about(feed.clone(), Reason::Other(it)))),
+        );
     }
     let mut available = condition(subscription, reasons::AVAILABLE).clone();
     if !meta::is_deleting(subscription) {
         available["type"] = json!(reasons::AVAILABLE);
         available["status"] = json!(if causes.is_empty() { "True" } else { "False" });
-        available["message"] = json!(causes.join("; "));
+        available["message"] = json!(cause::join(&causes));
     }
     let mut narrowed = subscription.clone();
     narrowed["status"] = json!({

@@ -112,6 +112,16 @@ pub struct Hint {
     pub command: String,
 }
 
+/// The purpose of the hint that undoes a change.
+pub(crate) const ROLL_BACK: &str = "Roll back";
+
+impl Hint {
+    /// Returns whether the command undoes the latest change.
+    pub fn is_rollback(&self) -> bool {
+        self.purpose == ROLL_BACK
+    }
+}
+
 /// The member clusters that the report covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct ClusterCounts {

@@ -1,8 +1,9 @@
 //! Warns about available Subscriptions whose running replicas may differ from the requested ones.
 
+use api::cause::{self, Reason};
 use api::reasons;
 use machinery::meta;
-use placement::{Cluster, Subscription, UNDIVIDED_MESSAGE, model};
+use placement::{Cluster, Subscription, model};
 use serde_json::Value;
 
 use crate::model::{Problem, Severity};
@@ -14,12 +15,13 @@ pub(crate) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut V
         if scheduled["status"] != "True" {
             continue;
         }
-        if text(&scheduled["message"]).ends_with(UNDIVIDED_MESSAGE) {
+        let causes = cause::parse(text(&scheduled["message"]), &[]);
+        if let Some(cause) = causes.iter().find(|it| it.reason == Reason::Undivided) {
             problems.push(warning(
                 "Undivided",
                 subscription,
                 "is not divided",
-                UNDIVIDED_MESSAGE,
+                &cause.to_string(),
             ));
         }
         // The fleet's report names each cordoned cluster once.
@@ -62,6 +64,7 @@ fn warning(reason: &'static str, subscription: &Value, phrase: &str, cause: &str
 mod tests {
     use std::sync::Arc;
 
+    use api::cause::UNDIVIDED_MESSAGE;
     use serde_json::json;
 
     use super::*;

@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::apps::Subscription;
 use api::feed::Feed;
-use api::rollouts::RolloutPhase;
-use api::{annotations, reasons};
+use api::rollouts::{Rollout, RolloutPhase};
+use api::view::unsigned;
+use api::{annotations, cause, reasons};
 use jiff::SignedDuration;
-use machinery::json::list;
 use machinery::meta;
 use serde_json::Value;
 
 use crate::clusters::examples;
-use crate::model::{FeedStatus, Problem, RolloutStatus, Severity, SubscriptionStatus};
+use crate::model::{FeedStatus, Problem, ROLL_BACK, RolloutStatus, Severity, SubscriptionStatus};
 use crate::{
     Members, Scope, Snapshot, bound_clusters, cli_args, condition, key, permissions, pluralize, pods,
     qualified_name, subscription_of, text, transition_time,
@@ -70,21 +71,21 @@ pub(crate) fn check_all(
 
 /// Returns the number of bound clusters, and the number in which all feeds are available.
 fn cluster_counts(subscription: &Value) -> (usize, usize) {
-    let completed = subscription["status"]["completedReleases"]
-        .as_u64()
-        .and_then(|it| usize::try_from(it).ok());
-    let bound = api::apps::binding_clusters(subscription);
-    (bound.len(), completed.unwrap_or(0))
+    let status = Subscription::view(subscription).status();
+    (
+        status.binding_clusters().len(),
+        unsigned(status.completed_releases()).unwrap_or(0),
+    )
 }
 
 fn status(subscription: &Value, rollout: Option<&Value>, problem: Option<&Problem>) -> SubscriptionStatus {
-    let feed = |status: &Value| {
-        let summary = &status["feedStatusSummary"];
+    let feed = |status: api::apps::AggregatedStatusView<'_>| {
+        let summary = status.feed_status_summary();
         FeedStatus {
-            feed: Feed::from_value(status).to_string(),
-            available: summary["available"] == true,
-            replicas: summary["replicaStatus"]["replicas"].as_u64(),
-            ready_replicas: summary["replicaStatus"]["readyReplicas"].as_u64().unwrap_or(0),
+            feed: status.feed().to_string(),
+            available: summary.available() == Some(true),
+            replicas: unsigned(summary.replica_status().replicas()),
+            ready_replicas: unsigned(summary.replica_status().ready_replicas()).unwrap_or(0),
         }
     };
     let (clusters, available_clusters) = cluster_counts(subscription);
@@ -95,15 +96,25 @@ fn status(subscription: &Value, rollout: Option<&Value>, problem: Option<&Proble
         state: problem.map_or("Available", |it| it.reason),
         clusters,
         available_clusters,
-        feeds: api::apps::aggregated_statuses(subscription)
+        feeds: Subscription::view(subscription)
+            .status()
+            .aggregated_statuses()
             .iter()
             .map(feed)
             .collect(),
         rollout: rollout.map(|rollout| RolloutStatus {
             name: meta::name(rollout).to_owned(),
-            phase: text(&rollout["status"]["phase"]).to_owned(),
-            wave: text(&rollout["status"]["wave"]).to_owned(),
-            updated: text(&rollout["status"]["updated"]).to_owned(),
+            phase: Rollout::view(rollout).status().phase().as_str().to_owned(),
+            wave: Rollout::view(rollout)
+                .status()
+                .wave()
+                .unwrap_or_default()
+                .to_owned(),
+            updated: Rollout::view(rollout)
+                .status()
+                .updated()
+                .unwrap_or_default()
+                .to_owned(),
         }),
     }
 }
@@ -119,23 +130,17 @@ fn condition_problem(
     let summary = format!("{kind} {name} {phrase}");
     Problem {
         since: transition_time(condition),
-        causes: split_causes(text(&condition["message"])),
+        causes: groups(object, condition)
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         ..Problem::new(severity, reason, kind, vec![name], summary)
     }
 }
 
-/// Splits a condition's message into one line per cause. Causes are joined by `; ` and begin with a count.
-fn split_causes(message: &str) -> Vec<String> {
-    let mut causes: Vec<String> = Vec::new();
-    for part in message.split("; ").filter(|part| !part.is_empty()) {
-        match causes.last_mut() {
-            Some(last) if !part.starts_with(|c: char| c.is_ascii_digit()) => {
-                *last = format!("{last}; {part}")
-            }
-            Some(_) | None => causes.push(part.to_owned()),
-        }
-    }
-    causes
+/// Returns the causes in an object's condition, with their clusters.
+fn groups(object: &Value, condition: &Value) -> Vec<cause::Group> {
+    cause::parse_groups(text(&condition["message"]), &Feed::all_from_spec(object))
 }
 
 /// Returns the problem that makes a Subscription unhealthy, if any.
@@ -170,7 +175,7 @@ fn problem(
             ..error("Unfinished", "has an unfinished change", &Value::Null)
         });
     }
-    if api::apps::feeds(subscription).is_empty() {
+    if Subscription::view(subscription).spec().feeds().is_empty() {
         let phrase = "has no feeds, so it delivers nothing";
         let mut problem = condition_problem(Severity::Warning, "NoFeeds", subscription, phrase, &Value::Null);
         let command = format!("tombolo delete subscription {}", cli_args(subscription));
@@ -217,7 +222,7 @@ fn problem(
         pluralize(total, "cluster", "clusters")
     );
     let mut problem = error("NotAvailable", &phrase, available);
-    permissions::add_hints(&mut problem, &bound);
+    permissions::add_hints(&mut problem, &groups(subscription, available), &bound);
     add_pod_causes(snapshot, subscription, &mut problem);
     let is_overdue = problem
         .since
@@ -247,11 +252,11 @@ fn add_retained_clusters(
     successors
         .retain(|it| condition(it, reasons::SCHEDULED_CONDITION)["status"] == "True" && shares_a_feed(it));
     let mut by_successor: BTreeMap<Option<String>, Vec<String>> = BTreeMap::new();
-    for key in api::apps::binding_clusters(subscription) {
+    for key in Subscription::view(subscription).status().binding_clusters() {
         let successor = successors
             .iter()
-            .find(|it| api::apps::binding_clusters(it).contains(key));
-        let name = members.get(text(key)).map_or(text(key), |it| meta::name(it));
+            .find(|it| Subscription::view(it).status().binding_clusters().contains(key));
+        let name = members.get(key).map_or(key, |it| meta::name(it));
         by_successor
             .entry(successor.map(|it| qualified_name(it)))
             .or_default()
@@ -320,20 +325,15 @@ fn add_rollback_hint(
             .then(|| cli_args(subscription)),
     };
     if let Some(target) = target {
-        problem.hint("Roll back", format!("tombolo rollout undo {target}"));
+        problem.hint(ROLL_BACK, format!("tombolo rollout undo {target}"));
     }
 }
 
 fn can_undo(rollout: &Value) -> bool {
-    let status = &rollout["status"];
-    let earlier = if status["stableVersion"] == status["targetVersion"] {
-        "previousVersion"
-    } else {
-        "stableVersion"
-    };
-    !status[earlier].is_null()
+    let status = Rollout::view(rollout).status();
+    status.undo_version().is_some()
         && !matches!(
-            api::rollouts::phase(rollout),
+            status.phase().known(),
             Some(RolloutPhase::RollingBack | RolloutPhase::RolledBack)
         )
 }
@@ -375,7 +375,10 @@ pub(crate) fn check_rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
 fn rollout_problem(rollout: &Value) -> Option<Problem> {
     use {RolloutPhase as Phase, Severity::Error, Severity::Warning};
     let progressing = condition(rollout, reasons::PROGRESSING);
-    let (severity, reason, phrase) = match (text(&progressing["reason"]), api::rollouts::phase(rollout)) {
+    let (severity, reason, phrase) = match (
+        text(&progressing["reason"]),
+        Rollout::view(rollout).status().phase().known(),
+    ) {
         (reasons::ROLLOUT_BLOCKED, _) => (Error, reasons::ROLLOUT_BLOCKED, "is blocked"),
         (reasons::INVALID_ROLLOUT, _) => (Error, reasons::INVALID_ROLLOUT, "is invalid"),
         (reasons::ANOTHER_ROLLOUT, _) => (Warning, reasons::ANOTHER_ROLLOUT, "has no effect"),
@@ -400,27 +403,29 @@ fn rollout_problem(rollout: &Value) -> Option<Problem> {
         (_, Some(Phase::Progressing | Phase::Complete) | None) => return None,
     };
     let mut problem = condition_problem(severity, reason, rollout, phrase, progressing);
-    let failures = list(&rollout["status"]["failures"]);
-    let names: Vec<String> = failures
-        .iter()
-        .map(|it| text(&it["cluster"]).to_owned())
-        .collect();
-    if let Some(first) = failures.first() {
+    let failures = Rollout::view(rollout).status().failures();
+    let names: Vec<String> = failures.iter().map(|it| it.cluster().to_owned()).collect();
+    if let Some(first) = failures.iter().next() {
         problem.causes.push(format!(
             "failed in {}; {}: {}",
             examples(&names),
             names[0],
-            text(&first["reason"])
+            first.reason()
         ));
     }
     let command = |verb: &str| format!("tombolo rollout {verb} {}", cli_args(rollout));
     if reason == reasons::ROLLOUT_FAILED && can_undo(rollout) {
-        problem.hint("Roll back", command("undo"));
+        problem.hint(ROLL_BACK, command("undo"));
     }
     match reason {
         reasons::ROLLOUT_FAILED | reasons::ROLLED_BACK => problem.hint("Retry", command("retry")),
         reasons::WAITING_FOR_APPROVAL => {
-            let version = distribution::rollout::short_version(text(&rollout["status"]["targetVersion"]));
+            let version = distribution::rollout::short_version(
+                Rollout::view(rollout)
+                    .status()
+                    .target_version()
+                    .unwrap_or_default(),
+            );
             problem.hint("Approve", format!("{} --version {version}", command("approve")));
         }
         reasons::ROLLOUT_PAUSED => problem.hint("Resume", command("resume")),

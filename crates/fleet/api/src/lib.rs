@@ -6,11 +6,13 @@
 
 pub mod annotations;
 pub mod apps;
+pub mod cause;
 pub mod change_set;
 pub mod chart_values;
 pub mod chart_version;
 pub mod clusters;
 mod crd_spec;
+pub mod data;
 pub mod descriptions;
 pub mod entry;
 pub mod exported;
@@ -38,6 +40,7 @@ pub mod stateful;
 pub mod teams;
 pub mod transitions;
 
+pub use crd::view;
 use serde_json::Value;
 
 /// Returns whether an API group is Clusternet's or Tombolo's. Its objects live on the hub and are never templates.

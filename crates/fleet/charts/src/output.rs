@@ -1,6 +1,8 @@
 //! Interprets Helm's errors. Every failure is exit code 1 with a message, so this is the only module that matches on
 //! text.
 
+use api::cause::Cause;
+
 /// The maximum length of an error or of notes in a status, in bytes.
 const TEXT_LIMIT: usize = 4 << 10;
 
@@ -33,7 +35,7 @@ pub fn with_remedy(error: &str) -> String {
         return format!("{bounds}: {text}");
     }
     if error.contains("permissions not currently held") {
-        return format!("the deployer needs `tombolo join --allow-all`: {text}");
+        return Cause::needs_permission(None, &text).to_string();
     }
     let denied = error.split(" cannot ").skip(1).find_map(|rest| {
         let (resource, rest) = rest
@@ -43,10 +45,7 @@ pub fn with_remedy(error: &str) -> String {
         Some(format!("{}/{resource}", rest.split_once('"')?.0))
     });
     match denied {
-        Some(kind) => {
-            let kind = kind.trim_start_matches('/');
-            format!("the deployer needs `tombolo join --allow {kind}` or `--allow-all`: {text}")
-        }
+        Some(kind) => Cause::needs_permission(Some(kind.trim_start_matches('/')), &text).to_string(),
         None => text,
     }
 }

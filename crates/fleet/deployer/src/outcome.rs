@@ -1,6 +1,6 @@
 //! Builds a Description's status from the state of its objects. Pure.
 
-use api::apps::DescriptionPhase;
+use api::apps::{Description, DescriptionPhase, ManifestStatusView};
 use api::reasons::WARNINGS;
 use jiff::Timestamp;
 use kubeio::ObjectKey;
@@ -87,7 +87,7 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
                 | ObjectState::CleanedUp(_)
                 | ObjectState::NotOwned => Value::Null,
                 ObjectState::Unknown => {
-                    last_entry(description, id).map_or(Value::Null, |it| it["generation"].clone())
+                    last_entry(description, id).map_or(Value::Null, |it| json!(it.generation()))
                 }
             };
             if !generation.is_null() {
@@ -100,15 +100,13 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
 
 /// Returns an object's last reported status, or `None` if it was absent or not owned then, or was never observed.
 pub fn last_seen<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value> {
-    last_entry(description, id)?
-        .get("observedStatus")
-        .filter(|status| status.is_object())
+    Some(last_entry(description, id)?.observed_status()).filter(|status| status.is_object())
 }
 
 /// Returns an object's last reported entry of `manifestStatuses`.
-pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value> {
-    let mut entries = api::apps::manifest_statuses(description).iter();
-    entries.find(|entry| ObjectId::from_json(entry).is_some_and(|other| other.is_same_object(id)))
+pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<ManifestStatusView<'a>> {
+    let mut entries = Description::view(description).status().manifest_statuses().iter();
+    entries.find(|entry| ObjectId::from_json(entry.json()).is_some_and(|other| other.is_same_object(id)))
 }
 
 /// The stage of a pass that a Description's status reports.
@@ -124,7 +122,7 @@ pub enum Progress<'a> {
 
 /// Returns the new status of a Description, which equals the old one if nothing changed.
 pub fn status(description: &Value, progress: Progress<'_>, manifests: Vec<Value>, now: Timestamp) -> Value {
-    let old = &description["status"];
+    let old = Description::view(description).status();
     let generation = meta::generation(description);
     let (phase, condition, condition_reason, reason) = match progress {
         Progress::Started => (DescriptionPhase::Pending, "Unknown", "Applying", String::new()),
@@ -150,14 +148,14 @@ pub fn status(description: &Value, progress: Progress<'_>, manifests: Vec<Value>
         "observedGeneration": generation,
         "lastTransitionTime": conditions::time(now),
     });
-    let old_conditions = list(&old["conditions"]);
+    let old_conditions = old.conditions().as_slice();
     let mut status = json!({
         "phase": phase,
         "reason": reason,
         "observedGeneration": generation,
         "conditions": conditions::merge(old_conditions, new),
     });
-    if !manifests.is_empty() || old.get("manifestStatuses").is_some() {
+    if !manifests.is_empty() || old.manifest_statuses().is_present() {
         status["manifestStatuses"] = Value::Array(manifests);
     }
     status
@@ -178,19 +176,7 @@ pub(crate) fn set_warnings(status: &mut Value, warnings: &[String], now: Timesta
 }
 
 fn join_messages(problems: &[impl ToString]) -> String {
-    let mut text = String::new();
-    for (index, problem) in problems.iter().enumerate() {
-        let next = problem.to_string();
-        if text.len() + next.len() > REASON_LIMIT && index > 0 {
-            text.push_str(&format!("; and {} more", problems.len() - index));
-            break;
-        }
-        if index > 0 {
-            text.push_str("; ");
-        }
-        text.extend(next.chars().take(REASON_LIMIT));
-    }
-    text
+    api::cause::join_within(problems, REASON_LIMIT)
 }
 
 /// Returns the merge patch for the status subresource, or `None` if the status is up to date. A hub whose CRD lacks

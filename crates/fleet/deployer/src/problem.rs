@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use api::annotations;
+use api::cause::{self, Cause, Remedy};
+use api::feed::Feed;
 use kubeio::ObjectKey;
 use machinery::{ApiResource, Reason};
 use runtime::Chain;
@@ -159,103 +160,99 @@ fn scope_remedy(id: &ObjectId) -> &'static str {
     }
 }
 
+/// Explains why an object cannot be updated.
+fn immutable(id: &ObjectId, message: &str, kept: Option<&KeepReason>) -> (String, Option<Remedy>) {
+    let kept = kept.map(|cause| format!("it is not recreated: {cause}"));
+    let is_crd = id.is("apiextensions.k8s.io", "CustomResourceDefinition");
+    if is_crd && (kept.is_some() || message.contains("storedVersions")) {
+        let kept = kept.map(|it| format!("{it}; ")).unwrap_or_default();
+        let text = format!(
+            "{message} ({kept}to drop a stored version, do a storage migration: deliver both versions, rewrite every \
+             object, then remove the old version from the CRD's status.storedVersions)"
+        );
+        return (text, None);
+    }
+    match kept {
+        Some(kept) => (format!("{message} ({kept})"), None),
+        None => (message.to_owned(), Some(Remedy::Recreate)),
+    }
+}
+
+/// Names a missing permission.
+fn forbidden(id: &ObjectId, verb: &str, resource: &ApiResource) -> (String, Option<Remedy>) {
+    let (group, plural) = (&*resource.group, &resource.plural);
+    let remedy = Remedy::allow(format!("{group}/{plural}").trim_start_matches('/'));
+    let group = if group.is_empty() { "core" } else { group };
+    let scope = id.key.namespace().map(|it| format!(" in namespace {it:?}"));
+    let text = format!(
+        "missing RBAC permission: the deployer may not {verb} {plural} of group {group}{}",
+        scope.unwrap_or_default()
+    );
+    (text, Some(remedy))
+}
+
+impl From<&Problem> for Cause {
+    fn from(problem: &Problem) -> Self {
+        let about = |id: &ObjectId, (text, remedy): (String, Option<Remedy>)| Self {
+            remedy,
+            ..Self::about(Feed::from_value(&id.to_json()), cause::Reason::Other(text))
+        };
+        let (id, text) = match problem {
+            Problem::Undecodable { index, cause } => {
+                return cause::Reason::Other(format!("spec.raw[{index}] is not an object: {cause}")).into();
+            }
+            Problem::NoDeployer(cause) => return cause::Reason::Other(cause.clone()).into(),
+            Problem::Forbidden { id, verb, resource } => return about(id, forbidden(id, verb, resource)),
+            Problem::Immutable { id, message, kept } => {
+                return about(id, immutable(id, message, kept.as_ref()));
+            }
+            Problem::Contested { id, summary } => {
+                return about(
+                    id,
+                    (format!("{summary}; backing off"), Some(Remedy::IgnoreFields)),
+                );
+            }
+            Problem::Rejected { id, message } if message.contains("permissions not currently held") => {
+                let first = message.lines().next().unwrap_or_default().trim_end_matches(':');
+                return about(id, (first.to_owned(), Some(Remedy::AllowAll)));
+            }
+            Problem::Rejected { id, message } => (id, message.clone()),
+            Problem::Unavailable { id, cause } => (id, cause.to_string()),
+            Problem::WrongScope(id) => (id, scope_remedy(id).to_owned()),
+            Problem::NoSuchKind(id) => {
+                let (kind, version) = (&id.kind.kind, id.kind.api_version());
+                (
+                    id,
+                    format!("the cluster does not serve the kind {kind} in {version}"),
+                )
+            }
+            Problem::OwnedByAnother { id, other } => (
+                id,
+                format!("belongs to Description {other}, which has different content for it"),
+            ),
+            Problem::Terminating { id, waits_for } => (
+                id,
+                format!(
+                    "is terminating and waiting for {waits_for}; it will be recreated once it is deleted"
+                ),
+            ),
+            Problem::Changing(id) => (id, "changed during every attempt to apply it".to_owned()),
+            Problem::FieldsDropped { id, warnings } => {
+                (id, format!("the cluster dropped fields: {}", warnings.join(", ")))
+            }
+            Problem::NoNamespace(id) => (id, "its namespace could not be created".to_owned()),
+            Problem::Unreachable { id, message } => (id, format!("the cluster is not responding: {message}")),
+            Problem::DeletionPending { id, waits_for } => {
+                (id, format!("its deletion is waiting for {waits_for}"))
+            }
+        };
+        about(id, (text, None))
+    }
+}
+
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Undecodable { index, cause } => write!(f, "spec.raw[{index}] is not an object: {cause}"),
-            Self::Unavailable { id, cause } => write!(f, "{id}: {cause}"),
-            Self::WrongScope(id) => write!(f, "{id}: {}", scope_remedy(id)),
-            Self::NoSuchKind(id) => write!(
-                f,
-                "{id}: the cluster does not serve the kind {} in {}",
-                id.kind.kind,
-                id.kind.api_version()
-            ),
-            Self::Forbidden { id, verb, resource } => {
-                let group = if resource.group.is_empty() {
-                    "core"
-                } else {
-                    &*resource.group
-                };
-                write!(
-                    f,
-                    "{id}: missing RBAC permission: the deployer may not {verb} {} of group {group}",
-                    resource.plural
-                )?;
-                if let Some(namespace) = id.key.namespace() {
-                    write!(f, " in namespace {namespace:?}")?;
-                }
-                let kind = format!("{}/{}", resource.group, resource.plural);
-                let kind = kind.trim_start_matches('/');
-                write!(
-                    f,
-                    " (grant it with `tombolo join --allow {kind}` or `--allow-all`)"
-                )
-            }
-            Self::OwnedByAnother { id, other } => {
-                write!(
-                    f,
-                    "{id}: belongs to Description {other}, which has different content for it"
-                )
-            }
-            Self::Terminating { id, waits_for } => {
-                write!(
-                    f,
-                    "{id}: is terminating and waiting for {waits_for}; it will be recreated once it is deleted"
-                )
-            }
-            Self::Contested { id, summary } => write!(
-                f,
-                "{id}: {summary}; backing off (to leave a field to the member cluster, remove it from the \
-                 template or list it in the annotation {})",
-                annotations::IGNORE_FIELDS
-            ),
-            Self::Changing(id) => write!(f, "{id}: changed during every attempt to apply it"),
-            Self::FieldsDropped { id, warnings } => {
-                write!(f, "{id}: the cluster dropped fields: {}", warnings.join(", "))
-            }
-            Self::Immutable { id, message, kept }
-                if id.is("apiextensions.k8s.io", "CustomResourceDefinition")
-                    && (kept.is_some() || message.contains("storedVersions")) =>
-            {
-                write!(f, "{id}: {message} (")?;
-                if let Some(cause) = kept {
-                    write!(f, "it is not recreated: {cause}; ")?;
-                }
-                f.write_str(
-                    "to drop a stored version, do a storage migration: deliver both versions, rewrite every object, then \
-                     remove the old version from the CRD's status.storedVersions)",
-                )
-            }
-            Self::Immutable {
-                id,
-                message,
-                kept: Some(cause),
-            } => write!(f, "{id}: {message} (it is not recreated: {cause})"),
-            Self::Immutable {
-                id,
-                message,
-                kept: None,
-            } => write!(
-                f,
-                "{id}: {message} (to have it deleted and recreated, annotate the template with {}=true)",
-                annotations::RECREATE
-            ),
-            Self::Rejected { id, message } if message.contains("permissions not currently held") => {
-                let first = message.lines().next().unwrap_or_default().trim_end_matches(':');
-                write!(
-                    f,
-                    "{id}: {first} (`tombolo join --allow-all` lets the deployer grant them)"
-                )
-            }
-            Self::NoNamespace(id) => write!(f, "{id}: its namespace could not be created"),
-            Self::Rejected { id, message } => write!(f, "{id}: {message}"),
-            Self::Unreachable { id, message } => write!(f, "{id}: the cluster is not responding: {message}"),
-            Self::DeletionPending { id, waits_for } => {
-                write!(f, "{id}: its deletion is waiting for {waits_for}")
-            }
-            Self::NoDeployer(cause) => f.write_str(cause),
-        }
+        Cause::from(self).fmt(f)
     }
 }
 

@@ -20,6 +20,8 @@ pub mod template;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::apps::{Description, Subscription};
+use api::cause::{Cause, Reason};
 use api::{annotations, apps, change_set, labels, reasons};
 use jiff::Timestamp;
 use machinery::json::{items, text};
@@ -91,7 +93,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     if meta::is_deleting(subscription) {
         return plan_deletion(view);
     }
-    if !apps::is_scheduled(view.subscription) {
+    if !Subscription::view(view.subscription).status().is_scheduled() {
         plan.actions.extend(readiness::unscheduled(view));
         return plan;
     }
@@ -190,7 +192,7 @@ pub fn feed_states(
             cause: member
                 .unapplied
                 .clone()
-                .filter(|_| row.is_unreported())
+                .filter(|_| row.is_unreported)
                 .or(row.cause),
         }
     };
@@ -285,17 +287,13 @@ impl<'a> Member<'a> {
         let ready =
             health::condition(&cluster["status"], reasons::READY).and_then(|it| it["status"].as_str());
         let stale = if let Some(ready) = ready.filter(|ready| *ready != "True") {
-            Some(format!("the cluster is not ready (Ready is {ready})"))
+            Some(Reason::ClusterNotReady(ready.to_owned()).to_string())
         } else if change_set::is_frozen(view.subscription) {
             let message = change_set::interrupted(view.subscription);
-            Some(
-                message
-                    .unwrap_or("edits are waiting for an incomplete change set")
-                    .to_owned(),
-            )
+            Some(message.map_or_else(|| Reason::ChangeSetIncomplete.to_string(), str::to_owned))
         } else {
             let is_outdated = report.is_outdated || bases.iter().any(|base| (view.is_outdated)(base));
-            is_outdated.then(|| report::OUTDATED.to_owned())
+            is_outdated.then(|| Reason::Outdated.to_string())
         };
         let blocked = bases.iter().find_map(|base| {
             let gate = meta::annotation(base, annotations::WAITING_FOR).filter(|_| descriptions.is_empty());
@@ -316,6 +314,7 @@ impl<'a> Member<'a> {
         let mut row = self.report.feed_report(feed, object_count);
         if self.stale.is_some() {
             row.cause.clone_from(&self.stale);
+            row.is_unreported = false;
         }
         row.require_replicas(feed, &self.counts);
         row
@@ -368,18 +367,18 @@ impl Aggregate {
             for ((completed, row), member) in completed.iter_mut().zip(&rows).zip(&members) {
                 *completed &= row.is_available();
                 aggregate.has_failed |= row.has_failed && member.unapplied.is_none();
-                let Some(message) = row.cause.as_ref().filter(|_| member.stale.is_none()) else {
+                let Some(state) = row.cause.as_ref().filter(|_| member.stale.is_none()) else {
                     continue;
                 };
                 let message = match &blocker {
                     Some(blocker) if row.undelivered => blocker.note.clone(),
-                    Some(_) | None => format!("{feed} {message}"),
+                    Some(_) | None => unavailable(&feed, state.clone()),
                 };
                 // The cluster's own cause already covers this, and a line per object would crowd it out.
                 if member
                     .unapplied
                     .as_ref()
-                    .is_some_and(|cause| row.is_unreported() || row.is_refused || *cause == message)
+                    .is_some_and(|cause| row.is_unreported || row.is_refused || *cause == message)
                 {
                     continue;
                 }
@@ -412,13 +411,13 @@ impl Aggregate {
         for base in view.bases {
             bases.entry(meta::namespace(base)).or_default().push(base);
         }
-        let keys = apps::binding_clusters(view.subscription).iter();
+
         let mut members = Vec::new();
-        for (namespace, name) in keys.filter_map(|key| key.as_str()?.split_once('/')) {
+        for (namespace, name) in Subscription::view(view.subscription).status().bound_clusters() {
             self.bound += 1;
             let Some(cluster) = (view.cluster)(namespace, name) else {
-                self.unapplied.add("the cluster is not known", name);
-                self.unavailable.add("the cluster is not known", name);
+                self.unapplied.add(&Reason::ClusterUnknown, name);
+                self.unavailable.add(&Reason::ClusterUnknown, name);
                 continue;
             };
             let (bases, counts) = (bases.get(namespace), counts.get(namespace).cloned());
@@ -510,9 +509,14 @@ pub(crate) fn first_unavailable(descriptions: &[Arc<Value>], feeds: &[Feed]) -> 
         report
             .feed_report(feed, object_count)
             .cause
-            .map(|message| format!("{feed} {message}"))
+            .map(|state| unavailable(feed, state))
     };
     feeds.iter().find_map(message)
+}
+
+/// Returns the message for a feed that is in an unhealthy `state`.
+fn unavailable(feed: &Feed, state: String) -> String {
+    Cause::about(feed.clone(), Reason::Unavailable(state)).to_string()
 }
 
 /// Returns the number of feeds that are not charts.
@@ -523,7 +527,7 @@ fn object_count(feeds: &[Feed]) -> usize {
 /// Returns the distinct messages of deployers that have no `helm` binary.
 fn missing_helm(descriptions: &[Arc<ReplicaCounts>]) -> BTreeSet<&str> {
     let lacks_helm = |description: &Value| {
-        let mut conditions = items(&description["status"]["conditions"]);
+        let mut conditions = Description::view(description).status().conditions().iter();
         conditions.any(|it| it["reason"] == reasons::CHARTS_NOT_EXECUTED)
     };
     let affected = descriptions
@@ -531,7 +535,7 @@ fn missing_helm(descriptions: &[Arc<ReplicaCounts>]) -> BTreeSet<&str> {
         .map(|it| it.description())
         .filter(|it| lacks_helm(it));
     affected
-        .filter_map(|it| it["status"]["reason"].as_str())
+        .filter_map(|it| Description::view(it).status().reason())
         .collect()
 }
 

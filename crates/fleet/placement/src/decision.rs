@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use api::cause::UNDIVIDED_MESSAGE;
 use jiff::Timestamp;
 
 use crate::bind::Binding;
@@ -86,10 +87,6 @@ pub struct Placement<'a> {
     /// When to reschedule even if nothing changes.
     pub requeue_at: Option<Timestamp>,
 }
-
-/// The warning for a Subscription that has no weights to divide replicas by.
-pub const UNDIVIDED_MESSAGE: &str = "no subscriber of the selected clusters has a weight above 0, so replicas are not divided: each cluster \
-     gets all of them";
 
 /// The action for the scheduler to take.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::cause::{self, Cause, Reason};
 use api::feed::Feed;
 use distribution::status::{FeedState, feed_states};
 use machinery::meta;
@@ -31,18 +32,21 @@ pub(super) fn states(
     states
 }
 
-/// An agent reports the failures of all objects in one message: `Kind name: why; Kind name: why`.
+/// An agent reports the failures of all objects in one message, of which a cell shows only its own.
 fn feed_cause(feed: &Feed, message: &str) -> String {
-    let prefix = format!("{feed}: ");
-    let cause = match message.split("; ").find_map(|it| it.strip_prefix(&prefix)) {
-        Some(cause) => cause,
-        None if message.starts_with(|c: char| c.is_ascii_uppercase()) => "is not applied; see the problems",
-        None => message,
+    let causes = cause::parse(message, std::slice::from_ref(feed));
+    let is_own = |it: &&Cause| it.object.is_some() && !matches!(it.reason, Reason::Unavailable(_));
+    let mut text = match causes.iter().find(is_own) {
+        Some(own) => own.headline(),
+        None if causes.first().is_some_and(Cause::has_subject) => {
+            "is not applied; see the problems".to_owned()
+        }
+        None => message.to_owned(),
     };
-    match cause.char_indices().nth(MAX_CAUSE) {
-        Some((end, _)) => format!("{}…", &cause[..end]),
-        None => cause.to_owned(),
+    if let Some((end, _)) = text.char_indices().nth(MAX_CAUSE) {
+        text.replace_range(end.., "…");
     }
+    text
 }
 
 /// `unavailable` is the health to show for an unavailable object.

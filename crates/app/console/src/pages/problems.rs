@@ -1,5 +1,6 @@
 //! The problems of a report, with links to where they can be examined. Pure.
 
+use api::rollouts::Rollout;
 use jiff::{SignedDuration, Timestamp};
 use machinery::meta;
 use overview::{PodCause, Report, Severity, Snapshot, SubscriptionStatus, pluralize, qualified_name};
@@ -24,7 +25,7 @@ fn health(problem: &overview::Problem, report: &Report, now: Timestamp) -> Healt
             .is_some_and(|it| it.phase == "Progressing")
     };
     let is_in_progress = matches!(problem.reason, "NotAvailable" | "Progressing")
-        && problem.hints.iter().all(|it| it.purpose == "Roll back")
+        && problem.hints.iter().all(overview::Hint::is_rollback)
         && problem.pods.iter().all(PodCause::is_starting)
         && (problem
             .since
@@ -96,7 +97,7 @@ fn page_of(problem: &overview::Problem, snapshot: &Snapshot) -> Option<String> {
             Some(format!(
                 "/applications/{}/{}",
                 meta::namespace(rollout),
-                api::rollouts::subscription(rollout)
+                Rollout::view(rollout).spec().subscription()
             ))
         }
         _ => None,

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use api::cause::{self, Group, Reason};
 use jiff::Timestamp;
 use machinery::conditions;
 use serde_json::{Value, json};
@@ -15,30 +16,30 @@ const EXAMPLES: usize = 3;
 /// The maximum length of a cause, in characters.
 const MAX_CAUSE_LENGTH: usize = 500;
 
-/// Clusters grouped by cause, in binding order.
+/// Clusters grouped by the text of their cause, in binding order.
 #[derive(Debug, Default)]
-pub struct Causes(BTreeMap<String, Cause>);
+pub struct Causes(BTreeMap<String, Tally>);
 
 #[derive(Debug, Default)]
-struct Cause {
+struct Tally {
     count: usize,
     examples: Vec<String>,
 }
 
 impl Causes {
     /// Records a problem in a cluster.
-    pub fn add(&mut self, description: &str, cluster: &str) {
-        let ellipsis = description.chars().nth(MAX_CAUSE_LENGTH).map(|_| '…');
-        let description: String = description
-            .chars()
-            .map(|it| if it.is_control() { ' ' } else { it })
-            .take(MAX_CAUSE_LENGTH)
-            .chain(ellipsis)
-            .collect();
-        let cause = self.0.entry(description).or_default();
-        cause.count += 1;
-        if cause.examples.len() < EXAMPLES {
-            cause.examples.push(cluster.to_owned());
+    pub fn add(&mut self, cause: &(impl ToString + ?Sized), cluster: &str) {
+        let mut text = cause.to_string();
+        if let Some((end, _)) = text.char_indices().nth(MAX_CAUSE_LENGTH) {
+            text.replace_range(end.., "…");
+        }
+        if text.contains(char::is_control) {
+            text = text.replace(char::is_control, " ");
+        }
+        let tally = self.0.entry(text).or_default();
+        tally.count += 1;
+        if tally.examples.len() < EXAMPLES {
+            tally.examples.push(cluster.to_owned());
         }
     }
 
@@ -71,25 +72,16 @@ impl Causes {
 
     /// Lists the most frequent causes, each with its count and its first clusters.
     pub fn to_text(&self, total: usize) -> String {
-        let mut causes: Vec<(&String, &Cause)> = self.0.iter().collect();
-        causes.sort_by_key(|(description, cause)| (Reverse(cause.count), *description));
-        let lines = causes.iter().take(MAX_CAUSES).map(|(description, cause)| {
-            let more = if cause.count > cause.examples.len() {
-                ", …"
-            } else {
-                ""
-            };
-            let examples = cause.examples.join(", ");
-            format!(
-                "{} of {total} cluster(s): {description} ({examples}{more})",
-                cause.count
-            )
-        });
-        let mut text = lines.collect::<Vec<_>>().join("; ");
-        if causes.len() > MAX_CAUSES {
-            text.push_str(&format!("; and {} more cause(s)", causes.len() - MAX_CAUSES));
+        let mut causes: Vec<(&String, &Tally)> = self.0.iter().collect();
+        causes.sort_by_key(|(text, tally)| (Reverse(tally.count), *text));
+        let mut groups = Vec::from_iter(causes.iter().take(MAX_CAUSES).map(|(text, tally)| {
+            let cause = Reason::Other((*text).clone()).into();
+            Group::new(cause, (tally.count, total), tally.examples.clone())
+        }));
+        if let Some(last) = groups.last_mut() {
+            last.omitted = causes.len().saturating_sub(MAX_CAUSES);
         }
-        text
+        cause::join(&groups)
     }
 }
 

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::{annotations, apps, reasons};
+use api::apps::{Description, ManifestStatus, ManifestStatusView};
+use api::cause::{self, Reason};
+use api::{annotations, reasons};
 use machinery::json::items;
+use machinery::workload::{Counts, desired_replicas};
 use machinery::{meta, resource};
 use serde_json::Value;
 
 use super::health;
-use crate::feed::{Feed, HELM_CHART};
+use crate::feed::Feed;
 use crate::moves::{self, ReplicaCounts};
 
-/// The cause for a cluster that lacks the latest edit.
-pub(super) const OUTDATED: &str = "the latest generation is not applied yet";
 const NOT_APPLIED: &str = "is not applied";
 const NOT_REPORTED: &str = "has no reported status";
 
@@ -27,6 +28,8 @@ pub(super) struct FeedReport {
     pub(super) cause: Option<String>,
     /// Whether the object was not delivered, although the cluster has applied everything that it received.
     pub(super) undelivered: bool,
+    /// Whether the object is unavailable only because the cluster reports no status for it.
+    pub(super) is_unreported: bool,
     /// Whether the object's controller has given up.
     pub(super) has_failed: bool,
     /// Whether the cause is a refused update of an object that is available otherwise.
@@ -39,11 +42,6 @@ impl FeedReport {
         self.cause.is_none()
     }
 
-    /// Returns whether the object is unavailable only because the cluster reports no status for it.
-    pub(super) fn is_unreported(&self) -> bool {
-        matches!(self.cause.as_deref(), Some(NOT_APPLIED | NOT_REPORTED))
-    }
-
     /// Marks an available workload unavailable if it has fewer ready replicas than were delivered. Its status alone
     /// does not show pods that are not yet created or cannot be created.
     pub(super) fn require_replicas(&mut self, feed: &Feed, counts: &[&ReplicaCounts]) {
@@ -54,6 +52,14 @@ impl FeedReport {
         let desired = counts.iter().find_map(|it| it.required_replicas(feed));
         if let Some(desired) = desired.filter(|desired| ready < *desired) {
             self.cause = Some(format!("has {ready} of {desired} replicas ready"));
+        }
+    }
+
+    /// Returns the report for an object without a status, which is available unless it has a `cause`.
+    fn unreported(cause: Option<&str>) -> Self {
+        Self {
+            is_unreported: cause.is_some(),
+            ..Self::without_numbers(cause)
         }
     }
 
@@ -90,20 +96,13 @@ impl ClusterReport {
         let own: Vec<&Arc<Value>> = own.copied().collect();
         let mut feeds = BTreeMap::new();
         for description in &own {
-            let applied = apps::is_success(description);
-            let entries = apps::manifest_statuses(description).iter();
-            for entry in entries.filter(|it| only.is_none_or(|feed| it["name"] == feed.name)) {
-                feeds.insert(
-                    identity(&Feed::from_value(entry)),
-                    parse_entry(entry, description),
-                );
+            let applied = Description::view(description).is_success();
+            let entries = Description::view(description).status().manifest_statuses().iter();
+            for entry in entries.filter(|it| only.is_none_or(|feed| it.json()["name"] == feed.name)) {
+                feeds.insert(identity(&entry.feed()), parse_entry(entry, description));
             }
-            for chart in apps::charts(description) {
-                let chart = Feed {
-                    kind: HELM_CHART.to_owned(),
-                    api_version: apps::HELM_CHARTS.api_version(),
-                    ..Feed::from_value(chart)
-                };
+            for chart in Description::view(description).spec().charts() {
+                let chart = chart.feed();
                 let cause = (!applied).then_some("is not deployed");
                 // Clusternet's agent does not report charts individually.
                 feeds
@@ -111,14 +110,14 @@ impl ClusterReport {
                     .or_insert_with(|| FeedReport::without_numbers(cause));
             }
         }
-        let generic = || own.iter().filter(|it| !apps::is_helm(it));
-        let count = |it: &&Arc<Value>| api::entry::raw(it).len();
+        let generic = || own.iter().filter(|it| !Description::view(it).is_helm());
+        let count = |it: &&Arc<Value>| Description::view(it).spec().raw().len();
         // Tombolo's agent reports every object. Clusternet's, which writes no conditions, reports some or none.
         let unlisted = generic()
-            .any(|it| !it["status"]["conditions"].is_array())
+            .any(|it| !Description::view(it).status().conditions().is_present())
             .then(|| generic().map(count).sum());
         let unapplied = if own.is_empty() {
-            Some("nothing is delivered yet".to_owned())
+            Some(Reason::NothingDelivered.to_string())
         } else {
             own.iter().find_map(|it| unapplied(it))
         };
@@ -135,12 +134,12 @@ impl ClusterReport {
         let moved = own
             .iter()
             .filter_map(|it| meta::annotation(it, annotations::MOVED_OBJECTS));
-        let refused = own.iter().filter(|it| !apps::is_success(it));
+        let refused = own.iter().filter(|it| !Description::view(it).is_success());
         Self {
             feeds,
             unlisted,
             unapplied,
-            refusal: Vec::from_iter(refused.filter_map(|it| self::unapplied(it))).join("; "),
+            refusal: cause::join(&Vec::from_iter(refused.filter_map(|it| self::unapplied(it)))),
             is_outdated: own.iter().any(|it| is_outdated(it)),
             dropped: dropped.collect(),
             warnings: warnings
@@ -170,7 +169,7 @@ impl ClusterReport {
             };
         }
         let available = self.unapplied.is_none() && !has_replicas(feed);
-        FeedReport::without_numbers((!available).then_some(NOT_REPORTED))
+        FeedReport::unreported((!available).then_some(NOT_REPORTED))
     }
 
     /// Marks the feeds whose update was refused, because their objects still report the earlier, healthy state. A
@@ -179,7 +178,7 @@ impl ClusterReport {
         if self.refusal.is_empty() {
             return;
         }
-        let is_named = |feed: &Feed| self.refusal.contains(&format!("{feed}: "));
+        let is_named = |feed: &Feed| cause::blames(&self.refusal, feed);
         let is_unexplained = !feeds.iter().any(is_named) && rows.iter().all(FeedReport::is_available);
         for (feed, row) in feeds.iter().zip(rows) {
             if row.is_available() && (is_unexplained || is_named(feed)) {
@@ -191,16 +190,21 @@ impl ClusterReport {
 
 /// Returns why a Description's current spec is not applied.
 pub fn unapplied(description: &Value) -> Option<String> {
-    let status = &description["status"];
+    let status = Description::view(description).status();
     if is_outdated(description) {
-        return Some(OUTDATED.to_owned());
+        return Some(Reason::Outdated.to_string());
     }
-    if !apps::is_success(description) {
-        let text = |field: &str| status[field].as_str().filter(|text| !text.is_empty());
-        let phase = || text("phase").map(|phase| format!("the Description is in phase {phase}"));
+    if !Description::view(description).is_success() {
+        let phase = || {
+            Some(status.phase().as_str())
+                .filter(|phase| !phase.is_empty())
+                .map(|phase| format!("the Description is in phase {phase}"))
+        };
         let fallback = || "the Description is not applied yet".to_owned();
         return Some(
-            text("reason")
+            status
+                .reason()
+                .filter(|reason| !reason.is_empty())
                 .map(|reason| without_namespace(description, reason))
                 .or_else(phase)
                 .unwrap_or_else(fallback),
@@ -211,7 +215,7 @@ pub fn unapplied(description: &Value) -> Option<String> {
 
 /// Clusternet's agent reports no generation, so its status never counts as outdated.
 fn is_outdated(description: &Value) -> bool {
-    let observed = description["status"]["observedGeneration"].as_i64();
+    let observed = Description::view(description).status().observed_generation();
     observed.is_some_and(|observed| observed < meta::generation(description))
 }
 
@@ -242,83 +246,46 @@ fn has_replicas(feed: &Feed) -> bool {
 
 /// Parses an element of a Description's `manifestStatuses`. If the Description was not fully applied, only objects with
 /// an `observedStatus`, even an empty one, are known to exist.
-pub(super) fn parse_entry(entry: &Value, description: &Value) -> FeedReport {
-    let feed = Feed::from_value(entry);
-    let status = &entry["observedStatus"];
+pub(super) fn parse_entry(entry: ManifestStatusView<'_>, description: &Value) -> FeedReport {
+    let feed = entry.feed();
+    let status = entry.observed_status();
     if feed.is_chart() {
         return chart_report(status, description);
     }
-    let number = |field: &str| status[field].as_i64().unwrap_or(0);
-    // A status does not reflect a generation that the object's controller has not observed.
-    let observed = number("observedGeneration") >= entry["generation"].as_i64().unwrap_or(1);
-    let is_behind = number("observedGeneration") > 0 && !observed;
-    let behind = || is_behind.then(|| "has not observed its latest generation".to_owned());
-    let mut numbers = ReplicaNumbers::new();
-    let mut copy = |fields: &[(&'static str, &str)]| {
-        for (to, from) in fields {
-            if let Some(n) = status[*from].as_i64() {
-                numbers.insert(to, n);
-            }
-        }
-    };
     let (group, _) = resource::split_api_version(&feed.api_version);
+    let reported = reported_counts(group, &feed.kind, status);
+    let counts = reported.or_zero();
+    // A status does not reflect a generation that the object's controller has not observed.
+    let observed = counts.observed_generation >= entry.generation().unwrap_or(1);
+    let is_behind = counts.observed_generation > 0 && !observed;
+    let behind = || is_behind.then(|| "has not observed its latest generation".to_owned());
     let available = match (group, feed.kind.as_str()) {
         ("apps", "Deployment" | "ReplicaSet") | ("", "ReplicationController") => {
-            copy(&[
-                ("observedGeneration", "observedGeneration"),
-                ("replicas", "replicas"),
-                ("updatedReplicas", "updatedReplicas"),
-                ("readyReplicas", "readyReplicas"),
-                ("availableReplicas", "availableReplicas"),
-                ("unavailableReplicas", "unavailableReplicas"),
-            ]);
-            let all_available =
-                number("availableReplicas") >= number("replicas") && number("unavailableReplicas") == 0;
-            let updated = feed.kind != "Deployment" || number("updatedReplicas") >= number("replicas");
+            let all_available = counts.available >= counts.total && counts.unavailable == 0;
+            let updated = feed.kind != "Deployment" || counts.updated >= counts.total;
             observed
                 && all_available
                 && updated
                 && health::with_status(status, "ReplicaFailure", "True").is_none()
         }
-        ("apps", "StatefulSet") => {
-            copy(&[
-                ("observedGeneration", "observedGeneration"),
-                ("replicas", "replicas"),
-                ("updatedReplicas", "updatedReplicas"),
-                ("currentReplicas", "currentReplicas"),
-                ("readyReplicas", "readyReplicas"),
-                ("availableReplicas", "availableReplicas"),
-            ]);
-            observed && number("readyReplicas") >= number("replicas")
-        }
-        ("apps", "DaemonSet") => {
-            copy(&[
-                ("observedGeneration", "observedGeneration"),
-                ("replicas", "desiredNumberScheduled"),
-                ("updatedReplicas", "updatedNumberScheduled"),
-                ("currentReplicas", "currentNumberScheduled"),
-                ("readyReplicas", "numberReady"),
-                ("availableReplicas", "numberAvailable"),
-                ("unavailableReplicas", "numberUnavailable"),
-            ]);
-            observed && number("numberAvailable") >= number("desiredNumberScheduled")
-        }
+        ("apps", "StatefulSet") => observed && counts.ready >= counts.total,
+        ("apps", "DaemonSet") => observed && counts.available >= counts.total,
         other => {
-            if other == ("batch", "Job") {
-                copy(&[
-                    ("active", "active"),
-                    ("succeeded", "succeeded"),
-                    ("failed", "failed"),
-                ]);
-            }
+            let pods = ["active", "succeeded", "failed"]
+                .into_iter()
+                .filter(|_| other == ("batch", "Job"));
+            let numbers = pods
+                .filter_map(|field| Some((field, status[field].as_i64()?)))
+                .collect();
             let report = if status.is_object() {
                 behind().map_or_else(
                     || judge(&feed, entry, description),
                     |it| FeedReport::without_numbers(Some(&it)),
                 )
             } else {
-                FeedReport::without_numbers(
-                    (!apps::is_success(description) || has_replicas(&feed)).then_some(NOT_APPLIED),
+                FeedReport::unreported(
+                    (!Description::view(description).is_success() || has_replicas(&feed))
+                        .then_some(NOT_APPLIED),
                 )
             };
             return FeedReport { numbers, ..report };
@@ -326,21 +293,52 @@ pub(super) fn parse_entry(entry: &Value, description: &Value) -> FeedReport {
     };
     let is_set = group == "apps" && ["StatefulSet", "DaemonSet"].contains(&feed.kind.as_str());
     let cause = (!available).then(|| {
-        behind()
-            .unwrap_or_else(|| unavailable_cause(&feed, status, &numbers) + &health::workload_cause(status))
+        behind().unwrap_or_else(|| unavailable_cause(&feed, status, counts) + &health::workload_cause(status))
     });
     FeedReport {
+        is_unreported: !available && !status.is_object(),
         has_failed: observed && !available && health::with_status(status, "Progressing", "False").is_some(),
-        cause: cause.or_else(|| is_set.then(|| pending_update(entry, description, &numbers))?),
-        numbers,
+        cause: cause.or_else(|| is_set.then(|| pending_update(entry, description, counts))?),
+        numbers: replica_numbers(reported),
         ..FeedReport::default()
     }
 }
 
+/// Reads the counts that a kind defines.
+fn reported_counts(group: &str, kind: &str, status: &Value) -> Counts<Option<i64>> {
+    match (group, kind) {
+        ("apps", "DaemonSet") => Counts::from_daemon_set_status(status),
+        ("apps", "StatefulSet") => Counts {
+            unavailable: None,
+            ..Counts::from_status(status)
+        },
+        _ => Counts {
+            current: None,
+            ..Counts::from_status(status)
+        },
+    }
+}
+
+fn replica_numbers(counts: Counts<Option<i64>>) -> ReplicaNumbers {
+    let fields = [
+        ("observedGeneration", counts.observed_generation),
+        ("replicas", counts.total),
+        ("updatedReplicas", counts.updated),
+        ("currentReplicas", counts.current),
+        ("readyReplicas", counts.ready),
+        ("availableReplicas", counts.available),
+        ("unavailableReplicas", counts.unavailable),
+    ];
+    fields
+        .into_iter()
+        .filter_map(|(field, count)| Some((field, count?)))
+        .collect()
+}
+
 /// Judges an object without replicas by the user's rule for its kind, or else by its conditions.
-fn judge(feed: &Feed, entry: &Value, description: &Value) -> FeedReport {
+fn judge(feed: &Feed, entry: ManifestStatusView<'_>, description: &Value) -> FeedReport {
     super::health_checks::evaluate(feed, entry, description).unwrap_or_else(|| {
-        let status = &entry["observedStatus"];
+        let status = entry.observed_status();
         let cause = health::problem(feed, status);
         let is_true = |kind| health::with_status(status, kind, "True").is_some();
         FeedReport {
@@ -354,17 +352,15 @@ fn judge(feed: &Feed, entry: &Value, description: &Value) -> FeedReport {
 /// A deployed chart is available if all workloads of its release are, and reports the sum of their replicas.
 fn chart_report(status: &Value, description: &Value) -> FeedReport {
     let mut sum = FeedReport::default();
-    for entry in items(&status["workloads"]) {
-        let workload = Feed::from_value(entry);
+    for entry in items(&status["workloads"]).map(ManifestStatus::view) {
+        let workload = entry.feed();
         if workload.is_chart() {
             continue;
         }
         let FeedReport { cause, numbers, .. } = parse_entry(entry, description);
         let ready = numbers.get("readyReplicas").copied().unwrap_or(0);
-        let unmet = entry["spec"]["replicas"]
-            .as_i64()
-            .filter(|desired| ready < *desired);
-        let cause = if entry["observedStatus"].is_null() {
+        let unmet = desired_replicas(entry.json()).filter(|desired| ready < *desired);
+        let cause = if entry.observed_status().is_null() {
             Some("is missing".to_owned())
         } else {
             cause.or_else(|| Some(format!("has {ready} of {} replicas ready", unmet?)))
@@ -386,20 +382,18 @@ fn chart_report(status: &Value, description: &Value) -> FeedReport {
 
 /// Returns the pending update of a StatefulSet or DaemonSet whose pods are all ready, counted as `kubectl rollout
 /// status` does. With 3 replicas and `partition: 2`, one pod must be updated.
-fn pending_update(entry: &Value, description: &Value, numbers: &ReplicaNumbers) -> Option<String> {
-    let number = |field: &str| numbers.get(field).copied().unwrap_or(0);
-    let (replicas, updated) = (number("replicas"), number("updatedReplicas"));
+fn pending_update(entry: ManifestStatusView<'_>, description: &Value, counts: Counts) -> Option<String> {
+    let (replicas, updated) = (counts.total, counts.updated);
     // The common case avoids decoding, which would otherwise run for every cluster on every report.
     if updated >= replicas.max(1) {
         return None;
     }
     // A chart's workload is not in a Description, so its entry includes the required part of its spec.
-    let object = moves::object(description, &Feed::from_value(entry)).unwrap_or_else(|| entry.clone());
+    let object = moves::object(description, &entry.feed()).unwrap_or_else(|| entry.json().clone());
     let strategy = &object["spec"]["updateStrategy"];
     let partition = strategy["rollingUpdate"]["partition"].as_i64().unwrap_or(0);
     // While a pod is being replaced, the status counts neither the old nor the new one.
-    let to_update = object["spec"]["replicas"]
-        .as_i64()
+    let to_update = desired_replicas(&object)
         .unwrap_or(replicas)
         .saturating_sub(partition);
     (strategy["type"] != "OnDelete" && updated < to_update)
@@ -407,28 +401,24 @@ fn pending_update(entry: &Value, description: &Value, numbers: &ReplicaNumbers) 
 }
 
 /// Returns why a workload is unavailable.
-fn unavailable_cause(feed: &Feed, status: &Value, numbers: &ReplicaNumbers) -> String {
-    let number = |field: &str| numbers.get(field).copied().unwrap_or(0);
-    let (replicas, updated) = (number("replicas"), number("updatedReplicas"));
+fn unavailable_cause(feed: &Feed, status: &Value, counts: Counts) -> String {
+    let (replicas, updated) = (counts.total, counts.updated);
     if !status.is_object() {
         NOT_APPLIED.to_owned()
-    } else if number("observedGeneration") == 0 {
+    } else if counts.observed_generation == 0 {
         "has not started".to_owned()
     } else if feed.kind == "Deployment" && (1..replicas).contains(&updated) {
         // During a surge there are more replicas than desired.
-        let (old, ready) = (replicas - updated, number("readyReplicas"));
+        let (old, ready) = (replicas - updated, counts.ready);
         format!("has {updated} new and {old} old replica(s), {ready} ready")
-    } else if number("readyReplicas") < replicas {
-        format!("has {} of {replicas} replicas ready", number("readyReplicas"))
-    } else if number("availableReplicas") < replicas {
-        format!(
-            "has {} of {replicas} replicas available",
-            number("availableReplicas")
-        )
+    } else if counts.ready < replicas {
+        format!("has {} of {replicas} replicas ready", counts.ready)
+    } else if counts.available < replicas {
+        format!("has {} of {replicas} replicas available", counts.available)
     } else if updated < replicas && ["Deployment", "DaemonSet"].contains(&feed.kind.as_str()) {
         format!("has {updated} of {replicas} replicas updated")
-    } else if number("unavailableReplicas") > 0 {
-        format!("has {} replica(s) missing", number("unavailableReplicas"))
+    } else if counts.unavailable > 0 {
+        format!("has {} replica(s) missing", counts.unavailable)
     } else {
         "cannot create or delete pods".to_owned()
     }

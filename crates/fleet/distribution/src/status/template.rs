@@ -2,13 +2,15 @@
 //!
 //! The result is the status of the worst cluster, with replica counts that relate to the template's `spec.replicas`.
 
+use api::apps::Description;
+use api::cause::Reason;
 use api::kstatus::{self, Health, RECONCILING, STALLED};
 use api::{annotations, apps};
 use machinery::json::{items, text};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::{Aggregate, Causes, Member, View, health, object_count, report, shorten};
+use super::{Aggregate, Causes, Member, View, health, object_count, shorten};
 use crate::action::{Action, Plan};
 use crate::feed::Feed;
 use crate::moves;
@@ -95,26 +97,22 @@ impl Folded {
 }
 
 fn in_cluster(member: &Member<'_>, feed: &Feed, objects: usize, is_rendered: bool) -> Folded {
-    let mut entries = member
-        .counts
-        .iter()
-        .flat_map(|it| apps::manifest_statuses(it.description()));
-    let entry = entries
-        .find(|it| it["name"] == feed.name && Feed::from_value(it).is_same(feed))
-        .unwrap_or(&Value::Null);
-    let mut status = entry["observedStatus"].as_object().cloned().unwrap_or_default();
+    let mut descriptions = member.counts.iter().map(|it| Description::view(it.description()));
+    let entry = descriptions.find_map(|it| it.status_of(feed));
+    let entry = entry.unwrap_or(api::apps::ManifestStatus::view(&Value::Null));
+    let mut status = entry.observed_status().as_object().cloned().unwrap_or_default();
     status.retain(|field, _| {
         !(field.contains('/') || member.is_offline && READY_COUNTS.contains(&field.as_str()))
     });
-    let is_behind = entry["observedStatus"]["observedGeneration"]
+    let is_behind = entry.observed_status()["observedGeneration"]
         .as_i64()
-        .is_some_and(|it| Some(it) < entry["generation"].as_i64());
+        .is_some_and(|it| Some(it) < entry.generation());
     let row = member.row(feed, objects);
     let pending = member
         .unapplied
         .clone()
-        .or_else(|| (!is_rendered).then(|| report::OUTDATED.to_owned()));
-    let is_current = pending.is_none() && !is_behind && !row.undelivered && !row.is_unreported();
+        .or_else(|| (!is_rendered).then(|| Reason::Outdated.to_string()));
+    let is_current = pending.is_none() && !is_behind && !row.undelivered && !row.is_unreported;
     let cause = pending.or(row.cause);
     let health = match cause {
         None => Health::Ready,

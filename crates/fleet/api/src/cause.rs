@@ -1,0 +1,397 @@
+//! Why something is not applied or available, as values.
+//!
+//! The API carries causes as messages, in two forms. A deployer lists [`Cause`]s: `Kind name: why; Kind name: why`. A
+//! controller lists [`Group`]s: `2 of 3 cluster(s): CAUSES (a, b); 1 of 3 cluster(s): CAUSES (c)`. This module writes
+//! both, and is the only one that takes them apart. Agents may be older than the hub, so a released wording must stay
+//! readable. Text that is not understood, such as Clusternet's, is kept as it is.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::annotations;
+use crate::feed::Feed;
+
+/// The text of [`Reason::Undivided`].
+pub const UNDIVIDED_MESSAGE: &str = "no subscriber of the selected clusters has a weight above 0, so replicas are \
+     not divided: each cluster gets all of them";
+
+const SEPARATOR: &str = "; ";
+const AFTER_COUNT: &str = " cluster(s): ";
+const MORE_EXAMPLES: &str = ", …";
+const NOT_READY: &str = "the cluster is not ready (Ready is ";
+/// Begins every wording of a missing permission. It is followed by `-all` or ` GROUP/RESOURCE`, then a backtick.
+const ALLOW: &str = "`tombolo join --allow";
+
+/// One problem. It names no cluster or Subscription, so the same problem is an equal value wherever it occurs.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Cause {
+    pub object: Option<Feed>,
+    pub reason: Reason,
+    pub remedy: Option<Remedy>,
+}
+
+/// What is wrong.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// A bound cluster has no ManagedCluster.
+    ClusterUnknown,
+    /// Holds the status of the cluster's `Ready` condition.
+    ClusterNotReady(String),
+    ChangeSetIncomplete,
+    NothingDelivered,
+    /// The cluster lacks the latest edit.
+    Outdated,
+    /// The Subscription has no weights to divide replicas by.
+    Undivided,
+    /// The object is not healthy. Holds a predicate, such as `has 1 of 2 replicas ready`.
+    Unavailable(String),
+    /// A permission is missing. Holds a message that includes the remedy, in Helm's wording or truncated.
+    NeedsPermission(String),
+    /// Holds any other message.
+    Other(String),
+}
+
+/// What the user can do about a cause.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Remedy {
+    /// Grant the deployer these resources, each as `GROUP/RESOURCE` or `RESOURCE`. A member cluster wrote the names,
+    /// so validate them before they go into a command.
+    Allow(BTreeSet<String>),
+    /// Grant the deployer all permissions.
+    AllowAll,
+    /// Leave the contested fields to the member cluster.
+    IgnoreFields,
+    /// Let the deployer delete and recreate the object.
+    Recreate,
+}
+
+/// Causes, and the clusters that have them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Group {
+    pub causes: Vec<Cause>,
+    pub clusters: Clusters,
+    /// The number of groups after this one that the message omits.
+    pub omitted: usize,
+}
+
+/// The clusters of a [`Group`]. It is empty if the message does not name any.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Clusters {
+    /// The number of affected clusters, and of all clusters.
+    pub count: Option<(usize, usize)>,
+    /// The names of the first ones.
+    pub examples: Vec<String>,
+    /// Whether there are more than the examples.
+    pub has_more: bool,
+}
+
+impl From<Reason> for Cause {
+    fn from(reason: Reason) -> Self {
+        Self {
+            object: None,
+            reason,
+            remedy: None,
+        }
+    }
+}
+
+impl Cause {
+    /// Returns a cause that is about an object.
+    pub fn about(object: Feed, reason: Reason) -> Self {
+        Self {
+            object: Some(object),
+            ..reason.into()
+        }
+    }
+
+    /// Returns the cause for a long error, which starts with the missing permission so that truncation keeps it.
+    /// `resource` is `None` if only all permissions suffice.
+    pub fn needs_permission(resource: Option<&str>, error: &str) -> Self {
+        let flags = resource.map_or_else(|| "-all`".to_owned(), |it| format!(" {it}` or `--allow-all`"));
+        Self {
+            remedy: Some(resource.map_or(Remedy::AllowAll, Remedy::allow)),
+            ..Reason::NeedsPermission(format!("the deployer needs {ALLOW}{flags}: {error}")).into()
+        }
+    }
+
+    /// Returns whether it is about an object, even one that [`parse`] was not given. Kinds are capitalized.
+    pub fn has_subject(&self) -> bool {
+        self.object.is_some() || self.headline().starts_with(|it: char| it.is_ascii_uppercase())
+    }
+
+    /// Returns the first clause, without the object.
+    pub fn headline(&self) -> String {
+        let mut text = Self {
+            object: None,
+            ..self.clone()
+        }
+        .to_string();
+        text.truncate(text.find(SEPARATOR).unwrap_or(text.len()));
+        text
+    }
+
+    fn parse(text: &str, feeds: &[Feed]) -> Self {
+        let (object, text) = match (strip_object(text, feeds, ": "), strip_object(text, feeds, " ")) {
+            (Some((feed, rest)), _) => (Some(feed.clone()), rest),
+            (None, Some((feed, state))) if !state.contains(ALLOW) => {
+                return Self::about(feed.clone(), Reason::Unavailable(state.to_owned()));
+            }
+            (None, _) => (None, text),
+        };
+        let without = |remedy: Remedy| {
+            let rest = text.strip_suffix(&format!(" ({remedy})"))?;
+            Some((Reason::parse(rest), Some(remedy)))
+        };
+        let (reason, remedy) = match Remedy::parse_permissions(text) {
+            Some(remedy) => without(remedy.clone())
+                .unwrap_or_else(|| (Reason::NeedsPermission(text.to_owned()), Some(remedy))),
+            None => without(Remedy::IgnoreFields)
+                .or_else(|| without(Remedy::Recreate))
+                .unwrap_or_else(|| (Reason::parse(text), None)),
+        };
+        Self {
+            object,
+            reason,
+            remedy,
+        }
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(object) = &self.object {
+            let is_predicate = matches!(self.reason, Reason::Unavailable(_));
+            write!(f, "{object}{}", if is_predicate { " " } else { ": " })?;
+        }
+        write!(f, "{}", self.reason)?;
+        match &self.remedy {
+            Some(remedy) if !matches!(self.reason, Reason::NeedsPermission(_)) => write!(f, " ({remedy})"),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+impl Reason {
+    /// The reasons whose text never varies.
+    const FIXED: [Self; 5] = [
+        Self::ClusterUnknown,
+        Self::ChangeSetIncomplete,
+        Self::NothingDelivered,
+        Self::Outdated,
+        Self::Undivided,
+    ];
+
+    fn parse(text: &str) -> Self {
+        if let Some(status) = text.strip_prefix(NOT_READY).and_then(|it| it.strip_suffix(')')) {
+            return Self::ClusterNotReady(status.to_owned());
+        }
+        let fixed = Self::FIXED.into_iter().find(|it| it.to_string() == text);
+        fixed.unwrap_or_else(|| Self::Other(text.to_owned()))
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ClusterUnknown => "the cluster is not known",
+            Self::ClusterNotReady(status) => return write!(f, "{NOT_READY}{status})"),
+            Self::ChangeSetIncomplete => "edits are waiting for an incomplete change set",
+            Self::NothingDelivered => "nothing is delivered yet",
+            Self::Outdated => "the latest generation is not applied yet",
+            Self::Undivided => UNDIVIDED_MESSAGE,
+            Self::Unavailable(text) | Self::NeedsPermission(text) | Self::Other(text) => text,
+        })
+    }
+}
+
+impl Remedy {
+    /// Returns the remedy for one `GROUP/RESOURCE` or `RESOURCE`.
+    pub fn allow(resource: &str) -> Self {
+        Self::Allow(BTreeSet::from([resource.to_owned()]))
+    }
+
+    /// Returns the remedy that covers all permissions that a text asks for. A truncated name asks for all.
+    fn parse_permissions(text: &str) -> Option<Self> {
+        let resources = text.split_once(ALLOW)?.1.split(ALLOW).map(|rest| {
+            let (resource, _) = rest.strip_prefix(' ')?.split_once('`')?;
+            Some(resource.to_owned())
+        });
+        Some(
+            resources
+                .collect::<Option<_>>()
+                .map_or(Self::AllowAll, Self::Allow),
+        )
+    }
+}
+
+impl fmt::Display for Remedy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Allow(resources) => {
+                let resources = Vec::from_iter(resources.iter().map(String::as_str)).join(" --allow ");
+                write!(f, "grant it with {ALLOW} {resources}` or `--allow-all`")
+            }
+            Self::AllowAll => write!(f, "{ALLOW}-all` lets the deployer grant them"),
+            Self::IgnoreFields => write!(
+                f,
+                "to leave a field to the member cluster, remove it from the template or list it in the annotation {}",
+                annotations::IGNORE_FIELDS
+            ),
+            Self::Recreate => write!(
+                f,
+                "to have it deleted and recreated, annotate the template with {}=true",
+                annotations::RECREATE
+            ),
+        }
+    }
+}
+
+impl Group {
+    /// Returns the group for a cause in `count` of `total` clusters.
+    pub fn new(cause: Cause, (count, total): (usize, usize), examples: Vec<String>) -> Self {
+        Self {
+            causes: vec![cause],
+            clusters: Clusters {
+                count: Some((count, total)),
+                has_more: count > examples.len(),
+                examples,
+            },
+            omitted: 0,
+        }
+    }
+
+    /// Takes the count of clusters from the start of a text.
+    fn take_count<'a>(&mut self, text: &'a str) -> Option<&'a str> {
+        let (counts, rest) = text.split_once(AFTER_COUNT)?;
+        let (count, total) = counts.split_once(" of ")?;
+        self.clusters.count = Some((number(count)?, number(total)?));
+        Some(rest)
+    }
+
+    /// Takes the number of omitted groups from the end of a text.
+    fn take_omitted<'a>(&mut self, text: &'a str) -> Option<&'a str> {
+        let (rest, omitted) = text.strip_suffix(" more cause(s)")?.rsplit_once("; and ")?;
+        self.omitted = number(omitted).filter(|it| *it > 0)?;
+        Some(rest)
+    }
+
+    /// Takes the names of clusters from the end of a text.
+    fn take_examples<'a>(&mut self, text: &'a str) -> Option<&'a str> {
+        let (rest, list) = text.strip_suffix(')')?.rsplit_once(" (")?;
+        let first = list.strip_suffix(MORE_EXAMPLES);
+        let names = first.unwrap_or(list).split(", ");
+        let names = names.map(|it| (!it.contains([' ', '(', ')'])).then(|| it.to_owned()));
+        self.clusters.examples = names.collect::<Option<_>>()?;
+        self.clusters.has_more = first.is_some();
+        Some(rest)
+    }
+}
+
+impl fmt::Display for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some((count, total)) = self.clusters.count {
+            write!(f, "{count} of {total}{AFTER_COUNT}")?;
+        }
+        f.write_str(&join(&self.causes))?;
+        if !self.clusters.examples.is_empty() {
+            let more = if self.clusters.has_more { MORE_EXAMPLES } else { "" };
+            write!(f, " ({}{more})", self.clusters.examples.join(", "))?;
+        }
+        if self.omitted > 0 {
+            write!(f, "{SEPARATOR}and {} more cause(s)", self.omitted)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the message that lists causes or groups.
+pub fn join(items: &[impl ToString]) -> String {
+    Vec::from_iter(items.iter().map(ToString::to_string)).join(SEPARATOR)
+}
+
+/// Like [`join`], but only counts the items that would make the message longer than `limit` bytes.
+pub fn join_within(items: &[impl ToString], limit: usize) -> String {
+    let mut text = String::new();
+    for (index, item) in items.iter().enumerate() {
+        let next = item.to_string();
+        if index > 0 {
+            if text.len() + next.len() > limit {
+                return format!("{text}{SEPARATOR}and {} more", items.len() - index);
+            }
+            text.push_str(SEPARATOR);
+        }
+        text.extend(next.chars().take(limit));
+    }
+    text
+}
+
+/// Reads a list of causes. A message omits API versions and may quote any text, so only `feeds` are recognized as
+/// objects. A clause that starts with neither one of them nor a known reason continues the cause before it.
+pub fn parse(message: &str, feeds: &[Feed]) -> Vec<Cause> {
+    let is_start = |clause: &str| {
+        [": ", " "]
+            .iter()
+            .any(|it| strip_object(clause, feeds, it).is_some())
+            || !matches!(Reason::parse(clause), Reason::Other(_))
+    };
+    let texts = rejoin(message.split(SEPARATOR), is_start);
+    texts.iter().map(|it| Cause::parse(it, feeds)).collect()
+}
+
+/// Reads the message of a condition; see [`parse`] for `feeds`. Each clause that starts with a digit starts a group.
+pub fn parse_groups(message: &str, feeds: &[Feed]) -> Vec<Group> {
+    let names_clusters = message.contains(AFTER_COUNT);
+    let group = |text: &String| {
+        let (mut group, mut text) = (Group::default(), text.as_str());
+        if names_clusters {
+            text = group.take_count(text).unwrap_or(text);
+            text = group.take_omitted(text).unwrap_or(text);
+            text = group.take_examples(text).unwrap_or(text);
+        }
+        group.causes = parse(text, feeds);
+        group
+    };
+    let clauses = message.split(SEPARATOR).filter(|it| !it.is_empty());
+    let texts = rejoin(clauses, |clause| {
+        clause.starts_with(|it: char| it.is_ascii_digit())
+    });
+    texts.iter().map(group).collect()
+}
+
+/// Returns whether a deployer's message reports a failure of an object. Unlike [`parse`], this also finds the object
+/// in the middle of a clause.
+pub fn blames(message: &str, object: &Feed) -> bool {
+    message.contains(&format!("{object}: "))
+}
+
+/// Appends each clause that does not start an item to the one before it.
+fn rejoin<'a>(clauses: impl Iterator<Item = &'a str>, is_start: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut items: Vec<String> = Vec::new();
+    for clause in clauses {
+        match items.last_mut() {
+            Some(last) if !is_start(clause) => last.extend([SEPARATOR, clause]),
+            Some(_) | None => items.push(clause.to_owned()),
+        }
+    }
+    items
+}
+
+/// Returns the feed that a text starts with, and the text after it and `separator`.
+fn strip_object<'a, 'f>(text: &'a str, feeds: &'f [Feed], separator: &str) -> Option<(&'f Feed, &'a str)> {
+    feeds.iter().find_map(|feed| {
+        let mut rest = text.strip_prefix(&feed.kind)?.strip_prefix(' ')?;
+        if !feed.namespace.is_empty() {
+            rest = rest.strip_prefix(&feed.namespace)?.strip_prefix('/')?;
+        }
+        Some((feed, rest.strip_prefix(&feed.name)?.strip_prefix(separator)?))
+    })
+}
+
+/// Parses a number only if formatting it gives the same text.
+fn number(text: &str) -> Option<usize> {
+    text.parse().ok().filter(|it: &usize| it.to_string() == text)
+}
+
+#[cfg(test)]
+#[path = "cause_tests.rs"]
+mod tests;
