@@ -3,8 +3,8 @@
 //! An override is listed until it is dropped from the files, which deletes it. A template, HelmChart or Rollout is
 //! listed until `delete --subscription` deletes it.
 
+use api::apps::{GLOBALIZATIONS, Globalization, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS, self};
 use api::annotations::APPLIED_OBJECTS;
-use api::apps::{self, GLOBALIZATIONS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
 use api::feed::Feed;
 use api::overrides::{OVERRIDES, belongs_to};
 use api::rollouts::ROLLOUTS;
@@ -114,7 +114,7 @@ pub(crate) fn find_override_user<'a>(
     if api::overrides::is_override(live) {
         return all.find(|it| belongs_to(live, it));
     }
-    find_user(all, &Feed::from_value(&live["spec"]["feed"])).filter(|_| is_override(&feed_of(live)))
+    find_user(all, &Globalization::view(&live).target()).filter(|_| is_override(&feed_of(live)))
 }
 
 /// Returns the overrides that were applied with a Subscription and are not in `desired`.
@@ -145,7 +145,7 @@ pub(crate) async fn exclusive_overrides(
             let Some(live) = read(hub, &object).await? else {
                 continue;
             };
-            let has_moved = !contains_feed(desired, &Feed::from_value(&live["spec"]["feed"]));
+            let has_moved = !contains_feed(desired, &Globalization::view(&live).target());
             match find_override_user(others, &live)
                 .filter(|_| has_moved)
                 .map(namespaced_name)

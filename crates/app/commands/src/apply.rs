@@ -3,8 +3,8 @@
 
 use std::io::Write;
 
+use api::apps::{SUBSCRIPTIONS, Subscription};
 use api::annotations::{CHANGE_SET, FROZEN_BY};
-use api::apps::SUBSCRIPTIONS;
 use api::change_set;
 use api::feed::Feed;
 use api::overrides::OVERRIDES;
@@ -388,7 +388,7 @@ impl ApplyPlan {
 
 /// Returns a Subscription's feeds in their order, updated and extended by `feeds`.
 fn with_live_feeds(subscription: &Value, feeds: &[Value]) -> Vec<Value> {
-    let mut all = api::apps::feeds(subscription).to_vec();
+    let mut all = Subscription::view(subscription).spec().feeds().as_slice().to_vec();
     for feed in feeds {
         match all
             .iter_mut()

@@ -54,8 +54,8 @@ impl ChartOptions {
             json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": metadata, "spec": spec})
         };
 
-        if let Some(current) = live(HELM_CHARTS).await?.unwrap_or_default()["spec"]["targetNamespace"]
-            .as_str()
+        let current = live(HELM_CHARTS).await?;
+if let Some(current) = current.as_ref().map(|it| api::apps::HelmChart::view(it).spec().target_namespace())
             .filter(|it| *it != target)
         {
             return Err(Error::Usage(format!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use api::clusters::{MANAGED_CLUSTERS, is_cordoned};
+use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, is_cordoned};
 use api::proxies::SOCKETS;
 use jiff::Timestamp;
 use kubeio::ListOptions;
@@ -75,7 +75,7 @@ pub async fn clusters(
     .map(ToOwned::to_owned)
     .to_vec();
     let mut connected = None;
-    if clusters.iter().any(api::clusters::uses_tunnel) {
+    if clusters.iter().any(|it| ManagedCluster::view(it).uses_tunnel()) {
         let warn =
             |error: &kubeio::Error| hub.warn(&format!("cannot list the tunnels: {}", runtime::Chain(error)));
         connected = tunnels(&hub.client).await.inspect_err(warn).ok();
@@ -149,30 +149,27 @@ pub async fn tunnels(hub: &dyn Lister) -> Result<BTreeSet<String>, kubeio::Error
 }
 
 fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) -> Vec<String> {
-    let status = &cluster["status"];
-    let id = api::clusters::id(cluster);
+    let status = ManagedCluster::view(cluster).status();
+    let id = ManagedCluster::view(cluster).spec().cluster_id();
     let tunnel = match connected.map(|connected| connected.contains(id)) {
-        _ if !api::clusters::uses_tunnel(cluster) => "<none>",
+        _ if !ManagedCluster::view(cluster).uses_tunnel() => "<none>",
         Some(true) => "Connected",
         Some(false) => "Lost",
         None => "Unknown",
     };
-    let ready = items(&status["conditions"])
+    let ready = status.conditions().iter()
         .find(|condition| condition["type"] == "Ready")
         .and_then(|condition| condition["status"].as_str())
         // The condition depends on heartbeats, which take minutes to time out.
         .filter(|ready| *ready != "True" || tunnel != "Lost")
         .unwrap_or("Unknown");
-    let nodes = &status["nodeStatistics"];
-    let count = |field: &str| nodes[field].as_i64().unwrap_or(0);
-    let all = count("readyNodes") + count("notReadyNodes") + count("unknownNodes") + count("lostNodes");
-    let heartbeat = status["lastObservedTime"]
-        .as_str()
+    let (ready_nodes, all) = status.node_statistics().ready_and_total();
+    let heartbeat = status.last_observed_time()
         .and_then(|time| time.parse::<Timestamp>().ok())
         .map_or("never".to_owned(), |time| {
             format!("{} ago", human_duration(now.duration_since(time)))
         });
-    let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
+    
     vec![
         meta::name(cluster).to_owned(),
         meta::namespace(cluster).to_owned(),
@@ -181,9 +178,9 @@ fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) ->
         } else {
             ready.to_owned()
         },
-        text(&cluster["spec"]["syncMode"]),
-        text(&status["k8sVersion"]),
-        format!("{}/{all}", count("readyNodes")),
+        ManagedCluster::view(cluster).spec().sync_mode().as_str().to_owned(),
+        status.k8s_version().unwrap_or_default().to_owned(),
+        format!("{ready_nodes}/{all}"),
         tunnel.to_owned(),
         heartbeat,
     ]
@@ -197,7 +194,7 @@ pub(crate) async fn find(hub: &Hub, name: &str) -> Result<Value, Error> {
 pub(crate) fn find_by_name<'a>(clusters: &'a [Value], name: &str) -> Result<&'a Value, Error> {
     let is_match = |cluster: &&Value| {
         let qualified = meta::namespaced_name(cluster);
-        meta::name(cluster) == name || qualified == name || cluster["spec"]["clusterId"] == name
+        meta::name(cluster) == name || qualified == name || ManagedCluster::view(cluster).spec().cluster_id() == name
     };
     let mut found = clusters.iter().filter(is_match);
     let first = found

@@ -69,17 +69,6 @@ fn prompt(
     Err(Error::Failed("cancelled; nothing was changed".into()))
 }
 
-/// Whether deleting what a feed delivers can destroy data: a claim, a namespace, a CRD, a StatefulSet or a Helm release.
-pub fn holds_data(feed: &Feed) -> bool {
-    let kinds = [
-        "PersistentVolumeClaim",
-        "Namespace",
-        "CustomResourceDefinition",
-        "StatefulSet",
-    ];
-    feed.is_chart() || kinds.contains(&feed.kind.as_str())
-}
-
 /// Describes what a feed creates in a member cluster.
 pub(crate) fn describe(feed: &Feed) -> String {
     if feed.is_chart() {

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use api::overrides::{Override, belongs_to, is_override, self};
 use api::feed::Feed;
-use api::overrides::{self, belongs_to, is_override};
 use api::teams::Tenancy;
 use distribution::dependencies::{Graph, Problem};
 use distribution::overrides::scoped;
@@ -30,7 +30,7 @@ pub(crate) fn check_target(
     let named = format!(
         "{title}: spec.subscription names {}/{}",
         title.namespace,
-        overrides::subscription(object)
+        Override::view(object).spec().subscription()
     );
     match owner.or(subscriptions.iter().find(|it| belongs_to(object, it))) {
         Some(it) if belongs_to(object, it) => scoped::check(object, &Feed::all_from_spec(it))
@@ -94,7 +94,7 @@ pub(crate) async fn warn_of_other_overrides(
             if belongs_to(object, subscription) {
                 hub.warn(&format!("{title} is not in the files, and stays in effect for subscription {name:?} until it is deleted"));
             } else if is_new && !shared.is_empty() && scoped::check(object, &shared).is_ok() {
-                hub.warn(&format!("subscription {name:?} shares a feed with {:?}, but not its {title}; for a rename, copy that first", overrides::subscription(object)));
+                hub.warn(&format!("subscription {name:?} shares a feed with {:?}, but not its {title}; for a rename, copy that first", Override::view(object).spec().subscription()));
             }
         }
     }
@@ -171,7 +171,7 @@ impl KnownFeeds {
     /// Returns [`Error::Failed`] if the feed does not exist and either replaces another or is new in an application. An
     /// override that is applied alone may precede its template.
     pub(crate) async fn check(&self, hub: &Hub, live: Option<&Value>, object: &Value) -> Result<(), Error> {
-        let feed_of = |it: &Value| Feed::from_value(&it["spec"]["feed"]);
+        let feed_of = |it: &Value| api::apps::Globalization::view(it).target();
         let (policy, feed) = (Feed::from_object(object), feed_of(object));
         if !applied::is_override(&policy) || is_override(object) || contains_feed(&self.known, &feed) {
             return Ok(());

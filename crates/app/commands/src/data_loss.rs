@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::apps::{HelmChart, Subscription};
+use api::data::needs_confirmation;
 use api::annotations::KEEP;
 use api::clusters::{self, MANAGED_CLUSTERS};
 use api::feed::Feed;
@@ -17,7 +19,7 @@ use machinery::selector::LabelSelector;
 use serde_json::Value;
 
 use crate::applied::{self, contains_feed};
-use crate::confirm::{Confirm, describe, holds_data};
+use crate::confirm::{Confirm, describe};
 use crate::{Error, Hub};
 
 /// The maximum number of clusters that a line names.
@@ -50,12 +52,12 @@ impl<'a> DataLoss<'a> {
 
     /// Records a write of an object of any kind.
     pub(crate) fn write(&mut self, live: Option<&Value>, object: &Value) {
-        let (feed, target_namespace) = (Feed::from_object(object), &object["spec"]["targetNamespace"]);
+        let (feed, target_namespace) = (Feed::from_object(object), HelmChart::view(object).spec().target_namespace());
         if applied::is_subscription(&feed) {
             self.after
                 .retain(|it| namespaced_name(it) != namespaced_name(object));
             self.after.push(object.clone());
-        } else if feed.is_chart() && live.is_some_and(|it| it["spec"]["targetNamespace"] != *target_namespace)
+        } else if feed.is_chart() && live.is_some_and(|it| HelmChart::view(it).spec().target_namespace() != target_namespace)
         {
             self.removed.push(feed);
         } else if feed.kind == MANAGED_CLUSTERS.kind
@@ -75,7 +77,7 @@ impl<'a> DataLoss<'a> {
             for bound in bound.filter_map(|it| it["status"]["bindingClusters"].as_array_mut()) {
                 bound.retain(|it| *it != key);
             }
-        } else if holds_data(&feed) {
+        } else if needs_confirmation(&feed) {
             // Without the feature gate `FeedInUseProtection`, a deleted template is removed from the feeds.
             self.removed.push(feed);
         }
@@ -84,9 +86,9 @@ impl<'a> DataLoss<'a> {
     /// Returns the clusters that a Subscription will be bound to. It keeps its clusters if its selectors will match
     /// none.
     fn clusters_after(&self, subscription: &Value, clusters: &[Value]) -> BTreeSet<String> {
-        let subscribers = &subscription["spec"]["subscribers"];
-        let selectors: Vec<LabelSelector> = items(subscribers)
-            .filter_map(|it| LabelSelector::from_value(&it["clusterAffinity"]).ok())
+        let subscribers = Subscription::view(subscription).spec().subscribers();
+        let selectors: Vec<LabelSelector> = subscribers.iter()
+            .filter_map(|it| LabelSelector::from_value(it.cluster_affinity()).ok())
             .collect();
         let is_selected = |it: &&Value| {
             !self.is_outside_team(subscription, it)
@@ -95,7 +97,7 @@ impl<'a> DataLoss<'a> {
                     .any(|selector| selector.matches(|key| clusters::label(it, key)))
         };
         let is_same = |it: &Value| {
-            namespaced_name(it) == namespaced_name(subscription) && it["spec"]["subscribers"] == *subscribers
+            namespaced_name(it) == namespaced_name(subscription) && Subscription::view(it).spec().subscribers() == subscribers
         };
         let is_unchanged = self.before.iter().any(is_same);
         let mut selected: BTreeSet<String> = if is_unchanged {
@@ -126,7 +128,7 @@ impl<'a> DataLoss<'a> {
 
     /// Returns the feeds that hold data, each with the clusters where no Subscription delivers it afterwards.
     fn lost(&self, clusters: &[Value]) -> BTreeMap<Feed, BTreeSet<String>> {
-        let data = |it: &Value| Vec::from_iter(Feed::all_from_spec(it).into_iter().filter(holds_data));
+        let data = |it: &Value| Vec::from_iter(Feed::all_from_spec(it).into_iter().filter(needs_confirmation));
         let after: Vec<_> = (self.after.iter())
             .map(|it| (data(it), self.clusters_after(it, clusters)))
             .collect();
@@ -191,7 +193,7 @@ pub(crate) fn is_kept(object: &Value) -> bool {
 }
 
 fn bound(subscription: &Value) -> impl Iterator<Item = String> {
-    api::apps::bound_keys(subscription).map(str::to_owned)
+    Subscription::view(subscription).status().binding_clusters().iter().map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::time::Duration;
 
+use api::apps::{MANIFESTS, SUBSCRIPTIONS, Subscription};
+use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
 use api::annotations::{FEED_PROTECTION, KEEP};
-use api::apps::{MANIFESTS, SUBSCRIPTIONS};
-use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
 use api::finalizers;
 use api::proxies::DEMAND_FEATURE;
@@ -18,7 +18,6 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::applied::{self, contains_feed, feed_of};
-use crate::confirm::holds_data;
 use crate::data_loss::{DataLoss, is_kept};
 use crate::desired::resolve;
 use crate::error::Failures;
@@ -321,7 +320,7 @@ impl<'a> DeletePlan<'a> {
             let is_lost = if object.resource == SUBSCRIPTIONS {
                 self.flags.cascade != Cascade::Orphan
             } else {
-                !holds_data(&feed) || applied::find_user(remaining.iter(), &feed).is_some()
+                !api::data::needs_confirmation(&feed) || applied::find_user(remaining.iter(), &feed).is_some()
             };
             if is_lost {
                 losses.delete(live);
@@ -399,11 +398,11 @@ async fn check_orphaning(hub: &Hub, subscription: &Value) -> Result<(), Error> {
 }
 
 fn can_orphan(subscription: &Value, clusters: &[Value]) -> Result<(), Error> {
-    let bound = api::apps::binding_clusters(subscription);
+    let bound = Subscription::view(subscription).status().binding_clusters();
     let would_delete = |cluster: &&Value| {
-        bound.contains(&json!(namespaced_name(cluster)))
+        bound.contains(&namespaced_name(cluster))
             && sync::deployer_of(cluster) != sync::Deployer::Hub
-            && !list(&cluster["status"]["features"]).contains(&json!(DEMAND_FEATURE))
+            && !ManagedCluster::view(cluster).has_feature(DEMAND_FEATURE)
     };
     let reason = if meta::is_deleting(subscription) && !is_kept(subscription) {
         "it is being deleted already".to_owned()

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use api::overrides::Override;
 use machinery::meta;
 use serde_json::{Value, json};
 use similar::{Algorithm, ChangeTag, capture_diff_slices};
@@ -63,12 +64,10 @@ fn mask(old: &mut Value, new: &mut Value) {
             new.get_mut("template").unwrap_or(&mut no_new),
         );
     }
-    let differs = old["spec"]["patch"] != new["spec"]["patch"];
+    let differs = Override::view(old).spec().patch() != Override::view(new).spec().patch();
     for (object, changed) in [(&mut *old, "*** (before)"), (&mut *new, "*** (after)")] {
         let may_be_secret = api::overrides::is_override(object)
-            && object["spec"]["target"]
-                .get("kind")
-                .is_none_or(|it| it == "Secret");
+            && ["", "Secret"].contains(&Override::view(object).spec().target().kind());
         if let Some(patch) = object.pointer_mut("/spec/patch").filter(|_| may_be_secret) {
             *patch = json!(if differs { changed } else { "***" });
         }

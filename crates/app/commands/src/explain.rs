@@ -7,9 +7,9 @@ use std::fmt::Display;
 use std::io::Write;
 use std::sync::Arc;
 
+use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use api::apps::{BASES, FEED_INVENTORIES, SUBSCRIPTIONS};
 use api::clusters::MANAGED_CLUSTERS;
-use api::rollouts::ROLLOUTS;
 use api::{annotations, labels, reasons};
 use distribution::rollout;
 use jiff::Timestamp;
@@ -165,7 +165,7 @@ impl Explanation {
 
 /// Returns whether the scheduler moves replicas away from clusters that are not ready, according to its condition.
 fn fail_over(subscription: &Value) -> FailOver {
-    let mut conditions = items(&subscription["status"]["conditions"]);
+    let mut conditions = api::apps::Subscription::view(subscription).status().conditions().iter();
     if conditions.any(|it| it["type"] == reasons::FAIL_OVER && it["reason"] == placement::outage::OFF) {
         FailOver::Off
     } else {
@@ -200,7 +200,7 @@ async fn rollout_states(
         Err(error) if error.is_not_found() => Vec::new(),
         rollouts => rollouts.map_err(Error::hub("cannot list its Rollouts"))?,
     };
-    let targets_subscription = |it: &Arc<Value>| it["spec"]["subscription"] == meta::name(subscription);
+    let targets_subscription = |it: &Arc<Value>| Rollout::view(it).spec().subscription() == meta::name(subscription);
     let rollouts: Vec<Arc<Value>> = rollouts.into_iter().filter(targets_subscription).collect();
     let members: BTreeMap<(&str, &str), &Arc<Value>> = members
         .iter()
@@ -242,12 +242,12 @@ fn waiting(base: &Value, wave: Option<&str>, rollout: Option<&Value>) -> Option<
         return Some(cause.to_owned());
     }
     let rollout = rollout.filter(|it| {
-        it["status"]["targetVersion"].as_str() != meta::annotation(base, annotations::VERSION)
+        Rollout::view(it).status().target_version() != meta::annotation(base, annotations::VERSION)
     })?;
-    match rollout["status"]["phase"].as_str()? {
-        "Progressing" => Some(format!("waiting for its turn in wave {}", wave?)),
-        "Paused" => Some("waiting for the Rollout to be resumed".to_owned()),
-        _ => None,
+    match Rollout::view(rollout).status().phase().known()? {
+        RolloutPhase::Progressing => Some(format!("waiting for its turn in wave {}", wave?)),
+        RolloutPhase::Paused => Some("waiting for the Rollout to be resumed".to_owned()),
+        RolloutPhase::Complete | RolloutPhase::Failed | RolloutPhase::RollingBack | RolloutPhase::RolledBack => None,
     }
 }
 
@@ -434,7 +434,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
             clusters.len()
         ),
         Decision::Unschedulable { error, kept } => {
-            let bound = api::apps::binding_clusters(object).len();
+            let bound = api::apps::Subscription::view(object).status().binding_clusters().len();
             match kept.as_ref().map_or(bound, |kept| kept.clusters().len()) {
                 0 => error.to_string(),
                 left => format!("{error} The current binding to {left} cluster(s) is kept."),

@@ -8,8 +8,8 @@ mod log;
 
 use std::io::{Read as _, Write};
 
+use api::apps::{Globalization, HELM_CHARTS, HelmChart, SUBSCRIPTIONS};
 use api::annotations::FEED_PROTECTION;
-use api::apps::{HELM_CHARTS, SUBSCRIPTIONS};
 use api::change_set::held_by;
 use api::feed::Feed;
 use api::kubernetes::SECRETS;
@@ -134,7 +134,7 @@ async fn revisions(hub: &Hub, subscription: &Value) -> Result<Vec<Revision>, Err
 fn normalize(mut template: Value) -> Value {
     let feed = Feed::from_object(&template);
     let is_fleet_kind = feed.is_chart() || is_override(&feed);
-    let overridden = template["spec"]["feed"]["kind"].clone();
+    let overridden = Globalization::view(&template).target().kind;
     let metadata = meta::ensure_metadata(&mut template);
     metadata.retain(|field, _| match &**field {
         "name" | "namespace" | "labels" | "annotations" => true,
@@ -188,7 +188,7 @@ pub(crate) async fn read_content(
     overrides.sort();
     let overrides = templates(hub, discovery, overrides).await?;
     let templates = templates(hub, discovery, Feed::all_from_spec(subscription)).await?;
-    Ok(json!({"feeds": subscription["spec"]["feeds"], "templates": templates, "overrides": overrides}))
+    Ok(json!({"feeds": api::apps::Subscription::view(subscription).spec().feeds().json(), "templates": templates, "overrides": overrides}))
 }
 
 /// Returns the parts of a Subscription's HelmCharts that record what their version ranges resolved to.
@@ -205,10 +205,11 @@ async fn resolutions(hub: &Hub, subscription: &Value) -> Result<Value, Error> {
         let it = found
             .map_err(Error::hub(format!("cannot get {feed}")))?
             .unwrap_or_default();
-        if api::chart_version::resolved(&it).is_some() || it["status"]["overrideVersions"].is_object() {
+        let options = HelmChart::view(&it).spec().options();
+if api::chart_version::resolved(&it).is_some() || HelmChart::view(it).status().override_versions().is_present() {
             charts.push(json!({
                 "feed": feed.to_value(), "metadata": {"generation": meta::generation(&it)}, "status": it["status"],
-                "spec": {"repo": it["spec"]["repo"], "version": it["spec"]["version"]},
+                "spec": {"repo": options.repo(), "version": options.version()},
             }));
         }
     }
@@ -219,7 +220,7 @@ async fn resolutions(hub: &Hub, subscription: &Value) -> Result<Value, Error> {
 fn pinned(object: &Value, resolutions: &Value) -> Value {
     let (id, mut object) = (Feed::from_object(object), object.clone());
     let feed = if is_override(&id) {
-        Feed::from_value(&object["spec"]["feed"])
+        Globalization::view(&object).target()
     } else {
         id.clone()
     };

@@ -78,11 +78,11 @@ impl PlannedWrites<'_> {
         let concerns = |it: &Value| match applied::feed_of(it) {
             feed if applied::is_override(&feed) => {
                 api::overrides::belongs_to(it, subscription)
-                    || contains_feed(&feeds, &Feed::from_value(&it["spec"]["feed"]))
+                    || contains_feed(&feeds, &api::apps::Globalization::view(it).target())
             }
             feed if applied::is_rollout(&feed) => {
                 feed.namespace == meta::namespace(subscription)
-                    && it["spec"]["subscription"] == meta::name(subscription)
+                    && api::rollouts::Rollout::view(it).spec().subscription() == meta::name(subscription)
             }
             feed => is_this_subscription(it) || contains_feed(&feeds, &feed),
         };

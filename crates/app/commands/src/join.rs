@@ -122,7 +122,7 @@ async fn readmit(hub: &Hub, name: &str) -> Result<(), kubeio::Error> {
     for request in requests
         .items
         .iter()
-        .filter(|it| it["spec"]["clusterName"] == name && is_removed(it))
+        .filter(|it| api::clusters::ClusterRegistrationRequest::view(it).spec().cluster_name() == Some(name) && is_removed(it))
     {
         let options = DeleteOptions::background();
         hub.client

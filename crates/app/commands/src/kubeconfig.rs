@@ -6,6 +6,7 @@
 
 use std::io::Write;
 
+use api::clusters::ManagedCluster;
 use api::kubernetes::{SECRETS, SERVICE_ACCOUNTS};
 use api::names::{APP_DEPLOYER, CHILD_DEPLOYER_SECRET, HUB_PROXY, SYSTEM_NAMESPACE};
 use base64::Engine as _;
@@ -87,7 +88,7 @@ pub(crate) fn hub_kubeconfig(
 /// Returns an [`Error`] if there is no such cluster or no credential can be obtained for it.
 pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let found = find(hub, cluster).await?;
-    let id = api::clusters::id(&found);
+    let id = ManagedCluster::view(&found).spec().cluster_id();
     let namespace = meta::namespace(&found);
     let secret = match hub
         .client

@@ -126,7 +126,7 @@ pub async fn leave(
     }
 }
 
-/// Returns the delivered claims, namespaces, CRDs, StatefulSets and releases in a member.
+/// Returns the delivered claims, volumes, namespaces, CRDs, StatefulSets and releases in a member.
 async fn objects_with_data(member_client: &Client) -> Result<Vec<String>, Error> {
     let found = deployer::find_applied(member_client)
         .await
@@ -134,7 +134,7 @@ async fn objects_with_data(member_client: &Client) -> Result<Vec<String>, Error>
     let ids = found.objects.into_iter().map(|(_, id)| id);
     let holds_data = |id: &deployer::plan::ObjectId| {
         deployer::release::is_release(id)
-            || crate::confirm::holds_data(&api::feed::Feed::from_value(&id.to_json()))
+            || api::data::needs_confirmation(&api::feed::Feed::from_value(&id.to_json()))
     };
     Ok(ids.filter(holds_data).map(|id| id.to_string()).collect())
 }
@@ -313,7 +313,7 @@ async fn can_claim_name(hub: &Hub, name: &str, id: Option<&str>) -> Result<bool,
         .await
         .map_err(Error::hub("cannot list the clusters"))?
         .items;
-    Ok(clusters.is_empty() || clusters.iter().any(|it| it["spec"]["clusterId"].as_str() == id))
+    Ok(clusters.is_empty() || clusters.iter().any(|it| Some(api::clusters::ManagedCluster::view(it).spec().cluster_id()) == id))
 }
 
 /// Waits until no agent pod is left that could register again.

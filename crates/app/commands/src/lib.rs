@@ -52,7 +52,7 @@ mod version;
 pub use apply::{ApplyOptions, Prune, Tracking, WriteOptions, apply, create};
 pub use chart::ChartOptions;
 pub use clusters::{ClusterListOptions, clusters, label_clusters, tunnels};
-pub use confirm::{Confirm, holds_data};
+pub use confirm::Confirm;
 pub use delete::{Cascade, DeleteFlags, DryRunMode, delete};
 pub use diff::diff;
 pub use edit::edit;
@@ -84,7 +84,7 @@ pub use preview::Preview;
 pub use resolve::{SelectBy, Selection, Target};
 pub use rollout::{
     Follow, RolloutOperation, rollout_action, rollout_approve, rollout_history, rollout_status,
-    undo_version_field,
+    
 };
 pub use scale::{ScalableTemplate, scale};
 pub use scope::Namespaces;

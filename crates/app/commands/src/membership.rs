@@ -4,9 +4,9 @@
 use std::io::Write;
 use std::time::Duration;
 
+use api::apps::{DESCRIPTIONS, Description};
+use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, is_cordoned, is_ready};
 use api::annotations::{EXPEL, KEEP};
-use api::apps::DESCRIPTIONS;
-use api::clusters::{MANAGED_CLUSTERS, is_cordoned, is_ready};
 use api::entry::{self, Entry};
 use api::feed::{Feed, HELM_CHART};
 use api::finalizers::DEREGISTRATION;
@@ -68,7 +68,7 @@ pub async fn cordon(
 async fn set_taint(hub: &Hub, mut cluster: Value, desired: Scheduling) -> Result<bool, kubeio::Error> {
     let (mut attempts, should_cordon) = (1, desired == Scheduling::Cordoned);
     while is_cordoned(&cluster) != should_cordon {
-        let mut taints: Vec<Value> = api::clusters::taints(&cluster).to_vec();
+        let mut taints: Vec<Value> = ManagedCluster::view(&cluster).spec().taints().to_vec();
         taints.retain(|taint| taint["key"] != TAINT_CORDONED);
         taints.extend(should_cordon.then(|| json!({"key": TAINT_CORDONED, "effect": "NoSchedule"})));
         let version = meta::resource_version(&cluster);
@@ -176,13 +176,9 @@ pub async fn remove_cluster(
 
 /// Describes the objects of a Description that hold data.
 fn objects_with_data(description: &Value) -> Vec<String> {
-    let feeds: Vec<Feed> = if api::apps::is_helm(description) {
-        let chart = |chart| Feed {
-            api_version: api::apps::HELM_CHARTS.api_version(),
-            kind: HELM_CHART.to_owned(),
-            ..Feed::from_value(chart)
-        };
-        api::apps::charts(description).iter().map(chart).collect()
+    let feeds: Vec<Feed> = if Description::view(description).is_helm() {
+        
+        Description::view(description).spec().charts().iter().map(|chart| chart.feed()).collect()
     } else {
         let is_kept = |it: &Entry| matches!(it, Entry::Object(object) if meta::annotation(object, KEEP) == Some("true"));
         entry::entries(description)
@@ -192,7 +188,7 @@ fn objects_with_data(description: &Value) -> Vec<String> {
     };
     feeds
         .iter()
-        .filter(|it| confirm::holds_data(it))
+        .filter(|it| api::data::needs_confirmation(it))
         .map(confirm::describe)
         .collect()
 }

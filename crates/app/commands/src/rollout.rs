@@ -3,11 +3,11 @@
 use std::io::Write;
 use std::sync::Arc;
 
+use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use api::annotations::{APPROVE, RETRY, UNDO};
 use api::apps::SUBSCRIPTIONS;
 use api::feed::Feed;
 use api::reasons;
-use api::rollouts::{ROLLOUTS, RolloutPhase};
 use jiff::Timestamp;
 use kubeio::{ListOptions, Patch, WatchOptions};
 use machinery::conditions::condition;
@@ -114,14 +114,14 @@ pub async fn rollout_approve(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let rollout = find(hub, name).await?.rollout()?;
-    let (name, target) = (meta::name(&rollout), text(&rollout["status"], "targetVersion"));
+    let (name, target) = (meta::name(&rollout), Rollout::view(&rollout).status().target_version().unwrap_or(UNSET));
     let short = distribution::rollout::short_version(target);
     if let Some(other) = version.filter(|it| it.len() < short.len() || !target.starts_with(it)) {
         return Err(Error::Failed(format!(
             "Rollout {name} is at version {short}, not {other:?}; nothing was approved"
         )));
     }
-    let wave = api::rollouts::unapproved_wave(&rollout).ok_or_else(|| {
+    let wave = Rollout::view(&rollout).unapproved_wave().ok_or_else(|| {
         Error::Missing(format!(
             "Rollout {name}: no wave is waiting for approval ({})",
             summary(&rollout)
@@ -152,32 +152,24 @@ async fn confirm_undo(hub: &Hub, rollout: &Value) -> Result<(), Error> {
     let key = format!(
         "{}/{}",
         meta::namespace(rollout),
-        text(&rollout["spec"], "subscription")
+        Rollout::view(rollout).spec().subscription()
     );
     let all = applied::subscriptions(hub, Some(&key.parse()?)).await?;
     let Some(subscription) = all.iter().find(|it| meta::namespaced_name(it) == key) else {
         return Ok(());
     };
-    let [from, to] = ["targetVersion", undo_version_field(rollout)].map(|it| text(&rollout["status"], it));
+    let status = Rollout::view(rollout).status();
+let [from, to] = [status.target_version(), status.undo_version()].map(|it| it.unwrap_or(UNSET));
     if let Ok(preview) = Preview::of_versions(hub, subscription, from, to).await {
         return Confirm::Ask.ask(data_loss::HEADING, &preview.losses);
     }
     let feeds = Feed::all_from_spec(subscription)
         .into_iter()
-        .filter(confirm::holds_data);
+        .filter(api::data::needs_confirmation);
     let feeds: Vec<String> = feeds.map(|it| confirm::describe(&it)).collect();
     let heading =
         "The earlier version cannot be read. If it lacks one of these, that is deleted with its data:";
     Confirm::Ask.ask(heading, &feeds)
-}
-
-/// Returns the status field that names the version that an undo restores.
-pub fn undo_version_field(rollout: &Value) -> &'static str {
-    if rollout["status"]["stableVersion"] == rollout["status"]["targetVersion"] {
-        "previousVersion"
-    } else {
-        "stableVersion"
-    }
 }
 
 impl RolloutOperation {
@@ -265,7 +257,7 @@ async fn find(hub: &Hub, text: &str) -> Result<Resolved, Error> {
         Err(error) if error.is_not_found() => Vec::new(),
         listed => listed.map_err(Error::hub("cannot list Rollouts"))?.items,
     };
-    let matching = all.into_iter().filter(|it| it["spec"]["subscription"] == name);
+    let matching = all.into_iter().filter(|it| Rollout::view(it).spec().subscription() == name);
     let matching: Vec<Arc<Value>> = matching.map(Arc::new).collect();
     Ok(match distribution::rollout::active(&matching) {
         Some(rollout) => Resolved::Rollout(Value::clone(rollout)),
@@ -300,8 +292,8 @@ async fn wait_for_change(hub: &Hub, rollout: &Value) -> Result<Value, Error> {
 
 fn phase(rollout: &Value) -> Option<RolloutPhase> {
     // Ignore a status that describes an earlier generation.
-    let observed = rollout["status"]["observedGeneration"].as_i64();
-    api::rollouts::phase(rollout).filter(|_| observed == Some(meta::generation(rollout)))
+    let observed = Rollout::view(rollout).status().observed_generation();
+    Rollout::view(rollout).status().phase().known().filter(|_| observed == Some(meta::generation(rollout)))
 }
 
 fn is_finished(rollout: &Value) -> bool {
@@ -334,18 +326,18 @@ fn blocked_reason(rollout: &Value) -> Option<&str> {
     (progressing["reason"] == reasons::ROLLOUT_BLOCKED).then(|| text(progressing, "message"))
 }
 
-fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-    value[field].as_str().unwrap_or("-")
+/// How a field that is not set is shown.
+const UNSET: &str = "-";
+
+fn text<'a>(condition: &'a Value, field: &str) -> &'a str {
+    condition[field].as_str().unwrap_or(UNSET)
 }
 
 /// Formats the progress as one line.
 fn summary(rollout: &Value) -> String {
-    let status = &rollout["status"];
-    format!(
+    let status = Rollout::view(rollout).status(); format!(
         "{}: wave {}, {} cluster(s) updated: {}",
-        text(status, "phase"),
-        text(status, "wave"),
-        text(status, "updated"),
+        Some(status.phase().as_str()).filter(|it| !it.is_empty()).unwrap_or(UNSET), status.wave().unwrap_or(UNSET), status.updated().unwrap_or(UNSET),
         sanitize(message(rollout, "Progressing")),
     )
 }
@@ -358,32 +350,28 @@ fn message<'a>(rollout: &'a Value, kind: &str) -> &'a str {
 
 /// Prints the waves and the failures.
 fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let status = &rollout["status"];
-    let short = |field: &str| distribution::rollout::short_version(text(status, field)).to_owned();
+    let status = Rollout::view(rollout).status();
+    let short = |version: Option<&str>| distribution::rollout::short_version(version.unwrap_or(UNSET)).to_owned();
     writeln!(
         out,
         "target {}, stable {}, failed {}",
-        short("targetVersion"),
-        short("stableVersion"),
-        short("failedVersion")
+        short(status.target_version()), short(status.stable_version()), short(status.failed_version())
     )?;
-    let numbers = ["clusters", "updated", "available", "failed", "unreachable"];
-    let mut header = vec!["WAVE".to_owned()];
-    header.extend(numbers.map(str::to_uppercase));
-    header.push("STATE".to_owned());
-    let waves = status["waves"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let header = ["WAVE", "CLUSTERS", "UPDATED", "AVAILABLE", "FAILED", "UNREACHABLE", "STATE"].map(str::to_owned);
+let waves = status.waves();
     let is_complete = phase(rollout) == Some(RolloutPhase::Complete);
     let rows: Vec<Vec<String>> = waves
         .iter()
         .map(|wave| {
-            let mut row = vec![text(wave, "name").to_owned()];
-            row.extend(numbers.map(|field| wave[field].as_i64().unwrap_or(0).to_string()));
-            let state = match (&wave["startedAt"], &wave["completedAt"]) {
-                (_, Value::String(_)) => "Complete",
-                _ if api::rollouts::unapproved_wave(rollout) == wave["name"].as_str() => {
+            let mut row = vec![wave.name().to_owned()];
+            let numbers = [wave.clusters(), wave.updated(), wave.available(), wave.failed(), wave.unreachable()];
+            row.extend(numbers.map(|number| number.to_string()));
+            let state = match (wave.started_at(), wave.completed_at()) {
+                (_, Some(_)) => "Complete",
+                _ if Rollout::view(rollout).unapproved_wave() == Some(wave.name()) => {
                     reasons::WAITING_FOR_APPROVAL
                 }
-                (Value::String(_), _) => "Progressing",
+                (Some(_), _) => "Progressing",
                 (_, _) if is_complete => "Complete",
                 (_, _) => "Pending",
             };
@@ -392,9 +380,9 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
         })
         .collect();
     print_table(out, &header, &rows)?;
-    for failure in status["failures"].as_array().into_iter().flatten() {
-        let reason = sanitize(text(failure, "reason"));
-        writeln!(out, "{}: {reason}", text(failure, "cluster"))?;
+    for failure in status.failures() {
+        let reason = sanitize(failure.reason());
+        writeln!(out, "{}: {reason}", failure.cluster())?;
     }
     Ok(())
 }
@@ -402,8 +390,7 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
 /// Returns the patch for an action, and the past-tense verb to print.
 fn action_patch(rollout: &Value, action: RolloutOperation) -> Result<(Value, &'static str), Error> {
     let name = meta::name(rollout);
-    let status = &rollout["status"];
-    let target = &status["targetVersion"];
+    let status = Rollout::view(rollout).status(); let target = status.target_version();
     let not_applicable = |reason: &str| Error::Missing(format!("Rollout {name}: {reason}"));
     match action {
         RolloutOperation::Pause => Ok((json!({"spec": {"paused": true}}), "paused")),
@@ -412,20 +399,20 @@ fn action_patch(rollout: &Value, action: RolloutOperation) -> Result<(Value, &'s
             "--to-revision is only for a Subscription without a Rollout",
         )),
         RolloutOperation::Undo(None) => {
-            if target.is_null() {
+            if target.is_none() {
                 return Err(not_applicable("no version has been rolled out yet"));
             }
-            if status[undo_version_field(rollout)].is_null() {
+            if status.undo_version().is_none() {
                 return Err(not_applicable("there is no earlier version to roll back to"));
             }
-            if status["failedVersion"] == *target && status["phase"] != "Failed" {
+            if status.failed_version() == target && status.phase() != RolloutPhase::Failed {
                 return Err(not_applicable("it is already rolling back or rolled back"));
             }
             let annotations = json!({UNDO: target, RETRY: null});
             Ok((json!({"metadata": {"annotations": annotations}}), "undone"))
         }
         RolloutOperation::Retry => {
-            if status["failedVersion"].is_null() || status["failedVersion"] != *target {
+            if status.failed_version().is_none() || status.failed_version() != target {
                 return Err(not_applicable("its current version has not failed"));
             }
             let annotations = json!({RETRY: target, UNDO: null});

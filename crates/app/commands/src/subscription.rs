@@ -4,8 +4,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
 use api::annotations::DEPENDS_ON;
-use api::apps::{HELM_CHARTS, SUBSCRIPTIONS};
 use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
 use kubeio::{ListOptions, Patch};
@@ -175,7 +175,7 @@ impl SubscriptionArgs {
         };
         let mut spec = live.map_or_else(|| json!({}), |live| live["spec"].clone());
         spec["feeds"] = json!(feeds);
-        match (&self.to, spec["subscribers"].as_array().map_or(0, Vec::len)) {
+        match (&self.to, api::apps::SubscriptionSpec::view(&spec).subscribers().len()) {
             (None, _) if live.is_none() => {
                 return reject("does not exist yet: say where it goes with --to SELECTOR or --to-all");
             }
@@ -247,14 +247,14 @@ impl SubscriptionArgs {
     fn require_same_selector(&self, live: &Value) -> Result<(), Error> {
         let Some(to) = &self.to else { return Ok(()) };
         let selector = |affinity: &Value| LabelSelector::from_value(affinity).ok();
-        let description = match machinery::json::list(&live["spec"]["subscribers"]) {
-            [only] => match selector(&only["clusterAffinity"]) {
+        let subscribers = Subscription::view(live).spec().subscribers();
+let description = match subscribers.len() { 1 => match selector(subscribers.at(0).cluster_affinity()) {
                 current if current == selector(&to.0) => return Ok(()),
                 Some(current) if current.is_everything() => "for all clusters".to_owned(),
                 Some(current) => format!("with the selector {:?}", current.to_string()),
                 None => "with another selector".to_owned(),
             },
-            all => format!("with {} entries in spec.subscribers", all.len()),
+            count => format!("with {count} entries in spec.subscribers"),
         };
         let SubscriptionName { namespace, name, .. } = &self.name;
         Err(Error::Usage(format!(

@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
+use api::apps::{SUBSCRIPTIONS, Subscription};
 use api::annotations::SYNC;
-use api::apps::SUBSCRIPTIONS;
 use jiff::Timestamp;
 use kubeio::Patch;
 use machinery::meta;
@@ -24,7 +24,7 @@ pub async fn sync(hub: &Hub, name: &str, now: Timestamp, out: &mut (dyn Write + 
         .patch(&SUBSCRIPTIONS, Some(namespace), name, None, Patch::Merge, &patch)
         .await;
     patched.map_err(Error::hub(format!("cannot sync Subscription {namespace}/{name}")))?;
-    let clusters = api::apps::binding_clusters(&subscription).len();
+    let clusters = Subscription::view(&subscription).status().binding_clusters().len();
     Ok(writeln!(
         out,
         "sync requested in {clusters} cluster(s); `tombolo status {namespace}/{name}` shows what remains"

@@ -297,13 +297,14 @@ impl<'a> Confinement<'a> {
 
 /// Returns why a Team's Subscription cannot have an object, if it cannot.
 fn refusal(bounds: &Bounds, desired: &DesiredObject) -> Option<String> {
-    let (feed, spec) = (Feed::from_object(&desired.object), &desired.object["spec"]);
-    let (overridden, target) = (Feed::from_value(&spec["feed"]), text(&spec["targetNamespace"]));
+    let feed = Feed::from_object(&desired.object);
+    let overridden = api::apps::Globalization::view(&desired.object).spec().feed();
+    let target = api::apps::HelmChart::view(&desired.object).spec().target_namespace();
     let subject = if applied::is_template(&desired.resource) && !bounds.contains(&feed) {
         feed.to_string()
     } else if desired.resource == HELM_CHARTS && !bounds.namespaces.contains(target) {
         format!("{feed}: spec.targetNamespace {target:?}")
-    } else if applied::is_override(&feed) && spec["feed"].is_object() && !bounds.contains(&overridden) {
+    } else if applied::is_override(&feed) && let Some(overridden) = overridden.filter(|it| !bounds.contains(it)) {
         format!("{feed}: spec.feed {overridden}")
     } else {
         return None;

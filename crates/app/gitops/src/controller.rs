@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use api::apps::Subscription;
+use api::overrides::{OVERRIDES, Override};
+use api::rollouts::Rollout;
 use api::feed::Feed;
 use api::kstatus::Health;
-use api::overrides::OVERRIDES;
 use api::sources::{self, FETCH, SOURCES};
 use api::teams::{self, Owner, Tenancy};
 use api::{apps, kubernetes, labels, rollouts};
@@ -123,7 +125,7 @@ impl Reconciler {
                 if changes_health(it) {
                     self.report(ObjectKey::new(
                         &*it.key.namespace,
-                        rollouts::subscription(it.object()),
+                        Rollout::view(it.object()).spec().subscription(),
                     ));
                 }
             });
@@ -174,7 +176,7 @@ impl Reconciler {
         if api::overrides::is_override(object) {
             self.edited(ObjectKey::new(
                 &*change.key.namespace,
-                api::overrides::subscription(object),
+                Override::view(object).spec().subscription(),
             ));
         } else if let Some(feed) = Feed::from_template(object) {
             self.users
@@ -219,7 +221,7 @@ impl Reconciler {
             return Outcome::Done;
         }
         let has_history = |it: Arc<Value>| {
-            !apps::feeds(&it).is_empty()
+            !Subscription::view(&it).spec().feeds().is_empty()
                 && self
                     .written_scopes
                     .locked()

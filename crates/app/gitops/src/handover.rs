@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
+use api::sources::{Source, Spec};
 use api::feed::Feed;
-use api::sources::Spec;
 use commands::sources::Application;
 use commands::{Error, Hub};
 use kubeio::ObjectKey;
@@ -26,15 +26,15 @@ fn contains(feeds: &[Feed], feed: &Feed) -> bool {
 
 /// Returns whether `other` follows the same commits as `source`, whose ref resolves to `reference`.
 fn is_sibling(other: &Value, source: &Value, reference: &str) -> bool {
-    let [url, other_url] = [source, other].map(|it| {
-        text(&it["spec"]["url"])
+    let [own, sibling] = [source, other].map(Source::view);
+let [url, other_url] = [own, sibling].map(|it| { it.spec().url()
             .trim_end_matches('/')
             .trim_end_matches(".git")
     });
     let is_same_branch =
-        reference.starts_with(HEADS) && other["status"]["revision"]["resolvedRef"] == reference;
+        reference.starts_with(HEADS) && sibling.status().revision().resolved_ref() == reference;
     url == other_url
-        && (is_same_branch || other["spec"]["ref"] == source["spec"]["ref"])
+        && (is_same_branch || sibling.spec().reference() == own.spec().reference())
         && meta::uid(other) != meta::uid(source)
         && !meta::is_deleting(other)
 }
@@ -51,7 +51,7 @@ pub async fn sibling_feeds(
     let root = checkout_root(source, directory).map_err(Error::Failed)?.0;
     let mut found = Vec::new();
     for other in commands::sources::of_same_team(hub, source).await? {
-        if is_sibling(&other, source, text(&source["status"]["revision"]["resolvedRef"]))
+        if is_sibling(&other, source, Source::view(source).status().revision().resolved_ref())
             && let Ok(objects) = render_checkout(&other, &root).await
             && let Ok(feeds) = Application::new(hub, &other).feeds(objects).await
         {
@@ -91,7 +91,7 @@ impl Reconciler {
             let may_move = |feed: &Feed| {
                 gained
                     .as_ref()
-                    .map_or_else(|| commands::holds_data(feed), |it| contains(it, feed))
+                    .map_or_else(|| api::data::needs_confirmation(feed), |it| contains(it, feed))
             };
             if let Some(feed) = dropped.iter().find(|it| may_move(it) && !contains(&taken, it)) {
                 let message = format!(
@@ -105,7 +105,7 @@ impl Reconciler {
 
     fn is_behind_on_same_ref(&self, other: &Value, source: &Value, checkout: &Checkout) -> bool {
         is_sibling(other, source, &checkout.target.reference)
-            && other["status"]["revision"]["id"] != checkout.target.id
+            && Source::view(other).status().revision().id() != checkout.target.id
             && self.team(meta::namespace(other)) == self.team(meta::namespace(source))
     }
 

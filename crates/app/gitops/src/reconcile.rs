@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 
+use api::sources::{FORCE, MANAGED, MODIFIED, Revision, SOURCES, SUSPENDED, Source, Spec, Transport, self};
+use api::rollouts::Rollout;
 use api::entry::Digest;
 use api::kstatus::Health;
 use api::kubernetes::{NAMESPACES, SECRETS};
-use api::sources::{self, FORCE, MANAGED, MODIFIED, SOURCES, SUSPENDED, Spec, Transport};
 use clock::MutexExt as _;
 use commands::sources::Application;
 use kubeio::controller::{Action, Plan};
@@ -69,12 +70,13 @@ fn write_failed(error: commands::Error) -> Unsynced {
 }
 
 fn is_forced(source: &Value) -> bool {
-    meta::annotation(source, FORCE).is_some_and(|it| source["status"]["lastHandledForce"] != it)
+    meta::annotation(source, FORCE).is_some_and(|it| Source::view(source).status().last_handled_force() != Some(it))
 }
 
 /// Digests the fields that decide which objects a commit yields.
 fn settings_digest(source: &Value) -> String {
-    let settings = json!([source["spec"]["path"], source["spec"]["defaultNamespace"]]);
+    let spec = Source::view(source).spec();
+let settings = json!([spec.path(), spec.default_namespace()]);
     format!("{:016x}", clock::fnv1a(settings.to_string().bytes()))
 }
 
@@ -90,7 +92,7 @@ impl Reconciler {
             .filter(|it| it.uid == meta::uid(&source))
             .unwrap_or_else(|| State {
                 uid: meta::uid(&source).to_owned(),
-                revision: source["status"]["revision"].clone(),
+                revision: Source::view(source).status().revision().json().clone(),
                 ..State::default()
             });
         let pass = Pass {
@@ -170,7 +172,7 @@ impl<'a> Pass<'a> {
         });
         Ok(match next {
             Some(delay) => Outcome::After(delay),
-            None if source["spec"]["suspend"] == true => Outcome::Done,
+            None if Source::view(source).spec().suspend() == Some(true) => Outcome::Done,
             None => Outcome::Retry,
         })
     }
@@ -190,7 +192,7 @@ impl<'a> Pass<'a> {
             key,
             ..
         } = *self;
-        if source["spec"]["suspend"] == true {
+        if Source::view(source).spec().suspend() == Some(true) {
             self.state.repository = None;
             return Err(Unsynced::new(
                 SUSPENDED,
@@ -225,8 +227,8 @@ impl<'a> Pass<'a> {
                 .map_err(|cause| self.fail(&checkout.target, &cause))?;
         }
         self.state.failure = None;
-        if self.state.content.as_deref() != self.state.revision["contentDigest"].as_str() {
-            let name = text(&self.state.revision["name"]);
+        let applied = Revision::view(&self.state.revision);
+if self.state.content.as_deref() != applied.is_present().then(|| applied.content_digest()) { let name = applied.name();
             let message = format!(
                 "it was edited or rolled back on the hub since {name}; the next change in the repository or `source sync --force` replaces that"
             );
@@ -236,7 +238,8 @@ impl<'a> Pass<'a> {
     }
 
     async fn credentials(&self) -> Result<Credentials, Unsynced> {
-        let Some(name) = self.source["spec"]["secretRef"]["name"].as_str() else {
+        let reference = Source::view(self.source).spec().secret_ref();
+let Some(name) = reference.is_present().then(|| reference.name()) else {
             return Ok(Credentials::default());
         };
         let secret = self
@@ -269,16 +272,14 @@ impl<'a> Pass<'a> {
                 .sources
                 .list()
                 .iter()
-                .filter(|it| it["spec"]["url"] == remote.spec.url)
+                .filter(|it| Source::view(it).spec().url() == remote.spec.url)
             {
                 reconciler.queue.add(Job::Source(ObjectKey::from_object(sibling)));
             }
         }
         self.state.next_check = Some(repository.expires(remote.spec.interval));
-        let applied = Target::new(
-            text(&self.state.revision["resolvedRef"]),
-            text(&self.state.revision["id"]),
-        );
+        let revision = Revision::view(&self.state.revision);
+let applied = Target::new(revision.resolved_ref(), revision.id());
         let refs = repository
             .refs
             .as_ref()
@@ -296,11 +297,11 @@ impl<'a> Pass<'a> {
         }
         let is_forced = is_forced(source);
         let is_same_ref =
-            target.reference == applied.reference && self.state.revision["url"] == remote.spec.url;
+            target.reference == applied.reference && Revision::view(&self.state.revision).url() == remote.spec.url;
         if is_same_ref
             && target == applied
             && !is_forced
-            && self.state.revision["settingsDigest"] == settings_digest(source)
+            && Revision::view(&self.state.revision).settings_digest() == settings_digest(source)
             && self.verify().await.map_err(|cause| self.fail(&target, &cause))?
         {
             return Ok(Step::Keep);
@@ -308,7 +309,7 @@ impl<'a> Pass<'a> {
         let must_descend = is_same_ref
             && target.reference.starts_with(HEADS)
             && !is_forced
-            && source["spec"]["allowForcePush"] != true;
+            && Source::view(source).spec().allow_force_push() != Some(true);
         let fetched = async {
             let failed = |error: String| Unsynced::new(FETCH_FAILED, error);
             let checkout = repository.checkout(remote, &target).await.map_err(failed)?;
@@ -367,7 +368,7 @@ impl<'a> Pass<'a> {
         let _writing = self.reconciler.writing.lock().await;
         (self.state.content, self.state.is_pruned) = (None, false);
         application
-            .apply(objects, &sources::describe(&revision))
+            .apply(objects, &sources::describe(Revision::view(&revision)))
             .await
             .map_err(write_failed)?;
         self.verify().await?;
@@ -404,7 +405,7 @@ impl<'a> Pass<'a> {
         } = *self;
         let (context, now) = (&reconciler.context, reconciler.context.env().now());
         let mut delivery = reconciler.rollouts.list_namespace(&key.namespace);
-        delivery.retain(|it| api::rollouts::subscription(it) == key.name);
+        delivery.retain(|it| Rollout::view(it).spec().subscription() == key.name);
         delivery.insert(0, reconciler.subscriptions.get_key(key).unwrap_or_default());
         let status = status::desired(
             source,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use api::sources::{FETCH, FORCE, Revision, SUSPENDED, SYNCED, Source, self};
 use api::kstatus::Health;
 use api::reasons::READY;
-use api::sources::{self, FETCH, FORCE, SUSPENDED, SYNCED};
 use jiff::Timestamp;
 use machinery::json::{list, text};
 use machinery::{conditions, meta};
@@ -40,7 +40,7 @@ pub(crate) fn one_line(text: &str, limit: usize) -> String {
 
 /// Returns how long the reports about a revision cannot be trusted yet.
 pub(crate) fn remaining_delay(revision: &Value, now: Timestamp) -> Option<Duration> {
-    let elapsed = now.duration_since(text(&revision["appliedAt"]).parse().ok()?);
+    let elapsed = now.duration_since(Revision::view(revision).applied_at().parse().ok()?);
     REPORT_DELAY.checked_sub(elapsed.try_into().ok()?)
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn desired(
     now: Timestamp,
 ) -> Value {
     let generation = meta::generation(source);
-    let applied = format!("applied {}", sources::describe(revision));
+    let applied = format!("applied {}", sources::describe(Revision::view(revision)));
     let (status, reason, message) =
         unsynced.map_or(("True", SYNCED, &applied), |it| ("False", it.reason, &it.message));
     let synced = json!({
@@ -79,7 +79,7 @@ pub(crate) fn desired(
         ),
         _ => (Health::Reconciling, &synced),
     };
-    let mut all = conditions::merge(list(&source["status"]["conditions"]), synced.clone());
+    let mut all = conditions::merge(Source::view(source).status().conditions().as_slice(), synced.clone());
     health.set(&mut all, cause, generation, now);
     json!({
         "observedGeneration": generation, "revision": revision, "conditions": all,

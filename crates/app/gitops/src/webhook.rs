@@ -51,8 +51,7 @@ async fn handle(
         .get_opt(&SOURCES, Some(namespace), name)
         .await?
         .unwrap_or_default();
-    let secret = match source["spec"]["webhookSecretRef"]["name"]
-        .as_str()
+    let secret = match Some(api::sources::Source::view(&source).spec().webhook_secret_ref().name())
         .filter(|it| is_name(it))
     {
         Some(secret) => client.get_opt(&SECRETS, Some(namespace), secret).await?,

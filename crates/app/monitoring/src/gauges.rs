@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::clusters::ManagedCluster;
 use api::reasons::READY;
 use api::{annotations, clusters, labels, secret};
 use jiff::Timestamp;
@@ -149,14 +150,14 @@ fn add_clusters(gauges: &mut Gauges, snapshot: &Snapshot, credentials: &[Arc<Val
         if let Some(tunnels) = snapshot
             .tunnels
             .as_ref()
-            .filter(|_| clusters::uses_tunnel(cluster))
+            .filter(|_| ManagedCluster::view(cluster).uses_tunnel())
         {
-            gauges.add(TUNNEL, &id, u8::from(tunnels.contains(clusters::id(cluster))));
+            gauges.add(TUNNEL, &id, u8::from(tunnels.contains(ManagedCluster::view(cluster).spec().cluster_id())));
         }
         gauges.add(
             AT_RISK,
             &id,
-            cluster["status"]["edgeNodesAtRisk"].as_u64().unwrap_or(0),
+            api::view::unsigned::<u64>(ManagedCluster::view(cluster).status().edge_nodes_at_risk()).unwrap_or(0),
         );
         let in_secret = |name| {
             (
@@ -210,7 +211,7 @@ fn add_applications(gauges: &mut Gauges, snapshot: &Snapshot, report: &Report) {
             &[
                 id(it),
                 [
-                    ("phase", text(&it["status"]["phase"])),
+                    ("phase", api::rollouts::Rollout::view(it).status().phase().as_str()),
                     reason(it, api::reasons::PROGRESSING),
                 ],
             ]

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::clusters::{ClusterRegistrationRequest, ManagedCluster, is_cordoned, is_removed};
 use api::annotations::HOLD_ORPHANS;
-use api::clusters::{is_cordoned, is_removed};
 use api::proxies::DEMAND_FEATURE;
 use api::reasons;
 use distribution::sync;
@@ -76,8 +76,8 @@ pub fn examples(names: &[String]) -> String {
 
 /// Whether a cluster uses a tunnel that is known not to be connected.
 pub fn has_lost_tunnel(cluster: &Value, tunnels: Option<&BTreeSet<String>>) -> bool {
-    api::clusters::uses_tunnel(cluster)
-        && tunnels.is_some_and(|ids| !ids.contains(api::clusters::id(cluster)))
+    ManagedCluster::view(cluster).uses_tunnel()
+        && tunnels.is_some_and(|ids| !ids.contains(ManagedCluster::view(cluster).spec().cluster_id()))
 }
 
 pub(crate) fn check_members(
@@ -133,13 +133,13 @@ pub(crate) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
     let [mut cordoned, mut holding, mut at_risk, mut outdated] = <[Group; 4]>::default();
     for cluster in members.values() {
         let name = meta::name(cluster);
-        if cluster["status"]["edgeNodesAtRisk"].as_u64() > Some(0) {
+        if ManagedCluster::view(cluster).status().edge_nodes_at_risk() > Some(0) {
             at_risk.add(cluster, name, "they may not survive a reboot while offline", None);
         }
         // Clusternet's agent announces no features.
-        let features = machinery::json::list(&cluster["status"]["features"]);
+        let features = ManagedCluster::view(cluster).status().features();
         if !features.is_empty()
-            && !features.contains(&DEMAND_FEATURE.into())
+            && !features.contains(DEMAND_FEATURE)
             && sync::deployer_of(cluster) != sync::Deployer::Hub
         {
             outdated.add(cluster, name, "it ignores Helm drift and `keep` on Subscriptions and charts, and may recreate objects that move; upgrade it", None);
@@ -207,16 +207,15 @@ pub(crate) fn check_requests(requests: &[Arc<Value>], problems: &mut Vec<Problem
     let mut group = Group::default();
     for request in requests
         .iter()
-        .filter(|it| it["status"]["result"] != "Approved" && !is_removed(it))
+        .filter(|it| ClusterRegistrationRequest::view(it).status().result() != Some("Approved") && !is_removed(it))
     {
-        let message = match text(&request["status"]["errorMessage"]) {
-            "" => request["status"]["result"]
-                .as_str()
+        let message = match ClusterRegistrationRequest::view(request).status().error_message().unwrap_or_default() {
+            "" => ClusterRegistrationRequest::view(request).status().result()
                 .unwrap_or("waiting for approval"),
             message => message,
         };
         let created = meta::creation_timestamp(request).parse().ok();
-        group.add(request, text(&request["spec"]["clusterName"]), message, created);
+        group.add(request, ClusterRegistrationRequest::view(request).spec().cluster_name().unwrap_or_default(), message, created);
     }
     let summary = ("cluster has not joined", "clusters have not joined");
     problems.extend(group.into_problem(

@@ -20,9 +20,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::apps::Subscription;
+use api::rollouts::Rollout;
 use distribution::FeedIndex;
 use jiff::Timestamp;
-use machinery::json::items;
 pub use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
@@ -153,7 +154,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
 
 /// Returns the known clusters that a Subscription is bound to.
 fn bound_clusters<'a>(subscription: &Value, members: &Members<'a>) -> Vec<&'a Arc<Value>> {
-    let keys = api::apps::bound_keys(subscription);
+    let keys = Subscription::view(subscription).status().binding_clusters().iter();
     keys.filter_map(|key| members.get(key).copied()).collect()
 }
 
@@ -163,7 +164,7 @@ fn key(object: &Value) -> (&str, &str) {
 
 /// Returns the [`key`] of a Rollout's Subscription.
 fn subscription_of(rollout: &Value) -> (&str, &str) {
-    (meta::namespace(rollout), api::rollouts::subscription(rollout))
+    (meta::namespace(rollout), Rollout::view(rollout).spec().subscription())
 }
 
 /// Returns `NAMESPACE/NAME`, or the name of a cluster-scoped object.
@@ -184,8 +185,7 @@ fn cli_args(object: &Value) -> String {
 
 /// Returns the condition of the given type, or null.
 pub fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
-    let found = items(&object["status"]["conditions"]).find(|it| it["type"] == kind);
-    found.unwrap_or(&Value::Null)
+    machinery::conditions::condition(object, kind).unwrap_or(&Value::Null)
 }
 
 fn transition_time(condition: &Value) -> Option<Timestamp> {

@@ -21,7 +21,7 @@ fn user_overrides(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Value>> {
 }
 
 fn feed_of(policy: &Value) -> Feed {
-    Feed::from_value(&policy["spec"]["feed"])
+    api::apps::Globalization::view(policy).target()
 }
 
 pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {

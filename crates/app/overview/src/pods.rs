@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use api::apps::Subscription;
+use api::clusters::ManagedCluster;
 use api::feed::Feed;
 use machinery::json::items;
 use machinery::{ApiResource, meta};
@@ -63,7 +65,7 @@ pub fn probes(snapshot: &Snapshot) -> Vec<Probe> {
                             feed: feed.clone(),
                             cluster: meta::name(cluster).to_owned(),
                             cluster_namespace: meta::namespace(cluster).to_owned(),
-                            cluster_id: api::clusters::id(cluster).to_owned(),
+                            cluster_id: ManagedCluster::view(cluster).spec().cluster_id().to_owned(),
                         };
                         (rank, probe)
                     }),
@@ -80,18 +82,18 @@ pub fn probes(snapshot: &Snapshot) -> Vec<Probe> {
 
 /// Returns the feeds that are not available everywhere, each with the ready clusters that its status lists as examples.
 fn unavailable_feeds<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Feed, Vec<&'a Value>)> {
-    let statuses = api::apps::aggregated_statuses(subscription).iter();
-    let broken = statuses.filter(|it| it["feedStatusSummary"]["available"] != true);
-    let with_clusters = |status: &Value| {
-        let details = items(&status["feedStatusDetails"]).filter(|it| it["available"] != true);
-        let ids: BTreeSet<&str> = details.map(|it| text(&it["clusterId"])).collect();
+    let statuses = Subscription::view(subscription).status().aggregated_statuses().iter();
+    let broken = statuses.filter(|it| it.feed_status_summary().available() != Some(true));
+    let with_clusters = |status: api::apps::AggregatedStatusView<'_>| {
+        let details = status.feed_status_details().iter().filter(|it| it.available() != Some(true));
+        let ids: BTreeSet<&str> = details.filter_map(|it| it.cluster_id()).collect();
         let mut clusters: Vec<&Value> = bound_clusters(subscription, members)
             .into_iter()
             .map(|it| &**it)
             .collect();
-        clusters.retain(|it| ids.contains(api::clusters::id(it)) && api::clusters::is_ready(it));
+        clusters.retain(|it| ids.contains(ManagedCluster::view(it).spec().cluster_id()) && api::clusters::is_ready(it));
         clusters.sort_by_key(|it| meta::name(it));
-        (Feed::from_value(status), clusters)
+        (status.feed(), clusters)
     };
     broken.map(with_clusters).collect()
 }
@@ -113,10 +115,9 @@ fn resource_of(feed: &Feed) -> Option<ApiResource> {
 /// `descriptions` are the Subscription's Descriptions in the cluster namespace, and are needed only for a chart.
 pub fn workloads(feed: &Feed, descriptions: &[Value]) -> Vec<(ApiResource, Feed)> {
     let feeds: Vec<Feed> = if feed.is_chart() {
-        let statuses = descriptions.iter().flat_map(api::apps::manifest_statuses);
-        let matching = statuses.filter(|it| Feed::from_value(it).is_same(feed));
+        let matching = descriptions.iter().filter_map(|it| api::apps::Description::view(it).status_of(feed));
         matching
-            .flat_map(|it| items(&it["observedStatus"]["workloads"]))
+            .flat_map(|it| items(&it.observed_status()["workloads"]))
             .map(Feed::from_value)
             .collect()
     } else {

@@ -18,7 +18,7 @@ pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
                 .as_str()
                 .unwrap_or("Pending")
                 .to_owned(),
-            revision: describe(&source["status"]["revision"]),
+            revision: describe(api::sources::Source::view(source).status().revision()),
         });
         let (severity, purpose, command) = match text(&synced["reason"]) {
             SYNCED => continue,

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use api::teams::{Owner, Team, Tenancy};
 use api::reasons::READY;
-use api::teams::{Owner, Tenancy};
 use machinery::meta;
 
 use crate::model::{Problem, Severity};
-use crate::{Scope, Snapshot, condition, text, transition_time};
+use crate::{Scope, Snapshot, condition, transition_time};
 
 pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     let warning = |reason, kind: &str, name: &str, state: &str, cause: &str| Problem {
@@ -29,9 +29,9 @@ pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     for team in &snapshot.teams {
         let (ready, mut listed) = (
             condition(team, READY),
-            machinery::json::items(&team["spec"]["namespaces"]),
+            Team::view(team).spec().namespaces().iter(),
         );
-        if ready["status"] != "True" && (is_fleet || listed.any(|it| namespaces.contains(text(it)))) {
+        if ready["status"] != "True" && (is_fleet || listed.any(|it| namespaces.contains(it))) {
             let cause = ready["message"]
                 .as_str()
                 .unwrap_or("the controllers have not reported on it yet");
@@ -61,8 +61,8 @@ pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
         .teams
         .iter()
         .filter(|it| meta::label(it, crate::SAMPLE_LABEL).is_none());
-    let mut statuses = teams.filter_map(|it| it.get("status"));
-    if is_fleet && !snapshot.has_limited_role && statuses.any(|it| it["adminNamespaces"].is_null()) {
+    let mut statuses = teams.map(|it| Team::view(it).status()).filter(|it| it.is_present());
+    if is_fleet && !snapshot.has_limited_role && statuses.any(|it| !it.admin_namespaces().is_present()) {
         let summary = "Subscriptions are unconfined in every namespace that belongs to no Team";
         let cause = "whoever may create one there can deliver any Team's objects: set --admin-namespaces for \
                      `tombolo controllers`, `install` or `up`";

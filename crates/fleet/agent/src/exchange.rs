@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use api::clusters::ClusterRegistrationRequest;
 use api::{annotations, clusters, kubernetes, secret};
 use jiff::{SignedDuration, Timestamp};
 use kubeio::{Cache, Client, Patch};
@@ -142,7 +143,7 @@ pub(crate) async fn with_rotated_ca(
     current: &Membership,
     request: &Value,
 ) -> Result<Option<Membership>, kubeio::Error> {
-    let published = secret::decode(&request["status"]["caCertificate"]).filter(|pem| !pem.is_empty());
+    let published = secret::decode(ClusterRegistrationRequest::view(request).status().ca_certificate()).filter(|pem| !pem.is_empty());
     if published.is_none() || published == current.credential.ca {
         return Ok(None);
     }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use api::clusters::ManagedCluster;
 use api::{clusters, kubernetes, labels, teams};
 use clock::{Backoff, Env};
 use http::Request;
@@ -277,7 +278,7 @@ impl Heartbeat {
             usage: &sample.usage,
             features,
             encryption_key: self.ring.public().map(|key| key.to_string()),
-            conditions: list(&cluster["status"]["conditions"]),
+            conditions: ManagedCluster::view(cluster).status().conditions().as_slice(),
         };
         let patch = json!({
             "metadata": {"resourceVersion": meta::resource_version(cluster)},

@@ -1,5 +1,6 @@
 //! Builds the registration request, parses the hub's decision and encodes the Secret that stores it. Pure.
 
+use api::clusters::ClusterRegistrationRequest;
 use api::{clusters, labels, names, secret};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -60,18 +61,17 @@ pub fn request(config: &Config, cluster_id: &str, cluster_name: &str) -> Value {
 
 /// Parses the hub's decision from a request's status.
 pub fn decision(request: &Value) -> Decision {
-    let status = &request["status"];
-    let text = |field: &str| status[field].as_str().unwrap_or_default();
-    match text("result") {
-        "" => match text("errorMessage") {
+    let status = api::clusters::ClusterRegistrationRequest::view(request).status();
+    match status.result().unwrap_or_default() {
+        "" => match status.error_message().unwrap_or_default() {
             "" => Decision::Pending,
             message => Decision::Rejected(message.to_owned()),
         },
-        "Approved" if status["token"].is_null() && !text("dedicatedNamespace").is_empty() => Decision::InUse,
+        "Approved" if status.token().is_null() && !status.dedicated_namespace().unwrap_or_default().is_empty() => Decision::InUse,
         "Approved" => {
             let (Some(token), Some(ca)) = (
-                secret::decode(&status["token"]),
-                secret::decode(&status["caCertificate"]),
+                secret::decode(status.token()),
+                secret::decode(status.ca_certificate()),
             ) else {
                 return Decision::Pending;
             };
@@ -80,19 +80,19 @@ pub fn decision(request: &Value) -> Decision {
                     "the token in the registration status is not valid UTF-8".to_owned(),
                 );
             };
-            if text("dedicatedNamespace").is_empty() || token.is_empty() {
+            if status.dedicated_namespace().unwrap_or_default().is_empty() || token.is_empty() {
                 return Decision::Pending;
             }
             Decision::Approved(Membership {
-                namespace: text("dedicatedNamespace").to_owned(),
-                cluster: text("managedClusterName").to_owned(),
+                namespace: status.dedicated_namespace().unwrap_or_default().to_owned(),
+                cluster: status.managed_cluster_name().unwrap_or_default().to_owned(),
                 credential: Credential {
                     token,
                     ca: Some(ca).filter(|ca| !ca.is_empty()),
                 },
             })
         }
-        other => Decision::Rejected(match text("errorMessage") {
+        other => Decision::Rejected(match status.error_message().unwrap_or_default() {
             "" => other.to_owned(),
             message => format!("{other}: {message}"),
         }),
@@ -103,11 +103,11 @@ pub fn decision(request: &Value) -> Decision {
 pub fn approved_under_other_name<'a>(config: &Config, request: &'a Value) -> Option<&'a str> {
     let (configured, approved) = (
         config.cluster_name.as_deref()?,
-        request["spec"]["clusterName"].as_str()?,
+        ClusterRegistrationRequest::view(request).spec().cluster_name()?,
     );
     // The label keeps the requested name when an operator renames a pending request.
     let is_same = configured == approved || meta::label(request, labels::CLUSTER_NAME) == Some(configured);
-    (request["status"]["result"] == "Approved" && !is_same).then_some(approved)
+    (ClusterRegistrationRequest::view(request).status().result() == Some("Approved") && !is_same).then_some(approved)
 }
 
 /// Builds the Secret that stores a membership in the member.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::clusters::ClusterRegistrationRequest;
 use ::tunnel::Dialer;
 use api::{annotations, clusters, kubernetes, names};
 use clock::Env;
@@ -285,7 +286,7 @@ impl Agent {
             None => "the hub's CA is not known".to_owned(),
             Some(client) => match client.get(&clusters::REGISTRATION_REQUESTS, None, &name).await {
                 Ok(request) => {
-                    let name = request["spec"]["clusterName"].as_str().unwrap_or_default();
+                    let name = ClusterRegistrationRequest::view(&request).spec().cluster_name().unwrap_or_default();
                     self.store(cluster_id, name, &membership).await?;
                     tracing::info!(cluster = %cluster_id, old_url, url, "reconnected to the hub at its new URL");
                     return Ok(Some(membership));
@@ -404,7 +405,7 @@ impl Agent {
                     tracing::warn!(cluster = %cluster_id, why, "registration refused; waiting")
                 }
                 Decision::InUse => tracing::warn!(
-                    cluster = %cluster_id, name = %request["spec"]["clusterName"].as_str().unwrap_or_default(),
+                    cluster = %cluster_id, name = %ClusterRegistrationRequest::view(&request).spec().cluster_name().unwrap_or_default(),
                     remedy = %identity::clone_remedy(config),
                     "the cluster id is already used by a cluster that is reporting to the hub; if that is this \
                      cluster, it gets a new credential once it is marked not ready; waiting"

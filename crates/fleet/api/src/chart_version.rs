@@ -1,5 +1,6 @@
 //! The version of a chart: exact, or a range that the controllers resolve once for the whole fleet.
 
+use crate::apps::HelmChart;
 use machinery::meta;
 use serde_json::Value;
 
@@ -18,26 +19,25 @@ pub fn is_exact(version: &str) -> bool {
 
 /// Returns `spec.version` of a HelmChart or HelmRelease, or an empty string.
 pub fn from_spec(object: &Value) -> &str {
-    object["spec"]["version"].as_str().unwrap_or_default().trim()
+    HelmChart::view(object).spec().options().version().unwrap_or_default().trim()
 }
 
 /// Returns the version that a HelmChart's range resolved to, or `None` if it has no range or its status is stale.
 pub fn resolved(chart: &Value) -> Option<&str> {
-    let status = &chart["status"];
-    let is_current = status["observedGeneration"] == meta::generation(chart);
-    status["version"]
-        .as_str()
+    let status = HelmChart::view(chart).status();
+    let is_current = status.observed_generation() == Some(meta::generation(chart));
+    status.version()
         .filter(|_| is_current && !is_exact(from_spec(chart)))
 }
 
 /// Returns whether a HelmChart has a range that the controllers have not tried to resolve yet. Clusternet's controller
 /// and CRD have no `observedGeneration`, so without it any status counts as an attempt.
 pub fn is_pending(chart: &Value) -> bool {
-    let status = &chart["status"];
+    let status = HelmChart::view(chart).status();
     !is_exact(from_spec(chart))
-        && match status["observedGeneration"].as_i64() {
+        && match status.observed_generation() {
             Some(observed) => observed != meta::generation(chart),
-            None => status["phase"].is_null() && status["reason"].is_null(),
+            None => !status.is_checked(),
         }
 }
 

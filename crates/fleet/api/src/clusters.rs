@@ -30,6 +30,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 impl ManagedClusterView<'_> {
+    /// Returns whether the agent announces a feature in `status.features`.
+    pub fn has_feature(self, feature: &str) -> bool {
+        self.status().features().contains(feature)
+    }
+
     /// Returns whether the agent keeps a tunnel to the hub.
     pub fn uses_tunnel(self) -> bool {
         self.status().use_socket() == Some(true)

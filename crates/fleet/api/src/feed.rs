@@ -135,6 +135,11 @@ impl Feed {
         self.identity() == other.identity()
     }
 
+    /// Like [`Self::is_same`] for the JSON of a feed, and cheap where the names differ.
+    pub fn is_same_as_json(&self, json: &Value) -> bool {
+        json["name"] == self.name && Self::from_value(json).is_same(self)
+    }
+
     fn identity(&self) -> Identity<'_> {
         Identity {
             group: self.distinct_group(),

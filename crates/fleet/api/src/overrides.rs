@@ -20,10 +20,7 @@ pub fn is_override(object: &Value) -> bool {
     meta::kind(object) == OVERRIDES.kind && meta::api_version(object).starts_with(GROUP)
 }
 
-/// Returns an Override's `spec.subscription`, or an empty string.
-pub fn subscription(object: &Value) -> &str {
-    text(&object["spec"]["subscription"])
-}
+
 
 /// Returns whether an object is an Override of a Subscription.
 pub fn belongs_to(object: &Value, owner: &Value) -> bool {

@@ -24,8 +24,8 @@ impl<'a> RolloutView<'a> {
         let status = self.status();
         let index = usize::try_from(status.current_wave()?).ok()?.checked_sub(1)?;
         let wave = status.waves().iter().nth(index)?;
-        let is_due = matches!(status.phase()?, RolloutPhase::Progressing | RolloutPhase::Paused)
-            && status.target_version() != status.stable_version()
+        let is_due = matches!(status.phase().known()?, RolloutPhase::Progressing | RolloutPhase::Paused)
+            && status.has_new_target()
             && self.spec().waves().at(index).approval() == Some(true)
             && wave.approved_at().is_none();
         is_due.then(|| wave.name())
@@ -200,6 +200,22 @@ pub struct RolloutStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<crd::Condition>,
+}
+
+impl<'a> RolloutStatusView<'a> {
+    /// Returns whether the target version has yet to become the stable one.
+    pub fn has_new_target(self) -> bool {
+        self.target_version() != self.stable_version()
+    }
+
+    /// Returns the version that an undo goes back to.
+    pub fn undo_version(self) -> Option<&'a str> {
+        if self.has_new_target() {
+            self.stable_version()
+        } else {
+            self.previous_version()
+        }
+    }
 }
 
 /// The phase of a Rollout.

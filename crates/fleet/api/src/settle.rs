@@ -33,18 +33,10 @@ impl std::error::Error for InvalidSettle {}
 /// # Errors
 /// The text has another format or exceeds [`MAX`].
 pub fn parse(text: &str) -> Result<Duration, InvalidSettle> {
-    let number = |digits: &str| {
-        let is_plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-        is_plain.then(|| digits.parse::<u64>().ok()).flatten()
-    };
-    let parsed = if text == "0" {
-        Some(Duration::ZERO)
-    } else if let Some(digits) = text.strip_suffix("ms") {
-        number(digits).map(Duration::from_millis)
-    } else {
-        text.strip_suffix('s').and_then(number).map(Duration::from_secs)
-    };
-    parsed
+    let is_plain = text == "0" || matches!(text.trim_start_matches(|c: char| c.is_ascii_digit()), "ms" | "s");
+    machinery::duration::parse(text)
+        .filter(|_| is_plain)
+        .and_then(|duration| Duration::try_from(duration).ok())
         .filter(|duration| *duration <= MAX)
         .ok_or_else(|| InvalidSettle(text.to_owned()))
 }

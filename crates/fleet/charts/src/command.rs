@@ -128,7 +128,7 @@ pub fn operation(
     spec: &Value,
     schema: Schema,
 ) -> Vec<String> {
-    let is_set = |field: &str| spec[field] == true;
+    let (options, is_set) = (api::apps::HelmOptions::view(spec), |flag: Option<bool>| flag == Some(true));
     let (wait, rollback, force) = match major {
         Major::Three => ("--wait", "--atomic", "--force"),
         Major::Four => ("--wait=legacy", "--rollback-on-failure", "--force-replace"),
@@ -136,20 +136,20 @@ pub fn operation(
     let (verb, is_atomic, mut flags) = match operation {
         Operation::Install => (
             "install",
-            is_set("atomic"),
+            is_set(options.atomic()),
             vec![
-                (spec["createNamespace"] != false, "--create-namespace"),
-                (is_set("replace"), "--replace"),
+                (options.create_namespace() != Some(false), "--create-namespace"),
+                (is_set(options.replace()), "--replace"),
             ],
         ),
         // Without `--reset-values`, empty values would keep the previous ones.
         Operation::Upgrade => (
             "upgrade",
-            is_set("upgradeAtomic"),
+            is_set(options.upgrade_atomic()),
             vec![
                 (true, "--history-max=5"),
                 (true, "--reset-values"),
-                (is_set("force"), force),
+                (is_set(options.force()), force),
             ],
         ),
         Operation::Rollback(_) => (
@@ -157,22 +157,22 @@ pub fn operation(
             false,
             vec![
                 (true, "--history-max=5"),
-                (is_set("force"), force),
-                (is_set("disableHooks"), "--no-hooks"),
+                (is_set(options.force()), force),
+                (is_set(options.disable_hooks()), "--no-hooks"),
             ],
         ),
         Operation::Uninstall => ("uninstall", false, vec![(true, "--ignore-not-found")]),
     };
-    flags.extend([(is_set("wait") || is_atomic, wait), (is_atomic, rollback)]);
+    flags.extend([(is_set(options.wait()) || is_atomic, wait), (is_atomic, rollback)]);
     let has_chart = matches!(operation, Operation::Install | Operation::Upgrade);
     if has_chart {
         flags.extend([
             (true, "--values=-"),
             // Server-side apply fails an upgrade after `kubectl scale`, and excludes `--force-replace`.
             (major == Major::Four, "--server-side=false"),
-            (is_set("waitForJob"), "--wait-for-jobs"),
-            (is_set("skipCRDs"), "--skip-crds"),
-            (is_set("disableHooks"), "--no-hooks"),
+            (is_set(options.wait_for_job()), "--wait-for-jobs"),
+            (is_set(options.skip_crds()), "--skip-crds"),
+            (is_set(options.disable_hooks()), "--no-hooks"),
             (schema == Schema::Skip, "--skip-schema-validation"),
         ]);
     }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use api::apps::{HelmOptions, HelmRelease};
 use api::{chart_version, secret};
 use machinery::{meta, names};
 use percent_encoding::percent_decode_str;
@@ -94,9 +95,9 @@ impl Source {
     /// # Errors
     /// For the first invalid field.
     pub fn from_object(object: &Value) -> Result<Self, SpecError> {
-        let spec = &object["spec"];
-        let (repo, login) = repository(spec["repo"].as_str().unwrap_or_default())?;
-        let chart = spec["chart"].as_str().unwrap_or_default();
+        let spec = HelmRelease::view(object).spec().options();
+        let (repo, login) = repository(spec.repo())?;
+        let chart = spec.chart();
         let is_segment = |segment: &str| {
             segment.starts_with(|c: char| c.is_ascii_alphanumeric())
                 && segment
@@ -107,10 +108,8 @@ impl Source {
             let rule = "must begin with a letter or digit and consist of letters, digits, '.', '_' and '-'";
             return Err(invalid("spec.chart", chart, rule));
         }
-        if !spec["version"].is_null() && !spec["version"].is_string() {
-            return Err(invalid(
-                "spec.version",
-                &spec["version"].to_string(),
+        let written = &spec.json()["version"];
+if !written.is_null() && !written.is_string() { return Err(invalid("spec.version", &written.to_string(),
                 "must be a string; quote it",
             ));
         }
@@ -129,7 +128,7 @@ impl Source {
             repo,
             chart: chart.to_owned(),
             version: version.to_owned(),
-            plain_http: spec["plainHTTP"] == true,
+            plain_http: spec.plain_http() == Some(true),
             credentials: Credentials { login, ca: None },
         })
     }
@@ -194,12 +193,8 @@ pub fn pull_secret(
     chart_namespace: &str,
     shared: &[String],
 ) -> Result<Option<(String, String)>, SpecError> {
-    let text = |field: &str| {
-        spec["chartPullSecret"][field]
-            .as_str()
-            .filter(|text| !text.is_empty())
-    };
-    let Some(name) = text("name") else {
+    let secret = HelmOptions::view(spec).chart_pull_secret();
+    let Some(name) = secret.name().filter(|it| !it.is_empty()) else {
         return Ok(None);
     };
     if names::is_dns1123_subdomain(name).is_err() {
@@ -209,7 +204,7 @@ pub fn pull_secret(
             "is not the name of a Secret",
         ));
     }
-    let namespace = text("namespace").unwrap_or(chart_namespace);
+    let namespace = secret.namespace().filter(|it| !it.is_empty()).unwrap_or(chart_namespace);
     if namespace != chart_namespace && !shared.iter().any(|it| it == namespace) {
         let rule = format!(
             "is not the HelmChart's namespace {chart_namespace:?}; move the Secret there, or allow its namespace with \
@@ -235,17 +230,16 @@ impl Target {
     pub fn from_release(release: &Value) -> Result<Self, SpecError> {
         Self::in_namespace(
             release,
-            release["spec"]["targetNamespace"].as_str().unwrap_or_default(),
+            HelmRelease::view(release).spec().target_namespace(),
         )
     }
 
     /// Returns the release that a HelmRelease has installed or adopted, according to its status.
     pub fn claimed_by(release: &Value) -> Option<Self> {
-        let status = &release["status"];
-        match status["namespace"].as_str() {
+        let status = HelmRelease::view(release).status(); match status.namespace() {
             Some(namespace) => Self::in_namespace(release, namespace).ok(),
             // Clusternet's agent and CRD have no `namespace` field.
-            None if status["version"].as_i64() > Some(0) || crate::status::is_running(status) => {
+            None if status.version() > Some(0) || crate::status::is_running(status.json()) => {
                 Self::from_release(release).ok()
             }
             None => None,
@@ -253,8 +247,7 @@ impl Target {
     }
 
     fn in_namespace(release: &Value, namespace: &str) -> Result<Self, SpecError> {
-        let name = release["spec"]["releaseName"]
-            .as_str()
+        let name = HelmRelease::view(release).spec().release_name()
             .unwrap_or(meta::name(release));
         if name.len() > NAME_LIMIT || names::is_dns1123_subdomain(name).is_err() {
             let rule = format!("must be a DNS name of at most {NAME_LIMIT} characters; rename the HelmChart");
@@ -324,7 +317,7 @@ impl DesiredRelease {
         Ok(Self {
             source: Source::from_object(release)?,
             target: Target::from_release(release)?,
-            values: values(&release["spec"]["overrides"])?,
+            values: values(HelmRelease::view(release).spec().overrides())?,
             timeout: timeout(&release["spec"]),
         })
     }

@@ -1,6 +1,6 @@
 //! Builds the status of a HelmRelease, and of the Description that aggregates its releases.
 
-use api::apps::{self, DescriptionPhase};
+use api::apps::{Description, DescriptionPhase, HelmRelease, self};
 use api::chart_values::SealedValues;
 use api::{reasons, secret};
 use jiff::Timestamp;
@@ -74,7 +74,7 @@ pub fn release(
         State::Running(Operation::Uninstall) => ("uninstalling", "Uninstalling"),
         State::Deployed => {
             // Notes often print credentials.
-            let is_public = SealedValues::read(&release["spec"]["overrides"]).is_none();
+            let is_public = SealedValues::read(HelmRelease::view(release).spec().overrides()).is_none();
             status["notes"] =
                 json!(Some(truncate(&info.notes)).filter(|notes| is_public && !notes.is_empty()));
             ("deployed", info.description.as_str())
@@ -98,18 +98,18 @@ fn changes(old: &Value, status: Value) -> Option<Value> {
 /// Returns whether a HelmRelease has the chart and values of entry `index` of its Description. The hub updates it a
 /// moment after the Description.
 pub fn is_current(description: &Value, index: usize, release: &Value) -> bool {
-    let chart = secret::decode(&description["spec"]["chartRaw"][index]).unwrap_or_default();
+    let spec = Description::view(description).spec();
+let chart = secret::decode(spec.chart_raw().at(index)).unwrap_or_default();
     let chart: Value = serde_json::from_slice(&chart).unwrap_or_default();
-    let is_same = |field: &str| {
-        let [actual, expected] = [release, &chart].map(|it| it["spec"][field].as_str().unwrap_or_default());
-        actual == expected
-    };
+    let [actual, expected] = [release, &chart].map(|it| {
+        let spec = HelmRelease::view(it).spec();
+        let options = spec.options();
+        (options.repo(), options.chart(), options.version().unwrap_or_default(), spec.target_namespace())
+    });
     let values = |raw: &Value| spec::values(raw).map_err(|_| SealedValues::read(raw));
     !meta::is_deleting(release)
-        && ["repo", "chart", "version", "targetNamespace"]
-            .into_iter()
-            .all(is_same)
-        && values(&description["spec"]["raw"][index]) == values(&release["spec"]["overrides"])
+        && actual == expected
+        && values(spec.raw().at(index)) == values(HelmRelease::view(release).spec().overrides())
 }
 
 /// One release of a Description.
@@ -222,17 +222,9 @@ fn text(Entry { title, state, .. }: &Entry) -> Option<String> {
 
 /// The elements of a Description's `spec.charts`, each with the name of its HelmRelease.
 pub fn charts(description: &Value) -> impl Iterator<Item = (&Value, String)> {
-    apps::charts(description).iter().map(|chart| {
-        let text = |field: &str| chart[field].as_str().unwrap_or_default();
-        (
-            chart,
-            format!(
-                "{}-{}-{}",
-                meta::name(description),
-                text("namespace"),
-                text("name")
-            ),
-        )
+    Description::view(description).spec().charts().iter().map(|chart| {
+        let name = [meta::name(description), chart.namespace(), chart.name()].join("-");
+        (chart.json(), name)
     })
 }
 

@@ -10,15 +10,14 @@ mod reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::rollouts::{Rollout, RolloutPhase};
 use api::annotations::{KEEP, VERSION};
 use api::feed::Feed;
 use api::labels;
-use api::rollouts::{self, RolloutPhase};
 use api::teams::{Owner, Tenancy};
 use distribution::base::base_name;
 use futures::future::BoxFuture;
 use kubeio::ObjectKey;
-use machinery::json::text;
 use machinery::meta;
 use placement::{Cluster, Strategy, Subscriber, Subscription, model, taints};
 use serde::{Deserialize, Serialize};
@@ -157,7 +156,7 @@ impl Snapshot {
             let parsed = Subscription::from_value_interned(object, &mut interner);
             let subscribers = parsed.iter().flat_map(|it| it.subscribers.clone()).collect();
             let parsed = parsed.and_then(|it| it.confine(&tenancy)).ok();
-            let bound = api::apps::bound_namespaces(object).map(str::to_owned);
+            let bound = api::apps::Subscription::view(object).status().bound_namespaces().map(str::to_owned);
             SubscriptionInfo {
                 uid: meta::uid(object).to_owned(),
                 entry: Entry {
@@ -192,7 +191,7 @@ impl Snapshot {
 
     pub(crate) fn with_rollouts(mut self, all: Vec<Value>) -> Self {
         for rollout in all {
-            let key = ObjectKey::new(meta::namespace(&rollout), text(&rollout["spec"]["subscription"]));
+            let key = ObjectKey::new(meta::namespace(&rollout), Rollout::view(&rollout).spec().subscription());
             let candidates =
                 Vec::from_iter(self.rollouts.remove(&key).into_iter().chain([Arc::new(rollout)]));
             self.rollouts
@@ -212,10 +211,10 @@ impl Snapshot {
             .version
             .as_deref()?;
         let is_settled = matches!(
-            rollouts::phase(rollout),
+            Rollout::view(rollout).status().phase().known(),
             Some(RolloutPhase::Complete | RolloutPhase::RolledBack)
         );
-        Some(version != rollout["status"]["stableVersion"].as_str()? || !is_settled)
+        Some(version != Rollout::view(rollout).status().stable_version()? || !is_settled)
     }
 
     /// Returns the demand in a ManagedCluster, given the Bases in its namespace.

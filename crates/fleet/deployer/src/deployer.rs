@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use api::apps::Description;
 use api::{annotations, apps, finalizers, teams};
 use charts::spec::Target;
 use clock::{Env, MutexExt as _};
@@ -180,12 +181,12 @@ impl Deployer {
             self.orphans.record_dropped(change);
         }
         let (old, new) = (change.old.as_deref(), change.new.as_deref());
-        let is_helm = apps::is_helm(change.object());
+        let is_helm = Description::view(change.object()).is_helm();
         if old.is_some() && is_helm || old.map(plan::recorded) != new.map(plan::recorded) {
             self.requeue_waiting(&change.key);
         }
         // A Team's Descriptions fail until its namespaces and RoleBindings exist.
-        if let Some(team) = new.filter(|it| apps::is_success(it)).and_then(teams::set_up_by) {
+        if let Some(team) = new.filter(|it| Description::view(it).is_success()).and_then(teams::set_up_by) {
             for description in self
                 .descriptions
                 .list()
@@ -242,7 +243,7 @@ impl Deployer {
         self.orphans.begin(&key);
         let result = match self.descriptions.get_key(&key) {
             None => self.prune(&key, mode).await,
-            Some(description) if description["spec"]["deployer"] != "Generic" => {
+            Some(description) if Description::view(&description).spec().deployer() != api::apps::Deployer::Generic => {
                 self.prune_releases(&key, &description, mode).await
             }
             Some(description) => match (mode, meta::is_deleting(&description)) {

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use api::data::{defined_kind, deletes_claims, is_kept_for_rollback};
 use api::{annotations, labels};
 pub(crate) use distribution::kept::is_annotated;
 use kubeio::ObjectKey;
@@ -187,12 +188,8 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
     {
         return Disposal::Hold(subscription.clone());
     }
-    let holds_data = deletes_claims(live)
-        || id.is("", "Namespace")
-        || id.is("", "PersistentVolume")
-        || defined_kind(live).is_some();
     if let Some(subscription) = &needs.rollback
-        && holds_data
+        && is_kept_for_rollback(live)
         && !needs.moving.iter().any(|it| it.is_same_object(&id))
     {
         return Disposal::Hold(subscription.clone());
@@ -249,19 +246,6 @@ pub(crate) fn protection(live: &Value) -> Option<KeepReason> {
 /// Returns whether an object is one of the RoleBindings that set up a Team.
 pub(crate) fn is_team_binding(object: &Value) -> bool {
     meta::kind(object) == "RoleBinding" && api::teams::of(object).is_some()
-}
-
-/// Returns whether deleting an object deletes a PersistentVolumeClaim.
-pub(crate) fn deletes_claims(live: &Value) -> bool {
-    meta::kind(live) == "PersistentVolumeClaim"
-        || live["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete"
-}
-
-/// Returns the group and kind that a CRD defines.
-pub(crate) fn defined_kind(live: &Value) -> Option<(&str, &str)> {
-    let spec = &live["spec"];
-    let defined = spec["group"].as_str().zip(spec["names"]["kind"].as_str());
-    defined.filter(|_| meta::api_version(live).starts_with("apiextensions.k8s.io/"))
 }
 
 /// Whether keeping an object also keeps its namespace. The default ServiceAccount and the root CA ConfigMap do not,

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use api::apps::Description;
 use api::annotations;
-use api::entry::{self, Entry};
+use api::entry::Entry;
 use api::feed::Feed;
 use kubeio::ObjectKey;
 use machinery::{Gvk, builtin, meta};
@@ -96,7 +97,7 @@ pub struct DesiredEntry {
 pub fn entries(description: &Value) -> (Vec<DesiredEntry>, Vec<Problem>) {
     let mut all: Vec<DesiredEntry> = Vec::new();
     let mut problems = Vec::new();
-    for (index, raw) in entry::raw(description).iter().enumerate() {
+    for (index, raw) in Description::view(description).spec().raw().iter().enumerate() {
         match Entry::read(raw) {
             Err(cause) => problems.push(Problem::Undecodable { index, cause }),
             Ok(entry) => {
@@ -115,7 +116,7 @@ pub fn ids(entries: &[DesiredEntry]) -> Vec<ObjectId> {
 
 /// Returns the objects, or the Helm releases, that a Description specifies.
 pub fn desired_ids(description: &Value) -> Vec<ObjectId> {
-    if api::apps::is_helm(description) {
+    if Description::view(description).is_helm() {
         crate::release::for_description(description)
     } else {
         ids(&entries(description).0)
@@ -177,7 +178,7 @@ pub fn hold_reason(clusters: &[Value]) -> Option<&str> {
 
 /// Returns the objects that `old` lists and `new` does not.
 pub fn dropped(old: &Value, new: &Value) -> Vec<ObjectId> {
-    if old["spec"]["raw"] == new["spec"]["raw"] {
+    if Description::view(old).spec().raw() == Description::view(new).spec().raw() {
         return Vec::new();
     }
     let (old, new) = (ids(&entries(old).0), ids(&entries(new).0));
@@ -199,10 +200,9 @@ pub fn managed_ids(description: &Value, owned: impl IntoIterator<Item = ObjectId
 
 /// Returns the objects in a Description's status.
 pub fn recorded(description: &Value) -> Vec<ObjectId> {
-    api::apps::manifest_statuses(description)
-        .iter()
+    Description::view(description).status().manifest_statuses().as_slice().iter()
         .filter_map(ObjectId::from_json)
-        .filter(|_| !api::apps::is_helm(description))
+        .filter(|_| !Description::view(description).is_helm())
         .collect()
 }
 

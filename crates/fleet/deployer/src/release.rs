@@ -1,14 +1,15 @@
 //! Represents a Helm release as an object of kind `Release`, so that releases and objects share one deletion decision
 //! and order. Pure.
 
+use api::data::defined_kind;
+use api::apps::{ChartReferenceView, Description, HelmChart};
 use api::{annotations, secret};
 use charts::spec::Target;
 use kubeio::ObjectKey;
-use machinery::json::{items, text};
 use machinery::{Gvk, meta};
 use serde_json::{Value, json};
 
-use crate::disposal::defined_kind;
+
 use crate::plan::{self, ObjectId};
 
 const GROUP: &str = "helm.sh";
@@ -40,18 +41,16 @@ pub fn target(id: &ObjectId) -> Target {
 
 /// Returns the release of the HelmChart `name`.
 pub(crate) fn for_chart(name: &str, chart: &Value) -> ObjectId {
-    named(text(&chart["spec"]["targetNamespace"]), name)
+    named(HelmChart::view(chart).spec().target_namespace(), name)
 }
 
 /// Returns the releases that a Helm Description specifies.
 pub(crate) fn for_description(description: &Value) -> Vec<ObjectId> {
-    let spec = &description["spec"];
-    let release = |(reference, raw): (&Value, &Value)| {
+    let spec = Description::view(description).spec(); let release = |(reference, raw): (ChartReferenceView<'_>, &Value)| {
         let chart = serde_json::from_slice(&secret::decode(raw)?).ok()?;
-        Some(for_chart(reference["name"].as_str()?, &chart))
+        Some(for_chart(reference.name(), &chart))
     };
-    items(&spec["charts"])
-        .zip(items(&spec["chartRaw"]))
+    spec.charts().iter().zip(spec.chart_raw())
         .filter_map(release)
         .collect()
 }

@@ -252,7 +252,7 @@ impl Removal<'_> {
         }
         let namespace = meta::namespace(live);
         let kept =
-            if disposal::deletes_claims(live) && !needs.team_namespaces.iter().any(|it| it == namespace) {
+            if api::data::deletes_claims(live) && !needs.team_namespaces.iter().any(|it| it == namespace) {
                 team::of_namespace(self.member, namespace)
                     .await
                     .map(|it| it.map(KeepReason::TeamData))

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::apps::Description;
 use api::chart_values::SealedValues;
 use api::entry::{self, Entry};
 use api::teams::{self, Tenancy};
@@ -341,7 +342,7 @@ fn render_and_sync(
         plan.push(Action::warning(view.base, reason, message.clone()));
         message
     })?;
-    let charts = desired.iter().find(|it| apps::is_helm(it));
+    let charts = desired.iter().find(|it| Description::view(it).is_helm());
     let digest = charts.map(release::digest);
     if meta::annotation(view.base, annotations::CHARTS_DIGEST) != digest.as_deref() {
         let patch = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest}}});
@@ -457,15 +458,12 @@ pub fn changed_feeds(view: &View<'_>, templates: &[(&Feed, &Value)]) -> BTreeSet
 fn entries<'a>(descriptions: impl Iterator<Item = &'a Value>) -> BTreeMap<Feed, [&'a Value; 2]> {
     let mut entries = BTreeMap::new();
     for description in descriptions {
-        let spec = &description["spec"];
-        for (index, chart) in apps::charts(description).iter().enumerate() {
-            entries.insert(
-                feed::from_chart(chart),
-                [&spec["raw"][index], &spec["chartRaw"][index]],
-            );
+        let spec = Description::view(description).spec();
+        for (index, chart) in spec.charts().iter().enumerate() {
+            entries.insert(chart.feed(), [spec.raw().at(index), spec.chart_raw().at(index)]);
         }
-        if !apps::is_helm(description) {
-            let objects = entry::raw(description).iter();
+        if !Description::view(description).is_helm() {
+            let objects = spec.raw().iter();
             let objects = objects.filter_map(|raw| Some((Entry::read(raw).ok()?.feed(), raw)));
             entries.extend(objects.map(|(feed, raw)| (feed, [raw, &Value::Null])));
         }
@@ -594,7 +592,7 @@ fn encode_values(view: &View<'_>, feed: &Feed, template: &Value, values: &str) -
     let current = view
         .descriptions
         .iter()
-        .find(|it| apps::is_helm(it))
+        .find(|it| Description::view(it).is_helm())
         .map(|it| &**it);
     let cluster = view.overrides.clusters.first().map(|it| &**it);
     let sealed = pack::seal_values(feed, &values, cluster, current, view.packing)?;

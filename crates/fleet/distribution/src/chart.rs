@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::apps::{Globalization, HelmChart, OverrideConfig, OverrideConfigView};
 use api::chart_version;
-use machinery::json::items;
+
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -19,14 +20,13 @@ const OVERRIDE_VERSIONS: &str = "overrideVersions";
 pub fn override_ranges(policies: &[Arc<Value>], feed: &Feed) -> BTreeSet<String> {
     let all = overrides::sorted(policies, feed)
         .into_iter()
-        .flat_map(|it| items(&it["spec"]["overrides"]));
+        .flat_map(|it| Globalization::view(it).spec().overrides());
     all.filter_map(range_of).map(|(range, _)| range).collect()
 }
 
 /// Returns the range that an override sets as the chart's version, and the override's parsed value.
-fn range_of(item: &Value) -> Option<(String, Value)> {
-    let text = item["value"].as_str();
-    let text = text.filter(|_| item["overrideChart"] == true && item["type"] == "Helm")?;
+fn range_of(item: OverrideConfigView<'_>) -> Option<(String, Value)> {
+    let text = item.changes_chart().then(|| item.value())?;
     let changes = codec::yaml::parse_one(text).ok()?;
     changes["spec"].get("version")?;
     let range = chart_version::from_spec(&changes).to_owned();
@@ -41,17 +41,19 @@ pub fn pin_ranges(policy: &Value, chart: &Value) -> Value {
         .and_then(Value::as_array_mut);
     for item in all.into_iter().flatten() {
         // Ranges are resolved in the chart's own repository only.
-        if let Some((range, mut changes)) = range_of(item)
-            && let Some(version) = override_version(&frozen, &range)
-            && changes["spec"]
-                .get("repo")
-                .is_none_or(|it| *it == chart["spec"]["repo"])
+        if let Some((range, mut changes)) = range_of(OverrideConfig::view(item)) && let Some(version) = override_version(&frozen, &range)
+            && ["", repository(chart)].contains(&repository(&changes))
         {
             changes["spec"]["version"] = json!(version);
             item["value"] = json!(changes.to_string());
         }
     }
     policy
+}
+
+/// Returns `spec.repo` of a HelmChart.
+pub(crate) fn repository(chart: &Value) -> &str {
+    HelmChart::view(chart).spec().options().repo()
 }
 
 /// Returns a HelmChart pinned to the versions resolved so far, so that it no longer counts as pending.
@@ -69,9 +71,9 @@ pub fn frozen(chart: &Value) -> Value {
 
 /// Copies the part of a [`frozen`] chart's status that rendering needs into its stripped `content`.
 pub(crate) fn copy_resolved_versions(frozen: &Value, content: &mut Value) {
-    let versions = &frozen["status"][OVERRIDE_VERSIONS];
-    if versions.as_object().is_some_and(|it| !it.is_empty()) {
-        content["status"] = json!({OVERRIDE_VERSIONS: versions});
+    let versions = HelmChart::view(frozen).status().override_versions();
+    if !versions.is_empty() {
+        content["status"] = json!({OVERRIDE_VERSIONS: versions.json()});
     }
 }
 
@@ -82,18 +84,16 @@ pub(crate) fn is_pending(chart: &Value) -> bool {
 
 /// Returns whether an override's range has yet to be resolved. Clusternet's CRD does not track such ranges.
 pub(crate) fn is_override_pending(chart: &Value, range: &str) -> bool {
-    let status = &chart["status"];
-    let is_tracked =
-        status["observedGeneration"].is_i64() || (status["phase"].is_null() && status["reason"].is_null());
+    let status = HelmChart::view(chart).status();
+    let is_tracked = status.observed_generation().is_some() || !status.is_checked();
     meta::generation(chart) > 0
         && is_tracked
-        && (is_stale(chart) || status[OVERRIDE_VERSIONS].get(range).is_none())
+        && (is_stale(chart) || status.override_versions().at(range).is_none())
 }
 
 /// Returns the version that an override's range resolved to in a [`frozen`] chart.
 pub(crate) fn override_version<'a>(frozen: &'a Value, range: &str) -> Option<&'a str> {
-    frozen["status"][OVERRIDE_VERSIONS][range]
-        .as_str()
+    HelmChart::view(frozen).status().override_versions().at(range)
         .filter(|it| !it.is_empty())
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn resolving_message(feed: &Feed, range: &str) -> String {
 
 fn is_stale(chart: &Value) -> bool {
     let (observed, generation) = (
-        chart["status"]["observedGeneration"].as_i64(),
+        HelmChart::view(chart).status().observed_generation(),
         meta::generation(chart),
     );
     generation > 0 && observed.is_some_and(|observed| observed != generation)

@@ -6,13 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::apps::{Description, DescriptionPhase};
+
 use api::annotations::FENCED;
 use api::{apps, clusters, entry, finalizers, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
 
 use crate::action::{Action, Next, Plan, remove_finalizers};
-use crate::feed::{self, Feed};
+use crate::feed::Feed;
 use crate::kept;
 
 /// The inputs of [`plan`].
@@ -81,7 +83,7 @@ pub fn plan(view: &View<'_>) -> Plan {
             plan.push(Action::patch(&apps::HELM_RELEASES, release, patch));
         }
     }
-    if lost.is_none() && apps::is_helm(description) && view.releases.is_empty() {
+    if lost.is_none() && Description::view(description).is_helm() && view.releases.is_empty() {
         // A Helm Description consists only of its releases, and no agent finalizes it.
         if let Some(patch) = remove_finalizers(description, &[finalizers::APP]) {
             plan.push(Action::patch(&apps::DESCRIPTIONS, description, patch));
@@ -118,13 +120,12 @@ pub fn plan(view: &View<'_>) -> Plan {
 /// Returns the event that lists the objects left in a member when a Description is finalized without its agent. It is
 /// recorded on the Subscription, because events in the cluster namespace are deleted with that namespace.
 pub fn left_behind_event(subscription: &Value, description: &Value, reason: &str) -> Action {
-    let status = &description["status"];
-    let list =
-        |list: &Value, read: fn(&Value) -> Feed| list.as_array().into_iter().flatten().map(read).collect();
-    let remaining: Vec<Feed> = if apps::is_helm(description) {
-        list(&description["spec"]["charts"], feed::from_chart)
-    } else if status["phase"] == "Uninstalling" && status["manifestStatuses"][0].is_object() {
-        list(&status["manifestStatuses"], Feed::from_value)
+    let view = Description::view(description);
+    let reported = view.status().manifest_statuses();
+    let remaining: Vec<Feed> = if view.is_helm() {
+        view.spec().charts().iter().map(|chart| chart.feed()).collect()
+    } else if view.status().phase() == DescriptionPhase::Uninstalling && !reported.is_empty() {
+        reported.iter().map(|entry| entry.feed()).collect()
     } else {
         entry::entries(description).map(|it| it.feed()).collect()
     };
@@ -170,11 +171,7 @@ fn reachability_from_status(view: &View<'_>) -> Reachability {
     let Some(cluster) = view.clusters.first() else {
         return Reachability::Lost("there is no ManagedCluster in the namespace".to_owned());
     };
-    let conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
-    let Some(ready) = conditions
-        .into_iter()
-        .find(|condition| condition["type"] == reasons::READY)
-    else {
+    let Some(ready) = machinery::conditions::condition(cluster, reasons::READY) else {
         return Reachability::Reachable;
     };
     let status = ready["status"].as_str().unwrap_or_default();

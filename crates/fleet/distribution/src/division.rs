@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use api::apps::{FeedInventory, Subscription};
 use api::{apps, labels, reasons};
 use machinery::meta::{self, OwnerReference};
 use serde_json::{Value, json};
@@ -62,20 +63,18 @@ pub fn for_cluster(subscription: Option<&Value>, inventory: Option<&Value>, name
     let Some(subscription) = subscription else {
         return Division::unknown(None, "its Subscription was deleted");
     };
-    if !apps::is_dividing(subscription) {
+    if !Subscription::view(subscription).is_dividing() {
         return Division::Undivided;
     }
-    let mut bound = apps::binding_clusters(subscription).iter();
-    let is_cluster = |key: &Value| {
-        key.as_str()
-            .and_then(|key| key.split_once('/'))
+    let status = Subscription::view(subscription).status();
+    let mut bound = status.binding_clusters().iter();
+    let is_cluster = |key: &str| { key.split_once('/')
             .is_some_and(|(it, _)| it == namespace)
     };
     let Some(index) = bound.position(is_cluster) else {
         return Division::unknown(None, "the cluster is no longer bound");
     };
-    let Some(replicas) = subscription["status"]["replicas"]
-        .as_object()
+    let Some(replicas) = Some(status.replicas())
         .filter(|replicas| !replicas.is_empty())
     else {
         return Division::Undivided;
@@ -84,20 +83,16 @@ pub fn for_cluster(subscription: Option<&Value>, inventory: Option<&Value>, name
         return Division::unknown(None, "the FeedInventory does not exist");
     };
     let mut shares = Vec::new();
-    for entry in apps::feeds(inventory) {
-        let feed = Feed::from_value(entry);
-        let list = replicas
-            .get(&feed.key())
-            .and_then(Value::as_array)
-            .filter(|list| !list.is_empty());
-        let (false, Some(list)) = (entry["desiredReplicas"].is_null(), list) else {
-            continue;
-        };
-        let Some(count) = list.get(index).and_then(Value::as_u64) else {
+    for entry in FeedInventory::view(inventory).spec().feeds() {
+        let feed = entry.feed();
+        let list = replicas.at(&feed.key());
+        if !entry.is_divided() || list.is_empty() {
+            continue; }
+let Some(count) = api::view::unsigned(list.at(index)) else {
             let message = format!("status.replicas of {feed} has no entry for cluster {index}");
             return Division::unknown(Some(reasons::BAD_SCHEDULING_RESULT), message);
         };
-        let path = entry["replicaJsonPath"].as_str().unwrap_or_default();
+        let path = entry.replica_json_path().unwrap_or_default();
         if path.is_empty() {
             let message = format!("replicaJsonPath of {feed} is unset");
             return Division::unknown(Some(reasons::REPLICA_JSON_PATH_UNSET), message);

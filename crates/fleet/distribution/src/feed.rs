@@ -49,16 +49,7 @@ pub(crate) fn blocker(feed: &Feed, template: Option<&Value>) -> Option<Blocker> 
     })
 }
 
-/// Returns the feed for an element of a Description's `spec.charts`.
-pub(crate) fn from_chart(chart: &Value) -> Feed {
-    let text = |field: &str| chart[field].as_str().unwrap_or_default().to_owned();
-    Feed {
-        api_version: api::apps::HELM_CHARTS.api_version(),
-        kind: HELM_CHART.to_owned(),
-        namespace: text("namespace"),
-        name: text("name"),
-    }
-}
+
 
 /// An index of Manifests and HelmCharts by feed. The caller updates it from the events of both informers.
 #[derive(Debug, Default)]

@@ -1,5 +1,6 @@
 //! Patches a JSON or YAML document that is embedded in a string field, as in a ConfigMap.
 
+use api::apps::{FieldFormat, OverrideConfigView};
 use codec::yaml;
 use serde::Serialize as _;
 use serde_json::Value;
@@ -35,10 +36,10 @@ enum Format {
 /// as JSON if it parses as such, otherwise as YAML. An empty string is left unchanged.
 pub(crate) fn patch_embedded(
     document: &mut Value,
-    item: &Value,
+    item: OverrideConfigView<'_>,
     edit: impl FnOnce(&mut Value) -> Result<(), Problem>,
 ) -> Result<(), Problem> {
-    let path = item["fieldPath"].as_str().unwrap_or_default();
+    let path = item.field_path().unwrap_or_default();
     if !path.starts_with('/') {
         return Err(FieldError::Path(path.to_owned()).into());
     }
@@ -48,12 +49,13 @@ pub(crate) fn patch_embedded(
     if text.is_empty() {
         return Ok(());
     }
-    let format = match item["fieldFormat"].as_str().unwrap_or_default() {
-        "JSON" => Format::Json,
-        "YAML" => Format::Yaml,
-        "" if serde_json::from_str::<Value>(text).is_ok() => Format::Json,
-        "" => Format::Yaml,
-        other => return Err(FieldError::Format(other.to_owned()).into()),
+    if let Some(other) = item.field_format().unknown() {
+        return Err(FieldError::Format(other.to_owned()).into());
+    }
+    let format = match item.field_format().known() {
+        Some(FieldFormat::Json) => Format::Json,
+        None if serde_json::from_str::<Value>(text).is_ok() => Format::Json,
+        Some(FieldFormat::Yaml) | None => Format::Yaml,
     };
     let mut inner = decode(text, format).map_err(|(format, problem)| FieldError::Content {
         path: path.to_owned(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::apps::{FeedInventory, Subscription};
 use api::{annotations, apps, labels, reasons, stateful};
 use machinery::meta::{self, OwnerReference};
 use machinery::quantity::Quantity;
@@ -29,7 +30,7 @@ pub struct View<'a> {
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let subscription = view.subscription;
-    if meta::is_deleting(subscription) || !apps::is_dividing(subscription) {
+    if meta::is_deleting(subscription) || !Subscription::view(subscription).is_dividing() {
         return plan;
     }
     let (feeds, stateful) = match feeds(view) {
@@ -66,7 +67,7 @@ pub fn plan(view: &View<'_>) -> Plan {
             if meta::annotation(current, annotations::STATEFUL) != stateful.as_deref() {
                 patch["metadata"]["annotations"] = json!({annotations::STATEFUL: stateful});
             }
-            if current["spec"]["feeds"] != feeds {
+            if *FeedInventory::view(current).spec().feeds().json() != feeds {
                 patch["spec"] = json!({"feeds": feeds});
             }
             let differs = patch != json!({});

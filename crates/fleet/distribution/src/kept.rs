@@ -7,13 +7,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::apps::{Deployer, Description, DescriptionSpec, DescriptionSpecView};
 use api::annotations::{HELM_RESOURCE_POLICY, KEEP};
 use api::entry::Entry;
-use machinery::json::{items, list};
+use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::feed::{self, Feed};
+use crate::feed::Feed;
 
 /// On a Description: the removed objects and charts that must not be deleted, as a JSON list of feeds.
 pub const ANNOTATION: &str = "apps.tombolo.io/kept-objects";
@@ -37,13 +38,10 @@ pub(crate) fn annotation(
     desired: &Value,
     template: &dyn Fn(&Feed) -> Option<Arc<Value>>,
 ) -> Option<String> {
-    let status = &current["status"];
-    let is_applied = status["phase"] == "Success"
-        && status["observedGeneration"]
-            .as_i64()
-            .is_none_or(|it| it == meta::generation(current));
+    let (description, desired) = (Description::view(current), DescriptionSpec::view(desired));
+    let is_applied = description.is_success() && description.is_observed();
     let mut kept: BTreeSet<Feed> = listed(current).into_iter().filter(|_| !is_applied).collect();
-    for (feed, is_rendered) in removed_entries(&current["spec"], desired) {
+    for (feed, is_rendered) in removed_entries(description.spec(), desired) {
         let is_template_annotated = || {
             template(&feed)
                 .is_some_and(|it| is_annotated(if feed.is_chart() { &it } else { &it["template"] }))
@@ -57,7 +55,7 @@ pub(crate) fn annotation(
         }
     }
     if !kept.is_empty() {
-        for (feed, _) in removed_entries(desired, &current["spec"]) {
+        for (feed, _) in removed_entries(desired, description.spec()) {
             kept.remove(&feed);
         }
     }
@@ -65,16 +63,14 @@ pub(crate) fn annotation(
 }
 
 /// Returns the entries of `spec` that `other` lacks, each with whether it is annotated (`None` if it is not inline).
-fn removed_entries(spec: &Value, other: &Value) -> Vec<(Feed, Option<bool>)> {
-    let is_helm = spec["deployer"] == "Helm";
-    let field = if is_helm { "chartRaw" } else { "raw" };
-    let changed = items(&spec[field])
-        .enumerate()
-        .filter(|(_, raw)| !list(&other[field]).contains(raw));
+fn removed_entries(spec: DescriptionSpecView<'_>, other: DescriptionSpecView<'_>) -> Vec<(Feed, Option<bool>)> {
+    let is_helm = spec.deployer() == Deployer::Helm;
+    let [entries, others] = [spec, other].map(|it| if is_helm { it.chart_raw() } else { it.raw() });
+    let changed = entries.iter().enumerate().filter(|(_, raw)| !others.as_slice().contains(raw));
     let read = |(index, raw): (usize, &Value)| {
         let entry = Entry::read(raw).ok()?;
         let feed = if is_helm {
-            feed::from_chart(&spec["charts"][index])
+            spec.charts().at(index).feed()
         } else {
             entry.feed()
         };

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use api::apps::{FeedInventory, Subscription};
 use api::annotations::{MIN_AVAILABLE, VERSION};
 use api::stateful;
 use machinery::{meta, resource};
@@ -134,11 +135,10 @@ pub fn holds_for_unbound(
     let Some(min_available) = MinAvailable::from_subscription(context.subscription) else {
         return Vec::new();
     };
-    let entries = context.inventory.into_iter().flat_map(api::apps::feeds);
-    let divided = entries.filter(|entry| !entry["desiredReplicas"].is_null());
+    let entries = context.inventory.into_iter().flat_map(|it| FeedInventory::view(it).spec().feeds());
+    let divided = entries.filter(|entry| entry.is_divided());
     let divided = divided.filter_map(|entry| {
-        let feed = Feed::from_value(entry);
-        let path = entry["replicaJsonPath"].as_str()?;
+        let feed = entry.feed(); let path = entry.replica_json_path()?;
         let current = delivered(context.descriptions, &feed, path)?;
         let held = divided_hold(context, &feed, (0, current), min_available)?;
         // While the Base stays, so do all of its replicas.
@@ -182,7 +182,7 @@ fn undivided_hold(
     let all = (context.all)();
     let by_cluster = by_namespace(&all);
     let counts_in = |namespace: &str| by_cluster.get(namespace).into_iter().flatten();
-    let is_dividing = api::apps::is_dividing(context.subscription);
+    let is_dividing = Subscription::view(context.subscription).is_dividing();
     let lacks_feed =
         |namespace: &str| !counts_in(namespace).any(|it| moves::contains_feed(it.description(), feed));
     // A cluster that takes over a stateful feed waits for this one, so holding would deadlock.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use api::apps::{Description, FeedInventory, Subscription};
 use api::entry::{self, Entry};
 use api::{annotations, clusters};
 use clock::MutexExt as _;
@@ -35,16 +36,12 @@ pub struct MoveContext<'a> {
 impl<'a> MoveContext<'a> {
     /// Returns a feed's desired replicas across all clusters.
     pub(crate) fn desired(&self, feed: &Feed) -> Option<u64> {
-        let mut entries = api::apps::feeds(self.inventory?).iter();
-        entries
-            .find(|entry| Feed::from_value(entry).is_same(feed))?
-            .get("desiredReplicas")?
-            .as_u64()
+        FeedInventory::view(self.inventory?).entry(feed)?.desired()
     }
 
     /// Returns the namespaces of the bound clusters, in binding order.
     pub(crate) fn bound(&self) -> impl Iterator<Item = &'a str> {
-        api::apps::bound_namespaces(self.subscription)
+        Subscription::view(self.subscription).status().bound_namespaces()
     }
 
     /// Returns whether a cluster is ready. The reports of one that is not may be stale.
@@ -100,15 +97,12 @@ impl ReplicaCounts {
     }
 
     fn report(&self, feed: &Feed) -> Option<&Report> {
-        let read = |entry: &Value| {
-            let number = |field: &str| entry["observedStatus"][field].as_u64();
-            Report {
-                feed: Feed::from_value(entry),
-                replicas: number("replicas"),
-                ready: number("readyReplicas"),
+        let read = |entry: api::apps::ManifestStatusView<'_>| { let counts = machinery::workload::Counts::from_status(entry.observed_status()); Report { feed: entry.feed(),
+                replicas: api::view::unsigned(counts.total),
+                ready: api::view::unsigned(counts.ready),
             }
         };
-        let statuses = api::apps::manifest_statuses(&self.description);
+        let statuses = Description::view(&self.description).status().manifest_statuses();
         let entries = || statuses.iter().map(read).collect();
         let mut reports = self.reports.get_or_init(entries).iter();
         reports.find(|report| report.feed.is_same(feed))
@@ -178,10 +172,11 @@ impl ReplicaCounts {
 
 /// Returns each bound cluster's namespace and share of a feed, in binding order.
 pub(crate) fn shares<'a>(subscription: &'a Value, feed: &Feed) -> Option<Vec<(&'a str, u64)>> {
-    let shares = subscription["status"]["replicas"][feed.key()].as_array()?;
-    let bound = api::apps::binding_clusters(subscription).iter().zip(shares);
-    let share = |(key, share): (&'a Value, &Value)| Some((key.as_str()?.split_once('/')?.0, share.as_u64()?));
-    api::apps::is_scheduled(subscription).then(|| bound.filter_map(share).collect())
+    let status = Subscription::view(subscription).status();
+    let shares = status.replicas().at(&feed.key());
+    let bound = status.binding_clusters().iter().zip(shares);
+    let share = |(key, share): (&'a str, i64)| Some((key.split_once('/')?.0, u64::try_from(share).ok()?));
+    (shares.is_present() && status.is_scheduled()).then(|| bound.filter_map(share).collect())
 }
 
 /// Groups replica counts by cluster namespace.

@@ -10,8 +10,9 @@ pub mod values_from;
 use std::fmt;
 use std::sync::Arc;
 
+use api::apps::{Globalization, HelmChartSpec, OverrideConfigView, OverrideType};
+
 use api::annotations::CHANGE_SET;
-use api::apps::HelmChartSpec;
 use api::overrides::is_override;
 use api::{chart_version, clusters};
 use machinery::meta;
@@ -95,7 +96,7 @@ impl Applied {
         &mut self,
         document: &mut Value,
         policy: &Value,
-        item: &Value,
+        item: OverrideConfigView<'_>,
         value: &Value,
     ) -> Result<(), OverrideError> {
         let dropped =
@@ -136,7 +137,7 @@ pub fn manifest(
                 let before = document.clone();
                 applied.apply(&mut document, policy, item, &value)?;
                 if document == before {
-                    ineffective.push(item["name"].as_str().unwrap_or_default());
+                    ineffective.push(item.name().unwrap_or_default());
                 }
             }
         }
@@ -166,11 +167,11 @@ pub fn chart(
             let Some(value) = parse_value(policy, item)? else {
                 continue;
             };
-            if item["type"] == "Helm" && !value.is_object() && !value.is_null() {
+            if item.r#type() == OverrideType::Helm && !value.is_object() && !value.is_null() {
                 let problem = "value must be a YAML or JSON object, such as \"replicas: 2\"";
                 return Err(error(policy, item, Problem::Patch(problem.to_owned())));
             }
-            if item["overrideChart"] == true && item["type"] == "Helm" {
+            if item.changes_chart() {
                 last = Some((policy, item));
                 let ignored = ignored_fields(&value, chart).into_iter();
                 let ignored = ignored.map(|message| error(policy, item, Problem::Patch(message)).to_string());
@@ -208,7 +209,7 @@ pub fn chart(
         let range = chart_version::from_spec(&chart).to_owned();
         if changes["spec"].get("version").is_some()
             && !chart_version::is_exact(&range)
-            && chart["spec"]["repo"] == frozen["spec"]["repo"]
+            && crate::chart::repository(&chart) == crate::chart::repository(&frozen)
         {
             if crate::chart::is_override_pending(original, &range) {
                 return Err(error(
@@ -242,7 +243,7 @@ fn apply_scoped(
         return Ok(());
     }
     scoped::apply(document, policy, overrides.clusters)
-        .map_err(|problem| error(policy, &Value::Null, Problem::Patch(problem)))
+        .map_err(|problem| error(policy, api::apps::OverrideConfig::view(&Value::Null), Problem::Patch(problem)))
 }
 
 /// Returns a message for each field of a HelmChart override that has no effect.
@@ -327,11 +328,11 @@ pub(crate) fn sorted<'a>(policies: &'a [Arc<Value>], feed: &Feed) -> Vec<&'a Arc
     let targets_feed = |policy: &&Arc<Value>| {
         !meta::is_deleting(policy)
             && !division::is_generated(policy)
-            && Feed::from_value(&policy["spec"]["feed"]).is_same(feed)
+            && Globalization::view(policy).target().is_same(feed)
     };
     let mut policies: Vec<_> = policies.iter().filter(targets_feed).collect();
     policies.sort_by_key(|policy| {
-        let priority = policy["spec"]["priority"].as_i64().unwrap_or(DEFAULT_PRIORITY);
+        let priority = Globalization::view(policy).spec().priority().unwrap_or(DEFAULT_PRIORITY);
         (
             is_override(policy),
             priority,
@@ -345,20 +346,18 @@ pub(crate) fn sorted<'a>(policies: &'a [Arc<Value>], feed: &Feed) -> Vec<&'a Arc
 
 /// Returns whether a Globalization selects the cluster. One without `clusterAffinity` selects all.
 pub(crate) fn matches_cluster(policy: &Value, clusters: &[Arc<Value>]) -> Result<bool, OverrideError> {
-    let affinity = &policy["spec"]["clusterAffinity"];
+    let affinity = Globalization::view(policy).spec().cluster_affinity();
     if affinity.is_null() {
         return Ok(true);
     }
     let selector = LabelSelector::from_value(affinity)
-        .map_err(|problem| error(policy, &Value::Null, Problem::Affinity(problem.to_string())))?;
+        .map_err(|problem| error(policy, api::apps::OverrideConfig::view(&Value::Null), Problem::Affinity(problem.to_string())))?;
     Ok(clusters
         .iter()
         .any(|cluster| selector.matches(|key| clusters::label(cluster, key))))
 }
 
-fn items(policy: &Value) -> impl Iterator<Item = &Value> {
-    policy["spec"]["overrides"].as_array().into_iter().flatten()
-}
+fn items(policy: &Value) -> impl Iterator<Item = OverrideConfigView<'_>> { Globalization::view(policy).spec().overrides().iter() }
 
 /// Returns a policy's kind and name for messages.
 pub(crate) fn display_name(policy: &Value) -> String {
@@ -367,24 +366,23 @@ pub(crate) fn display_name(policy: &Value) -> String {
     format!("{kind} {namespace}{slash}{name}")
 }
 
-fn error(policy: &Value, item: &Value, problem: Problem) -> OverrideError {
+fn error(policy: &Value, item: OverrideConfigView<'_>, problem: Problem) -> OverrideError {
     OverrideError {
         policy: display_name(policy),
-        name: item
-            .is_object()
-            .then(|| item["name"].as_str().unwrap_or_default().to_owned()),
+        name: item.is_present()
+            .then(|| item.name().unwrap_or_default().to_owned()),
         problem,
     }
 }
 
 /// Parses an override's value, or returns `None` if it is blank.
-fn parse_value(policy: &Value, item: &Value) -> Result<Option<Value>, OverrideError> {
-    let text = item["value"].as_str().unwrap_or_default();
+fn parse_value(policy: &Value, item: OverrideConfigView<'_>) -> Result<Option<Value>, OverrideError> {
+    let text = item.value();
     if text.trim().is_empty() {
         return Ok(None);
     }
     // As in a values file, later documents are merged over earlier ones.
-    if item["type"] == "Helm"
+    if item.r#type() == OverrideType::Helm
         && let Ok([first, rest @ ..]) = codec::yaml::parse(text).as_deref()
     {
         let mut merged = first.clone();
@@ -402,25 +400,25 @@ fn parse_value(policy: &Value, item: &Value) -> Result<Option<Value>, OverrideEr
 /// Applies one override to a document, which is null while there is none yet. Returns why it was dropped, if it was.
 pub(crate) fn apply_override(
     document: &mut Value,
-    item: &Value,
+    item: OverrideConfigView<'_>,
     value: &Value,
 ) -> Result<Option<String>, Problem> {
     let mut dropped = None;
-    match item["type"].as_str().unwrap_or_default() {
-        "Helm" => merge_tables(document, value),
-        "MergePatch" if document.is_null() => *document = value.clone(),
-        "MergePatch" => patch::merge_patch(document, value),
-        "JSONPatch" | "FieldJSONPatch" | "FieldMergePatch" if document.is_null() => {}
-        "JSONPatch" => dropped = json_patch(document, value)?,
-        "FieldJSONPatch" => field::patch_embedded(document, item, |inner| {
+    let kind = item.r#type();
+    match kind.known().ok_or_else(|| Problem::Type(kind.as_str().to_owned()))? {
+        OverrideType::Helm => merge_tables(document, value),
+        OverrideType::MergePatch if document.is_null() => *document = value.clone(),
+        OverrideType::MergePatch => patch::merge_patch(document, value),
+        OverrideType::JsonPatch | OverrideType::FieldJsonPatch | OverrideType::FieldMergePatch if document.is_null() => {}
+        OverrideType::JsonPatch => dropped = json_patch(document, value)?,
+        OverrideType::FieldJsonPatch => field::patch_embedded(document, item, |inner| {
             dropped = json_patch(inner, value)?;
             Ok(())
         })?,
-        "FieldMergePatch" => field::patch_embedded(document, item, |inner| {
+        OverrideType::FieldMergePatch => field::patch_embedded(document, item, |inner| {
             patch::merge_patch(inner, value);
             Ok(())
         })?,
-        other => return Err(Problem::Type(other.to_owned())),
     }
     Ok(dropped)
 }

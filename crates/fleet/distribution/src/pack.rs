@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 
+use api::apps::Description;
+use api::clusters::ManagedCluster;
 use api::chart_values::{self, SealedValues};
 use api::entry::{self, Digest, Entry, Reference, Sealed};
 use api::{apps, payloads, secret};
-use machinery::json::items;
 use machinery::{meta, resource};
 use serde_json::{Value, json};
 
@@ -71,7 +72,7 @@ pub fn oversize_candidate(plan: &Plan) -> Option<usize> {
         Action::Delete { .. } | Action::Event { .. } => None,
     });
     let descriptions = written.filter(|(resource, _)| **resource == apps::DESCRIPTIONS);
-    let sizes = descriptions.map(|(_, object)| entry::raw(object).iter().map(length).sum());
+    let sizes = descriptions.map(|(_, object)| Description::view(object).spec().raw().iter().map(length).sum());
     sizes.max().filter(|size| *size > ALWAYS_STORABLE_BYTES)
 }
 
@@ -111,7 +112,7 @@ pub(crate) struct TooLarge {
 
 /// Returns whether a cluster's agent supports payload references.
 pub fn supports_references(cluster: &Value) -> bool {
-    items(&cluster["status"]["features"]).any(|it| it == entry::PAYLOAD_REFERENCES)
+    ManagedCluster::view(cluster).has_feature(entry::PAYLOAD_REFERENCES)
 }
 
 /// Returns whether an object must be encrypted.
@@ -124,14 +125,13 @@ fn is_secret(object: &Value) -> bool {
 /// `None` if the agent publishes no key. Until the agent has reported, the cluster gets no Secrets.
 fn recipient(cluster: Option<&Value>, seal: &dyn Seal) -> Result<Option<String>, &'static str> {
     let cluster = cluster.ok_or("the cluster is not known yet")?;
-    let status = &cluster["status"];
-    if let Some(key) = status["encryptionKey"].as_str().filter(|key| !key.is_empty()) {
+    let status = ManagedCluster::view(cluster).status(); if let Some(key) = status.encryption_key().filter(|key| !key.is_empty()) {
         return Ok(Some(match sync::deployer_of(cluster) {
             sync::Deployer::Hub => seal.hub_key(),
             sync::Deployer::Agent | sync::Deployer::Blocked(_) => key.to_owned(),
         }));
     }
-    if status["lastObservedTime"].is_null() {
+    if status.last_observed_time().is_none() {
         return Err("the cluster's agent has not reported yet");
     }
     Ok(None)
@@ -176,7 +176,7 @@ pub(crate) fn seal_values(
     };
     let is_supported = cluster.is_some_and(|it| {
         sync::deployer_of(it) == sync::Deployer::Hub
-            || items(&it["status"]["features"]).any(|it| it == chart_values::FEATURE)
+            || ManagedCluster::view(it).has_feature(chart_values::FEATURE)
     });
     let key = recipient(cluster, seal).map_err(refuse)?.filter(|_| is_supported);
     let key = key.ok_or_else(|| refuse("its agent does not support values from a Secret; upgrade it"))?;
@@ -185,7 +185,7 @@ pub(crate) fn seal_values(
         json!({"apiVersion": chart.api_version, "kind": chart.kind, "metadata": metadata, "values": values});
     let current = current
         .into_iter()
-        .flat_map(entry::raw)
+        .flat_map(raw_entries)
         .filter_map(|it| Some(SealedValues::read(it)?.sealed));
     sealed(&object, &object.to_string(), &key, &Vec::from_iter(current), seal)
 }
@@ -208,7 +208,7 @@ pub(crate) fn pack(
         let inline = || json!(secret::encode(&text));
         raw.push(match &recipient {
             Some((seal, key)) if is_secret(object) => match key {
-                Ok(Some(key)) => sealed(object, &text, key, current.map_or(&[], entry::raw), *seal)?,
+                Ok(Some(key)) => sealed(object, &text, key, current.map_or(&[], raw_entries), *seal)?,
                 Ok(None) => inline(),
                 Err(reason) => {
                     let (object, reason) = (Feed::from_object(object), (*reason).to_owned());
@@ -275,7 +275,7 @@ fn shrink_to_fit(
 ) -> Vec<TooLarge> {
     let old: BTreeMap<Feed, &Value> = current
         .into_iter()
-        .flat_map(entry::raw)
+        .flat_map(raw_entries)
         .filter_map(|raw| Some((Entry::read(raw).ok()?.feed(), raw)))
         .collect();
     let mut total: usize = raw.iter().map(length).sum();
@@ -298,6 +298,10 @@ fn shrink_to_fit(
     }
     raw.retain(|entry| !entry.is_null());
     too_large
+}
+
+fn raw_entries(description: &Value) -> &[Value] {
+    api::apps::Description::view(description).spec().raw().as_slice()
 }
 
 #[cfg(test)]

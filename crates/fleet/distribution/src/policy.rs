@@ -1,6 +1,7 @@
 //! Manages the finalizer of Localizations and Globalizations, and labels them with their template's UID so that users
 //! and other programs can find them by template.
 
+use api::apps::Globalization;
 use api::{apps, finalizers, reasons};
 use machinery::meta;
 use serde_json::{Map, Value, json};
@@ -36,14 +37,13 @@ pub fn plan(view: &View<'_>) -> Plan {
         }
         return plan;
     }
-    let override_policy = policy["spec"]["overridePolicy"].as_str().unwrap_or_default();
-    if !matches!(override_policy, "" | "ApplyNow" | "ApplyLater") {
+    if let Some(override_policy) = Globalization::view(policy).spec().override_policy().unknown() {
         let note = format!(
             "overridePolicy \"{override_policy}\" is neither ApplyNow nor ApplyLater; using ApplyLater"
         );
         plan.push(Action::warning(policy, reasons::INVALID_OVERRIDE_POLICY, note));
     }
-    let feed = Feed::from_value(&policy["spec"]["feed"]);
+    let feed = Globalization::view(policy).target();
     // Generated Localizations need no finalizer, because their Base manages them.
     let finalizer = (!division::is_generated(policy))
         .then(|| add_finalizer(policy, finalizers::APP))

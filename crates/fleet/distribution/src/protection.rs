@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::apps::Subscription;
 use api::{annotations, apps, finalizers, labels};
 use machinery::{ApiResource, meta};
 use serde_json::{Map, Value, json};
@@ -171,8 +172,8 @@ fn scope_labels(view: &View<'_>) -> Map<String, Value> {
 /// Returns whether an object lists the template among its feeds.
 fn uses(object: &Value, template: Option<&Feed>) -> bool {
     template.is_some_and(|target| {
-        let is_target = |it: &Value| it["name"] == target.name && Feed::from_value(it).is_same(target);
-        apps::feeds(object).iter().any(is_target)
+        let feeds = Subscription::view(object).spec().feeds().as_slice();
+        feeds.iter().any(|feed| target.is_same_as_json(feed))
     })
 }
 
@@ -186,13 +187,7 @@ fn users<'a>(view: &View<'a>) -> Vec<&'a Arc<Value>> {
 /// Returns the patch that removes a template from a Subscription's feeds.
 fn remove_feed(subscription: &Value, template: &Value) -> Action {
     let target = Feed::from_template(template);
-    let others: Vec<&Value> = apps::feeds(subscription)
-        .iter()
-        .filter(|feed| {
-            !target
-                .as_ref()
-                .is_some_and(|target| Feed::from_value(feed).is_same(target))
-        })
+    let others: Vec<&Value> = Subscription::view(subscription).spec().feeds().as_slice().iter().filter(|feed| !target.as_ref().is_some_and(|target| target.is_same_as_json(feed)))
         .collect();
     let patch = json!({
         "metadata": {"resourceVersion": meta::resource_version(subscription)}, "spec": {"feeds": others},

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::apps::{ChartReferenceView, Description, HelmChart, HelmRelease};
 use api::{annotations, apps, finalizers, reasons};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -29,7 +30,7 @@ pub struct View<'a> {
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let description = view.description;
-    if meta::is_deleting(description) || !apps::is_helm(description) {
+    if meta::is_deleting(description) || !Description::view(description).is_helm() {
         return plan;
     }
     let desired = match build(description) {
@@ -87,7 +88,8 @@ pub fn pull_secret_name(release: &str) -> String {
 
 /// Returns the digest that a Base records for its Helm Description.
 pub(crate) fn digest(description: &Value) -> String {
-    let content = ["charts", "raw", "chartRaw"].map(|field| &description["spec"][field]);
+    let spec = Description::view(description).spec();
+    let content = [spec.charts().json(), spec.raw().json(), spec.chart_raw().json()];
     let hash = Sha256::digest(json!(content).to_string());
     hash.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -103,10 +105,9 @@ pub fn rendered_from(base: &Value, description: &Value, release: &Value) -> Opti
         .iter()
         .position(|it| meta::name(it) == meta::name(release))?;
     let fields = ["repo", "chart", "version", "chartPullSecret", "overrides"];
-    let mut chart: Value =
-        serde_json::from_slice(&api::secret::decode(&description["spec"]["chartRaw"][index])?).ok()?;
-    // An override may have changed the chart's own metadata.
-    chart["metadata"] = description["spec"]["charts"][index].clone();
+    let spec = Description::view(description).spec();
+    let mut chart: Value = serde_json::from_slice(&api::secret::decode(spec.chart_raw().at(index))?).ok()?;
+    chart["metadata"] = spec.charts().at(index).json().clone();
     let is_same = |field: &&str| desired[index]["spec"][*field] == release["spec"][*field];
     fields.iter().all(is_same).then_some(chart)
 }
@@ -114,7 +115,7 @@ pub fn rendered_from(base: &Value, description: &Value, release: &Value) -> Opti
 /// Brings an existing HelmRelease up to date.
 fn update(description: &Value, current: &Value, desired: &Value, plan: &mut Plan) {
     let mut spec = desired["spec"].clone();
-    if current["spec"]["releaseName"].is_null() {
+    if HelmRelease::view(current).spec().release_name().is_none() {
         // The release predates `releaseName` and is installed under the HelmRelease's own name.
         spec.as_object_mut().and_then(|spec| spec.remove("releaseName"));
     }
@@ -134,8 +135,8 @@ fn update(description: &Value, current: &Value, desired: &Value, plan: &mut Plan
 
 /// Returns a Description's desired HelmReleases, or an event reason and message if it is invalid.
 fn build(description: &Value) -> Result<Vec<Value>, (&'static str, String)> {
-    let list = |field: &str| description["spec"][field].as_array().cloned().unwrap_or_default();
-    let (charts, raw, chart_raw) = (list("charts"), list("raw"), list("chartRaw"));
+    let spec = Description::view(description).spec();
+    let (charts, raw, chart_raw) = (spec.charts(), spec.raw(), spec.chart_raw());
     if charts.len() != raw.len() || charts.len() != chart_raw.len() {
         let message = format!(
             "charts, raw and chartRaw must have the same length, not {}, {} and {}",
@@ -152,8 +153,8 @@ fn build(description: &Value) -> Result<Vec<Value>, (&'static str, String)> {
     };
     let mut releases = Vec::new();
     for (index, chart) in charts.iter().enumerate() {
-        let values = bytes("raw", index, &raw[index])?;
-        let object = bytes("chartRaw", index, &chart_raw[index])?;
+        let values = bytes("raw", index, raw.at(index))?;
+        let object = bytes("chartRaw", index, chart_raw.at(index))?;
         let object: Value = serde_json::from_slice(&object)
             .map_err(|error| entry_error("chartRaw", index, format!("not a HelmChart in JSON: {error}")))?;
         if !object["spec"].is_object() {
@@ -186,8 +187,7 @@ fn entry_error(field: &str, index: usize, message: String) -> (&'static str, Str
     )
 }
 
-fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) -> Value {
-    let text = |field: &str| chart[field].as_str().unwrap_or_default();
+fn release(description: &Value, chart: ChartReferenceView<'_>, values: &[u8], object: &Value) -> Value {
     let mut spec = object["spec"].clone();
     // The API server would default these fields, and an override may have removed them.
     for (field, default) in [("createNamespace", json!(true)), ("timeoutSeconds", json!(300))] {
@@ -195,15 +195,14 @@ fn release(description: &Value, chart: &Value, values: &[u8], object: &Value) ->
             spec[field] = default;
         }
     }
-    spec["releaseName"] = json!(text("name"));
+    spec["releaseName"] = json!(chart.name());
     let name = format!(
         "{}-{}-{}",
         meta::name(description),
-        text("namespace"),
-        text("name")
+        chart.namespace(),
+        chart.name()
     );
-    if spec["chartPullSecret"]["name"]
-        .as_str()
+    if HelmChart::view(object).spec().options().chart_pull_secret().name()
         .is_some_and(|it| !it.is_empty())
     {
         spec["chartPullSecret"] =

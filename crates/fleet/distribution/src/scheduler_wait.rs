@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::apps::{FeedInventory, Subscription};
 use api::spec_hash;
 use serde_json::{Value, json};
 
@@ -52,26 +53,25 @@ impl WaitReason {
 
 /// Returns why the division does not match the current inventory and templates.
 fn wait_reason(view: &View<'_>) -> Option<WaitReason> {
-    let (spec, status) = (&view.subscription["spec"], &view.subscription["status"]);
-    let replicas = status["replicas"].as_object().filter(|it| !it.is_empty())?;
-    if !api::apps::is_dividing(view.subscription) {
+    let subscription = Subscription::view(view.subscription);
+    let replicas = subscription.status().replicas();
+    if replicas.is_empty() || !subscription.is_dividing() {
         return None;
     }
-    let is_dynamic = spec["dividingScheduling"]["type"] == "Dynamic";
-    for entry in api::apps::feeds(view.inventory?) {
-        let feed = Feed::from_value(entry);
-        let Some(desired) = entry["desiredReplicas"].as_u64() else {
+    let is_dynamic = subscription.spec().dividing_scheduling().r#type() == api::apps::DividingType::Dynamic;
+    for entry in FeedInventory::view(view.inventory?).spec().feeds() {
+        let feed = entry.feed(); let Some(desired) = entry.desired() else {
             continue;
         };
         if let Some(template) = view.template.and_then(|template| template(&feed)) {
-            let path = entry["replicaJsonPath"].as_str().unwrap_or_default();
+            let path = entry.replica_json_path().unwrap_or_default();
             let in_template = crate::replicas::count(&template["template"], path);
             if in_template.is_some_and(|in_template| in_template != desired) {
                 let message = format!("the FeedInventory still has {desired} replica(s) of {feed}");
                 return Some(WaitReason::Stale(message));
             }
         }
-        let list = replicas.get(&feed.key()).and_then(Value::as_array);
+        let list = replicas.at(&feed.key()).json().as_array();
         let Some(list) = list.filter(|list| !list.is_empty()) else {
             return Some(WaitReason::Undivided(format!("{feed} is not divided yet")));
         };
@@ -142,11 +142,12 @@ impl SchedulerWaits {
         is_delivered: impl FnOnce() -> bool,
         now: Duration,
     ) -> Option<(WaitReason, Duration)> {
-        let status = &view.subscription["status"];
-        let result = || ["bindingClusters", "replicas", "specHash"].map(|field| &status[field]);
+        let status = Subscription::view(view.subscription).status();
+        let hash = json!(status.spec_hash());
+let result = || [status.binding_clusters().json(), status.replicas().json(), &hash];
         let (spec, reported) = (
             spec_hash::compute(&view.subscription["spec"]),
-            status["specHash"].as_u64(),
+            api::view::unsigned(status.spec_hash()),
         );
         let inputs = scheduling_inputs(spec, view);
         let last = self.0.remove(uid);
@@ -199,14 +200,14 @@ impl SchedulerWaits {
 
 /// Returns the inputs of the scheduler's decision: the spec's hash and the replica counts.
 fn scheduling_inputs(spec: u64, view: &View<'_>) -> Value {
-    let entries = view.inventory.into_iter().flat_map(api::apps::feeds);
+    let entries = view.inventory.into_iter().flat_map(|it| FeedInventory::view(it).spec().feeds());
     let replicas = entries.map(|entry| {
         let template = view
             .template
-            .and_then(|template| template(&Feed::from_value(entry)));
-        let path = entry["replicaJsonPath"].as_str();
+            .and_then(|template| template(&entry.feed()));
+        let path = entry.replica_json_path();
         let in_template = template.and_then(|it| it["template"].pointer(path?).cloned());
-        json!([entry["desiredReplicas"], in_template])
+        json!([entry.desired_replicas(), in_template])
     });
     json!([spec, replicas.collect::<Vec<_>>()])
 }

@@ -122,12 +122,12 @@ fn delay_for_unbound(
 /// long as the Description exists.
 pub fn possibly_running(inventory: Option<&Value>, description: &Arc<Value>) -> Option<Feed> {
     let counts = ReplicaCounts::new(description);
-    let entries = inventory.map(api::apps::feeds).unwrap_or_default();
+    
     moves::objects(description).find_map(|object| {
         let feed = Feed::from_object(&object);
-        let entry = entries.iter().find(|it| Feed::from_value(it).is_same(&feed));
+        let entry = inventory.and_then(|it| api::apps::FeedInventory::view(it).entry(&feed));
         let path = entry
-            .and_then(|it| it["replicaJsonPath"].as_str())
+            .and_then(|it| it.replica_json_path())
             .unwrap_or(REPLICAS_PATH);
         (is_stateful(inventory, &feed, &object) && max_running(&counts, &feed, path) > 0).then_some(feed)
     })

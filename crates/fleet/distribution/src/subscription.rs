@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::apps::Subscription;
 use api::{annotations, apps, finalizers, labels, reasons, settle};
 use machinery::meta;
 use serde_json::{Map, Value, json};
@@ -188,7 +189,7 @@ fn new_base(view: &View<'_>, cluster_namespace: &Value) -> Value {
             "namespace": namespace, "name": name, "labels": base_labels(subscription, cluster_namespace),
             "finalizers": [finalizers::APP],
         },
-        "spec": {"feeds": apps::feeds(subscription)},
+        "spec": {"feeds": Subscription::view(subscription).spec().feeds().as_slice()},
     });
     if let Some(init) = default_init(view) {
         meta::set_annotation(&mut base, annotations::IS_DEFAULT_CLUSTER_INIT, init);
@@ -241,16 +242,17 @@ fn base_patch(view: &View<'_>, base: &Value, cluster_namespace: &Value) -> Optio
     if meta::annotation(base, key) != default_init(view) {
         patch["metadata"]["annotations"] = json!({key: default_init(view)});
     }
-    if base["spec"]["feeds"].as_array().map(Vec::as_slice) != Some(apps::feeds(subscription)) {
-        patch["spec"] = json!({"feeds": apps::feeds(subscription)});
+    let (current, desired) = (apps::Base::view(base).spec().feeds(), Subscription::view(subscription).spec().feeds().as_slice());
+    if !current.is_present() || current.as_slice() != desired {
+        patch["spec"] = json!({"feeds": desired});
     }
     (patch != json!({"metadata": {}})).then_some(patch)
 }
 
 /// Returns the namespaces in `status.bindingClusters`, or `None` if the Subscription is not scheduled yet.
 fn bound_namespaces(subscription: &Value) -> Option<BTreeSet<String>> {
-    let bound = apps::bound_namespaces(subscription).map(str::to_owned);
-    apps::is_scheduled(subscription).then(|| bound.collect())
+    let bound = Subscription::view(subscription).status().bound_namespaces().map(str::to_owned);
+    Subscription::view(subscription).status().is_scheduled().then(|| bound.collect())
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use api::clusters::SyncMode;
+use api::clusters::{ManagedCluster, SyncMode};
 use api::names;
 use serde_json::Value;
 
@@ -53,19 +53,19 @@ pub fn deployer(mode: SyncMode, app_pusher: Option<bool>) -> Deployer {
 
 /// Returns a ManagedCluster's sync mode, if it is valid.
 pub fn mode(cluster: &Value) -> Option<SyncMode> {
-    SyncMode::parse(cluster["spec"]["syncMode"].as_str()?)
+    api::clusters::ManagedCluster::view(cluster).spec().sync_mode().known()
 }
 
 /// Returns the deployer of a ManagedCluster, as the hub sees it.
 pub fn deployer_of(cluster: &Value) -> Deployer {
-    let app_pusher = cluster["status"]["appPusher"].as_bool();
+    let app_pusher = ManagedCluster::view(cluster).status().app_pusher();
     deployer(mode(cluster).unwrap_or(SyncMode::Pull), app_pusher)
 }
 
 /// Returns whether the hub must prune obsolete objects although the agent applies. Clusternet's agent never prunes, and
 /// Tombolo's identifies itself in `status.agentVersion`.
 pub fn hub_prunes(cluster: &Value) -> bool {
-    let agent = cluster["status"]["agentVersion"].as_str().unwrap_or_default();
+    let agent = ManagedCluster::view(cluster).status().agent_version().unwrap_or_default();
     deployer_of(cluster) == Deployer::Agent
         && !agent.is_empty()
         && !agent.starts_with(names::AGENT_VERSION_PREFIX)

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use api::labels;
 use api::teams::{self, Bounds, Owner, Tenancy};
-use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
 
@@ -42,12 +41,12 @@ pub fn excludes(bounds: &Bounds, clusters: &[Arc<Value>]) -> bool {
 
 /// Checks a HelmChart after overrides.
 pub(crate) fn check_chart(bounds: &Bounds, feed: &Feed, chart: &Value) -> Result<(), String> {
-    let spec = &chart["spec"];
+    let spec = api::apps::HelmChart::view(chart).spec();
     for (field, namespace) in [
-        ("targetNamespace", text(&spec["targetNamespace"])),
+        ("targetNamespace", spec.target_namespace()),
         (
             "chartPullSecret.namespace",
-            text(&spec["chartPullSecret"]["namespace"]),
+            spec.options().chart_pull_secret().namespace().unwrap_or_default(),
         ),
     ] {
         if !namespace.is_empty() && !bounds.namespaces.contains(namespace) {

@@ -7,6 +7,7 @@
 //!
 //! For example, with 10 replicas, 2 + none + none becomes 2 + 4 + 4, and 0 + 6 + 1 becomes 3 + 6 + 1.
 
+use api::apps::{FeedInventory, Subscription};
 use serde_json::Value;
 
 use crate::division::{Division, Share};
@@ -21,15 +22,14 @@ pub fn fill_missing_shares(
     custom_kinds: &CustomKinds,
     division: Division,
 ) -> Division {
-    let entries = context.inventory.and_then(|it| it["spec"]["feeds"].as_array());
-    let Some(entries) = entries.filter(|_| api::apps::is_dividing(context.subscription)) else {
+    let inventory = context.inventory.map(FeedInventory::view).filter(|it| it.spec().feeds().is_present()); let Some(inventory) = inventory.filter(|_| Subscription::view(context.subscription).is_dividing()) else {
         return division;
     };
-    let is_divided = |entry: &Value| !entry["desiredReplicas"].is_null();
+    
     let mut shares = match division {
         Division::Shares(shares) => shares,
         // The division is empty because no feed is divisible, rather than because no cluster has a weight.
-        Division::Undivided if !entries.iter().any(is_divided) => Vec::new(),
+        Division::Undivided if !inventory.spec().feeds().iter().any(|it| it.is_divided()) => Vec::new(),
         Division::Undivided | Division::Unknown { .. } => return division,
     };
     for (feed, template) in templates {
@@ -37,8 +37,7 @@ pub fn fill_missing_shares(
             continue;
         }
         let object = &template["template"];
-        let path = match entries.iter().find(|it| Feed::from_value(it).is_same(feed)) {
-            Some(entry) if is_divided(entry) => entry["replicaJsonPath"].as_str().map(str::to_owned),
+        let path = match inventory.entry(feed) { Some(entry) if entry.is_divided() => entry.replica_json_path().map(str::to_owned),
             Some(_) => None,
             None => custom_kinds.paths(feed, object).map(|it| it.replicas),
         };

@@ -248,9 +248,9 @@ impl Index {
             let pieces = value[field].as_array().into_iter().flatten();
             pieces.filter_map(Value::as_str).map(str::to_owned).collect()
         };
-        let feeds = value["feeds"].as_array().into_iter().flatten();
+        
         Ok(Self {
-            feeds: feeds.map(Feed::from_value).collect(),
+            feeds: api::apps::BaseSpec::view(&value).feeds().iter().collect(),
             templates: pieces("templates"),
             globalizations: pieces("globalizations"),
         })

@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use api::apps::Description;
 use api::apps;
 use charts::spec::Target;
 use charts::status::State;
@@ -128,7 +129,7 @@ impl Releases {
     async fn await_first_chart(&self) {
         self.descriptions.ready().await;
         let mut changes = self.descriptions.subscribe();
-        let first_chart = async { while !apps::is_helm(changes.next().await.object()) {} };
+        let first_chart = async { while !Description::view(changes.next().await.object()).is_helm() {} };
         // A HelmRelease may have outlived its Description.
         let options = ListOptions {
             limit: 1,
@@ -221,7 +222,7 @@ impl Controller<'_> {
         self.reports.add_after(change.key.name.clone(), DEBOUNCE);
         // A Team's releases fail until its namespaces and RoleBindings exist.
         if let Some(team) =
-            api::teams::set_up_by(change.object()).filter(|_| apps::is_success(change.object()))
+            api::teams::set_up_by(change.object()).filter(|_| Description::view(change.object()).is_success())
         {
             for release in self
                 .releases
@@ -237,7 +238,7 @@ impl Controller<'_> {
             }
         }
         // An uninstall may be waiting for custom resources of the chart's CRDs to be deleted.
-        if !apps::is_helm(change.object()) {
+        if !Description::view(change.object()).is_helm() {
             self.requeue_removals();
         }
     }

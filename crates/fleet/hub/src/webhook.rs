@@ -33,7 +33,8 @@ pub fn validate(old: &Value, new: &Value) -> Result<(), String> {
     match meta::kind(new) {
         "Override" => scoped::validate(new),
         "Source" => api::sources::Spec::parse(new).and_then(|_| {
-            distribution::status::validate_health_checks(&new["spec"]["healthCheckExprs"].to_string())
+            let rules = api::sources::Source::view(new).spec().health_check_exprs();
+distribution::status::validate_health_checks(&rules.json().to_string())
         }),
         "Rollout" => distribution::rollout::validate_windows(new).map_err(|error| error.to_string()),
         _ => Ok(()),

@@ -5,10 +5,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use api::view::unsigned;
+use api::apps::{self, DividingType, DynamicDividingView, FeedInventory, FeedOrderView, SchedulingStrategy};
+use api::clusters::ManagedCluster;
 use api::feed::Feed;
 use api::teams::{Bounds, Tenancy};
 use api::{clusters, stateful};
-use machinery::json::items;
+
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
@@ -88,9 +91,9 @@ impl Cluster {
         Some(Self {
             key,
             labels: labels(object),
-            taints: clusters::taints(object).iter().map(Taint::from_value).collect(),
+            taints: ManagedCluster::view(object).spec().taints().iter().map(Taint::from_value).collect(),
             deleting: !metadata["deletionTimestamp"].is_null() && !is_detaching,
-            id: clusters::id(object).to_owned(),
+            id: ManagedCluster::view(object).spec().cluster_id().to_owned(),
             predictor: Predictor::from_value(object),
             health: Health::from_value(object),
         })
@@ -154,14 +157,12 @@ pub struct InventoryFeed {
 
 impl Inventory {
     pub fn from_value(object: &Value) -> Self {
-        let feeds = api::apps::feeds(object).iter();
-        let entry = |feed: &Value| InventoryFeed {
-            stateful: stateful::is_stateful_feed(object, &Feed::from_value(feed)),
-            feed: Feed::from_value(feed),
-            desired: feed["desiredReplicas"]
-                .as_u64()
-                .and_then(|n| u32::try_from(n).ok()),
-            requirements: feed["replicaRequirements"].clone(),
+        let feeds = FeedInventory::view(object).spec().feeds().iter();
+        let entry = |entry: FeedOrderView<'_>| InventoryFeed {
+            stateful: stateful::is_stateful_feed(object, &entry.feed()),
+            feed: entry.feed(),
+            desired: unsigned(entry.desired_replicas()),
+            requirements: entry.replica_requirements().json().clone(),
         };
         Self {
             feeds: feeds.map(entry).collect(),
@@ -194,33 +195,26 @@ pub struct Bound {
 impl Bound {
     /// Parses a Subscription's status.
     pub fn from_value(status: &Value, interner: &mut KeyInterner) -> Self {
-        let mut exact = status["bindingClusters"].is_array();
-        let clusters = status["bindingClusters"].as_array().into_iter().flatten();
-        let mut keys = Vec::with_capacity(clusters.size_hint().0);
-        for key in clusters {
-            match key.as_str().and_then(|key| interner.intern(key)) {
+        let status = apps::SubscriptionStatus::view(status);
+        let mut exact = status.is_scheduled();
+        let mut keys = Vec::with_capacity(status.binding_clusters().len());
+        for key in status.binding_clusters() {
+            match interner.intern(key) {
                 Some(key) => keys.push(key),
                 None => exact = false,
             }
         }
-        let replicas = status["replicas"].as_object().into_iter().flatten();
-        let replicas = replicas
-            .map(|(feed, list)| {
-                exact &= list.is_array();
-                let list = list.as_array().into_iter().flatten();
-                let number = |n: &Value| {
-                    exact &= n.is_i64();
-                    n.as_i64().unwrap_or(0)
-                };
-                (feed.clone(), list.map(number).collect())
-            })
-            .collect();
+        let replicas = status.replicas().iter().map(|(feed, list)| {
+            exact &= list.is_present() && list.as_slice().iter().all(Value::is_i64);
+            (feed.to_owned(), list.iter().collect())
+        });
+        let replicas = replicas.collect();
         Self {
             is_sorted: keys.is_sorted_by(|left, right| by_text(left, right).is_lt()),
             clusters: keys,
             replicas,
-            spec_hash: status["specHash"].as_u64(),
-            desired_releases: status["desiredReleases"].as_u64(),
+            spec_hash: unsigned(status.spec_hash()),
+            desired_releases: unsigned(status.desired_releases()),
             exact,
         }
     }
@@ -299,26 +293,25 @@ impl Subscription {
         object: &Value,
         interner: &mut KeyInterner,
     ) -> Result<Self, InvalidSubscription> {
-        let (metadata, spec) = (&object["metadata"], &object["spec"]);
+        let (metadata, spec) = (&object["metadata"], apps::Subscription::view(object).spec());
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let subscribers = items(&spec["subscribers"]).enumerate();
+        let subscribers = spec.subscribers().iter().enumerate();
         let subscribers = subscribers.map(|(index, value)| subscriber(index, value));
         Ok(Self {
             namespace: text(&metadata["namespace"]),
             name: text(&metadata["name"]),
-            scheduler_name: text(&spec["schedulerName"]),
+            scheduler_name: spec.scheduler_name().unwrap_or_default().to_owned(),
             strategy: strategy(spec)?,
-            by_sub_group: spec["schedulingBySubGroup"].as_bool().unwrap_or(false),
-            priority: spec["priority"]
-                .as_i64()
+            by_sub_group: spec.scheduling_by_sub_group().unwrap_or(false),
+            priority: spec.priority()
                 .and_then(|n| i32::try_from(n).ok())
                 .unwrap_or(0),
             subscribers: subscribers.collect::<Result<_, _>>()?,
-            tolerations: items(&spec["clusterTolerations"])
+            tolerations: spec.cluster_tolerations().iter()
                 .map(Toleration::from_value)
                 .collect(),
-            feeds: items(&spec["feeds"]).map(Feed::from_value).collect(),
-            spec_hash: api::spec_hash::compute(spec),
+            feeds: spec.feeds().iter().collect(),
+            spec_hash: api::spec_hash::compute(spec.json()),
             deleting: !metadata["deletionTimestamp"].is_null(),
             bound: Bound::from_value(&object["status"], interner),
             team: None,
@@ -394,8 +387,7 @@ impl Subscription {
     }
 }
 
-fn subscriber(index: usize, value: &Value) -> Result<Subscriber, InvalidSubscription> {
-    let affinity = &value["clusterAffinity"];
+fn subscriber(index: usize, subscriber: apps::SubscriberView<'_>) -> Result<Subscriber, InvalidSubscription> { let affinity = subscriber.cluster_affinity();
     let affinity = if affinity.is_null() {
         LabelSelector::nothing()
     } else {
@@ -404,69 +396,49 @@ fn subscriber(index: usize, value: &Value) -> Result<Subscriber, InvalidSubscrip
             problem: problem.to_string(),
         })?
     };
-    let number = |value: &Value| value.as_u64().and_then(|n| u32::try_from(n).ok());
+    let sub_group = subscriber.sub_group_strategy();
     Ok(Subscriber {
         affinity,
-        weight: number(&value["weight"]).unwrap_or(0),
-        min_clusters: number(&value["subGroupStrategy"]["minClusters"])
-            .or_else(|| value["subGroupStrategy"].is_object().then_some(0))
-            .map(|n| n as usize),
+        weight: unsigned(subscriber.weight()).unwrap_or(0),
+        min_clusters: sub_group.is_present().then(|| unsigned(sub_group.min_clusters()).unwrap_or(0)),
     })
 }
 
-fn strategy(spec: &Value) -> Result<Strategy, InvalidSubscription> {
-    let text_or = |value: &Value, default: &str| {
-        value
-            .as_str()
-            .filter(|s| !s.is_empty())
-            .unwrap_or(default)
-            .to_owned()
-    };
-    let strategy = text_or(&spec["schedulingStrategy"], "Replication");
-    match strategy.as_str() {
-        "Replication" => Ok(Strategy::Replication),
-        "Dividing" => {
-            let dividing = text_or(&spec["dividingScheduling"]["type"], "Static");
-            match dividing.as_str() {
-                "Static" => Ok(Strategy::StaticDividing),
-                "Dynamic" => dynamic(&spec["dividingScheduling"]["dynamicDividing"]),
-                _ => Err(InvalidSubscription::UnsupportedValue {
-                    field: "spec.dividingScheduling.type",
-                    value: dividing,
-                }),
-            }
-        }
-        _ => Err(InvalidSubscription::UnsupportedValue {
-            field: "spec.schedulingStrategy",
-            value: strategy,
-        }),
+fn strategy(spec: apps::SubscriptionSpecView<'_>) -> Result<Strategy, InvalidSubscription> {
+    let (strategy, dividing) = (spec.scheduling_strategy(), spec.dividing_scheduling());
+    refuse("spec.schedulingStrategy", strategy.unknown())?;
+    if strategy != SchedulingStrategy::Dividing {
+        return Ok(Strategy::Replication);
     }
+    refuse("spec.dividingScheduling.type", dividing.r#type().unknown())?;
+    match dividing.r#type().known() {
+        Some(DividingType::Static) | None => Ok(Strategy::StaticDividing),
+        Some(DividingType::Dynamic) => dynamic(dividing.dynamic_dividing()),
+    }
+}
+
+/// Fails if there is an unsupported value.
+fn refuse(field: &'static str, unsupported: Option<&str>) -> Result<(), InvalidSubscription> {
+    unsupported.map_or(Ok(()), |value| {
+        let value = value.to_owned();
+        Err(InvalidSubscription::UnsupportedValue { field, value })
+    })
 }
 
 /// Rejects `Binpack` and the other dynamic dividing fields that Clusternet's scheduler never implemented, because
 /// silently treating them as plain `Spread` would mislead the user.
-fn dynamic(details: &Value) -> Result<Strategy, InvalidSubscription> {
+fn dynamic(details: DynamicDividingView<'_>) -> Result<Strategy, InvalidSubscription> {
     const PATH: &str = "spec.dividingScheduling.dynamicDividing";
-    let strategy = details["strategy"].as_str().unwrap_or_default();
-    if !matches!(strategy, "" | "Spread") {
-        return Err(InvalidSubscription::UnsupportedValue {
-            field: "spec.dividingScheduling.dynamicDividing.strategy",
-            value: strategy.to_owned(),
-        });
-    }
-    let is_set = |field: &&str| match &details[*field] {
-        Value::Null => false,
-        Value::Array(items) => !items.is_empty(),
-        Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => true,
-    };
+    let strategy = Some(details.strategy().as_str()).filter(|it| !matches!(*it, "" | "Spread"));
+    refuse("spec.dividingScheduling.dynamicDividing.strategy", strategy)?;
     let ignored = [
-        "topologySpreadConstraints",
-        "preferredClusters",
-        "minClusters",
-        "maxClusters",
+        ("topologySpreadConstraints", !details.topology_spread_constraints().is_empty()),
+        ("preferredClusters", !details.preferred_clusters().is_empty()),
+        ("minClusters", details.min_clusters().is_some()),
+        ("maxClusters", details.max_clusters().is_some()),
     ];
-    match ignored.iter().find(|field| is_set(field)) {
-        Some(field) => Err(InvalidSubscription::Unsupported {
+    match ignored.iter().find(|(_, is_set)| *is_set) {
+        Some((field, _)) => Err(InvalidSubscription::Unsupported {
             field: format!("{PATH}.{field}"),
         }),
         None => Ok(Strategy::DynamicDividing),

@@ -58,8 +58,7 @@ pub struct Health {
 impl Health {
     /// Reads the health of a ManagedCluster.
     pub fn from_value(object: &Value) -> Self {
-        let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-        let ready = conditions.find(|it| it["type"] == reasons::READY);
+        let ready = machinery::conditions::condition(object, reasons::READY);
         let time = |text: Option<&str>| text.and_then(|text| text.parse().ok());
         Self {
             ready: ready.map(|it| it["status"] == "True"),

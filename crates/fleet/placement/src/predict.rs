@@ -3,6 +3,7 @@
 //! This module builds requests and parses responses, and the scheduler sends them. The protocol is Clusternet's (`POST
 //! /replicas/predict`), so existing external predictors work unchanged.
 
+use api::clusters::ManagedCluster;
 use serde_json::{Value, json};
 
 /// The path below a predictor's address.
@@ -39,20 +40,20 @@ pub enum Predictor {
 impl Predictor {
     /// Reads the predictor from a ManagedCluster's status.
     pub fn from_value(cluster: &Value) -> Self {
-        let status = &cluster["status"];
-        let address = status["predictorAddress"].as_str().unwrap_or_default();
+        let cluster = ManagedCluster::view(cluster);
+let status = cluster.status(); let address = status.predictor_address().unwrap_or_default();
         let address = address.trim_end_matches('/');
-        if status["predictorEnabled"] != true || address.is_empty() {
+        if status.predictor_enabled() != Some(true) || address.is_empty() {
             return Self::Off;
         }
         let Some((scheme, rest)) = address.split_once("://").filter(|it| is_safe_url(*it)) else {
             return Self::InvalidAddress;
         };
-        if status["predictorDirectAccess"] == true {
+        if status.predictor_direct_access() == Some(true) {
             return Self::Direct(address.to_owned());
         }
-        let id = api::clusters::id(cluster);
-        if !api::clusters::uses_tunnel(cluster) || machinery::names::is_dns1123_subdomain(id).is_err() {
+        let id = cluster.spec().cluster_id();
+        if !cluster.uses_tunnel() || machinery::names::is_dns1123_subdomain(id).is_err() {
             return Self::Unreachable;
         }
         let (group, version) = (api::proxies::GROUP, api::proxies::VERSION);

@@ -7,7 +7,6 @@ use api::teams::{Owner, Tenancy};
 use api::{apps, change_set, settle};
 use clock::MutexExt as _;
 use kubeio::ObjectKey;
-use machinery::json::text;
 use machinery::meta;
 use placement::{InvalidSubscription, KeyInterner, Subscription};
 use serde_json::{Value, json};
@@ -40,7 +39,7 @@ impl CachedSubscription {
                 .all(|(field, _)| field == "observedGeneration")
                 .then(|| meta::resource_version(object).to_owned()),
             deleting: meta::is_deleting(object),
-            scheduler_name: text(&object["spec"]["schedulerName"]).to_owned(),
+            scheduler_name: api::apps::Subscription::view(object).spec().scheduler_name().unwrap_or_default().to_owned(),
             is_frozen: change_set::is_frozen(object),
             settle: settle::requested(object),
             conditions: conditions::owned(object),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::apps::Description;
 use api::entry::{Digest, Entry, Reference};
 use api::labels;
 use base64::Engine as _;
@@ -91,7 +92,7 @@ pub(super) enum ChangeKind {
 
 /// Turns removals into moves in the clusters where another Subscription will deliver these feeds.
 pub(super) fn mark_moves(changes: &mut [ClusterChange], other: &Value, feeds: &[Feed]) {
-    let bound = BTreeSet::from_iter(api::apps::bound_namespaces(other));
+    let bound = BTreeSet::from_iter(api::apps::Subscription::view(other).status().bound_namespaces());
     let shared = changes
         .iter_mut()
         .filter(|it| bound.contains(&*it.cluster.namespace));
@@ -210,7 +211,7 @@ impl Comparison<'_> {
         let planned: BTreeSet<ClusterKey> = if self.before.deleting {
             BTreeSet::new()
         } else {
-            let bound = api::apps::bound_keys(self.after);
+            let bound = api::apps::Subscription::view(self.after).status().binding_clusters().iter();
             bound.filter_map(|key| key.parse().ok()).collect()
         };
         let bound = self.before.bound.clusters.iter();
@@ -321,9 +322,8 @@ fn by_namespace(descriptions: &[Arc<Value>]) -> Result<BTreeMap<String, Objects>
 
 /// Decodes the objects of a Description. A chart gets its values in the field `values`.
 pub(super) fn decode(description: &Value) -> Result<Vec<Content>, Error> {
-    let list = |field: &str| -> Result<Vec<Value>, Error> {
-        let texts = description["spec"][field].as_array().into_iter().flatten();
-        texts
+    let spec = Description::view(description).spec();
+let list = |field: &str, texts: &[Value]| -> Result<Vec<Value>, Error> { texts.iter()
             .map(|text| {
                 let bytes = BASE64.decode(text.as_str()?).ok()?;
                 // A chart without values has a blank entry.
@@ -343,8 +343,8 @@ pub(super) fn decode(description: &Value) -> Result<Vec<Content>, Error> {
             })
             .collect()
     };
-    if !api::apps::is_helm(description) {
-        let entries = list("raw")?
+    if !Description::view(description).is_helm() {
+        let entries = list("raw", spec.raw().as_slice())?
             .into_iter()
             .map(|document| match Entry::from_object(document)? {
                 Entry::Reference(reference) => Ok(Content::Digest(reference)),
@@ -355,11 +355,11 @@ pub(super) fn decode(description: &Value) -> Result<Vec<Content>, Error> {
             .collect::<Result<_, String>>()
             .map_err(|error| Error::Missing(format!("cannot compare {}: {error}", title(description))));
     }
-    let mut charts = list("chartRaw")?;
+    let mut charts = list("chartRaw", spec.chart_raw().as_slice())?;
     for ((chart, mut values), raw) in charts
         .iter_mut()
-        .zip(list("raw")?)
-        .zip(api::entry::raw(description))
+        .zip(list("raw", spec.raw().as_slice())?)
+        .zip(spec.raw())
     {
         if let Some(sealed) = api::chart_values::SealedValues::read(raw) {
             values = sealed.public;

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::apps::{FeedInventory, SchedulingStrategy};
 use api::entry::{self, Entry};
 use api::teams::Tenancy;
 use api::{annotations, apps, clusters, labels};
@@ -198,7 +199,7 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<String> {
             .chain(&hub_objects.overrides)
     };
     let own_policies = policies().filter(|it| {
-        api::overrides::belongs_to(it, after) || super::uses(&feeds, &[Feed::from_value(&it["spec"]["feed"])])
+        api::overrides::belongs_to(it, after) || super::uses(&feeds, &[api::apps::Globalization::view(it).target()])
     });
     let own_templates = feeds.iter().filter_map(|feed| hub_objects.templates.get(feed));
     let related: Vec<Arc<Value>> = own_templates.chain(own_policies).cloned().collect();
@@ -251,11 +252,10 @@ fn inventory_after(
 
 /// Returns the custom kinds that the controllers already divide, according to an inventory.
 fn inferred_kinds(inventory: &Value) -> Vec<CustomKind> {
-    let feeds = inventory["spec"]["feeds"].as_array().into_iter().flatten();
+    let feeds = FeedInventory::view(inventory).spec().feeds().iter();
     feeds
         .filter_map(|entry| {
-            let feed = Feed::from_value(entry);
-            let path = entry["replicaJsonPath"].as_str()?;
+            let feed = entry.feed(); let path = entry.replica_json_path()?;
             let group = resource::split_api_version(&feed.api_version).0;
             let is_builtin = builtin::schema(&Gvk::new(&feed.api_version, &feed.kind)).is_some();
             (!is_builtin)
@@ -600,20 +600,14 @@ fn effective_overrides(
 
 /// Returns the divided feeds, each with the JSON pointer to its replica count.
 fn divided(after: &Value, inventory: Option<&Value>) -> Vec<(Feed, String)> {
-    if after["spec"]["schedulingStrategy"] != "Dividing" {
+    let subscription = api::apps::Subscription::view(after);
+    if !subscription.is_dividing() {
         return Vec::new();
     }
-    let feeds = inventory.map(|inventory| &inventory["spec"]["feeds"]);
-    let feeds = feeds.and_then(Value::as_array).into_iter().flatten();
-    let replicas = &after["status"]["replicas"];
-    feeds
-        .filter(|entry| !entry["desiredReplicas"].is_null())
-        .filter_map(|entry| {
-            let feed = Feed::from_value(entry);
-            let list = replicas[feed.key()].as_array()?;
-            (!list.is_empty()).then_some(())?;
-            Some((feed, entry["replicaJsonPath"].as_str()?.to_owned()))
-        })
+    let entries = inventory.into_iter().flat_map(|it| FeedInventory::view(it).spec().feeds());
+    entries
+        .filter(|entry| entry.is_divided() && !subscription.status().replicas().at(&entry.feed().key()).is_empty())
+        .filter_map(|entry| Some((entry.feed(), entry.replica_json_path()?.to_owned())))
         .collect()
 }
 

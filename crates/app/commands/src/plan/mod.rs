@@ -15,10 +15,7 @@ pub use self::render::render;
 use std::io::Write;
 use std::sync::Arc;
 
-use api::apps::{
-    BASES, DESCRIPTIONS, FEED_INVENTORIES, GLOBALIZATIONS, HELM_CHARTS, LOCALIZATIONS, MANIFESTS,
-    SUBSCRIPTIONS,
-};
+use api::apps::{BASES, DESCRIPTIONS, FEED_INVENTORIES, GLOBALIZATIONS, Globalization, HELM_CHARTS, LOCALIZATIONS, MANIFESTS, OverridePolicy, SUBSCRIPTIONS};
 use api::clusters::MANAGED_CLUSTERS;
 use api::overrides::{OVERRIDES, belongs_to};
 use api::{annotations, finalizers, kubernetes, labels, names};
@@ -310,7 +307,7 @@ impl Edit {
     fn feeds(&self) -> Vec<Feed> {
         let feed_of = |object: &Value| {
             if self.is_override() {
-                return Some(Feed::from_value(&object["spec"]["feed"]));
+                return Some(Globalization::view(object).target());
             }
             if self.resource == SUBSCRIPTIONS {
                 return None;
@@ -449,7 +446,7 @@ impl Edits {
             let mut states = edit.states();
             edit.is_override()
                 && edit.resource != OVERRIDES
-                && states.all(|it| it["spec"]["overridePolicy"] != "ApplyNow")
+                && states.all(|it| Globalization::view(it).spec().override_policy() != OverridePolicy::ApplyNow)
         };
         let waiting: Vec<&str> = self.0.iter().filter(waits).map(|it| &*it.title).collect();
         // Overrides that are applied with a Subscription take effect with it.

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::io::{Write, sink};
 
+use api::apps::{SUBSCRIPTIONS, Subscription};
+use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use api::annotations::{HEALTH_CHECKS, KEEP};
-use api::apps::SUBSCRIPTIONS;
 use api::entry::Digest;
 use api::feed::Feed;
-use api::rollouts::{ROLLOUTS, RolloutPhase};
 use api::sources::{COMMIT, MANAGED, SOURCES};
 use kubeio::{FieldValidation, Patch};
 use machinery::json::{items, list, strings};
@@ -39,8 +39,7 @@ impl<'a> Application<'a> {
         );
         hub.scope = Scope::new(
             Namespaces::FromContext,
-            source["spec"]["defaultNamespace"]
-                .as_str()
+            api::sources::Source::view(source).spec().default_namespace()
                 .unwrap_or(namespace)
                 .to_owned(),
         );
@@ -53,12 +52,12 @@ impl<'a> Application<'a> {
     }
 
     fn subscription_args(&self, commit: Option<&str>) -> SubscriptionArgs {
-        let spec = &self.source["spec"];
+        let spec = api::sources::Source::view(self.source).spec();
         let owner = json!({
             "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "name": self.name.name,
             "uid": meta::uid(self.source), "controller": true,
         });
-        let rules = spec.get("healthCheckExprs").map(Value::to_string);
+        let rules = Some(spec.health_check_exprs()).filter(|it| it.is_present()).map(|it| it.json().to_string());
         let mut metadata =
             json!({"ownerReferences": [owner], "annotations": {MANAGED: "true", HEALTH_CHECKS: rules}});
         if let Some(commit) = commit {
@@ -66,8 +65,8 @@ impl<'a> Application<'a> {
         }
         SubscriptionArgs {
             name: self.name.clone(),
-            to: Some(ClusterSelector(spec["clusterSelector"].clone())),
-            depends_on: Some(strings(&spec["dependsOn"]).map(str::to_owned).collect()),
+            to: Some(ClusterSelector(spec.cluster_selector().clone())),
+            depends_on: Some(spec.depends_on().iter().map(str::to_owned).collect()),
             source_metadata: Some(metadata),
         }
     }
@@ -120,10 +119,10 @@ impl<'a> Application<'a> {
         {
             let (feed, target) = (
                 Feed::from_object(&desired.object),
-                &desired.object["spec"]["subscription"],
+                Rollout::view(&desired.object).spec().subscription(),
             );
             let is_setting = api::overrides::is_override(&desired.object) || applied::is_rollout(&feed);
-            let problem = if is_setting && *target != self.name.name {
+            let problem = if is_setting && target != self.name.name {
                 format!(
                     "spec.subscription is {target}, and must be the Source's name {:?}",
                     self.name.name
@@ -209,7 +208,7 @@ impl<'a> Application<'a> {
             return Ok(None);
         };
         let content = history::read_content(&self.hub, &self.hub.discover().await?, &live).await?;
-        let feeds = api::apps::feeds(&live).to_vec();
+        let feeds = Subscription::view(&live).spec().feeds().as_slice().to_vec();
         self.subscription_args(None)
             .write_over(&self.hub, Some(live), &feeds, DryRunMode::No)
             .await?;
@@ -308,13 +307,11 @@ fn rollout_problem(live: &Value, objects: &[Value]) -> Option<&'static str> {
             .filter(|it| applied::is_rollout(&Feed::from_object(it))),
     );
     let next = rollouts.iter().find(|it| meta::name(it) == meta::name(live));
-    let keeps_gates = next.is_some_and(|it| {
-        ["waves", "windows"]
-            .iter()
-            .all(|field| list(&it["spec"][field]) == list(&live["spec"][field]))
+    let current = Rollout::view(live).spec();
+    let keeps_gates = next.map(|it| Rollout::view(it).spec()).is_some_and(|next| {
+        next.waves().as_slice() == current.waves().as_slice() && next.windows().as_slice() == current.windows().as_slice()
     });
-    // Admission refuses this too, but not in the plan of a user who may approve.
-    if !keeps_gates && items(&live["spec"]["waves"]).any(|it| it["approval"] == true) {
+    if !keeps_gates && current.waves().iter().any(|it| it.approval() == Some(true)) {
         Some(
             "has an approval, so an approver must first change its waves and windows on the hub, or delete it",
         )
@@ -322,7 +319,7 @@ fn rollout_problem(live: &Value, objects: &[Value]) -> Option<&'static str> {
         Some(
             "cannot be renamed, because it holds the stable version; remove it in one commit, and add the new one in the next",
         )
-    } else if next.is_none() && api::rollouts::phase(live).is_some_and(|it| it != RolloutPhase::Complete) {
+    } else if next.is_none() && Rollout::view(live).status().phase().known().is_some_and(|it| it != RolloutPhase::Complete) {
         Some(
             "is not complete, so removing it would deliver its version to all clusters at once; to do that, delete it on the hub",
         )
@@ -340,12 +337,12 @@ pub(crate) fn check_exclusive(
     let Some(live) = live.filter(|it| meta::kind(it) != "Namespace") else {
         return Ok(());
     };
-    let (feed, target) = (Feed::from_object(live), &live["spec"]["subscription"]);
+    let (feed, target) = (Feed::from_object(live), Rollout::view(live).spec().subscription());
     let others = all
         .iter()
         .filter(|it| meta::namespaced_name(it) != own.to_string());
     let user = if meta::gvk(live).group == SOURCES.group {
-        target.as_str().filter(|it| *it != own.name).map(str::to_owned)
+        Some(target).filter(|it| !it.is_empty() && *it != own.name).map(str::to_owned)
     } else {
         applied::find_user(others, &feed).map(meta::namespaced_name)
     };

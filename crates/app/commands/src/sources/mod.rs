@@ -6,7 +6,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::sources::{self, FETCH, FORCE, SOURCES, SYNCED};
+use api::sources::{FETCH, FORCE, SOURCES, SYNCED, Source, self};
 use jiff::Timestamp;
 use kubeio::Patch;
 use machinery::json::text;
@@ -124,8 +124,8 @@ pub async fn run(
     let (Some(wait), started) = (wait, tokio::time::Instant::now()) else {
         return Ok(());
     };
-    while source["status"]["observedGeneration"] != meta::generation(&source)
-        || source["status"]["lastHandledFetch"].as_str() != meta::annotation(&source, FETCH)
+    while Source::view(&source).status().observed_generation() != Some(meta::generation(&source))
+        || Source::view(source).status().last_handled_fetch() != meta::annotation(&source, FETCH)
     {
         if started.elapsed() > wait {
             return Err(Error::Failed(format!(

@@ -8,8 +8,8 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
 use api::apps::{BASES, DESCRIPTIONS, GLOBALIZATIONS, HELM_CHARTS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
-use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
 use api::rollouts::ROLLOUTS;
 use clock::Env;
 use distribution::{FeedIndex, division};
@@ -240,7 +240,7 @@ pub async fn read_snapshot(
         .clusters
         .iter()
         .flatten()
-        .any(|it| api::clusters::uses_tunnel(it))
+        .any(|it| ManagedCluster::view(it).uses_tunnel())
     {
         match clusters::tunnels(lister).await {
             Ok(tunnels) => snapshot.tunnels = Some(tunnels),

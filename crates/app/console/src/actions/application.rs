@@ -3,7 +3,7 @@
 use std::io::sink;
 use std::sync::Arc;
 
-use api::apps::{SUBSCRIPTIONS, binding_clusters, is_dividing};
+use api::apps::{Globalization, SUBSCRIPTIONS, Subscription, binding_clusters, is_dividing};
 use api::feed::Feed;
 use api::sources::SOURCES;
 use api::teams::{Owner, Tenancy};
@@ -60,7 +60,7 @@ pub(crate) async fn buttons(
     if let Some(origin) = snapshot.sources.first()
         && source.can("patch", &SOURCES, namespace).await == Ok(true)
     {
-        buttons.extend(match origin["spec"]["suspend"] == true {
+        buttons.extend(match api::sources::Source::view(origin).spec().suspend() == Some(true) {
             true => vec![button("Resume Source…", "unsuspend")],
             false => vec![button("Fetch…", "fetch"), button("Suspend…", "suspend")],
         });
@@ -81,7 +81,7 @@ pub(super) async fn plan<'a>(
     }
     let application = Application {
         snapshot: source.snapshot(Some(subscription.clone())).await?,
-        clusters: pluralize(binding_clusters(&subscription).len(), "cluster", "clusters"),
+        clusters: pluralize(Subscription::view(&subscription).status().binding_clusters().len(), "cluster", "clusters"),
         source,
         subscription,
         namespace,
@@ -261,7 +261,7 @@ impl<'a> Application<'a> {
             .filter(|it| api::overrides::belongs_to(it, &self.subscription));
         let policies = snapshot.globalizations.iter().chain(&snapshot.localizations);
         let overriding =
-            overrides.chain(policies.filter(|it| Feed::from_value(&it["spec"]["feed"]).is_same(feed)));
+            overrides.chain(policies.filter(|it| Globalization::view(it).target().is_same(feed)));
         let overriding = overriding.filter(|it| it["spec"].to_string().contains("replicas"));
         let names = Vec::from_iter(overriding.map(|it| format!("{} {}", meta::kind(it), meta::name(it))));
         if !names.is_empty() {
@@ -281,7 +281,7 @@ impl<'a> Application<'a> {
             .sources
             .first()
             .ok_or_else(|| conflict("the application has no Source"))?;
-        let applied = api::sources::describe(&origin["status"]["revision"]);
+        let applied = api::sources::describe(api::sources::Source::view(origin).status().revision());
         let newest = format!(
             "The newest revision is fetched now. If it is not {applied}, it is delivered to {}.",
             self.clusters

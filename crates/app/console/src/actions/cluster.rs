@@ -3,7 +3,9 @@
 use std::io::sink;
 use std::sync::Arc;
 
-use api::apps::{SUBSCRIPTIONS, bound_keys};
+use api::overrides::Override;
+use api::apps::{Globalization, SUBSCRIPTIONS, Subscription, bound_keys};
+use api::rollouts::Rollout;
 use api::clusters::{MANAGED_CLUSTERS, is_cordoned};
 use api::teams::Tenancy;
 use commands::{Confirm, ExistingValues, MetadataChanges, Preview, Scheduling};
@@ -89,12 +91,15 @@ fn name_of(object: &Value) -> Cell {
 /// Whether a Subscription within its Team, a Team or an override selects a cluster. An absent selector depends on no label.
 fn selects(object: &Value, cluster: &Value, tenancy: &Tenancy) -> bool {
     let owner = tenancy.owner(meta::namespace(object));
-    if object["spec"]["subscribers"].is_array() && owner.bounds().is_some_and(|it| !it.selects(cluster)) {
+    if Subscription::view(object).spec().subscribers().is_present() && owner.bounds().is_some_and(|it| !it.selects(cluster)) {
         return false;
     }
-    let spec = &object["spec"];
-    let selectors = items(&spec["subscribers"]).map(|it| &it["clusterAffinity"]);
-    let selectors = selectors.chain([&spec["clusterSelector"], &spec["clusterAffinity"]]);
+    let subscribers = Subscription::view(object).spec().subscribers().iter();
+    // Teams and waves have a `clusterSelector` too.
+    let selectors = subscribers.map(|it| it.cluster_affinity()).chain([
+        Override::view(object).spec().cluster_selector(),
+        Globalization::view(object).spec().cluster_affinity(),
+    ]);
     let mut selectors = selectors
         .filter(|it| it.is_object())
         .filter_map(|it| LabelSelector::from_value(it).ok());
@@ -111,10 +116,10 @@ fn affected(snapshot: &Snapshot, before: &Value, after: &Value) -> Vec<[Cell; 3]
     let changed = Vec::from_iter(keys.filter(|it| meta::label(before, it) != meta::label(after, it)));
     let tenancy = Tenancy::new(&snapshot.teams, &snapshot.team_namespaces);
     let row = |it: &Arc<Value>| {
-        let spec = &it["spec"];
+        let spec = Override::view(it).spec();
         let uses_label = || {
-            let text = [&spec["patch"], &spec["values"]].map(Value::to_string).concat();
-            spec["template"] == true
+            let text = [spec.patch(), spec.values()].map(Value::to_string).concat();
+            spec.template() == Some(true)
                 && text.contains(".labels")
                 && changed.iter().any(|key| text.contains(*key))
         };
@@ -138,14 +143,14 @@ fn affected(snapshot: &Snapshot, before: &Value, after: &Value) -> Vec<[Cell; 3]
 /// Whether a Subscription is in the middle of a rollout whose waves change between the two states of a cluster.
 fn is_gated(snapshot: &Snapshot, subscription: &Value, states: [&Value; 2]) -> bool {
     let rollout = snapshot.rollout_of(subscription);
-    let Some(rollout) = rollout.filter(|it| it["status"]["targetVersion"] != it["status"]["stableVersion"])
+    let Some(rollout) = rollout.filter(|it| Rollout::view(it).status().has_new_target())
     else {
         return false;
     };
     let tenancy = Tenancy::new(&snapshot.teams, &snapshot.team_namespaces);
     let [before, after] = states.map(|cluster| {
         let waves =
-            items(&rollout["spec"]["waves"]).map(|wave| selects(&json!({"spec": wave}), cluster, &tenancy));
+            Rollout::view(rollout).spec().waves().iter().map(|wave| selects(&json!({"spec": wave.json()}), cluster, &tenancy));
         selects(subscription, cluster, &tenancy).then(|| Vec::from_iter(waves))
     });
     before != after

@@ -1,6 +1,6 @@
 //! The actions on a Rollout, as `tombolo rollout approve`, `pause`, `resume`, `undo` and `retry`.
 
-use api::rollouts::{ROLLOUTS, is_paused, unapproved_wave};
+use api::rollouts::{ROLLOUTS, Rollout, is_paused, unapproved_wave};
 use commands::{Preview, RolloutOperation};
 use distribution::rollout::short_version;
 use kubeio::query_string;
@@ -19,7 +19,7 @@ const UNDO: RolloutOperation = RolloutOperation::Undo(None);
 
 /// Each button carries the version that the page showed.
 pub(super) async fn buttons(source: &Source, subscription: &Value, rollout: &Value) -> Vec<Action> {
-    let version = text(&rollout["status"]["targetVersion"]);
+    let version = Rollout::view(rollout).status().target_version().unwrap_or_default();
     let query = query_string(&[("rollout", meta::name(rollout)), ("version", version)]);
     let href = |verb: &str| format!("{}/{verb}{query}", href::application(subscription));
     let can = async |verb| source.can(verb, &ROLLOUTS, Some(meta::namespace(rollout))).await == Ok(true);
@@ -53,17 +53,14 @@ pub(super) async fn plan<'a>(
         .get(&ROLLOUTS, Some(namespace), location.get("rollout"))
         .await;
     let rollout = rollout.map_err(|error| api_error(&error))?;
-    if api::rollouts::subscription(&rollout) != name {
+    if Rollout::view(&rollout).spec().subscription() != name {
         return Err(conflict(
             "the Rollout belongs to another Subscription; nothing was changed",
         ));
     }
-    let [target, stable, earlier] = [
-        "targetVersion",
-        "stableVersion",
-        commands::undo_version_field(&rollout),
-    ]
-    .map(|field| text(&rollout["status"][field]).to_owned());
+    let status = Rollout::view(&rollout).status();
+    let [target, stable, earlier] = [status.target_version(), status.stable_version(), status.undo_version()]
+        .map(|version| version.unwrap_or_default().to_owned());
     if matches!(verb, "approve" | "undo" | "retry") && target != location.get("version") {
         return Err(conflict(
             "the Rollout has a newer version than the page showed; nothing was changed",
@@ -86,8 +83,9 @@ pub(super) async fn plan<'a>(
                 format!("Approve the wave “{wave}” of {name}"),
                 ("approve", ROLLOUTS, namespace),
             );
-            let status = items(&rollout["status"]["waves"]).find(|it| it["name"] == wave);
-            let clusters = crate::pages::count(&status.unwrap_or(&Value::Null)["clusters"], "cluster");
+            let status = Rollout::view(&rollout).status().waves().iter().find(|it| it.name() == wave);
+let clusters = status.and_then(|it| api::view::unsigned(it.clusters())).unwrap_or(0);
+let clusters = overview::pluralize(clusters, "cluster", "clusters");
             plan.say(format!(
                 "Version {short} goes to this wave ({clusters}), and then on to the next approval or the end."
             ));

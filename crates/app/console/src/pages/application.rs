@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
+use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
 use api::labels::SUBSCRIPTION_UID;
 use clock::MutexExt as _;
 use commands::{Explanation, Lister as _};
@@ -65,7 +65,7 @@ pub(super) async fn load(
     clusters.retain(|it| it.member().is_some());
     let field = (clusters.len() >= FILTER_FROM || !filter.is_empty()).then(|| filter.field());
     clusters.retain(|it| filter.matches(it.object));
-    let keys: BTreeSet<_> = api::apps::bound_clusters(&subscription).collect();
+    let keys: BTreeSet<_> = Subscription::view(&subscription).status().bound_clusters().collect();
     let bound = clusters
         .iter()
         .filter(|it| keys.contains(&(meta::namespace(it.object), it.name())));
@@ -170,9 +170,9 @@ async fn dependencies(source: &Source, subscription: &Arc<Value>, snapshot: &Sna
 
 /// Names the commit that a Source has applied.
 fn origin(source: &Value) -> Section {
-    let revision = &source["status"]["revision"];
+    let revision = api::sources::Source::view(source).status().revision();
     Section::new("Source", [Block::Paragraph(api::sources::describe(revision))])
-        .subtitled(text(&revision["url"]))
+        .subtitled(revision.url())
 }
 
 /// Clusters with the same verdict, reason and share are in one row.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::apps::{BASES, DESCRIPTIONS, SUBSCRIPTIONS};
-use api::clusters::MANAGED_CLUSTERS;
+use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
+use api::apps::{BASES, DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
 use api::feed::Feed;
 use api::labels::SUBSCRIPTION_UID;
 use api::reasons::{READY, SCHEDULED_CONDITION};
@@ -16,6 +16,7 @@ use overview::{condition, has_lost_tunnel, qualified_name, search_lag, text};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
+use super::amount;
 use super::fleet::{self, Cluster};
 use super::{Location, ROWS, count, edge, href, labels, matrix, not_found, number, time};
 use crate::source::{Source, api_error};
@@ -151,15 +152,16 @@ fn search(cluster: Cluster<'_>) -> Vec<(&'static str, Cell)> {
 }
 
 fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Vec<(&'static str, Cell)> {
-    let status = &cluster.object["status"];
     match cluster.member() {
-        None => vec![
-            ("API server", text(&status["apiserver"]).into()),
-            ("Kubernetes", text(&status["version"]).into()),
-        ],
+        None => {
+            let status = search_api::PediaCluster::view(cluster.object).status();
+            vec![("API server", status.apiserver().into()), ("Kubernetes", status.version().into())]
+        }
         Some(member) => {
+            let view = ManagedCluster::view(member);
+            let status = view.status();
             let tunnel = match tunnels {
-                _ if status["useSocket"] != true => Health::Neutral.status("Not used"),
+                _ if !view.uses_tunnel() => Health::Neutral.status("Not used"),
                 None => Health::Neutral
                     .status("Unknown")
                     .note("the hub's sockets cannot be listed"),
@@ -177,14 +179,14 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Vec<(
             });
             let facts = [
                 ("Tunnel", tunnel.into()),
-                ("Heartbeat", time(&status["lastObservedTime"])),
-                ("Kubernetes", text(&status["k8sVersion"]).into()),
+                ("Heartbeat", time(status.last_observed_time())),
+                ("Kubernetes", status.k8s_version().unwrap_or_default().into()),
                 (
                     "Agent",
                     format!(
                         "{} ({} mode)",
-                        text(&status["agentVersion"]),
-                        text(&member["spec"]["syncMode"])
+                        status.agent_version().unwrap_or_default(),
+                        view.spec().sync_mode().as_str()
                     )
                     .into(),
                 ),
@@ -195,17 +197,17 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Vec<(
 }
 
 fn capacity(cluster: Cluster<'_>) -> Block {
-    let status = &cluster.object["status"];
+    let status = ManagedCluster::view(cluster.object).status();
     let milli = |value: &Value| Some(Quantity::parse(value.as_str()?).ok()?.milli());
-    let resource = |name: &str, usage: &str, per_unit: f64, unit: &str| {
+    let resource = |name: &str, usage: &Value, per_unit: f64, unit: &str| {
         let amount = |milli: i128| {
             format!("{:.1}", milli as f64 / 1e3 / per_unit)
                 .trim_end_matches(".0")
                 .to_owned()
         };
         match (
-            milli(&status["resourceUsage"][usage]),
-            milli(&status["allocatable"][name]),
+            milli(usage),
+            milli(status.allocatable().at(name)),
         ) {
             (Some(used), Some(total)) => Cell::Meter(
                 used,
@@ -216,8 +218,8 @@ fn capacity(cluster: Cluster<'_>) -> Block {
             (_, None) => "".into(),
         }
     };
-    let ((ready, nodes), pods) = (cluster.nodes(), &status["podStatistics"]);
-    let (running, total) = (number(&pods["runningPods"]), number(&pods["totalPods"]));
+    let ((ready, nodes), pods) = (cluster.nodes(), status.pod_statistics());
+    let (running, total) = (amount(pods.running_pods()), amount(pods.total_pods()));
     Block::Facts(vec![
         (
             "Nodes",
@@ -231,10 +233,10 @@ fn capacity(cluster: Cluster<'_>) -> Block {
                 Cell::Meter(running, total, format!("{running} of {total} running"))
             },
         ),
-        ("CPU", resource("cpu", "cpuUsage", 1.0, "cores")),
+        ("CPU", resource("cpu", status.resource_usage().cpu_usage(), 1.0, "cores")),
         (
             "Memory",
-            resource("memory", "memoryUsage", f64::from(1 << 30), "GiB"),
+            resource("memory", status.resource_usage().memory_usage(), f64::from(1 << 30), "GiB"),
         ),
     ])
 }
@@ -251,7 +253,7 @@ fn applications(
     let key = qualified_name(member);
     let bound = subscriptions
         .iter()
-        .filter(|it| api::apps::bound_keys(it).any(|it| it == key));
+        .filter(|it| Subscription::view(it).status().binding_clusters().iter().any(|it| it == key));
     let state = |subscription: &Arc<Value>| {
         let matching = descriptions
             .iter()

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use edge_api::device::{DEVICES, Device};
+use edge_api::app_set::YurtAppSet;
+use edge_api::node_pool::NodePool;
 use commands::Objects;
 use edge_api::builtin::{LEASES, NODES};
-use edge_api::device::DEVICES;
 use edge_api::keys::NODE_POOL_LABEL;
 use edge_api::raven::GATEWAYS;
 use edge_api::{NODE_POOLS, YURT_APP_SETS};
@@ -16,6 +18,7 @@ use machinery::{ApiError, ApiResource, meta};
 use overview::{condition, examples, qualified_name, text};
 use serde_json::Value;
 
+use super::amount;
 use super::{Location, ROWS, href, network, number};
 use crate::source::{Loaded, Server, Source, api_error};
 use crate::view::{Block, Cell, Health, Section, link};
@@ -186,16 +189,15 @@ fn pool_table(
         offline.entry(pool).or_default().push(meta::name(node).to_owned());
     }
     let mut pools = pools.to_vec();
-    pools.sort_by_key(|it| number(&it["status"]["unreadyNodeNum"]) == 0);
+    pools.sort_by_key(|it| amount(NodePool::view(it).status().members().unready_node_num()) == 0);
     let (shown, pager) = location.paginate("pools", &pools, ROWS);
     let rows = shown.iter().map(|pool| {
-        let status = &pool["status"];
-        let (ready, unready) = (number(&status["readyNodeNum"]), number(&status["unreadyNodeNum"]));
-        let leaders: Vec<&str> = items(&status["leaderEndpoints"])
-            .map(|it| text(&it["nodeName"]))
+        let status = NodePool::view(pool).status();
+        let (ready, unready) = (amount(status.members().ready_node_num()), amount(status.members().unready_node_num()));
+        let leaders: Vec<&str> = status.leader_endpoints().iter().map(|it| it.node_name())
             .collect();
         let state = condition(pool, "LeaderReady");
-        let leader = if pool["spec"]["enableLeaderElection"] != true {
+        let leader = if NodePool::view(pool).spec().enable_leader_election() != Some(true) {
             Health::Neutral.status("Not enabled")
         } else if leaders.is_empty() {
             Health::Warning.status("None").note(text(&state["message"]))
@@ -215,7 +217,7 @@ fn pool_table(
         };
         [
             name_cell(pool, cluster),
-            text(&pool["spec"]["type"]).into(),
+            NodePool::view(pool).spec().v1beta1().common().r#type().unwrap_or_default().into(),
             Cell::Meter(
                 ready,
                 ready + unready,
@@ -255,10 +257,8 @@ fn pool_table(
 fn app_set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location) -> Vec<Block> {
     let (shown, pager) = location.paginate("workloads", sets, ROWS);
     let rows = shown.iter().map(|set| {
-        let (ready, total) = (
-            number(&set["status"]["readyWorkloads"]),
-            number(&set["status"]["totalWorkloads"]),
-        );
+        let status = YurtAppSet::view(set).status();
+let (ready, total) = (status.ready_workloads().into(), status.total_workloads().into());
         let state = condition(set, "AppReady");
         let status = if state["status"] == "True" {
             Health::Ok.status("Ready")
@@ -289,28 +289,28 @@ fn device_table(devices: &[Arc<Value>], cluster: Option<&str>, location: &Locati
     devices.sort_by_cached_key(|it| failed_condition(it).is_none());
     let (shown, pager) = location.paginate("devices", &devices, ROWS);
     let rows = shown.iter().map(|device| {
-        let (spec, status) = (&device["spec"], &device["status"]);
+        let (spec, status) = (Device::view(device).spec(), Device::view(device).status());
         let state = match failed_condition(device) {
             Some(failed) => Health::Warning
                 .status(text(&failed["reason"]))
                 .note(text(&failed["message"])),
-            None if status["synced"] != true => Health::Neutral
+            None if status.common().common().synced() != Some(true) => Health::Neutral
                 .status("Not synced")
                 .note("no dock runs for its pool"),
-            None if status["operatingState"] == "DOWN" => Health::Error.status("Down"),
+            None if status.operating_state() == Some("DOWN") => Health::Error.status("Down"),
             None => Health::Ok.status("Synced"),
         };
-        let properties = entries(&status["deviceProperties"]).take(MAX_PROPERTIES);
+        let properties = status.device_properties().iter().take(MAX_PROPERTIES);
         let values = properties.map(|(name, it)| {
-            let actual: String = text(&it["actualValue"]).chars().take(40).collect();
-            match text(&spec["deviceProperties"][name]["desiredValue"]) {
+            let actual: String = it.actual_value().chars().take(40).collect();
+            match spec.device_properties().at(name).desired_value() {
                 "" => format!("{name} = {actual}"),
                 desired => format!("{name} = {actual} (desired {desired})"),
             }
         });
         [
             name_cell(device, cluster),
-            text(&spec["nodePool"]).into(),
+            spec.common().node_pool().unwrap_or_default().into(),
             state.into(),
             Cell::Code(values.collect()),
         ]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::clusters::ManagedCluster;
 use api::reasons::READY;
 use machinery::meta;
 use overview::{condition, has_lost_tunnel, pluralize, search_lag, text};
@@ -35,9 +36,9 @@ pub(super) fn all<'a>(members: &'a [Arc<Value>], pedia_clusters: &'a [Arc<Value>
         })
         .collect();
     for object in pedia_clusters {
-        let member = &object["spec"]["managedCluster"];
+        let member = search_api::PediaCluster::view(object).spec().managed_cluster();
         let member =
-            Some((text(&member["namespace"]), text(&member["name"]))).filter(|it| all.contains_key(it));
+            Some((member.namespace(), member.name())).filter(|it| all.contains_key(it));
         let entry = all.entry(member.unwrap_or(key(object)));
         entry
             .or_insert(Cluster {
@@ -89,12 +90,8 @@ impl<'a> Cluster<'a> {
     }
 
     pub(super) fn nodes(self) -> (i128, i128) {
-        let count = |field: &str| number(&self.object["status"]["nodeStatistics"][field]);
-        let ready = count("readyNodes");
-        (
-            ready,
-            ready + count("notReadyNodes") + count("unknownNodes") + count("lostNodes"),
-        )
+        let (ready, total) = ManagedCluster::view(self.object).status().node_statistics().ready_and_total();
+(ready.into(), total.into())
     }
 
     pub(super) fn status(self, tunnels: Option<&BTreeSet<String>>) -> Status {
@@ -128,7 +125,7 @@ impl<'a> Cluster<'a> {
             Health::Ok.status("Ready")
         };
         let nodes = pluralize(usize::try_from(nodes).unwrap_or(0), "node", "nodes");
-        let facts = [text(&member["status"]["k8sVersion"]), &nodes];
+        let facts = [ManagedCluster::view(member).status().k8s_version().unwrap_or_default(), &nodes];
         status.note(
             facts
                 .into_iter()
@@ -144,8 +141,7 @@ impl<'a> Cluster<'a> {
 }
 
 pub(super) fn nodes_at_risk(cluster: &Value) -> Option<usize> {
-    usize::try_from(number(&cluster["status"]["edgeNodesAtRisk"]))
-        .ok()
+    api::view::unsigned(ManagedCluster::view(cluster).status().edge_nodes_at_risk())
         .filter(|it| *it > 0)
 }
 

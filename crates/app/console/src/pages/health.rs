@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::clusters::ManagedCluster;
 use api::apps::{DESCRIPTIONS, aggregated_statuses, bound_namespaces};
 use api::feed::Feed;
 use api::labels::SUBSCRIPTION_UID;
@@ -107,7 +108,7 @@ impl<'a> ClusterHealth<'a> {
         let by_id = BTreeMap::from_iter(
             clusters
                 .iter()
-                .map(|it| (api::clusters::id(it), meta::namespace(it))),
+                .map(|it| (ManagedCluster::view(it).spec().cluster_id(), meta::namespace(it))),
         );
         let (mut health, mut truncated) = (Self::default(), Vec::new());
         for application in applications.iter().filter(|it| !it.summary.healthy) {
@@ -184,12 +185,10 @@ impl<'a> ClusterHealth<'a> {
 
 /// The cluster namespaces that a Subscription's status lists as unavailable. In a large fleet these are only examples.
 fn listed_failures<'a>(subscription: &Value, by_id: &BTreeMap<&str, &'a str>) -> BTreeSet<&'a str> {
-    let details = aggregated_statuses(subscription)
-        .iter()
-        .flat_map(|it| items(&it["feedStatusDetails"]));
-    let failures = details.filter(|it| it["available"] != true);
+    let details = api::apps::Subscription::view(subscription).status().aggregated_statuses().iter().flat_map(|it| it.feed_status_details());
+    let failures = details.filter(|it| it.available() != Some(true));
     failures
-        .filter_map(|it| by_id.get(text(&it["clusterId"])).copied())
+        .filter_map(|it| by_id.get(it.cluster_id()?).copied())
         .collect()
 }
 

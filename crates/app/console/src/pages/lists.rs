@@ -64,9 +64,8 @@ pub(super) async fn clusters(source: &Arc<Source>, location: &Location) -> Resul
             0 => "".into(),
             _ => Cell::Meter(part, whole, format!("{part} of {whole}")),
         };
-        let version = ["k8sVersion", "version"]
-            .map(|it| text(&object["status"][it]))
-            .concat();
+        let status = api::clusters::ManagedCluster::view(object).status();
+let version = status.k8s_version().unwrap_or(search_api::PediaCluster::view(object).status().version());
         Row {
             object,
             health: status.health,
@@ -82,7 +81,7 @@ pub(super) async fn clusters(source: &Arc<Source>, location: &Location) -> Resul
                 fleet::nodes_at_risk(object)
                     .map_or("".into(), |it| Health::Warning.status(it.to_string()).into()),
                 version.into(),
-                time(&object["status"]["lastObservedTime"]),
+                time(status.last_observed_time()),
             ],
         }
     });

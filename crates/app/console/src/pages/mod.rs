@@ -156,8 +156,11 @@ fn is_hidden(snapshot: &Snapshot, resource: &ApiResource) -> bool {
         .any(|it| it.split(' ').next() == Some(&resource.plural))
 }
 
-fn time(value: &Value) -> Cell {
-    Cell::Time(overview::text(value).to_owned())
+fn time(time: Option<&str>) -> Cell { Cell::Time(time.unwrap_or_default().to_owned()) }
+
+/// Widens an optional count of one of our kinds, for meters.
+fn amount(count: Option<i64>) -> i128 {
+    count.unwrap_or(0).into()
 }
 
 fn number(value: &Value) -> i128 {

@@ -121,7 +121,7 @@ pub(super) fn blocks(
     let targets: Vec<Feed> = globalizations
         .iter()
         .chain(&snapshot.localizations)
-        .map(|it| Feed::from_value(&it["spec"]["feed"]))
+        .map(|it| api::apps::Globalization::view(it).target())
         .collect();
     feeds.retain(|feed| targets.iter().any(|it| it.is_same(feed)));
     let mut local: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();

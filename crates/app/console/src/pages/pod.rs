@@ -62,7 +62,7 @@ pub(super) fn section(cluster: &str, pod: &Value) -> Section {
             },
         ),
         ("Address", text(&status["podIP"]).into()),
-        ("Started", time(&status["startTime"])),
+        ("Started", time(status["startTime"].as_str())),
     ]);
     let lists = [
         ("initContainers", "initContainerStatuses", " (init)"),

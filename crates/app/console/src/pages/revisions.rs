@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::rollouts::Rollout;
 use kubeio::query_string;
 use machinery::json::{list, strings};
 use machinery::{ApiError, meta};
@@ -56,7 +57,7 @@ pub(super) fn section(subscription: &Value, log: Loaded<Value>) -> Section {
         let page = format!("{}/revisions/{number}", href::application(subscription));
         [
             link(format!("Revision {number}"), page).into(),
-            time(&revision["creationTimestamp"]),
+            time(revision["creationTimestamp"].as_str()),
             origin(revision).into(),
             Cell::Code(changes),
         ]
@@ -98,7 +99,7 @@ pub(super) async fn load(source: &Source, subscription: &Value, number: &str) ->
     );
     let rollouts = source.visible(&api::rollouts::ROLLOUTS).await;
     let has_rollout = rollouts.iter().any(|it| {
-        Some(meta::namespace(it)) == namespace && api::rollouts::subscription(it) == meta::name(subscription)
+        Some(meta::namespace(it)) == namespace && Rollout::view(it).spec().subscription() == meta::name(subscription)
     });
     let can_restore = !has_rollout && source.can("patch", &api::apps::SUBSCRIPTIONS, namespace).await?;
     let restore = format!(

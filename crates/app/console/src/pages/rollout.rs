@@ -1,7 +1,7 @@
 //! A Rollout: its waves and its failures. Pure.
 
+use api::rollouts::{Rollout, RolloutPhase};
 use api::reasons::PROGRESSING;
-use api::rollouts::RolloutPhase;
 use machinery::json::{items, list};
 use machinery::meta;
 use overview::{condition, text};
@@ -21,17 +21,17 @@ pub(super) fn phase(phase: &str) -> Status {
     health.status(problems::humanize(phase))
 }
 
-fn wave(wave: &Value, phase: Option<RolloutPhase>, unapproved: Option<&str>) -> Wave {
+fn wave(wave: api::rollouts::WaveStatusView<'_>, phase: Option<RolloutPhase>, unapproved: Option<&str>) -> Wave {
     let [clusters, updated, available, failed, unreachable] =
-        ["clusters", "updated", "available", "failed", "unreachable"].map(|field| number(&wave[field]));
-    let has_started = wave["startedAt"].is_string();
+        [wave.clusters(), wave.updated(), wave.available(), wave.failed(), wave.unreachable()].map(i128::from);
+    let has_started = wave.started_at().is_some();
     let status = match phase {
         _ if failed > 0 => Health::Error.status(format!("{failed} failed")),
         Some(RolloutPhase::RollingBack) if has_started => Health::Warning.status("Rolling back"),
         Some(RolloutPhase::RolledBack) if has_started => Health::Neutral.status("Rolled back"),
         Some(RolloutPhase::Complete) => Health::Ok.status("Complete"),
-        _ if wave["completedAt"].is_string() => Health::Ok.status("Complete"),
-        _ if unapproved == Some(text(&wave["name"])) => Health::Warning.status("Waiting for approval"),
+        _ if wave.completed_at().is_some() => Health::Ok.status("Complete"),
+        _ if unapproved == Some(wave.name()) => Health::Warning.status("Waiting for approval"),
         Some(RolloutPhase::Paused) if has_started => Health::Warning.status("Paused"),
         _ if has_started => Health::Busy.status("Progressing"),
         _ => Health::Neutral.status("Not started"),
@@ -42,7 +42,7 @@ fn wave(wave: &Value, phase: Option<RolloutPhase>, unapproved: Option<&str>) -> 
         String::new()
     };
     Wave {
-        name: text(&wave["name"]).to_owned(),
+        name: wave.name().to_owned(),
         status: status.note(unreachable),
         progress: Cell::Meter(
             available,
@@ -53,23 +53,20 @@ fn wave(wave: &Value, phase: Option<RolloutPhase>, unapproved: Option<&str>) -> 
 }
 
 pub(super) fn section(rollout: &Value) -> Section {
-    let status = &rollout["status"];
-    let version = |field: &str| distribution::rollout::short_version(text(&status[field]));
+    let status = Rollout::view(rollout).status();
     let versions = [
-        ("target", "targetVersion"),
-        ("stable", "stableVersion"),
-        ("failed", "failedVersion"),
+        ("target", status.target_version()),
+        ("stable", status.stable_version()),
+        ("failed", status.failed_version()),
     ];
-    let versions = versions
-        .iter()
-        .filter(|it| status[it.1].is_string())
-        .map(|(name, field)| format!("{name} {}", version(field)));
-    let name = text(&status["phase"]);
-    let waves = items(&status["waves"]).map(|it| {
+    let versions = versions.into_iter()
+        .filter_map(|(name, version)| Some(format!("{name} {}", distribution::rollout::short_version(version?))));
+    let name = status.phase().as_str();
+    let waves = status.waves().iter().map(|it| {
         wave(
             it,
-            RolloutPhase::parse(name),
-            api::rollouts::unapproved_wave(rollout),
+            status.phase().known(),
+            Rollout::view(rollout).unapproved_wave(),
         )
     });
     let mut blocks = vec![
@@ -81,16 +78,16 @@ pub(super) fn section(rollout: &Value) -> Section {
                     .into(),
             ),
             ("Versions", versions.collect::<Vec<_>>().join(", ").into()),
-            ("Started", time(&status["startedAt"])),
+            ("Started", time(status.started_at())),
         ]),
         Block::Waves(waves.collect()),
     ];
-    let failures = list(&status["failures"]);
+    let failures = status.failures();
     let rows = failures
         .iter()
-        .map(|it| ["cluster", "reason"].map(|field| text(&it[field]).into()));
+        .map(|it| [it.cluster().into(), it.reason().into()]);
     blocks.extend((!failures.is_empty()).then(|| Block::table(["Failed in", "Reason"], rows)));
-    if api::rollouts::is_paused(rollout) && name != "Paused" {
+    if Rollout::view(rollout).spec().paused().unwrap_or_default() && name != "Paused" {
         blocks.push(Block::Notice(Health::Warning.status(
             "Paused: nothing new is delivered or retried until you resume it",
         )));

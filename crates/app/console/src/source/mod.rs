@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::apps::{GLOBALIZATIONS, LOCALIZATIONS, SUBSCRIPTIONS};
-use api::clusters::{MANAGED_CLUSTERS, REGISTRATION_REQUESTS};
+use api::apps::{DividingType, GLOBALIZATIONS, LOCALIZATIONS, SUBSCRIPTIONS, Subscription};
+use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
 use api::proxies::SOCKETS;
 use api::rollouts::ROLLOUTS;
 use clock::Env;
@@ -215,7 +215,7 @@ impl Source {
 
     pub(crate) async fn member(&self, cluster: &Value) -> Loaded<Server> {
         let (hub, namespace) = (self.hub.clone(), meta::namespace(cluster).to_owned());
-        let id = api::clusters::id(cluster).to_owned();
+        let id = ManagedCluster::view(cluster).spec().cluster_id().to_owned();
         let key = format!("{namespace}/{id}");
         let connect = async move {
             let client = commands::member_client(&hub, &namespace, &id).await;
@@ -416,7 +416,7 @@ impl Source {
             );
             explanation.await.map(Arc::new).map_err(|error| api_error(&error))
         };
-        let is_dynamic = subscription["spec"]["dividingScheduling"]["type"] == "Dynamic";
+        let is_dynamic = Subscription::view(subscription).spec().dividing_scheduling().r#type() == DividingType::Dynamic;
         let policy = RefreshPolicy {
             interval: self.interval(if is_dynamic { RECHECK } else { POLL }),
             max_wait: MEMBER_WAIT,

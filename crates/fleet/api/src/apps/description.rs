@@ -1,5 +1,6 @@
 //! Base, Description and Manifest: templates and what is rendered from them for each cluster.
 
+use machinery::meta;
 use k8s_openapi::ByteString;
 use crd_derive::View;
 use schemars::JsonSchema;
@@ -36,15 +37,27 @@ crd::kind! {
     }
 }
 
-impl DescriptionView<'_> {
+impl<'a> DescriptionView<'a> {
+    /// Returns the reported status of a feed's object.
+    pub fn status_of(self, feed: &Feed) -> Option<ManifestStatusView<'a>> {
+        let mut entries = self.status().manifest_statuses().iter();
+        entries.find(|entry| feed.is_same_as_json(entry.json()))
+    }
+
+    /// Returns whether the status is about the current spec. Clusternet's agent reports no generation, which counts.
+    pub fn is_observed(self) -> bool {
+        let observed = self.status().observed_generation();
+        observed.is_none_or(|generation| generation == meta::generation(self.json()))
+    }
+
     /// Returns whether it holds charts and not objects.
     pub fn is_helm(self) -> bool {
-        self.spec().deployer() == Some(Deployer::Helm)
+        self.spec().deployer() == Deployer::Helm
     }
 
     /// Returns whether `status.phase` is `Success`, for any generation.
     pub fn is_success(self) -> bool {
-        self.status().phase() == Some(DescriptionPhase::Success)
+        self.status().phase() == DescriptionPhase::Success
     }
 }
 
@@ -85,6 +98,18 @@ pub struct ChartReference {
     pub namespace: String,
     /// Name of the HelmChart.
     pub name: String,
+}
+
+impl ChartReferenceView<'_> {
+    /// Returns the feed that refers to the HelmChart.
+    pub fn feed(self) -> Feed {
+        Feed {
+            api_version: super::HELM_CHARTS.api_version(),
+            kind: crate::feed::HELM_CHART.to_owned(),
+            namespace: self.namespace().to_owned(),
+            name: self.name().to_owned(),
+        }
+    }
 }
 
 /// The observed state of a Description.

@@ -191,3 +191,10 @@ pub struct HelmReleaseStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 }
+
+impl HelmChartStatusView<'_> {
+    /// Returns whether a controller has looked for the chart, in any generation.
+    pub fn is_checked(self) -> bool {
+        !self.phase().as_str().is_empty() || self.reason().is_some()
+    }
+}

@@ -78,3 +78,23 @@ fn resources(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
     }
     schema
 }
+
+impl<'a> FeedInventoryView<'a> {
+    /// Returns the entry of a feed.
+    pub fn entry(self, feed: &Feed) -> Option<FeedOrderView<'a>> {
+        let mut entries = self.spec().feeds().iter();
+        entries.find(|entry| feed.is_same_as_json(entry.json()))
+    }
+}
+
+impl FeedOrderView<'_> {
+    /// Returns whether the feed has replicas to divide.
+    pub fn is_divided(self) -> bool {
+        self.desired_replicas().is_some()
+    }
+
+    /// Returns `desiredReplicas`, unless it is negative.
+    pub fn desired(self) -> Option<u64> {
+        crd::view::unsigned(self.desired_replicas())
+    }
+}

@@ -40,7 +40,7 @@ pub struct LocalizationSpec {
     pub feed: Option<Feed>,
     /// The overrides, applied in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub overrides: Vec<Override>,
+    pub overrides: Vec<OverrideConfig>,
 }
 
 /// Overrides for the selected clusters.
@@ -63,7 +63,7 @@ pub struct GlobalizationSpec {
     pub feed: Option<Feed>,
     /// The overrides, applied in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub overrides: Vec<Override>,
+    pub overrides: Vec<OverrideConfig>,
 }
 
 /// When an override takes effect on objects that are already delivered.
@@ -78,7 +78,7 @@ pub enum OverridePolicy {
 /// One patch, or one set of Helm values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
-pub struct Override {
+pub struct OverrideConfig {
     /// Name of the override, shown in messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -124,4 +124,19 @@ pub enum FieldFormat {
     /// JSON.
     #[serde(rename = "JSON")]
     Json,
+}
+
+/// A Localization has the same fields except `clusterAffinity`, so code that handles both kinds reads them as this one.
+impl GlobalizationView<'_> {
+    /// Returns the feed that it overrides, which is empty and matches nothing if it is absent.
+    pub fn target(self) -> Feed {
+        self.spec().feed().unwrap_or_default()
+    }
+}
+
+impl OverrideConfigView<'_> {
+    /// Returns whether it overrides the fields of a HelmChart, and not the chart's values.
+    pub fn changes_chart(self) -> bool {
+        self.override_chart() == Some(true) && self.r#type() == OverrideType::Helm
+    }
 }

@@ -27,7 +27,7 @@ crd::kind! {
 impl SubscriptionView<'_> {
     /// Returns whether the replicas are divided among the clusters.
     pub fn is_dividing(self) -> bool {
-        self.spec().scheduling_strategy() == Some(SchedulingStrategy::Dividing)
+        self.spec().scheduling_strategy() == SchedulingStrategy::Dividing
     }
 }
 

@@ -184,3 +184,12 @@ pub struct ResourceUsage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_usage: Option<Quantity>,
 }
+
+impl NodeStatisticsView<'_> {
+    /// Returns the number of ready nodes, and that of all nodes.
+    pub fn ready_and_total(self) -> (i64, i64) {
+        let others = [self.not_ready_nodes(), self.unknown_nodes(), self.lost_nodes()];
+        let ready = self.ready_nodes().unwrap_or(0);
+        (ready, ready + others.into_iter().flatten().sum::<i64>())
+    }
+}

@@ -91,7 +91,7 @@ impl<'a> Spec<'a> {
         if path.split('/').any(|it| it == "..") || path.contains(char::is_control) {
             return Err(invalid("path", "must be a directory inside the repository"));
         }
-        let interval = machinery::cel::duration(spec.interval().unwrap_or("1m"))
+        let interval = machinery::duration::parse(spec.interval().unwrap_or("1m"))
             .filter(|it| (1..=86_400).contains(&it.as_secs()))
             .ok_or_else(|| invalid("interval", "must be a duration from 1s to 24h"))?;
         if let Some(Err(problem)) = spec.default_namespace().map(names::is_dns1123_label) {

@@ -45,7 +45,7 @@ pub fn set_up_by(description: &Value) -> Option<&str> {
 
 /// Returns whether a ManagedCluster announces [`FEATURE`].
 pub fn is_supported(cluster: &Value) -> bool {
-    crate::clusters::ManagedCluster::view(cluster).status().features().contains(FEATURE)
+    crate::clusters::ManagedCluster::view(cluster).has_feature(FEATURE)
 }
 
 /// Returns the user name of a Team's ServiceAccount in a member.

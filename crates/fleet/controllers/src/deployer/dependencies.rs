@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::rollouts::{self, RolloutPhase};
+use api::apps::Subscription;
+use api::rollouts::{Rollout, RolloutPhase, self};
 use api::{apps, labels};
 use distribution::dependencies::{self, Graph, InCluster};
 use distribution::version::Version;
@@ -60,7 +61,7 @@ impl Deployer {
             meta::namespace(subscription),
             meta::name(subscription),
         ));
-        rollout::active(&all).is_some_and(|it| rollouts::phase(it) == Some(RolloutPhase::RollingBack))
+        rollout::active(&all).is_some_and(|it| Rollout::view(it).status().phase() == RolloutPhase::RollingBack)
             && !self.descriptions_of(base).is_empty()
     }
 
@@ -112,7 +113,7 @@ impl Deployer {
     pub(super) fn held_for_dependents(&self, subscription: &Value, bases: &[Arc<Value>]) -> Option<String> {
         self.dependents(subscription).first()?;
         let (bound, job) = (
-            BTreeSet::from_iter(apps::bound_namespaces(subscription)),
+            BTreeSet::from_iter(Subscription::view(subscription).status().bound_namespaces()),
             Job::Status(ObjectKey::from_object(subscription)),
         );
         let mut causes = distribution::status::Causes::default();

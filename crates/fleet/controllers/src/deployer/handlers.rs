@@ -5,6 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use api::apps::{Globalization, OverridePolicy, Subscription};
+use api::clusters::ManagedCluster;
+use api::overrides::Override;
+use api::rollouts::Rollout;
 use api::entry::{self, Digest};
 use api::{annotations, apps, clusters, kubernetes, labels, payloads, rollouts};
 use clock::MutexExt as _;
@@ -122,7 +126,7 @@ impl Deployer {
             });
         match (&change.old, &change.new) {
             // A Subscription that is already scheduled when first seen may be in the middle of an edit.
-            (None, Some(new)) if apps::is_scheduled(new) => self.settle.edited(new),
+            (None, Some(new)) if Subscription::view(new).status().is_scheduled() => self.settle.edited(new),
             (Some(_), Some(new)) if is_edit => self.settle.edited(new),
             (Some(old), None) => {
                 self.settle.forget(old);
@@ -432,13 +436,13 @@ impl Deployer {
             return;
         }
         for state in change.states() {
-            let feed = feed_key(&Feed::from_value(&state["spec"]["feed"]));
+            let feed = feed_key(&Globalization::view(state).target());
             // Under a Rollout, a Globalization is rolled out in waves regardless of its policy.
             if change.key.namespace.is_empty() {
                 let users = self.indexes().subscriptions.keys(std::slice::from_ref(&feed));
                 self.enqueue_rollouts(users);
             }
-            if state["spec"]["overridePolicy"] == "ApplyNow" {
+            if Globalization::view(state).spec().override_policy() == OverridePolicy::ApplyNow {
                 continue;
             }
             let bases = self.shared.cache(&apps::BASES);
@@ -454,9 +458,9 @@ impl Deployer {
             }
         }
         let states = [&change.old, &change.new].into_iter().flatten();
-        let immediate = states.filter(|it| it["spec"]["overridePolicy"] == "ApplyNow");
+        let immediate = states.filter(|it| Globalization::view(it).spec().override_policy() == OverridePolicy::ApplyNow);
         let feeds: Vec<IndexKey> = immediate
-            .map(|it| feed_key(&Feed::from_value(&it["spec"]["feed"])))
+            .map(|it| feed_key(&Globalization::view(it).target()))
             .collect();
         self.edited(&feeds);
         let mut bases = self.indexes().bases.keys(&feeds);
@@ -475,11 +479,11 @@ impl Deployer {
             return;
         }
         for state in change.states() {
-            let key = ObjectKey::new(&*change.key.namespace, api::overrides::subscription(state));
+            let key = ObjectKey::new(&*change.key.namespace, Override::view(state).spec().subscription());
             let Some(subscription) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key) else {
                 continue;
             };
-            if state["spec"]["valuesFrom"].is_array() {
+            if Override::view(state).spec().values_from().is_present() {
                 self.queue.add(Job::Values(key.clone()));
             }
             self.settle.edited(&subscription);
@@ -504,14 +508,9 @@ impl Deployer {
     fn on_cluster(&self, change: &Change) {
         // Globalizations select clusters by label, and rendering depends on the features that the agent reports.
         let render_inputs = |it: &Value| {
-            let (labels, status) = (it["metadata"]["labels"].clone(), &it["status"]);
-            let capabilities = [
-                &status["features"],
-                &status["encryptionKey"],
-                &status["k8sVersion"],
-            ]
-            .map(Value::clone);
-            let has_reported = !status["lastObservedTime"].is_null();
+            let (labels, status) = (it["metadata"]["labels"].clone(), ManagedCluster::view(it).status());
+            let capabilities = serde_json::json!([status.features().json(), status.encryption_key(), status.k8s_version()]);
+            let has_reported = status.last_observed_time().is_some();
             (
                 labels,
                 capabilities,
@@ -547,7 +546,7 @@ impl Deployer {
             && changed(change, &["/status/lastObservedTime"])
         {
             let namespace = &change.key.namespace;
-            let bases = match old["status"]["lastObservedTime"].as_str() {
+            let bases = match ManagedCluster::view(old).status().last_observed_time() {
                 Some(last) => {
                     (self.indexes().bases).find(&IndexKey::Heartbeat(namespace.clone(), last.to_owned()))
                 }
@@ -660,7 +659,7 @@ impl Deployer {
             return;
         }
         let states = [&change.old, &change.new].into_iter().flatten();
-        let name = |it: &Value| rollouts::subscription(it).to_owned();
+        let name = |it: &Value| Rollout::view(it).spec().subscription().to_owned();
         let names: BTreeSet<String> = states.map(|it| name(it)).collect();
         let existence_changed = differs(change, |it| (name(it), is_deleting(it)));
         for name in names {
@@ -767,16 +766,17 @@ impl Deployer {
 }
 
 /// Returns the cluster namespaces that a Subscription has gained, unless the other clusters' part of its binding changed.
-fn added_namespaces<'a>(old: &Value, new: &'a Value) -> Option<BTreeSet<&'a str>> {
-    let mut added = BTreeSet::from_iter(apps::bound_namespaces(new));
-    let is_same = |field| old["status"][field] == new["status"][field];
-    let is_kept = apps::bound_namespaces(old).all(|it| added.remove(it));
-    (is_kept && !added.is_empty() && is_same("replicas") && is_same("specHash")).then_some(added)
+fn added_namespaces<'a>(old: &'a Value, new: &'a Value) -> Option<BTreeSet<&'a str>> {
+    let [old, new] = [old, new].map(|it| Subscription::view(it).status());
+    let mut added = BTreeSet::from_iter(new.bound_namespaces());
+    let is_kept = old.bound_namespaces().all(|it| added.remove(it));
+    let is_same = old.replicas() == new.replicas() && old.spec_hash() == new.spec_hash();
+    (is_kept && !added.is_empty() && is_same).then_some(added)
 }
 
 /// Returns how long to batch the reports of a Subscription's clusters.
 fn batch_delay(subscription: &Value) -> Duration {
-    let bound = apps::binding_clusters(subscription).len();
+    let bound = Subscription::view(subscription).status().binding_clusters().len();
     BATCH_DELAY_PER_CLUSTER.saturating_mul(u32::try_from(bound).unwrap_or(u32::MAX))
 }
 
@@ -836,10 +836,7 @@ fn is_deleting(object: &Value) -> bool {
 const BINDING: [&str; 3] = ["/status/bindingClusters", "/status/replicas", "/status/specHash"];
 
 fn readiness(cluster: &Value) -> Value {
-    let conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
-    let ready = conditions
-        .into_iter()
-        .find(|it| it["type"] == api::reasons::READY);
+    let ready = machinery::conditions::condition(cluster, api::reasons::READY);
     ready.map(|it| it["status"].clone()).unwrap_or_default()
 }
 

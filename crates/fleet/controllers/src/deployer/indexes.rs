@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use api::overrides::{self, OVERRIDES};
+use api::apps::{Description, Subscription};
+use api::overrides::{OVERRIDES, Override, self};
+use api::rollouts::Rollout;
 use api::{annotations, apps, entry, kubernetes, labels, payloads, rollouts};
 use distribution::moves::ReplicaCounts;
 use distribution::{Feed, FeedIndex};
@@ -87,7 +89,7 @@ impl Indexes {
             ]
             .map(|kind| Index::new(shared.cache(kind), change_set_keys)),
             overrides: Index::new(shared.cache(&OVERRIDES), |it| {
-                vec![subscription_key(meta::namespace(it), overrides::subscription(it))]
+                vec![subscription_key(meta::namespace(it), Override::view(it).spec().subscription())]
             }),
             rollouts: Index::new(shared.cache(&rollouts::ROLLOUTS), rollout_keys),
             revisions: Index::new(shared.cache(&kubernetes::SECRETS), revision_keys),
@@ -201,7 +203,7 @@ pub(crate) fn subscription_key(namespace: &str, name: &str) -> IndexKey {
 }
 
 fn rollout_keys(object: &Value) -> Vec<IndexKey> {
-    let name = rollouts::subscription(object);
+    let name = Rollout::view(object).spec().subscription();
     vec![subscription_key(meta::namespace(object), name)]
 }
 
@@ -231,7 +233,7 @@ fn subscription_keys(object: &Value) -> Vec<IndexKey> {
     keys.extend(
         distribution::dependencies::direct(object).map(|(namespace, name)| subscription_key(namespace, name)),
     );
-    keys.extend(apps::bound_namespaces(object).map(|it| IndexKey::Namespace(it.to_owned())));
+    keys.extend(Subscription::view(object).status().bound_namespaces().map(|it| IndexKey::Namespace(it.to_owned())));
     keys.extend(feed_keys(object));
     keys
 }
@@ -247,7 +249,7 @@ fn base_keys(object: &Value) -> Vec<IndexKey> {
 
 /// Returns whether a Description has a job of its own.
 pub(crate) fn needs_reconcile(description: &Value) -> bool {
-    meta::is_deleting(description) || apps::is_helm(description)
+    meta::is_deleting(description) || Description::view(description).is_helm()
 }
 
 fn description_keys(object: &Value) -> Vec<IndexKey> {
@@ -276,7 +278,7 @@ fn payload_keys(object: &Value) -> Vec<IndexKey> {
 }
 
 fn policy_keys(object: &Value) -> Vec<IndexKey> {
-    vec![feed_key(&Feed::from_value(&object["spec"]["feed"]))]
+    vec![feed_key(&api::apps::Globalization::view(object).target())]
 }
 
 fn release_keys(object: &Value) -> Vec<IndexKey> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use api::clusters::ManagedCluster;
 use api::entry::Digest;
 use api::{apps, clusters, kubernetes, labels, payloads, reasons};
 use distribution::change_set::ChangeSetState;
@@ -481,7 +482,7 @@ impl Deployer {
         let Some(object) = self.shared.cache(resource).get_key(key) else {
             return Outcome::Done;
         };
-        let feed = Feed::from_value(&object["spec"]["feed"]);
+        let feed = apps::Globalization::view(&object).target();
         let template = self.indexes().templates().get(&feed).cloned();
         let plan = policy::plan(&policy::View {
             policy: &object,
@@ -532,10 +533,7 @@ pub(super) fn lookup(templates: &[(Feed, Option<Arc<Value>>)], feed: &Feed) -> O
 
 /// Returns how long a cluster's `Ready` condition has been `False`.
 fn unready_for(cluster: &Value, now: Timestamp) -> Duration {
-    let conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
-    let ready = conditions
-        .into_iter()
-        .find(|it| it["type"] == reasons::READY && it["status"] == "False");
+    let ready = machinery::conditions::condition(cluster, reasons::READY).filter(|it| it["status"] == "False");
     ready.map_or(Duration::ZERO, |it| age(&it["lastTransitionTime"], now))
 }
 

@@ -4,6 +4,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use api::apps::Subscription;
+use api::overrides::Override;
 use api::change_set::{completed, count};
 use api::{apps, overrides};
 use clock::MutexExt as _;
@@ -114,9 +116,9 @@ impl Deployer {
             return hold(&incomplete.to_string(), Outcome::Done);
         }
         // Old feeds with new templates would be half of an edit. The Base of an unbound cluster keeps its old feeds.
-        if inputs.base["spec"]["feeds"] != subscription["spec"]["feeds"]
+        if apps::Base::view(inputs.base).spec().feeds() != Subscription::view(subscription).spec().feeds()
             && Feed::all_from_spec(inputs.base) != Feed::all_from_spec(subscription)
-            && apps::bound_namespaces(subscription).any(|it| it == meta::namespace(inputs.base))
+            && Subscription::view(subscription).status().bound_namespaces().any(|it| it == meta::namespace(inputs.base))
         {
             return hold("the Base does not have the new feeds yet", Outcome::Done);
         }
@@ -192,12 +194,12 @@ impl Deployer {
             if overrides::is_override(&object) {
                 keys.insert(ObjectKey::new(
                     meta::namespace(&object),
-                    overrides::subscription(&object),
+                    Override::view(&object).spec().subscription(),
                 ));
                 continue;
             }
             let feed =
-                Feed::from_template(&object).unwrap_or_else(|| Feed::from_value(&object["spec"]["feed"]));
+                Feed::from_template(&object).unwrap_or_else(|| apps::Globalization::view(&object).target());
             keys.extend(self.indexes().subscriptions.keys(&[feed_key(&feed)]));
         }
         let all = self.shared.cache(&apps::SUBSCRIPTIONS);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api::apps::Subscription;
 use api::apps;
 use machinery::meta;
 use serde_json::Value;
@@ -31,8 +32,8 @@ impl Summaries {
         if let Some(due) = self.turns.get(uid).filter(|due| **due > now) {
             return *due - now;
         }
-        let bound = apps::binding_clusters(subscription).len();
-        let objects = u32::try_from(bound * apps::feeds(subscription).len()).unwrap_or(u32::MAX);
+        let bound = Subscription::view(subscription).status().binding_clusters().len();
+        let objects = u32::try_from(bound * Subscription::view(subscription).spec().feeds().len()).unwrap_or(u32::MAX);
         let turn = TURN_PER_OBJECT * objects;
         let alone = turn.clamp(
             Duration::from_micros(100 * bound.min(100).pow(2) as u64),

@@ -29,7 +29,7 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
         secrets: SecretWatches::new(queue.clone()),
     };
     let overridden = |change: &Change| {
-        let feeds = change.states().map(|it| Feed::from_value(&it["spec"]["feed"]));
+        let feeds = change.states().map(|it| apps::Globalization::view(it).target());
         let charts = feeds.filter(|it| it.is_chart() && is_edit(change));
         charts.map(|it| ObjectKey::new(it.namespace, it.name)).collect()
     };
@@ -60,14 +60,10 @@ impl Verifier<'_> {
             self.secrets.retain(&key, &[]);
             return Outcome::Done;
         };
-        let (old, generation) = (&object["status"], meta::generation(&object));
-        let cached = |version: &Value| {
-            let version = version
-                .as_str()
-                .filter(|it| !it.is_empty() && old["observedGeneration"] == generation);
-            version.map(str::to_owned)
-        };
-        let resolved = match cached(&old["version"]) {
+        let (old, generation) = (apps::HelmChart::view(&object).status(), meta::generation(&object));
+        let is_current = old.observed_generation() == Some(generation);
+        let cached = |version: Option<&str>| version.filter(|it| is_current && !it.is_empty()).map(str::to_owned);
+        let resolved = match cached(old.version()) {
             Some(version) => Ok(version),
             None => self.resolve(&key, &object).await,
         };
@@ -81,11 +77,11 @@ impl Verifier<'_> {
         status["observedGeneration"] = json!(generation);
         let mut is_complete = resolved.is_ok();
         // An `ApplyLater` override that was edited or deleted may still be in effect with its range.
-        let previous = old["overrideVersions"].as_object();
-        let previous = previous.filter(|_| old["observedGeneration"] == generation);
+        let previous = old.override_versions().json().as_object();
+        let previous = previous.filter(|_| is_current);
         let mut versions = json!(previous.cloned().unwrap_or_default());
         for range in self.override_ranges(&object) {
-            let mut version = cached(&old["overrideVersions"][&range]);
+            let mut version = cached(old.override_versions().at(&range));
             if version.is_none() {
                 let mut overridden = Value::clone(&object);
                 overridden["spec"]["version"] = json!(range);
@@ -96,10 +92,10 @@ impl Verifier<'_> {
         }
         let has_versions = versions != json!({});
         status["overrideVersions"] =
-            json!(has_versions.then(|| distribution::replacing(&old["overrideVersions"], &versions)));
-        let mut new = old.clone();
+            json!(has_versions.then(|| distribution::replacing(old.override_versions().json(), &versions)));
+        let mut new = old.json().clone();
         machinery::patch::merge_patch(&mut new, &status);
-        if new != *old && !self.stop.is_cancelled() {
+        if new != *old.json() && !self.stop.is_cancelled() {
             let patch = json!({"metadata": {"uid": meta::uid(&object)}, "status": status});
             let client = &self.shared.client;
             match client

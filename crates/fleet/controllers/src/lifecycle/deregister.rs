@@ -131,14 +131,14 @@ pub(super) fn revoke(objects: [&Option<Value>; 3], plan: &mut Plan) {
         plan.actions.extend(role.map(|it| Action::delete(roles, it)));
         return;
     };
-    let text = |field: &str| request["spec"][field].as_str().unwrap_or_default();
-    let name = text("clusterName");
+    let spec = clusters::ClusterRegistrationRequest::view(request).spec();
+    let name = spec.cluster_name().unwrap_or_default();
     for (resource, current, field, desired) in [
         (
             roles,
             role,
             "rules",
-            json!([rbac::read_request(text("clusterId"))]),
+            json!([rbac::read_request(spec.cluster_id())]),
         ),
         (bindings, binding, "subjects", json!(rbac::join_subjects(name))),
     ] {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use api::apps::Description;
+use api::clusters::ManagedCluster;
 use api::{annotations, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
@@ -45,7 +47,7 @@ pub(super) fn init_state(cluster: &Value, init: Init<'_>) -> InitState {
     if meta::annotation(cluster, annotations::SKIP_CLUSTER_INIT) == Some("true") {
         return InitState::Disabled;
     }
-    let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
+    let mut conditions = ManagedCluster::view(cluster).status().conditions().iter();
     if conditions.any(|it| it["type"] == reasons::CLUSTER_INIT && it["status"] == "True") {
         return InitState::AlreadyInitialized;
     }
@@ -63,7 +65,7 @@ pub(super) fn init_state(cluster: &Value, init: Init<'_>) -> InitState {
         .map(|it| meta::uid(it));
     let is_owned = |it: &&Arc<Value>| owner.is_some() && meta::label(it, labels::CONFIG_UID) == owner;
     let mut owned = descriptions.iter().filter(is_owned).peekable();
-    if owned.peek().is_some() && owned.all(|it| api::apps::is_success(it)) {
+    if owned.peek().is_some() && owned.all(|it| Description::view(it).is_success()) {
         return InitState::Done { base };
     }
     InitState::Waiting {
@@ -75,8 +77,7 @@ pub(super) fn init_state(cluster: &Value, init: Init<'_>) -> InitState {
 /// Returns the Base of a cluster's init workload: the one in its spec, else the one in its annotation, else the newest
 /// default.
 fn init_base(cluster: &Value, bases: &[Arc<Value>]) -> Option<String> {
-    let from_spec = cluster["spec"]["clusterInitBaseName"]
-        .as_str()
+    let from_spec = ManagedCluster::view(cluster).spec().cluster_init_base_name()
         .filter(|name| !name.is_empty());
     let annotated = || meta::annotation(cluster, annotations::CLUSTER_INIT_BASE);
     let newest = || {

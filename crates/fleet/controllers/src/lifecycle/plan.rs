@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::clusters::ManagedCluster;
 use api::{annotations, clusters, reasons, transitions};
 use distribution::{Action, Next, Plan};
 use jiff::Timestamp;
@@ -61,7 +62,7 @@ pub fn plan(view: &View<'_>) -> Plan {
 
 /// Returns the timestamp of a cluster's latest heartbeat, which is only used to tell heartbeats apart.
 pub(crate) fn last_heartbeat(cluster: &Value) -> Option<&str> {
-    let time = cluster["status"]["lastObservedTime"].as_str();
+    let time = ManagedCluster::view(cluster).status().last_observed_time();
     time.filter(|time| !time.is_empty())
 }
 
@@ -75,7 +76,7 @@ enum Liveness {
 }
 
 fn check_liveness(cluster: &Value, now: Timestamp, heartbeat_age: Duration) -> Liveness {
-    let heartbeat = match cluster["status"]["heartbeatFrequencySeconds"].as_u64() {
+    let heartbeat = match api::view::unsigned::<u64>(ManagedCluster::view(cluster).status().heartbeat_frequency_seconds()) {
         Some(seconds) if seconds > 0 => Duration::from_secs(seconds.min(MAX_HEARTBEAT_SECS)),
         Some(_) | None => DEFAULT_HEARTBEAT,
     };
@@ -113,7 +114,7 @@ fn check_liveness(cluster: &Value, now: Timestamp, heartbeat_age: Duration) -> L
 
 /// Returns the desired conditions. An unchanged condition keeps its timestamps.
 fn conditions(cluster: &Value, liveness: &Liveness, init_state: &InitState, now: Timestamp) -> Vec<Value> {
-    let mut conditions = list(&cluster["status"]["conditions"]).to_vec();
+    let mut conditions = ManagedCluster::view(cluster).status().conditions().as_slice().to_vec();
     let mut set = |kind: &str, status: &str, reason: &str, message: &str| {
         let new = json!({
             "type": kind, "status": status, "reason": reason, "message": message,
@@ -139,14 +140,11 @@ fn conditions(cluster: &Value, liveness: &Liveness, init_state: &InitState, now:
 }
 
 fn status_patch(cluster: &Value, liveness: &Liveness, conditions: &[Value]) -> Option<Value> {
-    let status = &cluster["status"];
-    let mut patch = json!({});
-    if status["conditions"].as_array().map(Vec::as_slice) != Some(conditions) {
+    let status = ManagedCluster::view(cluster).status(); let mut patch = json!({}); if !status.conditions().is_present() || status.conditions().as_slice() != conditions {
         patch["conditions"] = json!(conditions);
     }
     if matches!(liveness, Liveness::TimedOut { .. }) {
-        for field in ["healthz", "livez", "readyz"] {
-            if status[field] == true {
+        for (field, value) in [("healthz", status.healthz()), ("livez", status.livez()), ("readyz", status.readyz())] { if value == Some(true) {
                 patch[field] = json!(false);
             }
         }
@@ -162,13 +160,14 @@ fn spec_patch(
     now: Timestamp,
 ) -> Option<Value> {
     let mut patch = json!({});
-    let current = clusters::taints(cluster);
+    let spec = ManagedCluster::view(cluster).spec();
+let current = spec.taints().as_slice();
     let desired = taints(current, conditions);
     if desired != current {
         patch["spec"] = json!({"taints": desired});
     }
     if let InitState::Waiting { base: Some(base), .. } | InitState::Done { base } = init_state
-        && cluster["spec"]["clusterInitBaseName"].is_null()
+        && spec.cluster_init_base_name().is_none()
     {
         patch["spec"]["clusterInitBaseName"] = json!(base);
     }

@@ -1,5 +1,6 @@
 //! Plans the ClusterProfile of one ManagedCluster.
 
+use api::clusters::ManagedCluster;
 use api::{clusters, reasons};
 use kubeio::controller::{Action, Plan};
 use machinery::conditions::condition;
@@ -71,7 +72,7 @@ impl Inventory<'_> {
         });
         let standard = [
             ("x-k8s.io/cluster-manager", MANAGER),
-            ("multicluster.x-k8s.io/inventory-member-id", clusters::id(cluster)),
+            ("multicluster.x-k8s.io/inventory-member-id", ManagedCluster::view(cluster).spec().cluster_id()),
         ];
         for (key, value) in clusters::identity_labels(cluster).chain(standard) {
             meta::set_label(&mut profile, key, value);
@@ -82,14 +83,13 @@ impl Inventory<'_> {
     /// Updates a status, keeping what other controllers added.
     fn status(&self, cluster: &Value, mut status: Value) -> Value {
         let server = self.server.trim_end_matches('/').to_owned()
-            + &api::proxies::as_caller_path(clusters::id(cluster));
+            + &api::proxies::as_caller_path(ManagedCluster::view(cluster).spec().cluster_id());
         let mut provider = json!({"name": MANAGER, "cluster": {"server": server}});
         if let Some(ca) = self.ca {
             provider["cluster"]["certificate-authority-data"] = json!(api::secret::encode(ca));
         }
         upsert(&mut status["accessProviders"], "name", provider);
-        if let Some(version) = cluster["status"]["k8sVersion"]
-            .as_str()
+        if let Some(version) = ManagedCluster::view(cluster).status().k8s_version()
             .filter(|it| !it.is_empty())
         {
             status["version"]["kubernetes"] = json!(version.trim_start_matches('v'));

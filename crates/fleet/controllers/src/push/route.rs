@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use api::clusters::ManagedCluster;
 use api::{clusters, names, proxies, secret};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use kubeio::{Client, Connection, Rate, Trust};
@@ -34,7 +35,7 @@ impl ConnectionSettings {
             cluster_id: clusters::trusted_id(cluster, namespace)
                 .ok_or(RouteError::Identity)?
                 .to_owned(),
-            use_socket: cluster["status"]["useSocket"] == true,
+            use_socket: ManagedCluster::view(cluster).uses_tunnel(),
             rate: rate(&cluster["status"]),
         })
     }
@@ -53,8 +54,9 @@ fn forward_impersonation(headers: &mut HeaderMap) -> Result<(), kubeio::BoxError
 }
 
 fn rate(status: &Value) -> Option<Rate> {
-    let per_second = status["kubeQPS"].as_f64().filter(|rate| *rate > 0.0)?;
-    let burst = status["kubeBurst"].as_u64().filter(|burst| *burst > 0);
+    let status = api::clusters::ManagedClusterStatus::view(status);
+let per_second = status.kube_qps().filter(|rate| *rate > 0.0)?;
+    let burst = status.kube_burst().filter(|burst| *burst > 0);
     // The cast saturates for absurdly large values.
     let per_second = per_second.ceil() as u32;
     Some(Rate {

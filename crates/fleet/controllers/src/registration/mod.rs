@@ -7,6 +7,7 @@ mod upkeep;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::clusters::ClusterRegistrationRequest;
 use api::{clusters, kubernetes, labels, names, secret};
 use distribution::{EventKind, Next};
 use kubeio::controller::Controller;
@@ -89,8 +90,8 @@ async fn reconcile_request(shared: &Shared, request: &Value, name: &str, retries
         Ok(Next::Done) => {
             let requests = shared.cache(&clusters::REGISTRATION_REQUESTS);
             let latest = requests.get_key(&ObjectKey::from_object(request));
-            if let Some(approved) = latest.filter(|it| it["status"]["result"] == "Approved") {
-                let namespace = approved["status"]["dedicatedNamespace"].as_str();
+            if let Some(approved) = latest.filter(|it| ClusterRegistrationRequest::view(it).status().result() == Some("Approved")) {
+                let namespace = ClusterRegistrationRequest::view(&approved).status().dedicated_namespace();
                 tracing::info!(target: "joined::hub", name, namespace, "member cluster joined");
             }
             true
@@ -117,8 +118,7 @@ async fn converge(
     is_applicable: impl Fn(&Value) -> bool,
 ) -> Result<Next, Error> {
     let key = ObjectKey::from_object(request);
-    let mut cluster_namespace = request["status"]["dedicatedNamespace"]
-        .as_str()
+    let mut cluster_namespace = ClusterRegistrationRequest::view(request).status().dedicated_namespace()
         .map(str::to_owned);
     for _ in 0..MAX_PASSES {
         // Reread the request to see the previous pass's writes.
@@ -144,7 +144,7 @@ async fn converge(
 
 /// Reports on the request why it is blocked. The result stays unset.
 async fn report_blocked(shared: &Shared, request: &Value, message: &str) {
-    if request["status"]["errorMessage"] == message {
+    if ClusterRegistrationRequest::view(request).status().error_message() == Some(message) {
         return;
     }
     shared
@@ -174,7 +174,7 @@ async fn snapshot(
     request: &Value,
     cluster_namespace: Option<&str>,
 ) -> Result<plan::View, Error> {
-    let id = clusters::id(request);
+    let id = ClusterRegistrationRequest::view(request).spec().cluster_id();
     let mut view = plan::View {
         request: request.clone(),
         waits_for_init: shared.cluster_init,
@@ -232,7 +232,7 @@ async fn snapshot(
         )
         .await?
         .items;
-    members.retain(|member| member["spec"]["clusterId"] == id);
+    members.retain(|member| clusters::ManagedCluster::view(member).spec().cluster_id() == id);
     view.cluster = plan::oldest(members);
     if view.cluster.is_none() {
         view.name_conflict = find_name_conflict(shared, request, id).await?;
@@ -288,5 +288,5 @@ async fn find_name_conflict(shared: &Shared, request: &Value, id: &str) -> Resul
         .items;
     Ok(members
         .into_iter()
-        .find(|member| member["spec"]["clusterId"] != id))
+        .find(|member| clusters::ManagedCluster::view(member).spec().cluster_id() != id))
 }

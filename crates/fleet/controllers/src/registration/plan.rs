@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use api::clusters::ClusterRegistrationRequest;
 use api::{annotations, clusters, kubernetes, labels, names, reasons};
 use distribution::{Action, Next, Plan, Target};
 use jiff::Timestamp;
@@ -50,11 +51,11 @@ pub struct View {
 
 /// Returns whether a request is still undecided.
 pub fn is_open(request: &Value) -> bool {
-    !meta::is_deleting(request) && text(&request["status"]["result"]).is_empty()
+    !meta::is_deleting(request) && ClusterRegistrationRequest::view(request).status().result().unwrap_or_default().is_empty()
 }
 
 pub fn is_approved(request: &Value) -> bool {
-    !meta::is_deleting(request) && request["status"]["result"] == "Approved"
+    !meta::is_deleting(request) && ClusterRegistrationRequest::view(request).status().result() == Some("Approved")
 }
 
 /// Whether a request has the name that belongs to a cluster id.
@@ -64,7 +65,7 @@ pub fn is_named_after(request: &Value, id: &str) -> bool {
 
 /// Returns the cluster name that a request asks for.
 pub fn cluster_name(request: &Value) -> &str {
-    text(&request["spec"]["clusterName"])
+    ClusterRegistrationRequest::view(request).spec().cluster_name().unwrap_or_default()
 }
 
 /// Returns a sort key that orders objects by creation time, then name.
@@ -87,7 +88,7 @@ pub fn plan(view: &View) -> Plan {
     if !is_open(request) {
         return plan;
     }
-    let id = clusters::id(request);
+    let id = ClusterRegistrationRequest::view(request).spec().cluster_id();
     if !is_named_after(request, id) {
         let message = format!(
             "ClusterRegistrationRequest must be named \"{}\", after spec.clusterId",
@@ -139,7 +140,7 @@ pub fn renews_own_token(cluster: &Value, now: Timestamp) -> bool {
 pub fn maintain(view: &View) -> Plan {
     let mut plan = Plan::default();
     let request = &view.request;
-    let id = clusters::id(request);
+    let id = ClusterRegistrationRequest::view(request).spec().cluster_id();
     if !is_approved(request) || !is_named_after(request, id) {
         return plan;
     }
@@ -195,11 +196,10 @@ fn revoke_token(view: &View, account: &Value, plan: &mut Plan) {
     if let Some(token) = long_lived.filter(|token| !meta::is_deleting(token)) {
         plan.push(Action::delete(&kubernetes::SECRETS, token));
     }
-    let (status, mut changes) = (&view.request["status"], Map::new());
-    if !status["token"].is_null() {
+    let (status, mut changes) = (ClusterRegistrationRequest::view(&view.request).status(), Map::new()); if !status.token().is_null() {
         changes.insert("token".to_owned(), Value::Null);
     }
-    if let Some(ca) = view.ca.as_deref().filter(|it| status["caCertificate"] != **it) {
+    if let Some(ca) = view.ca.as_deref().filter(|it| status.ca_certificate() != *it) {
         changes.insert("caCertificate".to_owned(), ca.into());
     }
     if !changes.is_empty() {
@@ -219,8 +219,7 @@ fn publish_token(request: &Value, secret: &Value, plan: &mut Plan) {
         plan.next = Next::RequeueAfter(TOKEN_POLL);
         return;
     };
-    let status = &request["status"];
-    if status["token"] != token || status["caCertificate"] != ca {
+    let status = ClusterRegistrationRequest::view(request).status(); if *status.token() != token || *status.ca_certificate() != ca {
         plan.push(status_patch(
             request,
             json!({"token": token, "caCertificate": ca}),
@@ -297,11 +296,11 @@ fn create(resource: &ApiResource, object: Value) -> Action {
 
 /// Returns the labels that identify all objects of a member.
 fn member_labels(request: &Value) -> Map<String, Value> {
-    let spec = &request["spec"];
+    let spec = ClusterRegistrationRequest::view(request).spec();
     Map::from_iter([
         (labels::CREATED_BY.to_owned(), json!(labels::CREATED_BY_AGENT)),
-        (labels::CLUSTER_ID.to_owned(), spec["clusterId"].clone()),
-        (labels::CLUSTER_NAME.to_owned(), spec["clusterName"].clone()),
+        (labels::CLUSTER_ID.to_owned(), json!(spec.cluster_id())),
+        (labels::CLUSTER_NAME.to_owned(), json!(spec.cluster_name())),
     ])
 }
 
@@ -310,7 +309,7 @@ fn new_name(view: &View) -> String {
 }
 
 fn new_namespace(view: &View) -> Value {
-    let requested = view.request["spec"]["clusterNamespace"].as_str();
+    let requested = ClusterRegistrationRequest::view(&view.request).spec().cluster_namespace();
     let name = requested
         .filter(|name| !name.is_empty())
         .map_or_else(|| new_name(view), str::to_owned);
@@ -319,21 +318,20 @@ fn new_namespace(view: &View) -> Value {
 
 fn new_cluster(view: &View, namespace: &Value) -> Value {
     let request = &view.request;
-    let spec = &request["spec"];
+    let spec = ClusterRegistrationRequest::view(request).spec();
     // A member chooses its labels, but cannot override those that identify it.
-    let mut all = spec["clusterLabels"].as_object().cloned().unwrap_or_default();
+    let mut all = spec.cluster_labels().json().as_object().cloned().unwrap_or_default();
     all.extend(member_labels(request));
     let mut cluster = json!({
         "apiVersion": clusters::MANAGED_CLUSTERS.api_version(), "kind": clusters::MANAGED_CLUSTERS.kind,
         "metadata": {
-            "namespace": meta::name(namespace), "name": spec["clusterName"], "labels": all,
+            "namespace": meta::name(namespace), "name": spec.cluster_name(), "labels": all,
             "finalizers": [deregister::FINALIZER],
         },
-        "spec": {"clusterId": spec["clusterId"]},
+        "spec": {"clusterId": spec.cluster_id()},
     });
     for field in ["clusterType", "syncMode"] {
-        if !spec[field].is_null() {
-            cluster["spec"][field] = spec[field].clone();
+        if let Some(value) = spec.json().get(field).filter(|it| !it.is_null()) { cluster["spec"][field] = value.clone();
         }
     }
     if let Some(message) = meta::annotation(request, annotations::HOLD_ORPHANS) {

@@ -7,6 +7,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::clusters::ClusterRegistrationRequest;
 use api::{clusters, kubernetes, labels, names};
 use distribution::{EventKind, Next};
 use kubeio::controller::Controller;
@@ -39,7 +40,7 @@ pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &Cancellatio
     Controller::for_queue(&queue, workers)
         .reconciles(requests)
         .watches_changes(shared.cache(&clusters::MANAGED_CLUSTERS), |change| {
-            request_of(change.object()["spec"]["clusterId"].as_str())
+            request_of(Some(clusters::ManagedCluster::view(change.object()).spec().cluster_id()).filter(|id| !id.is_empty()))
         })
         .on_change(&grants.ca, |_| {
             for request in requests.list() {
@@ -110,7 +111,8 @@ impl Grants {
     /// Returns whether the caches show everything that an approved request needs.
     fn is_up_to_date(&self, shared: &Shared, request: &Value) -> bool {
         let name = meta::name(request);
-        let cluster_namespace = request["status"]["dedicatedNamespace"].as_str();
+        let status = ClusterRegistrationRequest::view(request).status();
+let cluster_namespace = status.dedicated_namespace();
         let (Some(cluster_role), Some(cluster_role_binding), Some(role), Some(role_binding)) = (
             self.cluster_roles.get(None, name),
             self.cluster_role_bindings.get(None, name),
@@ -122,16 +124,15 @@ impl Grants {
         };
         let account = json!({"metadata": role_binding["subjects"][0]});
         let token = self.tokens.get(cluster_namespace, meta::name(&account));
-        let status = &request["status"];
-        let cluster = status["managedClusterName"].as_str().unwrap_or_default();
+        let cluster = status.managed_cluster_name().unwrap_or_default();
         let cluster = shared
             .cache(&clusters::MANAGED_CLUSTERS)
             .get(cluster_namespace, cluster);
         let has_credential = if cluster.is_some_and(|it| plan::renews_own_token(&it, shared.env.now())) {
             let ca = self.ca.list().first().and_then(|it| encoded_ca(it));
-            token.is_none() && status["token"].is_null() && ca.is_none_or(|ca| status["caCertificate"] == ca)
+            token.is_none() && status.token().is_null() && ca.is_none_or(|ca| *status.ca_certificate() == ca)
         } else {
-            let published = fingerprint(&status["token"], &status["caCertificate"]);
+            let published = fingerprint(status.token(), status.ca_certificate());
             token.is_some_and(|token| token[FINGERPRINT] == published)
         };
         cluster_role[UP_TO_DATE] == true

@@ -8,7 +8,7 @@ mod setup;
 
 use std::sync::Arc;
 
-use api::teams::{self, Bounds};
+use api::teams::{Bounds, Team, self};
 use api::{apps, clusters, kubernetes, reasons};
 use kubeio::controller::{Controller, Index, Plan};
 use kubeio::{CacheOptions, Change, Error};
@@ -45,7 +45,7 @@ pub(crate) async fn run(shared: &Shared, config: &Config) {
     let mut controller = Controller::new("team", context)
         .watches_changes(all, |change| vec![change.key.name.clone()])
         .watches(&shared.team_namespaces, |namespace| {
-            matching(&|team| strings(&team["spec"]["namespaces"]).any(|it| it == meta::name(namespace)))
+            matching(&|team| Team::view(team).spec().namespaces().contains(meta::name(namespace)))
         })
         .watches_changes(members, |change| {
             if !affects_teams(change) {
@@ -88,7 +88,7 @@ async fn reconcile(
         .filter(|it| !meta::is_deleting(it));
     let listed: Vec<&str> = team
         .iter()
-        .flat_map(|it| strings(&it["spec"]["namespaces"]))
+        .flat_map(|it| Team::view(it).spec().namespaces())
         .collect();
     let mut namespaces = Vec::new();
     for name in listed {

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::teams::{self, Bounds};
+use api::apps::Subscription;
+use api::teams::{Bounds, Team, self};
 use api::{apps, kubernetes, reasons};
 use distribution::status::Causes;
 use distribution::{Action, Next, Plan};
@@ -61,7 +62,7 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
             ));
         }
         Ok(mut bounds) => {
-            for name in strings(&team["spec"]["namespaces"]) {
+            for name in Team::view(team).spec().namespaces().iter() {
                 match claim(view, &bounds, name) {
                     Ok(action) => {
                         plan.actions.extend(action);
@@ -90,8 +91,7 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
             }
             let (ready, pending) = set_up(view, &setup::description(team, &bounds), &clusters, &mut desired);
             if ready < clusters.len() {
-                let role = team["spec"]["memberRole"]
-                    .as_str()
+                let role = Team::view(team).spec().member_role()
                     .filter(|it| !["edit", "view"].contains(it));
                 let hint = role.map(|it| format!("spec.memberRole: a cluster needs the ClusterRole {it:?} and `tombolo join --teams --team-role {it}`"));
                 problems.extend(hint.map(|it| ("ClustersNotSetUp", it)));
@@ -110,7 +110,7 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
         "observedGeneration": meta::generation(team),
         "lastTransitionTime": conditions::time(view.now),
     });
-    status["conditions"] = json!(conditions::merge(list(&team["status"]["conditions"]), ready));
+    status["conditions"] = json!(conditions::merge(Team::view(team).status().conditions().as_slice(), ready));
     if !has_fields(&team["status"], &status) {
         plan.push(Action::patch_status(&teams::TEAMS, team, status));
     }
@@ -149,7 +149,7 @@ fn claim(view: &View<'_>, bounds: &Bounds, name: &str) -> Result<Option<Action>,
 /// Refuses to take over a namespace whose applications would be removed from a cluster, as by a mistyped selector.
 fn check_bindings(view: &View<'_>, bounds: &Bounds, namespace: &str) -> Result<(), String> {
     for subscription in (view.subscriptions)(namespace) {
-        let bound = BTreeSet::from_iter(apps::bound_namespaces(&subscription));
+        let bound = BTreeSet::from_iter(Subscription::view(&subscription).status().bound_namespaces());
         if let Some(cluster) = view
             .clusters
             .iter()

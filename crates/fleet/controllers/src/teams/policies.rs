@@ -3,9 +3,9 @@
 //! Rendering checks Subscriptions and HelmCharts again. Only admission knows who wrote an override. Values enter CEL as
 //! JSON, whose literals CEL reads alike.
 
+use api::teams::{Bounds, Team, self};
 use api::apps;
 pub(super) use api::install::admission::{BINDINGS, POLICIES};
-use api::teams::{self, Bounds};
 use machinery::json::items;
 use serde_json::{Value, json};
 
@@ -48,7 +48,7 @@ fn applications(team: &Value, bounds: &Bounds) -> Value {
         ),
     ];
     // Any other selector may match some of the Team's clusters, and the scheduler narrows it to those.
-    for (key, value) in machinery::json::entries(&team["spec"]["clusterSelector"]["matchLabels"]) {
+    for (key, value) in machinery::json::entries(&Team::view(team).spec().cluster_selector()["matchLabels"]) {
         let (label, prefix) = (json!(key), json!(format!("spec.subscribers: {key}=")));
         let contradicting = format!(
             "dyn(object).spec.?subscribers.orValue([]).map(s, s.?clusterAffinity.?matchLabels[?{label}].orValue({value}))\
@@ -71,7 +71,7 @@ fn applications(team: &Value, bounds: &Bounds) -> Value {
 /// namespaces of their other Teams, and all of them for an administrator.
 fn overrides(team: &Value, bounds: &Bounds) -> Value {
     let [users, groups] = ["User", "Group"].map(|kind| {
-        let people = items(&team["spec"]["members"]).map(identity);
+        let people = Team::view(team).spec().members().iter().map(identity);
         Value::from_iter(people.filter(|it| it.0 == kind).map(|it| it.1))
     });
     let is_member =

@@ -1,5 +1,6 @@
 //! The RBAC objects of a Team on the hub. Pure.
 
+use api::clusters::ManagedCluster;
 use api::install::people::{PROXY_VERBS, TEAM_MEMBER, TEAM_SEARCH, TEAM_VIEWER};
 use api::kubernetes::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
 use api::teams::{self, Bounds};
@@ -14,8 +15,8 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub(super) fn objects(team: &Value, bounds: &Bounds, clusters: &[&Value]) -> Vec<Value> {
     let name = bounds.team.as_str();
-    let [mut members, viewers] =
-        ["members", "viewers"].map(|field| Vec::from_iter(items(&team["spec"][field]).map(normalized)));
+    let spec = teams::Team::view(team).spec();
+let [mut members, viewers] = [spec.members(), spec.viewers()].map(|people| Vec::from_iter(people.iter().map(normalized)));
     if !bounds.namespaces.is_empty() {
         members.push(subject("User", &api::sources::account_user(Some(bounds))));
     }
@@ -29,7 +30,7 @@ pub(super) fn objects(team: &Value, bounds: &Bounds, clusters: &[&Value]) -> Vec
         ),
         rule(proxies::GROUP, teams::VIEW, &[name], &["get"]),
     ];
-    let ids = Vec::from_iter(clusters.iter().map(|it| clusters::id(it)));
+    let ids = Vec::from_iter(clusters.iter().map(|it| ManagedCluster::view(it).spec().cluster_id()));
     if !ids.is_empty() {
         rules.push(rule(proxies::GROUP, teams::AS_CALLER, &ids, PROXY_VERBS));
     }

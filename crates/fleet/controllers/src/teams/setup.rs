@@ -11,7 +11,7 @@ use super::rbac::{PREFIX, binding, identity, object, subject};
 
 /// Returns the Description without its namespace. It is the same for all of the Team's clusters.
 pub(super) fn description(team: &Value, bounds: &Bounds) -> Value {
-    let raw = objects(&team["spec"], bounds)
+    let raw = objects(teams::Team::view(team).spec(), bounds)
         .into_iter()
         .map(|it| secret::encode(it.to_string()));
     json!({
@@ -26,12 +26,11 @@ pub(super) fn description(team: &Value, bounds: &Bounds) -> Value {
     })
 }
 
-fn objects(spec: &Value, bounds: &Bounds) -> Vec<Value> {
+fn objects(spec: teams::TeamSpecView<'_>, bounds: &Bounds) -> Vec<Value> {
     let team = bounds.team.as_str();
-    let role = spec["memberRole"].as_str().unwrap_or("edit");
-    let level = spec["podSecurity"].as_str().unwrap_or("baseline");
-    let [mut members, viewers] = ["members", "viewers"].map(|field| {
-        let people = items(&spec[field]).map(identity);
+    let role = spec.member_role().unwrap_or("edit");
+    let level = spec.pod_security().unwrap_or("baseline");
+    let [mut members, viewers] = [spec.members(), spec.viewers()].map(|people| { let people = people.iter().map(identity);
         Vec::from_iter(people.map(|(kind, name)| subject(kind, &format!("{}{name}", teams::IDENTITY_PREFIX))))
     });
     // The ServiceAccount is in none of the Team's namespaces, whose next owner could otherwise get its tokens.
@@ -55,7 +54,7 @@ fn objects(spec: &Value, bounds: &Bounds) -> Vec<Value> {
         meta::set_annotation(
             &mut namespace,
             teams::DEFAULT_POD_SECURITY,
-            &spec["podSecurity"].is_null().to_string(),
+            &spec.pod_security().is_none().to_string(),
         );
         let cleanup = binding(
             team,

@@ -181,9 +181,7 @@ impl Deployer {
         }
         let entries = desired.iter().chain(leftovers);
         let entries = entries.map(|id| {
-            outcome::last_entry(description, id)
-                .cloned()
-                .unwrap_or_else(|| id.to_json())
+            outcome::last_entry(description, id).map_or_else(|| id.to_json(), |entry| entry.json().clone())
         });
         self.report(key, description, Progress::Started, &[], entries.collect())
             .await

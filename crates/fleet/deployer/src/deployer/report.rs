@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use api::apps::Description;
 use api::{apps, reasons};
 use clock::MutexExt as _;
 use kubeio::{EventType, ObjectKey, Patch};
-use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -54,15 +54,12 @@ impl Deployer {
 
     /// Hashes the fields of a status that this deployer decides. A deployer that only observes decides `manifestStatuses`.
     fn status_hash(&self, description: &Value) -> u64 {
-        let status = &description["status"];
-        let mut hash = hash_of(&status["manifestStatuses"]);
+        let status = api::apps::Description::view(description).status(); let mut hash = hash_of(status.manifest_statuses().json());
         if self.mode() == Some(Mode::Deploy) {
-            let applied = items(&status["conditions"]).find(|it| it["type"] == reasons::APPLIED);
+            let applied = status.conditions().iter().find(|it| it["type"] == reasons::APPLIED);
             let applied = applied.map(|it| &it["status"]);
             hash ^= hash_of(&json!([
-                status["phase"],
-                status["reason"],
-                status["observedGeneration"],
+                status.phase().as_str(), status.reason(), status.observed_generation(),
                 applied
             ]));
         }
@@ -153,7 +150,7 @@ impl Deployer {
             return;
         }
         // Do not repeat the success event after a restart or an edit, when all clusters would write one at once.
-        if problems.is_empty() && apps::is_success(description) {
+        if problems.is_empty() && Description::view(description).is_success() {
             return;
         }
         if problems.is_empty() {

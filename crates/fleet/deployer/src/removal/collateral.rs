@@ -119,7 +119,7 @@ impl Removal<'_> {
         needs: &Needs,
         discovery: &Discovery,
     ) -> Result<Option<KeepReason>, Error> {
-        let Some((group, kind)) = disposal::defined_kind(live) else {
+        let Some((group, kind)) = api::data::defined_kind(live) else {
             return Ok(None);
         };
         // The stored version needs no conversion webhook, which may be gone by now.

@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::overrides::{OVERRIDES, Override, OverrideSpecView, belongs_to};
+use api::clusters::ManagedCluster;
 use api::clusters;
-use api::overrides::{OVERRIDES, belongs_to};
 use gotemplate::Template;
-use machinery::json::{items, text};
+use machinery::json::text;
 use machinery::resource::split_api_version;
 use machinery::selector::LabelSelector;
 use machinery::{builtin, meta, patch};
@@ -27,14 +28,13 @@ pub fn resolve(
     lookup: &dyn Fn(&Source<'_>) -> Lookup,
 ) -> Vec<Arc<Value>> {
     let resolve_one = |object: &Arc<Value>| {
-        let (spec, feeds) = (&object["spec"], Feed::all_from_spec(subscription));
+        let (spec, feeds) = (Override::view(object).spec(), Feed::all_from_spec(subscription));
         let mut resolved = match content(object, &feeds, lookup) {
             Ok(content) => content,
             Err(problem) => json!({"feed": feeds.first()?.to_value(), "problem": problem}),
         };
-        resolved["priority"] = spec["priority"].clone();
-        if LabelSelector::from_value(&spec["clusterSelector"]).is_ok() {
-            resolved["clusterAffinity"] = spec["clusterSelector"].clone();
+        resolved["priority"] = json!(spec.priority());
+        if LabelSelector::from_value(spec.cluster_selector()).is_ok() { resolved["clusterAffinity"] = spec.cluster_selector().clone();
         }
         let (api_version, metadata) = (OVERRIDES.api_version(), json!({"name": meta::name(object)}));
         Some(Arc::new(
@@ -48,12 +48,10 @@ pub fn resolve(
 }
 
 fn content(object: &Value, feeds: &[Feed], lookup: &dyn Fn(&Source<'_>) -> Lookup) -> Result<Value, String> {
-    let (spec, feed, sources) = (
-        &object["spec"],
-        check(object, feeds)?,
+    let (spec, feed, sources) = (Override::view(object).spec(), check(object, feeds)?,
         values_from::sources(object)?,
     );
-    let mut content = json!({"feed": feed.to_value(), "patch": spec["patch"], "values": spec["values"], "template": spec["template"] == true});
+    let mut content = json!({"feed": feed.to_value(), "patch": spec.patch(), "values": spec.values(), "template": spec.template() == Some(true)});
     if !sources.is_empty() {
         content["valuesFrom"] = sources
             .iter()
@@ -68,11 +66,10 @@ fn content(object: &Value, feeds: &[Feed], lookup: &dyn Fn(&Source<'_>) -> Looku
 /// # Errors
 /// A message that starts with the invalid field.
 pub fn validate(object: &Value) -> Result<(), String> {
-    let spec = &object["spec"];
-    LabelSelector::from_value(&spec["clusterSelector"])
+    let spec = Override::view(object).spec(); LabelSelector::from_value(spec.cluster_selector())
         .map_err(|problem| format!("spec.clusterSelector: {problem}"))?;
     let has_sources = !values_from::sources(object)?.is_empty();
-    match (&spec["patch"], &spec["values"]) {
+    match (spec.patch(), spec.values()) {
         (Value::Null, Value::Null) if has_sources => {}
         (Value::Object(_) | Value::Array(_), _) if has_sources => {
             return Err("spec.valuesFrom: cannot be combined with spec.patch".to_owned());
@@ -115,7 +112,8 @@ fn validate_operation(operation: &Value) -> Result<(), String> {
 /// A message that starts with the invalid field.
 pub fn check<'a>(object: &Value, feeds: &'a [Feed]) -> Result<&'a Feed, String> {
     validate(object)?;
-    let (target, has_values) = (&object["spec"]["target"], object["spec"]["patch"].is_null());
+    let spec = Override::view(object).spec();
+    let (target, has_values) = (spec.target().json(), spec.patch().is_null());
     let matches = |feed: &&Feed| {
         let fields = [
             ("group", split_api_version(&feed.api_version).0),
@@ -144,7 +142,7 @@ pub fn check<'a>(object: &Value, feeds: &'a [Feed]) -> Result<&'a Feed, String> 
         ),
         None if found.is_empty() => Err(format!(
             "spec.target: {named} is not a feed of Subscription {:?}",
-            api::overrides::subscription(object)
+            spec.subscription()
         )),
         None => Err(format!(
             "spec.target: {named} matches {} feeds; add its namespace or group",
@@ -155,14 +153,13 @@ pub fn check<'a>(object: &Value, feeds: &'a [Feed]) -> Result<&'a Feed, String> 
 
 /// Applies a resolved Override to an object, or to a chart's values.
 pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Value>]) -> Result<(), String> {
-    let spec = &resolved["spec"];
-    if let Some(problem) = spec["problem"].as_str() {
+    let spec = Override::view(resolved).spec(); if let Some(problem) = spec.json()["problem"].as_str() {
         return Err(problem.to_owned());
     }
     let data = clusters.first().map_or(json!({}), |it| template_data(it));
     let content = expand(spec, &|template| template.evaluate_strictly(&data))?;
-    if spec["patch"].is_null() {
-        let files = items(&spec["valuesFrom"]).map(|it| it["values"].clone());
+    if spec.patch().is_null() {
+        let files = spec.values_from().iter().map(|it| it.json()["values"].clone());
         for values in files.chain([content]).filter(Value::is_object) {
             merge_values(document, values);
         }
@@ -207,9 +204,8 @@ fn template_data(cluster: &Value) -> Value {
     for (key, value) in clusters::identity_labels(cluster) {
         labels.insert(key, value);
     }
-    let mut data = json!({"name": meta::name(cluster), "id": clusters::id(cluster), "labels": labels});
-    if let Some(version) = cluster["status"]["k8sVersion"]
-        .as_str()
+    let mut data = json!({"name": meta::name(cluster), "id": ManagedCluster::view(cluster).spec().cluster_id(), "labels": labels});
+    if let Some(version) = ManagedCluster::view(cluster).status().k8s_version()
         .filter(|it| !it.is_empty())
     {
         data["kubernetesVersion"] = json!(version);
@@ -220,14 +216,12 @@ fn template_data(cluster: &Value) -> Value {
 type Evaluate<'a> = &'a dyn Fn(&Template) -> Result<Value, gotemplate::Error>;
 
 /// Returns the patch or the values, with each template replaced by its result.
-fn expand(spec: &Value, evaluate: Evaluate<'_>) -> Result<Value, String> {
-    let field = if spec["patch"].is_null() {
-        "values"
-    } else {
-        "patch"
+fn expand(spec: OverrideSpecView<'_>, evaluate: Evaluate<'_>) -> Result<Value, String> {
+    let (field, mut content) = match spec.patch() {
+        Value::Null => ("values", spec.values().clone()),
+        patch => ("patch", patch.clone()),
     };
-    let mut content = spec[field].clone();
-    if spec["template"] == true {
+    if spec.template() == Some(true) {
         expand_strings(&mut content, evaluate).map_err(|problem| format!("spec.{field}{problem}"))?;
     }
     Ok(content)

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use api::overrides::Override;
 use api::kubernetes::{CONFIG_MAPS, SECRETS};
 use api::secret;
 use codec::yaml::{self, Duplicates};
-use machinery::json::{items, text};
 use machinery::{ApiResource, meta, names};
 use serde_json::{Value, json};
 
@@ -36,10 +36,11 @@ pub enum Lookup {
 /// A message that starts with the invalid field.
 pub fn sources(object: &Value) -> Result<Vec<Source<'_>>, String> {
     let mut sources = Vec::new();
-    for (index, it) in items(&object["spec"]["valuesFrom"]).enumerate() {
-        let (resource, reference) = match (&it["secretKeyRef"], &it["configMapKeyRef"]) {
-            (reference @ Value::Object(_), Value::Null) => (SECRETS, reference),
-            (Value::Null, reference @ Value::Object(_)) => (CONFIG_MAPS, reference),
+    for (index, it) in Override::view(object).spec().values_from().iter().enumerate() {
+        let (secret, config_map) = (it.secret_key_ref(), it.config_map_key_ref());
+        let (resource, reference) = match (secret.is_present(), config_map.is_present()) {
+            (true, false) => (SECRETS, secret),
+            (false, true) => (CONFIG_MAPS, config_map),
             _ => {
                 return Err(format!(
                     "spec.valuesFrom[{index}]: needs either secretKeyRef or configMapKeyRef"
@@ -48,8 +49,7 @@ pub fn sources(object: &Value) -> Result<Vec<Source<'_>>, String> {
         };
         let (namespace, name, key) = (
             meta::namespace(object),
-            text(&reference["name"]),
-            text(&reference["key"]),
+            reference.name(), reference.key(),
         );
         names::is_dns1123_subdomain(name).map_err(|_| {
             format!(
@@ -124,13 +124,13 @@ impl Source<'_> {
 
 /// Names the Secrets that a resolved Override has values from.
 pub(crate) fn secret_sources(resolved: &Value) -> impl Iterator<Item = String> {
-    items(&resolved["spec"]["valuesFrom"]).filter_map(|it| it["secret"].as_str().map(str::to_owned))
+    Override::view(resolved).spec().values_from().as_slice().iter().filter_map(|it| it["secret"].as_str().map(str::to_owned))
 }
 
 pub(crate) fn without_secrets(resolved: &Arc<Value>) -> Arc<Value> {
     let mut public = Arc::clone(resolved);
     if secret_sources(resolved).next().is_some() {
-        let others = items(&resolved["spec"]["valuesFrom"]).filter(|it| it["secret"].is_null());
+        let others = Override::view(resolved).spec().values_from().as_slice().iter().filter(|it| it["secret"].is_null());
         Arc::make_mut(&mut public)["spec"]["valuesFrom"] = others.cloned().collect();
     }
     public

@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::apps::Description;
 use api::entry::{self, Entry};
 use api::{apps, secret};
 use serde_json::{Value, json};
 
 use super::View;
 use super::member::Member;
-use crate::feed::{self, Feed};
+use crate::feed::Feed;
 use crate::version::Version;
 
 /// Returns the version that runs in all clusters that have Descriptions. Returns `None` if no version reproduces them
@@ -54,17 +55,15 @@ fn reconstruct(
     };
     let mut templates = Vec::new();
     for description in descriptions {
-        let spec = &description["spec"];
-        for (index, chart) in apps::charts(description).iter().enumerate() {
-            let feed = feed::from_chart(chart);
+        let spec = Description::view(description).spec(); for (index, chart) in spec.charts().iter().enumerate() { let feed = chart.feed();
             let template = if is_changed(&feed) {
-                serde_json::from_slice(&secret::decode(&spec["chartRaw"][index])?).ok()?
+                serde_json::from_slice(&secret::decode(spec.chart_raw().at(index))?).ok()?
             } else {
                 current_template(&feed)?
             };
             templates.push((feed, template));
         }
-        let manifests = entry::entries(description).filter(|_| spec["charts"].is_null());
+        let manifests = entry::entries(description).filter(|_| !spec.charts().is_present());
         for manifest in manifests {
             let feed = manifest.feed();
             let template = match manifest {
@@ -79,7 +78,7 @@ fn reconstruct(
     }
     // The delivered objects already have their overrides applied.
     let globalizations = current.globalizations().iter();
-    let others = globalizations.filter(|it| !is_changed(&Feed::from_value(&it["spec"]["feed"])));
+    let others = globalizations.filter(|it| !is_changed(&api::apps::Globalization::view(it).target()));
     Some(Version::from_parts(
         subscription,
         templates,

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::apps::{Description, Subscription};
+use api::clusters::ManagedCluster;
 use api::{annotations, apps, clusters};
 use jiff::Timestamp;
 use machinery::meta;
@@ -63,12 +65,11 @@ impl Member {
                 *newest = base;
             }
         }
-        let shares = subscription["status"]["replicas"].as_object();
-        let mut members: Vec<Self> = apps::binding_clusters(subscription)
+        let status = Subscription::view(subscription).status(); let mut members: Vec<Self> = status.binding_clusters()
             .iter()
             .enumerate()
             .filter_map(|(index, key)| {
-                let (namespace, name) = key.as_str()?.split_once('/')?;
+                let (namespace, name) = key.split_once('/')?;
                 let cluster = cluster(namespace, name)?;
                 let base = bases.get(namespace).copied().cloned();
                 let annotation = |key: &str| base.as_deref().and_then(|it| meta::annotation(it, key));
@@ -79,7 +80,7 @@ impl Member {
                     last_heartbeat: annotation(annotations::LAST_HEARTBEAT).map(str::to_owned),
                     gate: None,
                     is_reachable: clusters::is_ready(&cluster),
-                    idle_feeds: shares.map_or(0, |all| all.values().filter(|it| it[index] == 0).count()),
+                    idle_feeds: status.replicas().iter().filter(|(_, shares)| shares.at(index) == Some(0)).count(),
                     base,
                     cluster,
                 })
@@ -110,13 +111,13 @@ impl Member {
 
     /// Returns whether the cluster has observed its current Descriptions.
     pub(super) fn has_observed(&self) -> bool {
-        !self.descriptions.is_empty() && self.descriptions.iter().all(|it| is_observed(it))
+        !self.descriptions.is_empty() && self.descriptions.iter().all(|it| Description::view(it).is_observed())
     }
 
     /// Returns whether the cluster has sent a heartbeat since the first call. The timestamps come from the cluster's
     /// clock, so they are only compared with each other.
     pub(super) fn has_new_heartbeat(&mut self) -> bool {
-        let latest = self.cluster["status"]["lastObservedTime"].as_str();
+        let latest = ManagedCluster::view(&self.cluster).status().last_observed_time();
         latest.is_none_or(|latest| self.last_heartbeat.get_or_insert_with(|| latest.to_owned()) != latest)
     }
 
@@ -141,11 +142,10 @@ impl Member {
                         .to_owned(),
                 );
             }
-            let status = &description["status"];
-            let is_current = is_observed(description);
-            if status["phase"] != "Success" || !is_current {
-                let reason = status["reason"]
-                    .as_str()
+            let description = Description::view(description);
+            let is_current = description.is_observed();
+            if !description.is_success() || !is_current {
+                let reason = description.status().reason()
                     .filter(|it| is_current && !it.is_empty());
                 return Stage::Pending(reason.unwrap_or("the cluster has not applied it").to_owned());
             }
@@ -180,8 +180,4 @@ impl Member {
     }
 }
 
-/// Returns whether a Description's status is for its current spec. A Clusternet agent reports no generation.
-fn is_observed(description: &Value) -> bool {
-    let observed = &description["status"]["observedGeneration"];
-    observed.is_null() || observed.as_i64() == Some(meta::generation(description))
-}
+

@@ -20,6 +20,7 @@ mod window;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::rollouts::Rollout;
 use api::{annotations, kubernetes, reasons};
 use jiff::Timestamp;
 use machinery::meta;
@@ -127,7 +128,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     let mut retained = Retained::default();
     match (active_rollout, view.subscription) {
         (Some(rollout), None) => {
-            let subscription = api::rollouts::subscription(rollout);
+            let subscription = Rollout::view(rollout).spec().subscription();
             let message = format!("Subscription {subscription} does not exist");
             // A later Subscription of the same name must start from scratch.
             let state = State::from_rollout(rollout).reset();

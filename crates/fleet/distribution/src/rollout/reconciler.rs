@@ -400,7 +400,7 @@ impl Reconciler<'_> {
             .state
             .failures
             .iter()
-            .filter_map(|it| Some(format!("{}: {}", it["cluster"].as_str()?, it["reason"].as_str()?)))
+            .map(api::rollouts::ClusterFailure::view).map(|it| format!("{}: {}", it.cluster(), it.reason()))
             .collect();
         let cause = format!(
             "{failed} cluster(s) failed (threshold {allowed}): {}",

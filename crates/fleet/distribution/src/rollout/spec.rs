@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use api::rollouts::{OnFailure, Rollout};
 use api::clusters;
-use machinery::cel;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
@@ -110,11 +110,11 @@ pub(crate) struct Spec {
 
 impl Spec {
     pub(crate) fn from_rollout(rollout: &Value) -> Result<Self, SpecError> {
-        let spec = &rollout["spec"];
-        let windows = Window::parse_all(spec, "")?;
+        let spec = Rollout::view(rollout).spec();
+        let windows = Window::parse_all(spec.windows(), "")?;
         let mut waves = Vec::new();
-        for (index, wave) in spec["waves"].as_array().into_iter().flatten().enumerate() {
-            let name = match wave["name"].as_str() {
+        for (index, wave) in spec.waves().iter().enumerate() {
+            let name = match wave.name() {
                 Some(name) if !name.is_empty() => name.to_owned(),
                 Some(_) | None => format!("wave-{}", index + 1),
             };
@@ -125,8 +125,8 @@ impl Spec {
             if waves.iter().any(|earlier: &Wave| earlier.name == name) {
                 return Err(invalid(format!("duplicate wave name {name:?}")));
             }
-            let count = Amount::parse(&wave["count"], &format!("waves[{index}].count"))?;
-            let selection = match (&wave["clusterSelector"], count) {
+            let count = Amount::parse(wave.count(), &format!("waves[{index}].count"))?;
+            let selection = match (wave.cluster_selector(), count) {
                 (Value::Null, Some(count)) => Selection::Amount(count),
                 (selector, None) if !selector.is_null() => Selection::Selector(
                     LabelSelector::from_value(selector)
@@ -134,12 +134,12 @@ impl Spec {
                 ),
                 (_, _) => return Err(invalid("set either clusterSelector or count".to_owned())),
             };
-            let own = Window::parse_all(wave, &format!("waves[{index}]."))?;
+            let own = Window::parse_all(wave.windows(), &format!("waves[{index}]."))?;
             waves.push(Wave {
                 name,
                 selection,
-                is_optional: wave["optional"] == true,
-                needs_approval: wave["approval"] == true,
+                is_optional: wave.optional() == Some(true),
+                needs_approval: wave.approval() == Some(true),
                 windows: if own.is_empty() { windows.clone() } else { own },
             });
         }
@@ -160,31 +160,29 @@ impl Spec {
             needs_approval: false,
             windows,
         });
-        let max_concurrent = Amount::parse(&spec["maxConcurrent"], "maxConcurrent")?;
+        let max_concurrent = Amount::parse(spec.max_concurrent(), "maxConcurrent")?;
         if matches!(max_concurrent, Some(Amount::Count(0) | Amount::Percent(0))) {
             return Err(SpecError {
                 field: "maxConcurrent".to_owned(),
                 problem: "must be greater than 0; to pause a rollout, set paused".to_owned(),
             });
         }
-        let threshold = Amount::parse(&spec["failureThreshold"], "failureThreshold")?;
+        let threshold = Amount::parse(spec.failure_threshold(), "failureThreshold")?;
+        let success_time = duration(spec.json(), "successTime")?;
+        let progress_deadline = duration(spec.json(), "progressDeadline")?;
+        if let Some(other) = spec.on_failure().unknown() {
+            return Err(SpecError {
+                field: "onFailure".to_owned(),
+                problem: format!("{other:?} is neither RollBack nor Pause"),
+            });
+        }
         Ok(Self {
             waves,
             max_concurrent,
-            success_time: duration(spec, "successTime")?.unwrap_or(Duration::ZERO),
-            progress_deadline: duration(spec, "progressDeadline")?.unwrap_or(DEFAULT_PROGRESS_DEADLINE),
+            success_time: success_time.unwrap_or(Duration::ZERO),
+            progress_deadline: progress_deadline.unwrap_or(DEFAULT_PROGRESS_DEADLINE),
             failure_threshold: threshold.unwrap_or(Amount::Count(0)),
-            rolls_back: match spec["onFailure"].as_str() {
-                None | Some("RollBack") => true,
-                Some("Pause") => false,
-                Some(other) => {
-                    return Err(SpecError {
-                        field: "onFailure".to_owned(),
-                        problem: format!("{other:?} is neither RollBack nor Pause"),
-                    });
-                }
-            },
-            paused: spec["paused"] == true,
+            rolls_back: spec.on_failure() != OnFailure::Pause, paused: spec.paused() == Some(true),
         })
     }
 }
@@ -193,7 +191,7 @@ pub(super) fn duration(spec: &Value, field: &str) -> Result<Option<Duration>, Sp
     if spec[field].is_null() {
         return Ok(None);
     }
-    let parsed = spec[field].as_str().and_then(cel::duration);
+    let parsed = spec[field].as_str().and_then(machinery::duration::parse);
     let invalid = || SpecError {
         field: field.to_owned(),
         problem: format!("{} is not a duration such as 90s, 2m or 1h30m", spec[field]),

@@ -2,7 +2,8 @@
 
 use api::kstatus::Health;
 use api::reasons;
-use api::rollouts::{ROLLOUTS, RolloutPhase};
+use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase, WaveStatusView};
+use api::view::unsigned;
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
@@ -51,36 +52,22 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn from_rollout(rollout: &Value) -> Self {
-        let status = &rollout["status"];
-        let text = |field: &str| status[field].as_str().map(str::to_owned);
-        let waves = status["waves"].as_array().into_iter().flatten();
-        let list = |field: &str| status[field].as_array().cloned().unwrap_or_default();
+        let status = Rollout::view(rollout).status();
         Self {
-            phase: status["phase"].as_str().and_then(RolloutPhase::parse),
-            target: text("targetVersion"),
-            stable: text("stableVersion"),
-            previous: text("previousVersion"),
-            failed: text("failedVersion"),
-            started: time(&status["startedAt"]),
-            waves: waves
-                .map(|wave| WaveState {
-                    name: wave["name"].as_str().unwrap_or_default().to_owned(),
-                    approved: time(&wave["approvedAt"]),
-                    started: time(&wave["startedAt"]),
-                    available_since: time(&wave["availableSince"]),
-                    completed: time(&wave["completedAt"]),
-                    counts: Counts::from_wave(wave),
-                })
-                .collect(),
-            current_wave: status["currentWave"]
-                .as_u64()
-                .and_then(|it| usize::try_from(it).ok()),
-            updated: text("updated").and_then(|it| {
+            phase: status.phase().known(),
+            target: status.target_version().map(str::to_owned),
+            stable: status.stable_version().map(str::to_owned),
+            previous: status.previous_version().map(str::to_owned),
+            failed: status.failed_version().map(str::to_owned),
+            started: time(status.started_at()),
+            waves: status.waves().iter().map(WaveState::new).collect(),
+            current_wave: unsigned(status.current_wave()),
+            updated: status.updated().and_then(|it| {
                 let (updated, total) = it.split_once('/')?;
                 Some((updated.parse().ok()?, total.parse().ok()?))
             }),
-            failures: list("failures"),
-            conditions: list("conditions"),
+            failures: status.failures().as_slice().to_vec(),
+            conditions: status.conditions().as_slice().to_vec(),
         }
     }
 
@@ -141,27 +128,7 @@ impl State {
         if *current == desired {
             return None;
         }
-        let patch = json!({
-            "metadata": {"resourceVersion": meta::resource_version(rollout)},
-            "status": replacing(current, &desired),
-        });
-        match Action::patch(&ROLLOUTS, rollout, patch) {
-            Action::Patch {
-                resource,
-                target,
-                patch,
-                subresource: _,
-            } => Some(Action::Patch {
-                resource,
-                target,
-                patch,
-                subresource: Some("status"),
-            }),
-            other @ (Action::Create { .. }
-            | Action::Apply { .. }
-            | Action::Delete { .. }
-            | Action::Event { .. }) => Some(other),
-        }
+        Some(Action::patch_status(&ROLLOUTS, rollout, replacing(current, &desired)))
     }
 
     fn to_value(&self, rollout: &Value) -> Value {
@@ -206,6 +173,24 @@ impl State {
 }
 
 impl WaveState {
+    fn new(wave: WaveStatusView<'_>) -> Self {
+        let count = |number: i64| unsigned(number).unwrap_or(0);
+        Self {
+            name: wave.name().to_owned(),
+            approved: time(wave.approved_at()),
+            started: time(wave.started_at()),
+            available_since: time(wave.available_since()),
+            completed: time(wave.completed_at()),
+            counts: Counts {
+                clusters: count(wave.clusters()),
+                updated: count(wave.updated()),
+                available: count(wave.available()),
+                failed: count(wave.failed()),
+                unreachable: count(wave.unreachable()),
+            },
+        }
+    }
+
     fn to_value(&self) -> Value {
         let Self {
             name,
@@ -238,23 +223,7 @@ impl WaveState {
     }
 }
 
-impl Counts {
-    fn from_wave(wave: &Value) -> Self {
-        let number = |field: &str| {
-            wave[field]
-                .as_u64()
-                .and_then(|it| usize::try_from(it).ok())
-                .unwrap_or(0)
-        };
-        Self {
-            clusters: number("clusters"),
-            updated: number("updated"),
-            available: number("available"),
-            failed: number("failed"),
-            unreachable: number("unreachable"),
-        }
-    }
-}
+
 
 fn present_fields<const N: usize>(fields: [(&str, Option<Value>); N]) -> Map<String, Value> {
     let present = fields
@@ -263,6 +232,5 @@ fn present_fields<const N: usize>(fields: [(&str, Option<Value>); N]) -> Map<Str
     present.collect()
 }
 
-fn time(value: &Value) -> Option<Timestamp> {
-    value.as_str()?.parse().ok()
+fn time(text: Option<&str>) -> Option<Timestamp> { text?.parse().ok()
 }

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::mcs::{ServiceImport, ServiceImportType};
+use api::clusters::ManagedCluster;
 use api::{annotations, kubernetes, labels, mcs, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -31,7 +33,7 @@ pub fn source_cluster(namespace: Option<&Value>, members: &[Arc<Value>]) -> Opti
     let id = meta::label(namespace, labels::CLUSTER_ID).filter(|id| !id.is_empty())?;
     let matches_namespace = |it: &&Arc<Value>| {
         meta::namespace(it) == meta::name(namespace)
-            && it["spec"]["clusterId"] == id
+            && ManagedCluster::view(it).spec().cluster_id() == id
             && !meta::is_deleting(it)
     };
     let cluster = members
@@ -120,7 +122,7 @@ fn active_import<'a>(view: &View<'a>, plan: &mut Plan) -> Option<&'a Value> {
     own.sort_by_key(|it| creation_order(it));
     let mut active_import: Option<&Value> = None;
     for import in own {
-        if import["spec"]["type"] != "ClusterSetIP" {
+        if ServiceImport::view(import).spec().r#type() != ServiceImportType::ClusterSetIP {
             plan.push(Action::warning(
                 import,
                 reasons::UNSUPPORTED_IMPORT_TYPE,
@@ -303,8 +305,8 @@ fn create(view: &View<'_>, import: &Value) -> Action {
 
 /// Returns an import's session affinity and its configuration, which may be null.
 fn affinity(import: &Value) -> (&str, &Value) {
-    match import["spec"]["sessionAffinity"].as_str() {
-        Some("ClientIP") => ("ClientIP", &import["spec"]["sessionAffinityConfig"]),
+    let spec = ServiceImport::view(import).spec();
+match spec.session_affinity() { Some("ClientIP") => ("ClientIP", spec.session_affinity_config()),
         Some(_) | None => ("None", &Value::Null),
     }
 }
@@ -336,7 +338,7 @@ fn service_patch(view: &View<'_>, import: &Value, service: &Value) -> Option<Val
 
 /// Returns the patch that lists the exporting clusters in the import's status, if they differ.
 fn status_patch(import: &Value, clusters: &BTreeSet<String>) -> Option<Action> {
-    let current = slice::items(&import["status"], "clusters").map(|it| &it["cluster"]);
+    let current = ServiceImport::view(import).status().clusters().iter().map(|it| it.cluster());
     if current.eq(clusters.iter()) {
         return None;
     }

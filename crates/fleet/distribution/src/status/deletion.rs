@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::apps::{Description, DescriptionPhase};
 use api::{annotations, finalizers, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
@@ -43,9 +44,9 @@ fn description_cause(description: &Value) -> String {
     {
         return cause;
     }
-    let status = &description["status"];
-    // In any other phase the message is about applying.
-    let applied = health::condition(status, reasons::APPLIED).filter(|_| status["phase"] == "Uninstalling");
+    let status = Description::view(description).status();
+    let applied = health::condition(status.json(), reasons::APPLIED)
+        .filter(|_| status.phase() == DescriptionPhase::Uninstalling);
     let message = applied
         .and_then(|it| it["message"].as_str())
         .filter(|text| !text.is_empty());

@@ -1,6 +1,7 @@
 //! The user's health rules for custom kinds, in the form of Flux's `healthCheckExprs`.
 
 use api::annotations::HEALTH_CHECKS;
+use api::apps::ManifestStatusView;
 use machinery::cel::{Binding, Budget, Program};
 use machinery::json::{entries, items, text};
 use machinery::meta;
@@ -50,7 +51,11 @@ fn parse(yaml: &str) -> Result<Value, String> {
 }
 
 /// Judges an entry of a Description's `manifestStatuses`, if there is a rule for its kind.
-pub(super) fn evaluate(feed: &Feed, entry: &Value, description: &Value) -> Option<FeedReport> {
+pub(super) fn evaluate(
+    feed: &Feed,
+    entry: ManifestStatusView<'_>,
+    description: &Value,
+) -> Option<FeedReport> {
     let report = |cause: Option<String>, has_failed| {
         Some(FeedReport {
             cause,
@@ -63,14 +68,12 @@ pub(super) fn evaluate(feed: &Feed, entry: &Value, description: &Value) -> Optio
             Ok(rules) => rules,
             Err(problem) => return report(Some(format!("cannot be judged: {problem}")), true),
         };
-    let rule =
-        items(&rules).find(|it| it["kind"] == feed.kind && meta::gvk(it).group == meta::gvk(entry).group)?;
+    let rule = items(&rules)
+        .find(|it| it["kind"] == feed.kind && meta::gvk(it).group == meta::gvk(entry.json()).group)?;
     let mut object = moves::object(description, feed).unwrap_or_else(|| feed.to_value());
-    meta::ensure_metadata(&mut object).insert(
-        "generation".to_owned(),
-        json!(entry["generation"].as_i64().unwrap_or(1)),
-    );
-    object["status"] = entry["observedStatus"].clone();
+    meta::ensure_metadata(&mut object)
+        .insert("generation".to_owned(), json!(entry.generation().unwrap_or(1)));
+    object["status"] = entry.observed_status().clone();
     let variables =
         ["apiVersion", "kind", "metadata", "spec", "status"].map(|it| (it, Binding::Value(&object[it])));
     for field in EXPRESSIONS.into_iter().filter(|it| !rule[it].is_null()) {

@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
+use api::apps::{FeedInventory, Subscription};
 use api::{reasons, spec_hash};
 use machinery::meta;
 use serde_json::Value;
 
-use crate::feed::Feed;
 use crate::moves::{self, ReplicaCounts};
 
 /// Returns the `observedGeneration` of `Applied` and `Available`. It advances to the current generation once the
@@ -21,15 +21,14 @@ pub fn observed_generation(
     inventory: Option<&Value>,
     counts: &[Arc<ReplicaCounts>],
 ) -> Option<i64> {
-    let status = &subscription["status"];
-    let conditions = status["conditions"].as_array()?;
-    let condition = |kind: &str| conditions.iter().find(|it| it["type"] == kind);
+    let status = Subscription::view(subscription).status();
+    let condition = |kind: &str| status.conditions().iter().find(|it| it["type"] == kind);
     let scheduled = condition(reasons::SCHEDULED_CONDITION)?;
     let reported = condition(reasons::APPLIED).and_then(|it| it["observedGeneration"].as_i64());
     let (reported, current) = (reported.unwrap_or(0), meta::generation(subscription));
     let has_caught_up = reported != current
         && scheduled["status"] == "True"
-        && status["specHash"] == spec_hash::compute(&subscription["spec"])
+        && api::view::unsigned(status.spec_hash()) == Some(spec_hash::compute(&subscription["spec"]))
         && inventory.is_none_or(|it| have_shares(subscription, it, counts));
     Some(if has_caught_up { current } else { reported })
 }
@@ -37,10 +36,10 @@ pub fn observed_generation(
 /// Returns whether every bound cluster's Descriptions deliver exactly its share.
 fn have_shares(subscription: &Value, inventory: &Value, counts: &[Arc<ReplicaCounts>]) -> bool {
     let by_cluster = moves::by_namespace(counts);
-    let mut entries = inventory["spec"]["feeds"].as_array().into_iter().flatten();
+    let mut entries = FeedInventory::view(inventory).spec().feeds().iter();
     entries.all(|entry| {
-        let feed = Feed::from_value(entry);
-        let path = entry["replicaJsonPath"].as_str().unwrap_or_default();
+        let feed = entry.feed();
+        let path = entry.replica_json_path().unwrap_or_default();
         let shares = moves::shares(subscription, &feed).unwrap_or_default();
         shares.into_iter().all(|(namespace, share)| {
             let mut own = by_cluster.get(namespace).into_iter().flatten();

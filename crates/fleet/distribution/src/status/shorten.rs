@@ -35,7 +35,7 @@ pub(super) struct Detail<'a> {
 impl Detail<'_> {
     fn to_value(&self) -> Value {
         json!({
-            "clusterId": self.cluster["spec"]["clusterId"], "clusterName": meta::name(self.cluster),
+            "clusterId": api::clusters::ManagedCluster::view(self.cluster).spec().cluster_id(), "clusterName": meta::name(self.cluster),
             "available": self.report.is_available(), "replicaStatus": self.report.numbers,
         })
     }
@@ -101,7 +101,10 @@ fn with_details(mut head: Value, details: impl Iterator<Item = Value>) -> Value 
 }
 
 fn is_available(entry: &Entry<'_>) -> bool {
-    entry.head["feedStatusSummary"]["available"] == true
+    api::apps::AggregatedStatus::view(&entry.head)
+        .feed_status_summary()
+        .available()
+        == Some(true)
 }
 
 /// Returns the size of an entry without details, including a comma.

@@ -10,6 +10,7 @@ mod values;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use api::apps::HelmRelease;
 use api::{annotations, apps, kubernetes, reasons};
 use charts::command::Operation;
 use charts::plan::{self, Step};
@@ -472,8 +473,7 @@ impl Pass<'_> {
         before: Option<&StoredRevision>,
     ) -> Result<StoredRevision, PassError> {
         let target = &desired.target;
-        let spec = &self.release["spec"];
-        if let Some(chart) = chart.filter(|_| spec["replaceCRDs"] == true && spec["skipCRDs"] != true) {
+        let options = apps::HelmRelease::view(&self.release).spec().options(); if let Some(chart) = chart.filter(|_| options.replace_crds() == Some(true) && options.skip_crds() != Some(true)) {
             self.replace_crds(chart, target).await?;
         }
         // Set the origin label first: Helm copies it to the new revision, even if this process dies.
@@ -591,7 +591,7 @@ impl Pass<'_> {
         }
         let (drift, next_check) = self.check_drift(stored).await?;
         if drift.has_recreated
-            && self.release["spec"]["disableHooks"] != true
+            && HelmRelease::view(&self.release).spec().options().disable_hooks() != Some(true)
             && stored.has_post_upgrade_hook()
         {
             // With other inputs, the next pass upgrades to the same version, which runs the hooks.

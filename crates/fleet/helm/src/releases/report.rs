@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Duration;
 
+use api::apps::{Description, DescriptionPhase, HelmRelease};
 use api::apps;
 use charts::status::{self, Entry, State};
 use charts::workload::{self, Workload};
@@ -113,7 +114,7 @@ impl Controller<'_> {
     async fn write_report(&self, name: &str) -> Result<Outcome, kubeio::Error> {
         let (config, namespace) = (self.config, Some(self.config.namespace.as_str()));
         let should_report =
-            |it: &Value| apps::is_helm(it) && (self.mode == Mode::Deploy || meta::is_deleting(it));
+            |it: &Value| Description::view(it).is_helm() && (self.mode == Mode::Deploy || meta::is_deleting(it));
         let Some(description) = config
             .descriptions
             .get(namespace, name)
@@ -174,9 +175,9 @@ impl Controller<'_> {
         let mut owned = self.releases.list();
         owned.retain(|it| meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(description)));
         let records = self.records();
-        let status = &description["status"];
-        let is_reported = status["observedGeneration"] == meta::generation(description)
-            && (status["phase"] == "Success" || status["phase"] == "Failure");
+        let status = Description::view(description).status();
+        let is_reported = status.observed_generation() == Some(meta::generation(description))
+            && matches!(status.phase().known(), Some(DescriptionPhase::Success | DescriptionPhase::Failure));
         if is_reported && owned.iter().any(|it| !records.contains_key(meta::name(it))) {
             return None;
         }
@@ -218,8 +219,7 @@ impl Controller<'_> {
                 chart: Value::Null,
                 title: format!(
                     "release {}",
-                    release["spec"]["releaseName"]
-                        .as_str()
+                    HelmRelease::view(release).spec().release_name()
                         .unwrap_or(meta::name(release))
                 ),
                 state: state.unwrap_or(State::Running(charts::command::Operation::Uninstall)),

@@ -141,13 +141,14 @@ fn project_namespace(namespace: Value) -> Value {
 }
 
 fn project(cluster: Value) -> Value {
+let view = api::clusters::ManagedCluster::view(&cluster);
     json!({
         "metadata": {
             "name": cluster["metadata"]["name"], "namespace": cluster["metadata"]["namespace"],
             "uid": cluster["metadata"]["uid"], "resourceVersion": cluster["metadata"]["resourceVersion"],
         },
-        "spec": {"clusterId": cluster["spec"]["clusterId"]},
-        "status": {"apiserverURL": cluster["status"]["apiserverURL"], "features": cluster["status"]["features"]},
+        "spec": {"clusterId": view.spec().cluster_id()},
+        "status": {"apiserverURL": view.status().apiserver_url(), "features": view.status().features().json()},
     })
 }
 

@@ -1,5 +1,6 @@
 //! Parses a proxy URL into a destination inside a cluster.
 
+use api::clusters::ManagedCluster;
 use http::Uri;
 use machinery::ApiError;
 use serde_json::Value;
@@ -95,7 +96,7 @@ impl Target {
             Self::Direct { path_and_query } => {
                 let cluster = cluster
                     .ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))?;
-                let url = cluster["status"]["apiserverURL"].as_str().unwrap_or_default();
+                let url = ManagedCluster::view(cluster).status().apiserver_url().unwrap_or_default();
                 let invalid = || {
                     let text = format!("cluster {id:?} reports an invalid API server URL: {url:?}");
                     ApiError::new(machinery::Reason::ServiceUnavailable, text)

@@ -6,8 +6,8 @@
 //! another Subscription delivers. It labels its Manifests so that lists and watches can select them. Feeds are written
 //! as the caller.
 
+use api::apps::{SUBSCRIPTIONS, Subscription};
 use api::annotations::KUBECTL_LAST_APPLIED;
-use api::apps::SUBSCRIPTIONS;
 use api::feed::Feed;
 use clock::fnv1a;
 use machinery::{ApiError, ApiResource, Reason, meta};
@@ -163,7 +163,7 @@ impl Shadow {
         };
         let feed = Feed::from_object(template);
         self.edit_feeds(ctx.user, subscription, |feeds| {
-            match feeds.iter_mut().find(|it| Feed::from_value(it).is_same(&feed)) {
+            match feeds.iter_mut().find(|it| feed.is_same_as_json(it)) {
                 Some(known) => *known = feed.to_value(),
                 None => feeds.push(feed.to_value()),
             }
@@ -205,7 +205,7 @@ impl Shadow {
     ) -> Result<(), ApiError> {
         let feed = Feed::from_object(&manifest["template"]);
         self.edit_feeds(user, subscription, |feeds| {
-            feeds.retain(|it| !Feed::from_value(it).is_same(&feed));
+            feeds.retain(|it| !feed.is_same_as_json(it));
         })
         .await
     }
@@ -252,8 +252,7 @@ impl Shadow {
             let Some(live) = self.client.get_subscription(namespace, name).await? else {
                 return Ok(());
             };
-            let before = api::apps::feeds(&live);
-            let mut feeds = before.to_vec();
+            let before = Subscription::view(&live).spec().feeds().as_slice(); let mut feeds = before.to_vec();
             edit(&mut feeds);
             if feeds == before {
                 return Ok(());

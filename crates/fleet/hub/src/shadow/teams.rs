@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::teams::{Team, Tenancy, self};
 use api::feed::Feed;
-use api::teams::{self, Tenancy};
 use machinery::json::text;
 use machinery::{ApiError, Reason, meta};
 use rest::authz::Attributes;
@@ -116,7 +116,7 @@ fn namespace_of<'a>(ctx: &'a Context<'_>, object: &'a Value) -> &'a str {
 
 /// Refuses a Role or RoleBinding unless the Team's role could allow it. Only the members know that role's rules.
 fn check_member_role(team: &Value, object: &Value) -> Result<(), String> {
-    let role = team["spec"]["memberRole"].as_str().unwrap_or("edit");
+    let role = Team::view(team).spec().member_role().unwrap_or("edit");
     let bound = text(&object["roleRef"]["name"]);
     let may_bind = object["roleRef"]["kind"] == "Role" || ["view", "edit", role].contains(&bound);
     let action = if matches!(role, "view" | "edit") {

@@ -1,10 +1,11 @@
 //! Keeps an upgrade or rollback from deleting data, for example after an override is removed.
 //!
-//! Which objects the new revision omits is unknown in advance, so claims, CRDs, Namespaces and objects annotated `keep`
-//! get Helm's `resource-policy: keep` before Helm runs. Once a revision is deployed, the annotation is removed from
-//! those that are still in its manifest.
+//! Which objects the new revision omits is unknown in advance, so objects that hold data or are annotated `keep` get
+//! Helm's `resource-policy: keep` before Helm runs. Once a revision is deployed, the annotation is removed from those
+//! that are still in its manifest.
 
 use api::annotations::{HELM_RESOURCE_POLICY, KEEP};
+use api::data::is_kept_on_upgrade;
 use charts::stored::StoredRevision;
 use kubeio::Patch;
 use machinery::meta;
@@ -19,11 +20,7 @@ impl Pass<'_> {
     pub(super) async fn guard_data(&self, stored: &StoredRevision) -> Result<(), PassError> {
         self.annotate_objects(stored, |_, live| {
             let has_policy = meta::annotation(live, HELM_RESOURCE_POLICY).is_some();
-            let holds_data = matches!(
-                meta::kind(live),
-                "PersistentVolumeClaim" | "CustomResourceDefinition" | "Namespace"
-            );
-            (!has_policy && (holds_data || meta::annotation(live, KEEP) == Some("true")))
+            (!has_policy && (is_kept_on_upgrade(live) || meta::annotation(live, KEEP) == Some("true")))
                 .then(|| json!({HELM_RESOURCE_POLICY: "keep", GUARDED: "true"}))
         })
         .await

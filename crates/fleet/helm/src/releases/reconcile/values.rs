@@ -1,5 +1,6 @@
 //! Decrypts the values of a HelmRelease.
 
+use api::apps::HelmRelease;
 use api::chart_values::SealedValues;
 use api::entry::Entry;
 use api::secret;
@@ -12,7 +13,7 @@ impl Controller<'_> {
     /// Returns a copy of a HelmRelease with its values in clear, which must never be written to the hub.
     pub(super) fn open(&self, release: &Value) -> Result<(Value, Redactor), String> {
         let mut opened = release.clone();
-        let Some(values) = SealedValues::read(&release["spec"]["overrides"]) else {
+        let Some(values) = SealedValues::read(HelmRelease::view(release).spec().overrides()) else {
             return Ok((opened, Redactor::default()));
         };
         let Entry::Sealed(sealed) = Entry::read(&values.sealed)? else {

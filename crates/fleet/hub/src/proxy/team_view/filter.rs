@@ -2,10 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::apps::{
-    BASES, DESCRIPTIONS, FEED_INVENTORIES, GLOBALIZATIONS, HELM_CHARTS, HELM_RELEASES, LOCALIZATIONS,
-    MANIFESTS, SUBSCRIPTIONS,
-};
+use api::apps::{BASES, DESCRIPTIONS, FEED_INVENTORIES, GLOBALIZATIONS, Globalization, HELM_CHARTS, HELM_RELEASES, HelmRelease, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
 use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
 use api::kubernetes::NAMESPACES;
@@ -15,7 +12,6 @@ use api::proxies::SOCKETS;
 use api::rollouts::ROLLOUTS;
 use api::teams::{self, TEAMS};
 use api::{annotations, reasons};
-use machinery::json::text;
 use machinery::{ApiResource, Gvk, builtin, meta};
 use rest::RequestInfo;
 use serde_json::{Value, json};
@@ -85,7 +81,7 @@ impl TeamScope {
             "Base" => owns_subscription(),
             // Without the label it was rendered before the namespace joined the Team, and may hold anything.
             "Description" => has_label && owns_subscription(),
-            "HelmRelease" => has_label && owns(text(&object["spec"]["targetNamespace"])),
+            "HelmRelease" => has_label && owns(HelmRelease::view(object).spec().target_namespace()),
             "Manifest" | "Globalization" => owns_feed(),
             "Localization" => owns_feed() && (self.clusters.contains_key(namespace) || owns(namespace)),
             _ => owns(namespace),
@@ -160,7 +156,7 @@ fn feed_of(resource: &ApiResource, object: &Value) -> Option<Feed> {
     if *resource == MANIFESTS {
         return Feed::from_template(object);
     }
-    object["spec"].get("feed").map(Feed::from_value)
+    Globalization::view(object).spec().feed()
 }
 
 /// Removes rendered objects, chart values and notes, and the content of Secrets and of custom resources.

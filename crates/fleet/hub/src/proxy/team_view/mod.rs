@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use api::clusters::MANAGED_CLUSTERS;
+use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
 use api::proxies::{self, SOCKETS};
 use api::teams::{self, Bounds, TEAMS};
 use extension::delegated::AccessReviewer as _;
@@ -56,7 +56,8 @@ impl ClusterLabels {
         let options = CacheOptions {
             project: |mut it| {
                 meta::ensure_metadata(&mut it).remove("managedFields");
-                json!({"metadata": it["metadata"], "spec": {"clusterId": it["spec"]["clusterId"]}})
+                let id = api::clusters::ManagedCluster::view(&it).spec().cluster_id();
+json!({"metadata": it["metadata"], "spec": {"clusterId": id}})
             },
             ..CacheOptions::default()
         };
@@ -209,7 +210,7 @@ impl Reader {
                 if filter::depends_on_clusters(self.resource) {
                     let selected = self.clusters.list().into_iter().filter(|it| bounds.selects(it));
                     let entry =
-                        |it: &Value| (meta::namespace(it).to_owned(), api::clusters::id(it).to_owned());
+                        |it: &Value| (meta::namespace(it).to_owned(), ManagedCluster::view(it).spec().cluster_id().to_owned());
                     scope.clusters = selected.map(|it| entry(&it)).collect();
                 }
                 scope.reads_secrets =
