@@ -6,12 +6,12 @@ use std::io::Write;
 use std::time::Duration;
 
 use api::apps::SUBSCRIPTIONS;
-use api::clusters::MANAGED_CLUSTERS;
+use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
+use api::feed::Feed;
 use api::kubernetes::CONFIG_MAPS;
-use api::teams::TEAMS;
+use api::teams::{TEAMS, Team};
 use hub::Hub;
 use kubeio::{Cache, CacheOptions, Changes, Client};
-use machinery::json::text;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -140,7 +140,7 @@ async fn create_team(admin: &Client, resources: &BTreeMap<&str, ApiResource>) ->
         let resource = &resources[meta::kind(&object)];
         let mut live = admin.create_or_get(resource, namespace, &object).await?;
         let deadline = Instant::now() + TEAM_TIMEOUT;
-        while *resource == TEAMS && live["status"]["namespaces"][0].is_null() {
+        while *resource == TEAMS && Team::view(&live).status().namespaces().is_empty() {
             if Instant::now() > deadline {
                 return Ok(());
             }
@@ -152,10 +152,10 @@ async fn create_team(admin: &Client, resources: &BTreeMap<&str, ApiResource>) ->
 }
 
 /// Returns the number of replicas that a feed's template requests in each cluster.
-fn desired_replicas(templates: &[Value], feed: &Value) -> Option<i64> {
+fn desired_replicas(templates: &[Value], feed: &Feed) -> Option<i64> {
     templates
         .iter()
-        .find(|object| meta::kind(object) == meta::kind(feed) && meta::name(object) == text(&feed["name"]))
+        .find(|object| meta::kind(object) == feed.kind && meta::name(object) == feed.name)
         .and_then(|object| object["spec"]["replicas"].as_i64())
 }
 
@@ -222,7 +222,7 @@ impl Watcher {
             let clusters = watcher.clusters.list();
             let ready = |name: &String| {
                 clusters.iter().any(|cluster| {
-                    let id = api::clusters::id(cluster);
+                    let id = ManagedCluster::view(cluster).spec().cluster_id();
                     meta::name(cluster) == name
                         && is_ready(cluster)
                         && watcher.hub.registry().is_connected(id)
@@ -254,7 +254,7 @@ impl Watcher {
     /// Returns a row for every object of the sample in every member.
     pub(crate) fn rows(&self) -> Vec<Row> {
         let members: Vec<&str> = self.members.iter().map(String::as_str).collect();
-        let desired = |feed: &Value| desired_replicas(&self.templates, feed);
+        let desired = |feed: &Feed| desired_replicas(&self.templates, feed);
         match self.subscriptions.get(Some("default"), "nginx") {
             Some(subscription) => rows(&subscription, &members, desired),
             None => rows(&documents(SUBSCRIPTION)[0], &members, desired),

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use api::sources::SOURCES;
+use api::sources::{SOURCES, Source};
 use kubeio::{Client, Patch};
 use serde_json::json;
 
@@ -59,7 +59,7 @@ pub(crate) async fn ensure(
 ) -> Result<Option<String>, Error> {
     let (path, namespace) = (demo_repository(data_dir), Some("default"));
     let live = admin.get_opt(&SOURCES, namespace, NAME).await?;
-    let url = live.as_ref().and_then(|it| it["spec"]["url"].as_str());
+    let url = live.as_ref().map(|it| Source::view(it).spec().url());
     if !url.map_or(is_first_start, |it| it.ends_with(DIRECTORY)) {
         return Ok(None);
     }

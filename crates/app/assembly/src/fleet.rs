@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use api::apps::{AggregatedStatus, Subscription};
 pub use api::clusters::is_ready;
-use machinery::json::items;
-use machinery::meta;
+use api::feed::Feed;
 use serde_json::Value;
 
 /// One object in one cluster.
@@ -22,28 +22,29 @@ pub struct Row {
 
 /// Returns a row for each of a Subscription's clusters and feeds. `desired` returns a feed's replicas per cluster, or
 /// `None` if it has none.
-pub fn rows(subscription: &Value, clusters: &[&str], desired: impl Fn(&Value) -> Option<i64>) -> Vec<Row> {
-    let statuses = api::apps::aggregated_statuses(subscription);
-    let bound: BTreeSet<&str> = api::apps::bound_clusters(subscription).map(|it| it.1).collect();
+pub fn rows(subscription: &Value, clusters: &[&str], desired: impl Fn(&Feed) -> Option<i64>) -> Vec<Row> {
+    let subscription = Subscription::view(subscription);
+    let statuses = subscription.status().aggregated_statuses();
+    let bound: BTreeSet<&str> = subscription.status().bound_clusters().map(|it| it.1).collect();
     let mut rows = Vec::new();
     for cluster in clusters {
-        for feed in api::apps::feeds(subscription) {
-            let status = statuses.iter().find(|status| same_feed(status, feed));
-            let status = status.unwrap_or(&Value::Null);
-            let (replicas, summary) = (desired(feed), &status["feedStatusSummary"]);
-            let (available, ready) =
-                match items(&status["feedStatusDetails"]).find(|it| it["clusterName"] == *cluster) {
-                    Some(detail) => (
-                        detail["available"] == true,
-                        detail["replicaStatus"]["readyReplicas"].as_i64(),
-                    ),
-                    // The status of a large fleet is truncated, so its summary applies to every bound cluster.
-                    None if summary["available"] == true && bound.contains(cluster) => (true, replicas),
-                    None => (false, None),
-                };
+        for feed in subscription.spec().feeds() {
+            let status = statuses.iter().find(|status| status.feed() == feed);
+            let status = status.unwrap_or(AggregatedStatus::view(&Value::Null));
+            let (replicas, summary) = (desired(&feed), status.feed_status_summary());
+            let mut details = status.feed_status_details().iter();
+            let (available, ready) = match details.find(|it| it.cluster_name() == Some(*cluster)) {
+                Some(detail) => (
+                    detail.available() == Some(true),
+                    detail.replica_status().ready_replicas(),
+                ),
+                // The status of a large fleet is truncated, so its summary applies to every bound cluster.
+                None if summary.available() == Some(true) && bound.contains(cluster) => (true, replicas),
+                None => (false, None),
+            };
             rows.push(Row {
                 cluster: (*cluster).to_owned(),
-                object: title(feed),
+                object: feed.to_string(),
                 ready: replicas.map_or(String::new(), |replicas| {
                     format!("{}/{replicas}", ready.unwrap_or(0))
                 }),
@@ -52,21 +53,6 @@ pub fn rows(subscription: &Value, clusters: &[&str], desired: impl Fn(&Value) ->
         }
     }
     rows
-}
-
-fn same_feed(status: &Value, feed: &Value) -> bool {
-    ["apiVersion", "kind", "namespace", "name"]
-        .iter()
-        .all(|field| status[*field].as_str().unwrap_or_default() == feed[*field].as_str().unwrap_or_default())
-}
-
-fn title(feed: &Value) -> String {
-    let text = |field: &str| feed[field].as_str().unwrap_or_default();
-    if text("namespace").is_empty() {
-        format!("{} {}", meta::kind(feed), text("name"))
-    } else {
-        format!("{} {}/{}", meta::kind(feed), text("namespace"), text("name"))
-    }
 }
 
 #[cfg(test)]
@@ -94,7 +80,7 @@ mod tests {
             ]},
         });
         let rows = rows(&subscription, &["a", "b", "c"], |feed| {
-            (feed["kind"] == "Deployment").then_some(2)
+            (feed.kind == "Deployment").then_some(2)
         });
         let shown: Vec<String> = rows
             .iter()

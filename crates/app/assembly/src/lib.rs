@@ -1,5 +1,5 @@
-//! Composes Tombolo's components in one process: [`up()`] for users, and the simulation for fault testing. This crate
-//! has no business logic of its own.
+//! Composes Tombolo's components in one process: [`up()`] and [`serve_search`]. This crate has no business logic of its
+//! own.
 
 mod audit;
 mod backup;
@@ -20,7 +20,6 @@ mod pools;
 mod search;
 mod settings;
 mod signer;
-pub mod sim;
 mod up;
 
 pub use agent::HttpsHub;
@@ -35,7 +34,7 @@ pub use ensure::{EnsureCounts, ensure};
 pub use error::Error;
 pub use hub_roles::Role;
 pub use member::{MemberConfig, start_member};
-pub use plane::ControlPlane;
+pub use plane::{ControlPlane, write_guard};
 pub use search::{SearchConfig, SearchPart, serve_search};
 pub use settings::Settings;
 pub use store::archive::Contents;

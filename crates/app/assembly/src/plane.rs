@@ -303,7 +303,7 @@ impl BuiltinControllers {
 
 /// Enforces the members' [`limits`], and stands in for the hub's webhook. A member may change only those labels of its
 /// ManagedCluster that have these prefixes.
-pub(crate) fn write_guard(label_prefixes: Vec<String>) -> apiserver::Guard {
+pub fn write_guard(label_prefixes: Vec<String>) -> apiserver::Guard {
     Arc::new(move |user, kind, old, new| {
         let denial = limits::denial(&label_prefixes, user, kind, old, new).filter(|_| !old.is_null());
         denial

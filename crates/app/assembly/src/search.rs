@@ -18,7 +18,7 @@ use rest::pki::server_config;
 use rest::{GroupHandler, UserInfo};
 use runtime::{CancellationToken, Chain, Supervisor};
 use search_api::install::{self, API_SERVICE, NAME};
-use search_api::{NAMESPACE, PEDIA_CLUSTERS};
+use search_api::{NAMESPACE, PEDIA_CLUSTERS, PediaCluster};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -236,8 +236,9 @@ pub(crate) async fn wait_for_members(admin: &Client, members: usize) {
     let clusters = Cache::start(admin.clone(), PEDIA_CLUSTERS, CacheOptions::default());
     let mut changes = clusters.subscribe();
     let is_synced = |cluster: &&Arc<Value>| {
-        let mut conditions = list(&cluster["status"]["conditions"]).iter();
-        cluster["spec"]["managedCluster"].is_object()
+        let cluster = PediaCluster::view(cluster);
+        let mut conditions = cluster.status().conditions().iter();
+        cluster.spec().managed_cluster().is_present()
             && conditions.any(|it| it["type"] == "ResourcesSynced" && it["status"] == "True")
     };
     while clusters.list().iter().filter(is_synced).count() < members {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::clusters::{REGISTRATION_REQUESTS, is_removed};
+use api::clusters::{ClusterRegistrationRequest, REGISTRATION_REQUESTS, is_removed};
 use api::kubernetes::SECRETS;
 use api::names::{BOOTSTRAP_GROUP, CONTROLLERS, HUB_STATE_PATH, SCHEDULER};
 use api::secret;
@@ -198,8 +198,11 @@ async fn start(
     let requests = admin
         .list_all(&REGISTRATION_REQUESTS, None, &ListOptions::default())
         .await?;
-    let removed: Vec<_> = requests.items.iter().filter(|it| is_removed(it)).collect();
-    names.retain(|name| removed.iter().all(|it| it["spec"]["clusterName"] != *name));
+    let removed = requests.items.iter().filter(|it| is_removed(it));
+    let removed: Vec<_> = removed
+        .filter_map(|it| ClusterRegistrationRequest::view(it).spec().cluster_name())
+        .collect();
+    names.retain(|name| !removed.contains(&name.as_str()));
     let mut watcher = Watcher::start(&admin, hub, names.clone()).await;
     let mut has_sample = config.demo;
     if config.demo {

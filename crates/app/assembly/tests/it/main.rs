@@ -3,4 +3,3 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod hubs;
-mod sim;

@@ -13,6 +13,7 @@ use apiserver::authz::Rbac;
 use apiserver::bootstrap_policy::Bootstrap;
 use apiserver::controllers;
 use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
+use assembly::{ensure, write_guard};
 use clock::disk::SimDisk;
 use clock::{Clock, Env, MutexExt as _, SeededRandom};
 use hub::Hub;
@@ -32,8 +33,6 @@ use super::link::Link;
 use super::recorded::{AcknowledgedWrites, RecordingStore};
 use super::trace::Trace;
 use super::transport::{Endpoint, Identity, KillSwitch, ServerProcess, Transport};
-use crate::ensure;
-use crate::plane::write_guard;
 
 /// The placeholder CA of a simulated cluster. Nothing verifies it.
 pub(crate) const CA_PEM: &str = "-----BEGIN CERTIFICATE-----\nc2ltdWxhdGVk\n-----END CERTIFICATE-----\n";

@@ -7,9 +7,8 @@ use std::time::Duration;
 use api::annotations::{APPROVE, DEPENDS_ON, VERSION, WAITING_SINCE};
 use api::apps::SUBSCRIPTIONS;
 use api::labels::SUBSCRIPTION_NAME;
-use api::rollouts::{ROLLOUTS, unapproved_wave};
+use api::rollouts::{ROLLOUTS, Rollout};
 use jiff::Timestamp;
-use machinery::json::text;
 use machinery::meta;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -50,7 +49,7 @@ fn new_revision(change: &Change<'_>) -> Option<(usize, u64)> {
 }
 
 /// A member gets a revision only after its dependencies have run it.
-pub(super) fn follows_dependencies(world: &World, change: &Change<'_>) -> Option<String> {
+pub(crate) fn follows_dependencies(world: &World, change: &Change<'_>) -> Option<String> {
     let (position, new) = new_revision(change)?;
     let has_run =
         |it: &Value| revision(it) >= new && it["status"]["observedGeneration"] == meta::generation(it);
@@ -66,7 +65,7 @@ pub(super) fn follows_dependencies(world: &World, change: &Change<'_>) -> Option
 }
 
 /// A Description is deleted only after that of its dependent is gone.
-pub(super) fn leaves_in_reverse(world: &World, change: &Change<'_>) -> Option<String> {
+pub(crate) fn leaves_in_reverse(world: &World, change: &Change<'_>) -> Option<String> {
     let name = meta::label(change.old?, SUBSCRIPTION_NAME)
         .filter(|_| change.key.resource.as_str() == DESCRIPTIONS && change.is_deletion())?;
     let dependent = CHAIN.get(CHAIN.iter().position(|it| *it == name)? + 1)?;
@@ -78,7 +77,7 @@ pub(super) fn leaves_in_reverse(world: &World, change: &Change<'_>) -> Option<St
 }
 
 /// A cluster behind the approval gets only approved revisions.
-pub(super) fn is_approved(world: &World, change: &Change<'_>) -> Option<String> {
+pub(crate) fn is_approved(world: &World, change: &Change<'_>) -> Option<String> {
     let (position, new) = new_revision(change)?;
     (CHAIN[position] == GATED
         && world.approvals.clusters.contains(change.cluster)
@@ -87,7 +86,7 @@ pub(super) fn is_approved(world: &World, change: &Change<'_>) -> Option<String> 
 }
 
 /// A cluster is given a version only inside the window, by the hub's clock, which faults may have moved.
-pub(super) fn starts_in_a_window(_: &World, change: &Change<'_>) -> Option<String> {
+pub(crate) fn starts_in_a_window(_: &World, change: &Change<'_>) -> Option<String> {
     let base = change.new.filter(|it| {
         change.key.resource.as_str() == BASES && meta::label(it, SUBSCRIPTION_NAME) == Some(GATED)
     })?;
@@ -183,8 +182,10 @@ async fn approve(run: &Run<'_>) -> Result<(), String> {
             .get(&ROLLOUTS, Some(NAMESPACE), GATED)
             .await
             .map_err(|it| error_text(&it))?;
-        let wave = unapproved_wave(&rollout).ok_or("no wave is waiting")?;
-        let request = format!("{}/{wave}", text(&rollout["status"]["targetVersion"]));
+        let rollout = Rollout::view(&rollout);
+        let wave = rollout.unapproved_wave().ok_or("no wave is waiting")?;
+        let version = rollout.status().target_version();
+        let request = format!("{}/{wave}", version.unwrap_or_default());
         run.patch(
             &ROLLOUTS,
             Some(NAMESPACE),

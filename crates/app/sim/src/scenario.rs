@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::clusters::{ManagedCluster, is_ready};
 use api::{annotations, apps, clusters, kubernetes, names, reasons};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +25,6 @@ use super::invariants::{Application, Goal, NOTE, unmet_goals};
 use super::trace::Trace;
 use super::world::{APP_LABEL, CLUSTERS, HUB, MANIFESTS, SUBSCRIPTIONS, World, key_of};
 use super::{SimConfig, is_heartbeat};
-use crate::fleet::is_ready;
 
 /// How long convergence may take once the faults have ended.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -49,8 +49,8 @@ const PROXY_CHECKS_PER_POLL: usize = 12;
 const MAX_QUIET_EVENTS: usize = 6;
 
 /// The sample application: the same shape as `examples/nginx`.
-pub(super) const NAMESPACE: &str = "web";
-pub(super) const NAME: &str = "nginx";
+pub(crate) const NAMESPACE: &str = "web";
+pub(crate) const NAME: &str = "nginx";
 
 /// Runs the scenario.
 ///
@@ -98,18 +98,18 @@ fn with_context(what: &str, error: &BoxError) -> String {
     format!("{what}: {}", runtime::Chain(&**error))
 }
 
-pub(super) type Check<'a> = futures::future::BoxFuture<'a, Vec<String>>;
+pub(crate) type Check<'a> = futures::future::BoxFuture<'a, Vec<String>>;
 
 /// The state of a scenario run.
-pub(super) struct Run<'a> {
-    pub(super) config: &'a SimConfig,
-    pub(super) fleet: Arc<Fleet>,
-    pub(super) trace: &'a Trace,
+pub(crate) struct Run<'a> {
+    pub(crate) config: &'a SimConfig,
+    pub(crate) fleet: Arc<Fleet>,
+    pub(crate) trace: &'a Trace,
     /// A client of the hub.
-    pub(super) admin: Client,
-    pub(super) random: SplitMix,
+    pub(crate) admin: Client,
+    pub(crate) random: SplitMix,
     /// The state to converge to.
-    pub(super) goal: Goal,
+    pub(crate) goal: Goal,
     /// The weight of a cluster on the left and on the right side, if replicas are divided.
     weights: [u64; 2],
     /// The number of rounds of proxy checks so far, which rotates the sampled clusters.
@@ -118,7 +118,7 @@ pub(super) struct Run<'a> {
 
 /// How replicas are assigned to clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Strategy {
+pub(crate) enum Strategy {
     /// Each cluster gets all.
     Replicated,
     /// Each cluster gets its share, and `floor` percent of the replicas must be ready at any time.
@@ -138,7 +138,7 @@ impl Strategy {
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(config: &'a SimConfig, fleet: Fleet, trace: &'a Trace) -> Self {
+    pub(crate) fn new(config: &'a SimConfig, fleet: Fleet, trace: &'a Trace) -> Self {
         let admin = fleet.hub.admin_client();
         Self {
             random: SplitMix::named(config.seed, "scenario"),
@@ -228,7 +228,7 @@ impl Run<'_> {
     }
 
     /// Whether there is time left for another round.
-    pub(super) fn has_time_left(&self) -> bool {
+    pub(crate) fn has_time_left(&self) -> bool {
         let elapsed = Duration::from_millis(self.trace.elapsed_ms());
         self.config.duration.is_some_and(|duration| elapsed < duration)
     }
@@ -297,7 +297,7 @@ impl Run<'_> {
     }
 
     /// Picks the delay until the next change, and starts the faults around it.
-    pub(super) fn next_phase(&mut self) -> (Duration, JoinSet<()>) {
+    pub(crate) fn next_phase(&mut self) -> (Duration, JoinSet<()>) {
         let when = self.random_delay(10_000);
         let window = FaultWindow {
             total: Duration::from_secs(30),
@@ -456,7 +456,7 @@ impl Run<'_> {
     }
 
     /// Returns the cluster namespace and the ManagedCluster of a member.
-    pub(super) fn find_cluster(&self, name: &str) -> Result<(String, Value), String> {
+    pub(crate) fn find_cluster(&self, name: &str) -> Result<(String, Value), String> {
         let found = self.trace.with_world(|world| {
             let mut all = world.all(HUB, CLUSTERS).filter(|(key, _)| key.name == name);
             all.next()
@@ -470,7 +470,7 @@ impl Run<'_> {
     }
 
     /// Waits until the faults are over.
-    pub(super) async fn wait_for_faults(&self, mut faults: JoinSet<()>) -> Result<(), String> {
+    pub(crate) async fn wait_for_faults(&self, mut faults: JoinSet<()>) -> Result<(), String> {
         while let Some(result) = faults.join_next().await {
             result.map_err(|error| format!("a fault failed: {error}"))?;
             self.check()?;
@@ -497,14 +497,14 @@ impl Run<'_> {
     fn is_waiting_for_flapping_cluster(&self) -> bool {
         self.trace.with_world(|world| {
             world.all(HUB, SUBSCRIPTIONS).any(|(_, it)| {
-                let mut conditions = it["status"]["conditions"].as_array().into_iter().flatten();
+                let mut conditions = apps::Subscription::view(it).status().conditions().iter();
                 conditions.any(|it| it["type"] == reasons::FAIL_OVER && it["reason"] == FLAPPING)
             })
         })
     }
 
     /// Waits until nothing is missing.
-    pub(super) async fn wait_until(
+    pub(crate) async fn wait_until(
         &self,
         what: &str,
         poll: impl for<'b> Fn(&'b Self) -> Check<'b>,
@@ -582,7 +582,7 @@ impl Run<'_> {
     }
 
     /// Checks that an idle fleet writes nothing but heartbeats.
-    pub(super) async fn check_quiet(&self) -> Result<(), String> {
+    pub(crate) async fn check_quiet(&self) -> Result<(), String> {
         let from = self.trace.len();
         tokio::time::sleep(TEMPLATE_STATUS_LAG).await;
         let (mut lines, settled) = (self.trace.lines_from(from), self.trace.len());
@@ -612,7 +612,7 @@ impl Run<'_> {
     }
 
     /// Retries an operation until it succeeds, since the server may be down.
-    pub(super) async fn retry<F, E>(&self, what: &str, attempt: impl Fn() -> F) -> Result<(), String>
+    pub(crate) async fn retry<F, E>(&self, what: &str, attempt: impl Fn() -> F) -> Result<(), String>
     where
         F: Future<Output = Result<(), E>>,
         E: fmt::Display,
@@ -632,7 +632,7 @@ impl Run<'_> {
 
     /// Takes a member offline until the hub notices; it then comes back by itself. Deletions in the meantime proceed
     /// without it.
-    pub(super) async fn take_offline(&mut self) -> Result<(String, JoinSet<()>), String> {
+    pub(crate) async fn take_offline(&mut self) -> Result<(String, JoinSet<()>), String> {
         let member = self.random.below(self.fleet.members.len());
         let duration = self.fleet.timing.report * 4 + OFFLINE_MARGIN + self.random_delay(40_000);
         let fault = if self.random.coin() {
@@ -655,7 +655,7 @@ impl Run<'_> {
         Ok((name, offline))
     }
 
-    pub(super) async fn patch(
+    pub(crate) async fn patch(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
@@ -671,7 +671,7 @@ impl Run<'_> {
         .await
     }
 
-    pub(super) async fn create(
+    pub(crate) async fn create(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
@@ -686,7 +686,7 @@ impl Run<'_> {
         .await
     }
 
-    pub(super) async fn delete(
+    pub(crate) async fn delete(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
@@ -728,7 +728,7 @@ impl Run<'_> {
             .as_str()
             .and_then(|text| STANDARD.decode(text).ok())
             .unwrap_or_default();
-        let id = clusters::id(cluster);
+        let id = ManagedCluster::view(cluster).spec().cluster_id();
         let path = format!(
             "/apis/{}/{}/sockets/{id}/proxy/direct/api/v1/namespaces/{NAMESPACE}",
             api::proxies::GROUP,
@@ -752,11 +752,11 @@ impl Run<'_> {
     }
 }
 
-pub(super) fn error_text(error: &Error) -> String {
+pub(crate) fn error_text(error: &Error) -> String {
     runtime::Chain(error).to_string()
 }
 
-pub(super) fn templates(replicas: u64) -> [Value; 3] {
+pub(crate) fn templates(replicas: u64) -> [Value; 3] {
     let app = json!({"app": NAME});
     [
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}),
@@ -781,7 +781,7 @@ pub(super) fn templates(replicas: u64) -> [Value; 3] {
     ]
 }
 
-pub(super) fn subscription(strategy: Strategy, weights: [u64; 2]) -> Value {
+pub(crate) fn subscription(strategy: Strategy, weights: [u64; 2]) -> Value {
     let feeds: Vec<Value> = templates(0).iter().map(feed).collect();
     let mut subscription = json!({
         "apiVersion": apps::SUBSCRIPTIONS.api_version(), "kind": "Subscription",
@@ -799,7 +799,7 @@ pub(super) fn subscription(strategy: Strategy, weights: [u64; 2]) -> Value {
     subscription
 }
 
-pub(super) fn feed(object: &Value) -> Value {
+pub(crate) fn feed(object: &Value) -> Value {
     let mut feed = json!({
         "apiVersion": object["apiVersion"], "kind": object["kind"], "name": meta::name(object),
     });
@@ -829,7 +829,7 @@ fn localization(namespace: &str, note: &str) -> Value {
 }
 
 /// Returns the shadow resource for an object's kind, where a write creates a template.
-pub(super) fn shadow(object: &Value) -> ApiResource {
+pub(crate) fn shadow(object: &Value) -> ApiResource {
     let ApiResource {
         plural,
         kind,
@@ -845,7 +845,7 @@ pub(super) fn shadow(object: &Value) -> ApiResource {
     }
 }
 
-pub(super) fn namespace(object: &Value) -> Option<&str> {
+pub(crate) fn namespace(object: &Value) -> Option<&str> {
     Some(meta::namespace(object)).filter(|namespace| !namespace.is_empty())
 }
 

@@ -21,7 +21,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::apps::{Base, Description, FeedStatusSummary, ReplicaStatusView, Subscription};
+use api::clusters::{ManagedCluster, is_ready};
+use api::feed::Feed;
 use api::reasons;
+use api::view::unsigned;
 use machinery::json::entries;
 use machinery::meta;
 use serde_json::Value;
@@ -32,7 +36,6 @@ use super::world::{
     BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN_NAMESPACE, HUB, MANIFESTS, NAMESPACES, PODS,
     REQUESTS, SECRETS, SUBSCRIPTIONS, World, key_of, owner, request_key, subscription_of,
 };
-use crate::fleet::is_ready;
 
 /// How long a component may act on stale state. It is longer than a killed role is down, and than a watch waits before
 /// it reconnects.
@@ -96,15 +99,18 @@ fn stays_in_its_team(world: &World, change: &Change<'_>) -> Option<String> {
 /// A replicated Subscription stays bound to every cluster that it selects.
 fn stays_bound(world: &World, change: &Change<'_>) -> Option<String> {
     let (key, old, new) = (change.key, change.old?, change.new?);
-    if key.resource.as_str() != SUBSCRIPTIONS || api::apps::is_dividing(new) || meta::is_deleting(new) {
+    if key.resource.as_str() != SUBSCRIPTIONS
+        || Subscription::view(new).is_dividing()
+        || meta::is_deleting(new)
+    {
         return None;
     }
-    let (before, after) = (api::apps::binding_clusters(old), api::apps::binding_clusters(new));
+    let [before, after] = [old, new].map(|it| Subscription::view(it).status().binding_clusters());
     if before == after || world.teams.contains_key(key.namespace.as_str()) {
         return None;
     }
-    let after: BTreeSet<&str> = after.iter().filter_map(Value::as_str).collect();
-    let lost = before.iter().filter_map(Value::as_str).find(|cluster| {
+    let after: BTreeSet<&str> = after.iter().collect();
+    let lost = before.iter().find(|cluster| {
         let (namespace, name) = cluster.split_once('/').unwrap_or_default();
         let is_selected = world.all(HUB, CLUSTERS).any(|(it, cluster)| {
             it.namespace == namespace
@@ -121,8 +127,9 @@ fn stays_bound(world: &World, change: &Change<'_>) -> Option<String> {
 
 /// Whether a Subscription selects a cluster. The scenarios use `matchLabels` only.
 fn selects(subscription: &Value, cluster: &Value) -> bool {
-    machinery::json::items(&subscription["spec"]["subscribers"]).any(|it| {
-        let mut labels = entries(&it["clusterAffinity"]["matchLabels"]);
+    let subscribers = Subscription::view(subscription).spec().subscribers();
+    subscribers.iter().any(|it| {
+        let mut labels = entries(&it.cluster_affinity()["matchLabels"]);
         labels.all(|(key, value)| meta::label(cluster, key) == value.as_str())
     })
 }
@@ -245,11 +252,10 @@ fn is_deletion_justified(world: &World, change: &Change<'_>) -> Option<String> {
             let base = bases
                 .find(|(it, base_object)| it.namespace == key.namespace && meta::uid(base_object) == base);
             // A Base has one Description for its charts, and one for its other feeds.
-            let is_its_feed = |feed: &Value| (feed["kind"] == "HelmChart") == api::apps::is_helm(old);
+            let is_its_feed = |feed: Feed| feed.is_chart() == Description::view(old).is_helm();
             let is_needed = |base: &Value| {
-                base["spec"]["feeds"]
-                    .as_array()
-                    .is_none_or(|it| it.iter().any(is_its_feed))
+                let feeds = Base::view(base).spec().feeds();
+                !feeds.is_present() || feeds.iter().any(is_its_feed)
             };
             match base {
                 Some((base, object))
@@ -394,13 +400,17 @@ fn check_clusters(world: &World, goal: &Goal, missing: &mut Vec<String>) {
         if !is_ready(cluster) {
             missing.push(format!("{name} is not ready"));
         }
-        let taints = &cluster["spec"]["taints"];
-        if !taints.as_array().is_none_or(Vec::is_empty) {
-            missing.push(format!("{name} has taints: {taints}"));
+        let cluster = ManagedCluster::view(cluster);
+        let taints = cluster.spec().taints();
+        if !taints.is_empty() {
+            missing.push(format!("{name} has taints: {}", taints.json()));
         }
-        let ready = &cluster["status"]["nodeStatistics"]["readyNodes"];
-        if *ready != *nodes {
-            missing.push(format!("{name} has {nodes} nodes and says {ready}"));
+        let ready = cluster.status().node_statistics().ready_nodes();
+        if unsigned(ready) != Some(*nodes) {
+            missing.push(format!(
+                "{name} has {nodes} nodes and says {}",
+                Value::from(ready)
+            ));
         }
     }
     let absent = goal.fleet.keys().filter(|name| !known.contains(name.as_str()));
@@ -474,8 +484,8 @@ fn check_binding(
         missing.push("there is no Subscription".to_owned());
         return BTreeMap::new();
     };
-    let status = &subscription["status"];
-    let names: Vec<&str> = api::apps::bound_clusters(subscription).map(|it| it.1).collect();
+    let status = Subscription::view(subscription).status();
+    let names: Vec<&str> = status.bound_clusters().map(|it| it.1).collect();
     let found: BTreeSet<&str> = names.iter().copied().collect();
     for name in application.weights.keys() {
         if !found.contains(name.as_str()) {
@@ -491,15 +501,14 @@ fn check_binding(
         let all = application.weights.keys();
         return all.map(|name| (name.clone(), application.replicas)).collect();
     }
-    let shares = entries(&status["replicas"]);
-    let Some(shares) = shares.filter_map(|(_, it)| it.as_array()).next() else {
+    let Some((_, shares)) = status.replicas().iter().find(|(_, it)| it.is_present()) else {
         missing.push("the Subscription says nothing of shares".to_owned());
         return BTreeMap::new();
     };
     let shares: BTreeMap<String, u64> = names
         .iter()
         .zip(shares)
-        .map(|(name, share)| ((*name).to_owned(), share.as_u64().unwrap_or(0)))
+        .map(|(name, share)| ((*name).to_owned(), unsigned(share).unwrap_or(0)))
         .collect();
     let sum: u64 = shares.values().sum();
     if sum != application.replicas {
@@ -594,8 +603,11 @@ fn check_status(world: &World, application: &Application, missing: &mut Vec<Stri
     let Some((_, subscription)) = world.all(HUB, SUBSCRIPTIONS).next() else {
         return;
     };
-    let conditions = subscription["status"]["conditions"].as_array();
-    let applied = conditions.and_then(|it| it.iter().find(|it| it["type"] == reasons::APPLIED));
+    let status = Subscription::view(subscription).status();
+    let applied = status
+        .conditions()
+        .iter()
+        .find(|it| it["type"] == reasons::APPLIED);
     if applied.is_none_or(|it| it["status"] != "True") {
         let message = applied.map_or(&Value::Null, |it| &it["message"]);
         missing.push(format!(
@@ -603,16 +615,16 @@ fn check_status(world: &World, application: &Application, missing: &mut Vec<Stri
         ));
     }
     for object in &application.objects {
-        let mut reported: BTreeMap<&str, &Value> = BTreeMap::new();
-        let mut summary = &Value::Null;
-        for status in api::apps::aggregated_statuses(subscription) {
-            if key_of(status) == *object {
-                summary = &status["feedStatusSummary"];
-                let details = status["feedStatusDetails"].as_array().into_iter().flatten();
-                reported.extend(details.filter_map(|it| Some((it["clusterName"].as_str()?, it))));
+        let mut reported = BTreeMap::new();
+        let mut summary = FeedStatusSummary::view(&Value::Null);
+        for aggregated in status.aggregated_statuses() {
+            if key_of(aggregated.json()) == *object {
+                summary = aggregated.feed_status_summary();
+                let details = aggregated.feed_status_details().iter();
+                reported.extend(details.filter_map(|it| Some((it.cluster_name()?, it))));
             }
         }
-        if summary["available"] != true {
+        if summary.available() != Some(true) {
             missing.push(format!("the parent says that {object} is not available"));
         }
         let mut sums = [0; COUNTS.len()];
@@ -626,13 +638,13 @@ fn check_status(world: &World, application: &Application, missing: &mut Vec<Stri
                 }
                 continue;
             };
-            if detail["available"] != true {
+            if detail.available() != Some(true) {
                 missing.push(format!(
                     "the parent says that {object} is not available in {name}"
                 ));
             }
             check_counts(
-                &detail["replicaStatus"],
+                detail.replica_status(),
                 actual,
                 &format!("{object} in {name}"),
                 missing,
@@ -640,7 +652,7 @@ fn check_status(world: &World, application: &Application, missing: &mut Vec<Stri
         }
         if object.resource.as_str() == DEPLOYMENTS {
             check_counts(
-                &summary["replicaStatus"],
+                summary.replica_status(),
                 sums,
                 &format!("{object} in all"),
                 missing,
@@ -655,9 +667,20 @@ fn check_status(world: &World, application: &Application, missing: &mut Vec<Stri
 }
 
 /// The reported replica counts match the actual ones.
-fn check_counts(reported: &Value, actual: [u64; COUNTS.len()], subject: &str, missing: &mut Vec<String>) {
-    for (field, actual) in COUNTS.into_iter().zip(actual) {
-        let reported = reported[field].as_u64().unwrap_or(0);
+fn check_counts(
+    reported: ReplicaStatusView<'_>,
+    actual: [u64; COUNTS.len()],
+    subject: &str,
+    missing: &mut Vec<String>,
+) {
+    let reported = [
+        reported.replicas(),
+        reported.ready_replicas(),
+        reported.available_replicas(),
+        reported.updated_replicas(),
+    ];
+    for ((field, reported), actual) in COUNTS.into_iter().zip(reported).zip(actual) {
+        let reported: u64 = unsigned(reported).unwrap_or(0);
         if reported != actual {
             missing.push(format!(
                 "the parent says {reported} {field} of {subject}, where {actual} are"

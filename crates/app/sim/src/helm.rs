@@ -18,20 +18,20 @@ use serde_json::{Value, json};
 use super::scenario::error_text;
 
 /// The chart's name.
-pub(super) const CHART: &str = "store";
+pub(crate) const CHART: &str = "store";
 /// The label that holds the chart's version on each rendered object.
-pub(super) const VERSION: &str = "version";
+pub(crate) const VERSION: &str = "version";
 
 const POLICY: &str = "helm.sh/resource-policy";
 const RELEASE_NAME: &str = "meta.helm.sh/release-name";
 
 /// Returns a simulated Helm with an empty chart cache.
-pub(super) fn helm() -> Helm {
+pub(crate) fn helm() -> Helm {
     Helm::modelled(Arc::new(SimHelm))
 }
 
 /// Renders the objects of a release: a claim, which the value `keep` protects, and a Deployment.
-pub(super) fn render(release: &str, version: &str, values: &Value) -> [Value; 2] {
+pub(crate) fn render(release: &str, version: &str, values: &Value) -> [Value; 2] {
     let app = json!({"app": release});
     let mut objects = [
         claim(&format!("{release}-data")),
@@ -50,7 +50,7 @@ pub(super) fn render(release: &str, version: &str, values: &Value) -> [Value; 2]
 }
 
 /// Returns a PersistentVolumeClaim without a namespace.
-pub(super) fn claim(name: &str) -> Value {
+pub(crate) fn claim(name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
@@ -58,7 +58,7 @@ pub(super) fn claim(name: &str) -> Value {
 }
 
 /// Returns the resource of an object of a built-in kind.
-pub(super) fn resource(object: &Value) -> &'static ApiResource {
+pub(crate) fn resource(object: &Value) -> &'static ApiResource {
     let found = kubernetes::ALL.iter().find(|it| it.kind == meta::kind(object));
     found.expect("the simulation delivers built-in kinds only")
 }

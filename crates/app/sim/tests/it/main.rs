@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use assembly::sim::{SimConfig, SimReport, run, run_paired_edits};
+use sim::{SimConfig, SimReport, run, run_paired_edits};
 
 fn run_ok(config: SimConfig) -> SimReport {
     run(&config).unwrap_or_else(|failure| panic!("{failure}"))

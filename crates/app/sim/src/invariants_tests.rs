@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 use api::annotations;
 
-use crate::sim::world::Write;
+use crate::world::Write;
 
 /// Returns the writes that set up a fleet of two clusters with an application, as cluster and object.
 fn setup_writes() -> Vec<(&'static str, Value)> {
@@ -109,7 +109,7 @@ fn goal() -> Goal {
             divided: true,
             replicas: 6,
             notes: BTreeMap::new(),
-            objects: vec![crate::sim::world::deployment("web", "nginx")],
+            objects: vec![crate::world::deployment("web", "nginx")],
         }),
     }
 }

@@ -4,6 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::apps::{Description, Subscription};
+use api::feed::Feed;
+use api::view::unsigned;
 use api::{annotations, labels};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -144,18 +147,16 @@ impl Availability {
 }
 
 /// Returns the number of a feed's replicas that must be ready at any time.
-fn declared_min_available(subscription: &Value, feed: &Value) -> u64 {
-    let divided = api::apps::is_dividing(subscription);
+fn declared_min_available(subscription: &Value, feed: &Feed) -> u64 {
+    let view = Subscription::view(subscription);
     let Some(text) = meta::annotation(subscription, annotations::MIN_AVAILABLE) else {
         return 0;
     };
-    if !divided || meta::is_deleting(subscription) {
+    if !view.is_dividing() || meta::is_deleting(subscription) {
         return 0;
     }
-    let text_of = |field: &str| feed[field].as_str().unwrap_or_default();
-    let key = ["apiVersion", "kind", "namespace", "name"].map(text_of).join("/");
-    let shares = subscription["status"]["replicas"][key].as_array();
-    let all: u64 = shares.into_iter().flatten().filter_map(Value::as_u64).sum();
+    let shares = view.status().replicas().at(&feed.key());
+    let all: u64 = shares.iter().filter_map(unsigned::<u64>).sum();
     match text.strip_suffix('%').map(str::parse::<u64>) {
         Some(share) => (all * share.unwrap_or(100)).div_ceil(100),
         None => text.parse().unwrap_or(all).min(all),
@@ -203,19 +204,15 @@ pub(crate) fn key_of(object: &Value) -> Key {
 }
 
 /// Returns the key that identifies a Helm release in feeds and Descriptions.
-fn release(name: &Value) -> Key {
-    Key::new(
-        &Resource::new("helm.sh", "releases"),
-        "",
-        name.as_str().unwrap_or_default(),
-    )
+fn release(name: &str) -> Key {
+    Key::new(&Resource::new("helm.sh", "releases"), "", name)
 }
 
 /// Returns the key under which a Description requests a member's object: its own key, or that of the release whose
 /// revision it stores.
 pub(crate) fn request_key(key: &Key, object: &Value) -> Key {
     match meta::label(object, "owner") {
-        Some("helm") => release(&object["metadata"]["labels"]["name"]),
+        Some("helm") => release(meta::label(object, "name").unwrap_or_default()),
         Some(_) | None => key.clone(),
     }
 }
@@ -423,12 +420,17 @@ impl World {
         if requested.generation == generation {
             return;
         }
-        let raws = api::entry::raw(new).iter();
+        let spec = Description::view(new).spec();
+        let raws = spec.raw().iter();
         let raws = raws.filter_map(|raw| STANDARD.decode(raw.as_str()?).ok());
         let objects = raws.filter_map(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
-        let now = match api::apps::charts(new) {
-            [] => objects.map(|object| key_of(&object)).collect(),
-            charts => charts.iter().map(|chart| release(&chart["name"])).collect(),
+        let now = if spec.charts().is_empty() {
+            objects.map(|object| key_of(&object)).collect()
+        } else {
+            spec.charts()
+                .iter()
+                .map(|chart| release(&chart.feed().name))
+                .collect()
         };
         let before = std::mem::replace(&mut requested.now, now);
         let dropped = before.difference(&requested.now);
@@ -443,19 +445,19 @@ impl World {
             return;
         };
         let uid = meta::uid(new).to_owned();
-        for feed in api::apps::feeds(new) {
-            let key = if feed["kind"] == "HelmChart" {
-                release(&feed["name"])
+        for feed in Subscription::view(new).spec().feeds() {
+            let key = if feed.is_chart() {
+                release(&feed.name)
             } else {
-                key_of(feed)
+                key_of(&feed.to_value())
             };
             if key.resource.as_str() == DEPLOYMENTS {
                 let availability = self.availability.entry(key.clone()).or_default();
-                availability.declare(declared_min_available(new, feed));
+                availability.declare(declared_min_available(new, &feed));
             }
             self.feeds.entry(uid.clone()).or_default().insert(key);
         }
-        let clusters: BTreeSet<&str> = api::apps::bound_namespaces(new).collect();
+        let clusters: BTreeSet<&str> = Subscription::view(new).status().bound_namespaces().collect();
         let range = (uid.clone(), String::new())..;
         for (_, bound) in self
             .bound

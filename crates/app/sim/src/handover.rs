@@ -71,26 +71,30 @@ impl Feed {
     /// Returns the objects that the feed creates in a member, each with its chart's version.
     fn objects(self) -> Vec<(Key, Option<String>)> {
         let objects = self.templates().into_iter().flat_map(|template| {
-            let spec = &template["spec"];
-            let (Some(version), Some(target)) = (spec["version"].as_str(), spec["targetNamespace"].as_str())
-            else {
+            let spec = apps::HelmChart::view(&template).spec();
+            let Some(version) = spec.options().version() else {
                 return vec![(key_of(&template), None)];
             };
             let rendered = helm::render(meta::name(&template), version, &Value::Null);
             rendered
-                .map(|it| (key_of(&in_namespace(it, target)), Some(version.to_owned())))
+                .map(|it| {
+                    (
+                        key_of(&in_namespace(it, spec.target_namespace())),
+                        Some(version.to_owned()),
+                    )
+                })
                 .to_vec()
         });
         objects.collect()
     }
 }
 
-pub(super) fn in_namespace(mut object: Value, namespace: &str) -> Value {
+pub(crate) fn in_namespace(mut object: Value, namespace: &str) -> Value {
     object["metadata"]["namespace"] = json!(namespace);
     object
 }
 
-pub(super) fn hub_object(kind: &str, namespace: &str, name: &str, spec: &Value) -> Value {
+pub(crate) fn hub_object(kind: &str, namespace: &str, name: &str, spec: &Value) -> Value {
     let metadata = json!({"namespace": namespace, "name": name});
     json!({"apiVersion": apps::SUBSCRIPTIONS.api_version(), "kind": kind, "metadata": metadata, "spec": spec})
 }
@@ -175,11 +179,14 @@ impl Intent {
                 missing.push(format!("{key} is left"));
                 continue;
             };
-            let applied = machinery::json::items(&live["status"]["conditions"])
+            let status = apps::Subscription::view(live).status();
+            let applied = status
+                .conditions()
+                .iter()
                 .find(|it| it["type"] == reasons::APPLIED);
             if !self.sides.values().any(|side| *side == subscription.side) {
                 // A Subscription that selects no cluster stays in its last ones.
-                for (_, cluster) in apps::bound_clusters(live) {
+                for (_, cluster) in status.bound_clusters() {
                     allowed.extend(subscription.objects().map(|(key, _)| (cluster.to_owned(), key)));
                 }
             } else if !has_conflict && applied.is_none_or(|it| it["status"] != "True") {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use api::feed::Feed;
 use api::{annotations, apps, kubernetes, labels};
 use clock::SplitMix;
 use kubeio::{Error, ListOptions, Patch};
@@ -165,11 +166,9 @@ impl Run<'_> {
     async fn toggle_feed(&self, seed: u64) -> Result<(), String> {
         let mut random = SplitMix::named(seed, "flicker");
         let mut pause = move || Duration::from_millis(random.below(101) as u64);
-        let feeds = subscription(Strategy::Divided { floor: None }, [1, 1])["spec"]["feeds"].clone();
-        let mut fewer = feeds.clone();
-        if let Some(fewer) = fewer.as_array_mut() {
-            fewer.retain(|feed| feed["kind"] != "Service");
-        }
+        let subscription = subscription(Strategy::Divided { floor: None }, [1, 1]);
+        let feeds = Feed::all_from_spec(&subscription);
+        let fewer: Vec<_> = feeds.iter().filter(|feed| feed.kind != "Service").collect();
         let agents = self.fleet.roles.iter().filter(|role| role.name == "agent");
         let victim = agents.into_iter().find(|role| role.cluster == "member-1");
         for round in 0..ROUNDS {
