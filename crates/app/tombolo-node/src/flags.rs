@@ -177,7 +177,7 @@ pub fn address(text: &str) -> Result<Address, String> {
 
 /// Parses a non-negative Go duration, such as `90s`, `1m30s` or `1.5h`.
 pub fn duration(flag: &str, text: &str) -> anyhow::Result<Duration> {
-    machinery::cel::duration(text)
+    machinery::duration::parse(text)
         .and_then(|parsed| Duration::try_from(parsed).ok())
         .ok_or_else(|| anyhow!("{flag} {text:?} is not a duration such as 90s, 3m or 1m30s"))
 }

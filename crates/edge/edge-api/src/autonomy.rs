@@ -43,7 +43,7 @@ impl Autonomy {
 
     /// A Go duration, which may begin with days: `90m`, `7d`, `1d12h`.
     fn parse(text: &str) -> Option<Self> {
-        let go = machinery::cel::duration;
+        let go = machinery::duration::parse;
         let duration = match text.split_once('d') {
             None => go(text)?,
             Some((days, rest)) if days.parse::<f64>().is_ok() => {

@@ -1,11 +1,12 @@
 //! Kubernetes API machinery as pure functions over JSON values: names, selectors, quantities, patches, server-side
-//! apply, schemas, CEL, JSONPath, ages and `Status` errors. No I/O and no clock.
+//! apply, schemas, CEL, JSONPath, durations, ages and `Status` errors. No I/O and no clock.
 
 pub mod address;
 pub mod age;
 pub mod builtin;
 pub mod cel;
 pub mod conditions;
+pub mod duration;
 pub mod field;
 pub mod fuzz;
 pub mod json;
@@ -22,6 +23,7 @@ pub mod resource;
 pub mod schema;
 pub mod selector;
 pub mod status;
+pub mod workload;
 
 pub use resource::{ApiResource, Gvk};
 pub use status::{ApiError, Cause, Reason};

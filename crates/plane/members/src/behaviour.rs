@@ -83,15 +83,11 @@ fn command_exit_code(pod: &Value) -> Option<i32> {
     failed.or(codes.first()).copied()
 }
 
+/// Parses a whole number of milliseconds, seconds or minutes.
 fn parse_duration(text: &str) -> Option<Duration> {
-    let digits = text.find(|c: char| !c.is_ascii_digit())?;
-    let amount: u64 = text[..digits].parse().ok()?;
-    match &text[digits..] {
-        "ms" => Some(Duration::from_millis(amount)),
-        "s" => Some(Duration::from_secs(amount)),
-        "m" => Some(Duration::from_secs(amount.checked_mul(60)?)),
-        _ => None,
-    }
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let parsed = machinery::duration::parse(text).filter(|_| matches!(unit, "ms" | "s" | "m"));
+    parsed?.try_into().ok()
 }
 
 #[cfg(test)]

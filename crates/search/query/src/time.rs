@@ -24,21 +24,18 @@ pub(crate) fn instant(text: &str) -> Result<i64, String> {
     })
 }
 
-/// A duration such as `90s`, `1d` or `2h30m`.
+/// A duration such as `90s`, `1d` or `2h30m`. Unlike Go's, it has days, weeks and years, and no sign or fraction.
 pub(crate) fn duration(text: &str) -> Option<i64> {
-    let mut parts = text.split_inclusive(|c: char| !c.is_ascii_digit());
-    let total = parts.try_fold(0_i64, |total, part| {
-        let (count, unit) = part.split_at_checked(part.len() - 1)?;
-        let seconds = match unit {
-            "s" => 1,
-            "m" => 60,
-            "h" => 3_600,
-            "d" => 86_400,
-            "w" => 7 * 86_400,
-            "y" => 365 * 86_400,
-            _ => return None,
-        };
-        total.checked_add(count.parse::<i64>().ok()?.checked_mul(seconds * 1_000_000)?)
-    });
-    total.filter(|_| !text.is_empty())
+    const SECOND: i64 = 1_000_000;
+    const DAY: i64 = 86_400 * SECOND;
+    const UNITS: [(&str, i64); 6] = [
+        ("s", SECOND),
+        ("m", 60 * SECOND),
+        ("h", 3_600 * SECOND),
+        ("d", DAY),
+        ("w", 7 * DAY),
+        ("y", 365 * DAY),
+    ];
+    let micros = machinery::duration::sum_terms(text, &UNITS).filter(|_| !text.contains('.'));
+    micros?.try_into().ok()
 }

@@ -94,7 +94,7 @@ impl BackupScheduleArgs {
 }
 
 fn backup_interval(text: &str) -> Result<Duration, &'static str> {
-    machinery::cel::duration(text)
+    machinery::duration::parse(text)
         .and_then(|it| Duration::try_from(it).ok())
         .filter(|it| it.as_secs() > 0)
         .ok_or("must be a duration of at least 1s, such as 30m or 24h")

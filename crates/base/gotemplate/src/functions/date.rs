@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
-use super::{Call, Row, boolean, duration, layout, or_default, string};
+use super::{Call, Row, boolean, layout, or_default, string};
 use crate::runtime::Result;
 use crate::value::Value;
 
@@ -147,7 +147,7 @@ fn parse(call: &Call<'_>) -> Result<Value> {
 }
 
 fn modify(call: &Call<'_>) -> Result<Value> {
-    let change = SignedDuration::from_nanos(duration::parse(&call.text(0)).ok_or("invalid duration")?);
+    let change = machinery::duration::parse(&call.text(0)).ok_or("invalid duration")?;
     let mut time = time(call, 1).clone();
     let changed = time.instant.checked_add(change);
     time.instant = changed.map_err(|_| crate::runtime::Fault::Limit(OUT_OF_RANGE.into()))?;

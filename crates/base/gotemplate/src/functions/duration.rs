@@ -42,7 +42,7 @@ fn since(call: &Call<'_>, moment: &Value) -> Result<i64> {
 /// The duration in the largest unit that it exceeds.
 fn round(call: &Call<'_>) -> Result<Value> {
     let length = match &call.values[0] {
-        Value::String(text) => parse(&text::lossy(text)).unwrap_or(0),
+        Value::String(text) => machinery::duration::parse_nanos(&text::lossy(text)).unwrap_or(0),
         Value::Int64(nanoseconds) => *nanoseconds,
         time @ Value::Time(_) => since(call, time)?,
         _ => 0,
@@ -83,39 +83,5 @@ fn format(nanoseconds: i64) -> String {
         (0, 0) => format!("{sign}{number}{name}"),
         (0, minutes) => format!("{sign}{minutes}m{number}s"),
         (hours, minutes) => format!("{sign}{hours}h{minutes}m{number}s"),
-    }
-}
-
-pub(super) fn parse(text: &str) -> Option<i64> {
-    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
-    if rest == "0" {
-        return Some(0);
-    }
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let mut total = 0i128;
-    loop {
-        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let unit = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => SECOND,
-            "m" => MINUTE,
-            "h" => HOUR,
-            _ => return None,
-        };
-        number.parse::<f64>().ok()?;
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        let whole: u64 = format!("0{whole}").parse().ok()?;
-        let fraction = &fraction[..fraction.len().min(18)];
-        let fraction = i128::from(atoi(fraction)) * i128::from(unit) / 10i128.pow(fraction.len() as u32);
-        total = total.checked_add(i128::from(whole) * i128::from(unit) + fraction)?;
-        if after.is_empty() {
-            return (if text.starts_with('-') { -total } else { total })
-                .try_into()
-                .ok();
-        }
-        rest = after;
     }
 }

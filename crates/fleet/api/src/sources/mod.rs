@@ -5,7 +5,6 @@ mod types;
 
 use std::time::Duration;
 
-
 use machinery::selector::LabelSelector;
 use machinery::{ApiResource, names};
 use serde_json::Value;
@@ -83,7 +82,10 @@ impl<'a> Spec<'a> {
         let spec = Source::view(source).spec();
         let invalid = |field: &str, problem: &str| format!("spec.{field}: {}: {problem}", spec.json()[field]);
         let url = spec.url();
-        let (reference, path) = (spec.reference().unwrap_or_default(), spec.path().unwrap_or_default());
+        let (reference, path) = (
+            spec.reference().unwrap_or_default(),
+            spec.path().unwrap_or_default(),
+        );
         let transport = transport(url).map_err(|problem| format!("spec.url: {problem}"))?;
         if reference.starts_with('-') || reference.contains(char::is_control) {
             return Err(invalid("ref", "not a branch, tag, commit or semver range"));
@@ -97,8 +99,13 @@ impl<'a> Spec<'a> {
         if let Some(Err(problem)) = spec.default_namespace().map(names::is_dns1123_label) {
             return Err(invalid("defaultNamespace", &problem.to_string()));
         }
-        for (field, secret) in [("secretRef", spec.secret_ref()), ("webhookSecretRef", spec.webhook_secret_ref())] {
-            if secret.is_present() && let Err(problem) = names::is_dns1123_subdomain(secret.name()) {
+        for (field, secret) in [
+            ("secretRef", spec.secret_ref()),
+            ("webhookSecretRef", spec.webhook_secret_ref()),
+        ] {
+            if secret.is_present()
+                && let Err(problem) = names::is_dns1123_subdomain(secret.name())
+            {
                 return Err(invalid(field, &problem.to_string()));
             }
         }

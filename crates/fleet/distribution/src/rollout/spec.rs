@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use api::rollouts::{OnFailure, Rollout};
 use api::clusters;
+use api::rollouts::{OnFailure, Rollout};
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
@@ -182,7 +182,8 @@ impl Spec {
             success_time: success_time.unwrap_or(Duration::ZERO),
             progress_deadline: progress_deadline.unwrap_or(DEFAULT_PROGRESS_DEADLINE),
             failure_threshold: threshold.unwrap_or(Amount::Count(0)),
-            rolls_back: spec.on_failure() != OnFailure::Pause, paused: spec.paused() == Some(true),
+            rolls_back: spec.on_failure() != OnFailure::Pause,
+            paused: spec.paused() == Some(true),
         })
     }
 }

@@ -256,7 +256,8 @@ pub(super) fn write(
             wire::put_int(
                 out,
                 1,
-                parse_duration(text).ok_or(Error::field("must be a duration like 1m30s"))?,
+                machinery::duration::parse_nanos(text)
+                    .ok_or(Error::field("must be a duration like 1m30s"))?,
             );
             Ok(())
         }
@@ -340,50 +341,6 @@ fn go_duration(nanos: i64) -> String {
                 (0, minutes) => format!("{sign}{minutes}m{seconds}s"),
                 (hours, minutes) => format!("{sign}{hours}h{minutes}m{seconds}s"),
             }
-        }
-    }
-}
-
-/// Reads a span as Go does: signed decimal numbers, each with a unit.
-fn parse_duration(text: &str) -> Option<i64> {
-    let (negative, mut rest) = match text.as_bytes().first()? {
-        b'-' => (true, &text[1..]),
-        b'+' => (false, &text[1..]),
-        _ => (false, text),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    let mut total = 0i64;
-    loop {
-        let digits = rest.find(|c: char| !(c.is_ascii_digit() || c == '.'))?;
-        let (whole, fraction) = rest[..digits].split_once('.').unwrap_or((&rest[..digits], ""));
-        if whole.is_empty() && fraction.is_empty() {
-            return None;
-        }
-        rest = &rest[digits..];
-        let unit_end = rest
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(rest.len());
-        let unit = match &rest[..unit_end] {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => SECOND,
-            "m" => 60 * SECOND,
-            "h" => 3_600 * SECOND,
-            _ => return None,
-        };
-        let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        total = total.checked_add(whole.checked_mul(unit)?)?;
-        let mut part = unit;
-        for digit in fraction.chars() {
-            part /= 10;
-            total = total.checked_add(part * i64::from(digit.to_digit(10)?))?;
-        }
-        rest = &rest[unit_end..];
-        if rest.is_empty() {
-            return Some(if negative { -total } else { total });
         }
     }
 }

@@ -30,7 +30,6 @@ use ast::{Expr, Form};
 pub use environment::{Authorize, Declared, Environment};
 pub use meter::Budget;
 use meter::Patterns;
-pub use text::duration;
 use types::{Node, Type};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,4 +1,4 @@
-//! Parses durations, URLs, semantic versions and IP addresses for CEL.
+//! Parses URLs, semantic versions and IP addresses, and formats values for CEL.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -9,55 +9,6 @@ use ipnet::IpNet;
 use jiff::SignedDuration;
 
 use crate::schema::is_uri;
-
-/// A duration as Go writes it: `1h30m`, `-1.5s`.
-pub fn duration(text: &str) -> Option<SignedDuration> {
-    const UNITS: [(&str, i128); 8] = [
-        ("ns", 1),
-        ("us", 1_000),
-        ("µs", 1_000),
-        ("μs", 1_000),
-        ("ms", 1_000_000),
-        ("s", 1_000_000_000),
-        ("m", 60_000_000_000),
-        ("h", 3_600_000_000_000),
-    ];
-    let (negative, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(SignedDuration::ZERO);
-    }
-    let mut nanos: i128 = 0;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, after) = rest.split_at(end);
-        let unit_end = after
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit_end);
-        let (_, scale) = UNITS.into_iter().find(|(name, _)| *name == unit)?;
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if whole.is_empty() && fraction.is_empty() {
-            return None;
-        }
-        if !whole.is_empty() {
-            nanos = nanos.checked_add(whole.parse::<i128>().ok()?.checked_mul(scale)?)?;
-        }
-        let mut part = scale;
-        for digit in fraction.chars() {
-            part /= 10;
-            nanos = nanos.checked_add(i128::from(digit.to_digit(10)?).checked_mul(part)?)?;
-        }
-        rest = after;
-    }
-    let nanos = i64::try_from(if negative { -nanos } else { nanos }).ok()?;
-    Some(SignedDuration::from_nanos(nanos))
-}
 
 /// A duration as CEL writes it: in seconds.
 pub(super) fn duration_text(duration: SignedDuration) -> String {
@@ -328,7 +279,8 @@ mod tests {
             (".s", None),
             ("9999999h", None),
         ] {
-            assert_eq!(duration(text).map(duration_text).as_deref(), want, "{text}");
+            let parsed = crate::duration::parse(text);
+            assert_eq!(parsed.map(duration_text).as_deref(), want, "{text}");
         }
     }
 

@@ -188,7 +188,7 @@ pub(crate) fn duration(text: &str) -> Option<jiff::SignedDuration> {
         (&["w", "wk"], "week", 604_800 * SECOND),
     ];
     let is_digit = |c: char| c.is_ascii_digit();
-    crate::cel::duration(text).or_else(|| {
+    crate::duration::parse(text).or_else(|| {
         let counts = text.split(|c| !is_digit(c)).filter(|count| !count.is_empty());
         let between = text.split(is_digit).skip(1).filter(|words| !words.is_empty());
         let parts = counts.zip(between).filter_map(|(count, words)| {

@@ -99,7 +99,7 @@ fn requested_timeout(query: &Query) -> Result<Option<Duration>, ApiError> {
     let Some(text) = query.get("timeout").filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
-    let timeout = machinery::cel::duration(text).ok_or_else(|| {
+    let timeout = machinery::duration::parse(text).ok_or_else(|| {
         ApiError::bad_request(format!(
             "invalid timeout specified in the request URL - time: invalid duration {text:?}"
         ))

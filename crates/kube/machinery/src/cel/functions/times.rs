@@ -5,7 +5,6 @@ use jiff::{SignedDuration, Timestamp, Zoned};
 
 use super::super::CelError;
 use super::super::meter::Meter;
-use super::super::text::duration;
 use super::super::value::Val;
 use super::{CallResult, fail};
 
@@ -50,7 +49,7 @@ fn zoned(time: Timestamp, zone: &str) -> Option<Zoned> {
 pub(super) fn times<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
     let result = match (name, values) {
         ("duration", [Val::Duration(duration)]) => Val::Duration(*duration),
-        ("duration", [Val::Text(text)]) => match duration(text) {
+        ("duration", [Val::Text(text)]) => match crate::duration::parse(text) {
             Some(duration) => Val::Duration(duration),
             None => return fail("type conversion error from 'string' to 'google.protobuf.Duration'"),
         },
