@@ -1,14 +1,13 @@
 //! Represents a Helm release as an object of kind `Release`, so that releases and objects share one deletion decision
 //! and order. Pure.
 
-use api::data::defined_kind;
 use api::apps::{ChartReferenceView, Description, HelmChart};
+use api::data::defined_kind;
 use api::{annotations, secret};
 use charts::spec::Target;
 use kubeio::ObjectKey;
 use machinery::{Gvk, meta};
 use serde_json::{Value, json};
-
 
 use crate::plan::{self, ObjectId};
 
@@ -46,11 +45,14 @@ pub(crate) fn for_chart(name: &str, chart: &Value) -> ObjectId {
 
 /// Returns the releases that a Helm Description specifies.
 pub(crate) fn for_description(description: &Value) -> Vec<ObjectId> {
-    let spec = Description::view(description).spec(); let release = |(reference, raw): (ChartReferenceView<'_>, &Value)| {
+    let spec = Description::view(description).spec();
+    let release = |(reference, raw): (ChartReferenceView<'_>, &Value)| {
         let chart = serde_json::from_slice(&secret::decode(raw)?).ok()?;
         Some(for_chart(reference.name(), &chart))
     };
-    spec.charts().iter().zip(spec.chart_raw())
+    spec.charts()
+        .iter()
+        .zip(spec.chart_raw())
         .filter_map(release)
         .collect()
 }

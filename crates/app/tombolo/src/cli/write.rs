@@ -114,8 +114,8 @@ impl From<&WriteArgs> for WriteOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct YesArgs {
-    /// Do not ask before deleting claims, namespaces, CRDs, StatefulSets or Helm releases in member clusters. Without a
-    /// terminal, nothing is asked.
+    /// Do not ask before deleting claims, volumes, namespaces, CRDs, StatefulSets or Helm releases in member clusters.
+    /// Without a terminal, nothing is asked.
     #[arg(short, long)]
     yes: bool,
 }
