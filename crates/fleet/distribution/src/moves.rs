@@ -97,7 +97,10 @@ impl ReplicaCounts {
     }
 
     fn report(&self, feed: &Feed) -> Option<&Report> {
-        let read = |entry: api::apps::ManifestStatusView<'_>| { let counts = machinery::workload::Counts::from_status(entry.observed_status()); Report { feed: entry.feed(),
+        let read = |entry: api::apps::ManifestStatusView<'_>| {
+            let counts = machinery::workload::Counts::from_status(entry.observed_status());
+            Report {
+                feed: entry.feed(),
                 replicas: api::view::unsigned(counts.total),
                 ready: api::view::unsigned(counts.ready),
             }

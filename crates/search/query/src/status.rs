@@ -4,6 +4,7 @@
 use machinery::json::list;
 use machinery::meta;
 use machinery::printed::{condition, job_status, node_status, pod_status};
+use machinery::workload::{Counts, desired_replicas};
 use serde_json::Value;
 
 /// What a pod shows while nothing is wrong, besides `Init:1/2`.
@@ -32,14 +33,13 @@ fn built_in_kind(object: &Value) -> &str {
 /// Ready and desired replicas, of a kind that counts them.
 fn replicas(object: &Value) -> Option<(i64, i64)> {
     let status = &object["status"];
-    if let Some(desired) = status["desiredNumberScheduled"].as_i64() {
-        return Some((status["numberReady"].as_i64().unwrap_or(0), desired));
+    let daemon_set = Counts::from_daemon_set_status(status);
+    if let Some(desired) = daemon_set.total {
+        return Some((daemon_set.or_zero().ready, desired));
     }
     let omitted = (!built_in_kind(object).is_empty()).then_some(0);
-    status["readyReplicas"]
-        .as_i64()
-        .or(omitted)
-        .zip(object["spec"]["replicas"].as_i64())
+    let ready = Counts::from_status(status).ready.or(omitted);
+    ready.zip(desired_replicas(object))
 }
 
 /// What kubectl prints as STATUS. For a kind without that column: its phase, its ready replicas or its `Ready` condition.

@@ -4,6 +4,7 @@ use edge_api::keys::{APP_SET_LABEL, POOL_NAME_LABEL, RENDERED_ANNOTATION, REVISI
 use jiff::Timestamp;
 use machinery::meta::{self, OwnerReference};
 use machinery::patch::merge_diff;
+use machinery::workload::{Counts, desired_replicas};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strategy::set_field;
@@ -107,11 +108,8 @@ pub fn project_workload(workload: Value) -> Value {
 impl Observed {
     pub(super) fn of(workload: &Value) -> Self {
         let label = |key| meta::label(workload, key).unwrap_or_default().to_owned();
-        let count = |field: &str| workload["status"][field].as_i64().unwrap_or_default();
-        let (desired, existing) = (
-            workload["spec"]["replicas"].as_i64().unwrap_or(1),
-            count("replicas"),
-        );
+        let counts = Counts::from_status(&workload["status"]).or_zero();
+        let (desired, existing) = (desired_replicas(workload).unwrap_or(1), counts.total);
         // The pods that a StatefulSet's own strategy leaves alone.
         let strategy = &workload["spec"]["updateStrategy"];
         let held_back = match strategy["type"].as_str() {
@@ -120,13 +118,13 @@ impl Observed {
                 .as_i64()
                 .unwrap_or_default(),
         };
-        let progress = if count("observedGeneration") < meta::generation(workload) && existing > 0 {
+        let progress = if counts.observed_generation < meta::generation(workload) && existing > 0 {
             Progress::Updating
         } else if condition(workload, "Progressing")["reason"] == "ProgressDeadlineExceeded" {
             Progress::Stalled
-        } else if count("updatedReplicas") + held_back < existing {
+        } else if counts.updated + held_back < existing {
             Progress::Updating
-        } else if existing == desired && count("availableReplicas") >= desired {
+        } else if existing == desired && counts.available >= desired {
             Progress::Complete
         } else {
             Progress::Starting
@@ -147,7 +145,7 @@ impl Observed {
             owner: meta::controller(workload).map(|owner| owner.uid),
             updated_at: record.as_ref().and_then(|record| record.updated_at),
             digest: record.map(|record| record.workload),
-            replicas: Replicas(desired, existing, count("readyReplicas")),
+            replicas: Replicas(desired, existing, counts.ready),
             progress,
         }
     }

@@ -11,6 +11,7 @@ use edge_api::builtin::PODS;
 use edge_api::keys::{MAX_UNAVAILABLE_ANNOTATION, POD_NEED_UPGRADE_CONDITION, UPDATE_STRATEGY_ANNOTATION};
 use jiff::Timestamp;
 use machinery::meta;
+use machinery::workload::Counts;
 use reconcile::{Action, Next, Plan};
 use serde_json::{Value, json};
 
@@ -166,9 +167,8 @@ fn roll<'a>(
             pods.push(pod);
         }
     }
-    let desired = set["status"]["desiredNumberScheduled"]
-        .as_u64()
-        .and_then(|it| usize::try_from(it).ok());
+    let desired = Counts::from_daemon_set_status(&set["status"]).total;
+    let desired = desired.and_then(|it| usize::try_from(it).ok());
     let total = desired.unwrap_or_default().max(nodes.len());
     let amount = json!(meta::annotation(set, MAX_UNAVAILABLE_ANNOTATION));
     let Some(limit) = upgrade::max_unavailable(&amount, total) else {
