@@ -13,7 +13,7 @@ use machinery::meta::namespaced_name;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW, for_object};
+use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW, for_object};
 use crate::{Error, Hub, SubscriptionName};
 
 /// The maximum size of the list: half of the limit on an object's annotations.

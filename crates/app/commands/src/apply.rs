@@ -23,7 +23,7 @@ use crate::error::Failures;
 use crate::history::HistoryRecorder;
 use crate::hold::{self, Hold, PlannedWrites};
 use crate::output::ResultPrinter;
-use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind};
+use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind};
 use crate::subscription::SubscriptionArgs;
 use crate::teams::Confinement;
 use crate::three_way::{Merge, with_last_applied};
@@ -293,7 +293,7 @@ impl ApplyPlan {
             own_role.is_some_and(|it| earlier(&it.kind, &it.name).is_none_or(Step::is_change));
         let dry_run_result = match write(hub, &desired, live.as_ref(), Some(tracking), dry_run).await {
             // The hub can check whether the user may bind a role only once the role is stored.
-            Err(Error::Hub { source, .. })
+            Err(Error::Client(fleet_client::Error::Hub { source, .. }))
                 if binds_own_role && (source.is_forbidden() || source.is_not_found()) =>
             {
                 write(hub, &desired, live.as_ref(), Some(tracking), DryRunMode::Client).await?

@@ -9,8 +9,8 @@ use machinery::ApiResource;
 use serde_json::{Value, json};
 
 use crate::objects::read_error;
-use crate::resolve::ObjectRef;
-use crate::scope::{Namespaces, Scope};
+use fleet_client::resolve::ObjectRef;
+use fleet_client::{Namespaces, Scope};
 use crate::{Error, Hub, Source, SubscriptionName, applied, text};
 
 /// A chart that is named on the command line.

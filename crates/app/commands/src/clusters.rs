@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
+use fleet_client::clusters::{find_by_name, list, tunnels};
 use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, is_cordoned};
 use api::proxies::SOCKETS;
 use jiff::Timestamp;
@@ -15,7 +16,7 @@ use serde_json::Value;
 
 use crate::error::Failures;
 use crate::output::{print_objects, print_table};
-use crate::resolve::ObjectRef;
+use fleet_client::resolve::ObjectRef;
 use crate::{Confirm, Error, ExistingValues, Format, Hub, Lister, MetadataChanges, metadata};
 
 /// Which clusters are printed, and how.
@@ -26,17 +27,6 @@ pub struct ClusterListOptions {
     /// Whether a table has a last column with the labels.
     pub show_labels: bool,
     pub format: Format,
-}
-
-pub(crate) async fn list(hub: &Hub, selector: &str) -> Result<Vec<Value>, Error> {
-    LabelSelector::parse(selector)
-        .map_err(|error| Error::Usage(format!("--selector {selector:?}: {error}")))?;
-    let options = ListOptions::labels(selector);
-    let listed = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
-    let mut clusters = listed.map_err(Error::hub("cannot list the clusters"))?.items;
-    // The server sorts by the generated cluster namespaces.
-    clusters.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
-    Ok(clusters)
 }
 
 /// Prints the member clusters. Heartbeat ages are relative to `now`.
@@ -139,15 +129,6 @@ pub async fn label_clusters(
     failures.finish()
 }
 
-/// Returns the IDs of the clusters that currently have a tunnel to any replica of the hub.
-///
-/// # Errors
-/// Fails if the hub cannot list them.
-pub async fn tunnels(hub: &dyn Lister) -> Result<BTreeSet<String>, kubeio::Error> {
-    let sockets = hub.objects(&SOCKETS, None, "").await?;
-    Ok(sockets.iter().map(|it| meta::name(it).to_owned()).collect())
-}
-
 fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) -> Vec<String> {
     let status = ManagedCluster::view(cluster).status();
     let id = ManagedCluster::view(cluster).spec().cluster_id();
@@ -184,30 +165,6 @@ fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) ->
         tunnel.to_owned(),
         heartbeat,
     ]
-}
-
-/// Returns the only cluster that matches a name, `NAMESPACE/NAME` or cluster ID.
-pub(crate) async fn find(hub: &Hub, name: &str) -> Result<Value, Error> {
-    find_by_name(&list(hub, "").await?, name).cloned()
-}
-
-pub(crate) fn find_by_name<'a>(clusters: &'a [Value], name: &str) -> Result<&'a Value, Error> {
-    let is_match = |cluster: &&Value| {
-        let qualified = meta::namespaced_name(cluster);
-        meta::name(cluster) == name || qualified == name || ManagedCluster::view(cluster).spec().cluster_id() == name
-    };
-    let mut found = clusters.iter().filter(is_match);
-    let first = found
-        .next()
-        .ok_or_else(|| Error::UnknownCluster(name.to_owned()))?;
-    match found.next() {
-        None => Ok(first),
-        Some(second) => Err(Error::Usage(format!(
-            "several clusters are named {name:?}: use {}/{name} or {}/{name}",
-            meta::namespace(first),
-            meta::namespace(second)
-        ))),
-    }
 }
 
 #[cfg(test)]

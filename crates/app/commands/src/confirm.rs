@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, IsTerminal as _, Write, stderr, stdin, stdout}
 
 use api::feed::Feed;
 
-use crate::output::sanitize;
+use fleet_client::sanitize;
 use crate::{Error, Source};
 
 /// Whether a command asks before it deletes data.

@@ -166,7 +166,7 @@ impl<'a> DataLoss<'a> {
         let clusters = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
         let (discovery, mut lines) = (hub.discover().await?, Vec::new());
         let losses = Self {
-            tenancy: crate::teams::tenancy(&hub.client).await?,
+            tenancy: fleet_client::teams::tenancy(&hub.client).await?,
             ..self.clone()
         };
         for (feed, clusters) in losses.lost(&clusters.unwrap_or_default().items) {

@@ -22,8 +22,8 @@ use crate::data_loss::{DataLoss, is_kept};
 use crate::desired::resolve;
 use crate::error::Failures;
 use crate::hold::{self, Hold, PlannedWrites};
-use crate::output::sanitize;
-use crate::resolve::{ApiDiscovery, ObjectRef, SHADOW};
+use fleet_client::sanitize;
+use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW};
 use crate::teams::Confinement;
 use crate::{Confirm, Error, Hub, Selection, Source, SubscriptionName, kept_objects};
 
@@ -115,7 +115,7 @@ pub async fn delete(
     }
     let mut silent = std::io::sink();
     let notes: &mut (dyn Write + Send) = if flags.names_only { &mut silent } else { out };
-    named.extend(ObjectRef::find(hub, &discovery, selection, notes).await?);
+    named.extend(crate::output::find_or_report(hub, &discovery, selection, notes).await?);
     let command = hold::command_id("delete", named.iter().map(ObjectRef::title));
     let mut plan = DeletePlan::new(hub, flags).await?;
     for object in named {

@@ -6,8 +6,8 @@ use kubeio::FieldValidation;
 use machinery::{ApiError, ApiResource, Gvk, meta};
 use serde_json::{Value, json};
 
-use crate::resolve::{ApiDiscovery, SHADOW, by_kind, for_object};
-use crate::scope::Scope;
+use fleet_client::resolve::{ApiDiscovery, SHADOW, by_kind, for_object};
+use fleet_client::Scope;
 use crate::{Error, Hub, Source};
 
 /// Metadata that an API server sets. `kubectl get -o yaml` prints it; sent back, it would act as a precondition.
@@ -170,7 +170,7 @@ pub(crate) fn reject_null_selectors(object: &Value) -> Result<(), Error> {
         "{} {:?}: {} has no value, so the selector would ignore it; give it a value (\"\" for an empty label), or remove it",
         meta::kind(object),
         meta::name(object),
-        crate::output::sanitize(&found.join(", "))
+        fleet_client::sanitize(&found.join(", "))
     )))
 }
 

@@ -8,7 +8,7 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::objects::{parse, read_error};
-use crate::resolve::ObjectRef;
+use fleet_client::resolve::ObjectRef;
 use crate::{Error, Hub, Selection};
 
 /// Opens each template in an editor in turn, and stores the result. `editor` is a shell command that takes a file name
@@ -24,7 +24,7 @@ pub async fn edit(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
-    for object in ObjectRef::find(hub, &discovery, selection, out).await? {
+    for object in crate::output::find_or_report(hub, &discovery, selection, out).await? {
         let title = object.title();
         let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
         let live = hub
@@ -46,7 +46,7 @@ pub async fn edit(
                 "cannot update {title}; your changes are saved in {}",
                 edited.keep()?
             );
-            return Err(Error::Hub { context, source });
+            return Err(Error::Client(fleet_client::Error::Hub { context, source }));
         }
         writeln!(out, "{title} edited")?;
     }

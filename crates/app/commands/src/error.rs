@@ -8,9 +8,6 @@ pub enum Error {
     /// The command line is invalid; exit code 2.
     #[error("{0}")]
     Usage(String),
-    /// No hub is configured.
-    #[error("no hub is configured: start one with `tombolo up`, or set --kubeconfig or KUBECONFIG")]
-    NoHub,
     /// A file cannot be read.
     #[error("cannot read {path:?}")]
     Read {
@@ -25,42 +22,15 @@ pub enum Error {
         /// What is wrong, with line and column where known.
         problem: String,
     },
-    /// The hub does not know the kind.
-    #[error("the hub has no resource type {0:?}: `tombolo api-resources` lists them")]
-    UnknownType(String),
-    /// The hub knows the kind, but stores another group's templates under its plural.
-    #[error("cannot create templates of {word:?}: the hub stores {plural} of only one API group, {group:?}")]
-    PluralTaken {
-        /// The requested resource type.
-        word: String,
-        plural: String,
-        /// The API group that owns the plural.
-        group: String,
-    },
-    /// The hub serves no templates.
-    #[error(
-        "the hub serves no templates: the API group shadow/v1alpha1 is missing; check that `tombolo hub` (or \
-         clusternet-hub with the feature gate ShadowAPI) is running and that the APIService v1alpha1.shadow is \
-         Available"
-    )]
-    NoTemplates,
-    /// There is no such cluster.
-    #[error("cluster {0:?} not found: `tombolo clusters` lists them")]
-    UnknownCluster(String),
     /// Something that a command needs does not exist (yet).
     #[error("{0}")]
     Missing(String),
     /// The operation that a command ran or followed failed.
     #[error("{0}")]
     Failed(String),
-    /// The hub rejected a request, or is unreachable.
-    #[error("{context}")]
-    Hub {
-        /// The operation that failed.
-        context: String,
-        #[source]
-        source: kubeio::Error,
-    },
+    /// The hub, or an object on it, cannot be reached.
+    #[error(transparent)]
+    Client(fleet_client::Error),
     /// The output cannot be written.
     #[error("cannot write the output")]
     Output(#[from] std::io::Error),
@@ -70,6 +40,18 @@ pub enum Error {
     /// `diff` found differences; exit code 1, with no message.
     #[error("there are differences")]
     Differs,
+}
+
+impl From<fleet_client::Error> for Error {
+    fn from(error: fleet_client::Error) -> Self {
+        if let fleet_client::Error::Usage(message) = error {
+            Self::Usage(message)
+        } else if let fleet_client::Error::Missing(message) = error {
+            Self::Missing(message)
+        } else {
+            Self::Client(error)
+        }
+    }
 }
 
 /// Formats each error with its causes on its own line. The caller prints the prefix of the first line.
@@ -113,7 +95,7 @@ impl Failures {
 impl Error {
     pub(crate) fn hub(context: impl Into<String>) -> impl FnOnce(kubeio::Error) -> Self {
         let context = context.into();
-        move |source| Self::Hub { context, source }
+        move |source| Self::Client(fleet_client::Error::Hub { context, source })
     }
 }
 

@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::io::Write;
 use std::sync::Arc;
 
+use fleet_client::sanitize;
 use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use api::apps::{BASES, FEED_INVENTORIES, SUBSCRIPTIONS};
 use api::clusters::MANAGED_CLUSTERS;
@@ -22,7 +23,7 @@ use placement::{
 };
 use serde_json::{Value, json};
 
-use crate::output::{print_objects, print_table, sanitize};
+use crate::output::{print_objects, print_table};
 use crate::{Error, Format, Hub, Lister};
 
 /// Prints for each cluster whether a scheduler with this configuration selects it for a Subscription, why, and what
@@ -38,7 +39,7 @@ pub async fn explain(
     format: &Format,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let object = subscription(hub, name).await?;
+    let object = fleet_client::subscriptions::get(hub, name).await?;
     let Explanation {
         subscription,
         rows,
@@ -91,7 +92,7 @@ impl Explanation {
             .map_err(Error::hub("cannot list the clusters"))?;
         let rollout_states = rollout_states(lister, object, &members).await?;
         let invalid = |reason: String| Error::Usage(format!("Subscription {name:?}: {reason}"));
-        let tenancy = crate::teams::tenancy(lister).await?;
+        let tenancy = fleet_client::teams::tenancy(lister).await?;
         let subscription = Subscription::from_value(object)
             .and_then(|it| it.confine(&tenancy))
             .map_err(|error| invalid(error.to_string()))?;
@@ -249,40 +250,6 @@ fn waiting(base: &Value, wave: Option<&str>, rollout: Option<&Value>) -> Option<
         RolloutPhase::Paused => Some("waiting for the Rollout to be resumed".to_owned()),
         RolloutPhase::Complete | RolloutPhase::Failed | RolloutPhase::RollingBack | RolloutPhase::RolledBack => None,
     }
-}
-
-/// Gets the Subscription that `NAME`, `NAMESPACE/NAME` or `subscription/NAME` names.
-pub(crate) async fn subscription(hub: &Hub, text: &str) -> Result<Value, Error> {
-    let (explicit_namespace, name) = subscription_name(text)?;
-    let namespace = hub.scope.namespace_for(&SUBSCRIPTIONS, explicit_namespace)?;
-    let title = format!("Subscription {}/{name}", namespace.unwrap_or_default());
-    let found = hub.client.get_opt(&SUBSCRIPTIONS, namespace, name).await;
-    let found = found.map_err(Error::hub(format!("cannot get {title}")))?;
-    found.ok_or_else(|| {
-        Error::Missing(format!(
-            "{title} not found: `tombolo get subscriptions -A` lists them"
-        ))
-    })
-}
-
-/// Parses `NAME`, `NAMESPACE/NAME` or `subscription/NAME` into a namespace, which may be empty, and a name.
-pub(crate) fn subscription_name(text: &str) -> Result<(&str, &str), Error> {
-    const TYPES: [&str; 6] = [
-        "sub",
-        "subs",
-        "subscription",
-        "subscriptions",
-        "subscription.apps.clusternet.io",
-        "subscriptions.apps.clusternet.io",
-    ];
-    let (namespace, name) = text.split_once('/').unwrap_or(("", text));
-    if name.is_empty() || name.contains('/') {
-        return Err(Error::Usage(format!(
-            "invalid Subscription {text:?}: use NAME, NAMESPACE/NAME or subscription/NAME"
-        )));
-    }
-    let is_type = TYPES.contains(&namespace.to_lowercase().as_str());
-    Ok((if is_type { "" } else { namespace }, name))
 }
 
 fn print_text(

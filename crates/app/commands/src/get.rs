@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::error::Failures;
 use crate::output::{Columns, TableView, custom_rows, print_objects, print_table};
-use crate::resolve::{ResourceType, SHADOW, resolve_types};
+use fleet_client::resolve::{ResourceType, SHADOW, resolve_types};
 use crate::{Error, Format, Hub, Target};
 
 /// The delay before restarting a watch that the hub closed.

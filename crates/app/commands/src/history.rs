@@ -32,7 +32,7 @@ use crate::applied::{self, contains_feed, is_override};
 use crate::data_loss::DataLoss;
 use crate::desired::DesiredObject;
 use crate::hold::{self, Hold, PlannedWrites};
-use crate::resolve::ApiDiscovery;
+use fleet_client::resolve::ApiDiscovery;
 use crate::{Confirm, DryRunMode, Error, Hub, Preview, SubscriptionName, apply};
 
 /// The type of the Secrets, which identifies the format: gzipped JSON with `feeds`, `templates` and `overrides` under
@@ -206,7 +206,7 @@ async fn resolutions(hub: &Hub, subscription: &Value) -> Result<Value, Error> {
             .map_err(Error::hub(format!("cannot get {feed}")))?
             .unwrap_or_default();
         let options = HelmChart::view(&it).spec().options();
-if api::chart_version::resolved(&it).is_some() || HelmChart::view(it).status().override_versions().is_present() {
+if api::chart_version::resolved(&it).is_some() || HelmChart::view(&it).status().override_versions().is_present() {
             charts.push(json!({
                 "feed": feed.to_value(), "metadata": {"generation": meta::generation(&it)}, "status": it["status"],
                 "spec": {"repo": options.repo(), "version": options.version()},
@@ -570,7 +570,7 @@ pub(crate) async fn undo_confirmed(
         ));
     }
     for change in changes(&live_content, &restored) {
-        writeln!(out, "{}", crate::output::sanitize(&change.summary()))?;
+        writeln!(out, "{}", fleet_client::sanitize(&change.summary()))?;
     }
     Ok(writeln!(
         out,

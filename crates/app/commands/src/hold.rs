@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::applied::{self, contains_feed};
-use crate::resolve::ObjectRef;
+use fleet_client::resolve::ObjectRef;
 use crate::{DryRunMode, Error, Hub};
 
 /// How long the controllers get to acknowledge a write. If they are down, they will start with all writes in their

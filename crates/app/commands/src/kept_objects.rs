@@ -10,7 +10,7 @@ use machinery::json::text;
 use machinery::meta;
 
 use crate::Hub;
-use crate::resolve::ObjectRef;
+use fleet_client::resolve::ObjectRef;
 
 /// Returns the UIDs of a Subscription's Descriptions.
 pub(crate) async fn description_uids(hub: &Hub, subscription: &ObjectRef) -> Vec<String> {

@@ -17,8 +17,8 @@ use kubeio::{ConfigOverrides, Kubeconfig};
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
-use crate::clusters::find;
-use crate::hub::Endpoint;
+use fleet_client::clusters::find;
+use fleet_client::Endpoint;
 use crate::{Error, Hub, SubscriptionArgs};
 
 const TOKEN_LIFETIME_SECS: u32 = 3_600;
@@ -59,27 +59,6 @@ fn print_with_path(hub: &Hub, path: &str, name: &str, out: &mut (dyn Write + Sen
     let document = kubeconfig.with_server_path(overrides, path, name);
     let document = document.map_err(Error::hub("cannot copy the kubeconfig"))?;
     Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
-}
-
-/// Converts a kubeconfig that [`templates_kubeconfig`] printed back to the hub's, and returns its Subscription. Any
-/// other kubeconfig is returned unchanged. This lets commands work while `KUBECONFIG` names a templates kubeconfig.
-pub(crate) fn hub_kubeconfig(
-    kubeconfig: Kubeconfig,
-    overrides: &ConfigOverrides,
-) -> (Kubeconfig, ConfigOverrides, Option<String>) {
-    let strip_endpoint = || {
-        let mut document = kubeconfig.with_server_path(overrides, "", "hub").ok()?;
-        let server = &mut document["clusters"][0]["cluster"]["server"];
-        let (hub, subscription) = split_endpoint_url(server.as_str()?)?;
-        let subscription = subscription.map(|(namespace, name)| format!("{namespace}/{name}"));
-        *server = json!(hub);
-        Some((
-            Kubeconfig::from_value(document).ok()?,
-            ConfigOverrides::default(),
-            subscription,
-        ))
-    };
-    strip_endpoint().unwrap_or_else(|| (kubeconfig, overrides.clone(), None))
 }
 
 /// Prints a kubeconfig for a member cluster.
@@ -183,10 +162,10 @@ async fn member_token(
         .map_err(Error::hub(context.clone()))?;
     if !response.status().is_success() {
         let error = ApiError::from_body(response.status().as_u16(), response.body());
-        return Err(Error::Hub {
+        return Err(Error::Client(fleet_client::Error::Hub {
             context,
             source: kubeio::Error::Api(error),
-        });
+        }));
     }
     let body = serde_json::from_slice(response.body())
         .map_err(|error| Error::Missing(format!("{context}: the response is not JSON: {error}")))?;

@@ -19,13 +19,11 @@ mod find;
 mod get;
 mod history;
 mod hold;
-mod hub;
 mod import_test;
 mod join;
 mod kept_objects;
 mod kubeconfig;
 mod leave;
-mod lister;
 mod manifests;
 mod member;
 mod membership;
@@ -35,10 +33,8 @@ mod objects;
 mod output;
 mod plan;
 mod preview;
-mod resolve;
 mod rollout;
 mod scale;
-mod scope;
 mod shared_feed;
 pub mod sources;
 mod status;
@@ -51,7 +47,7 @@ mod version;
 
 pub use apply::{ApplyOptions, Prune, Tracking, WriteOptions, apply, create};
 pub use chart::ChartOptions;
-pub use clusters::{ClusterListOptions, clusters, label_clusters, tunnels};
+pub use clusters::{ClusterListOptions, clusters, label_clusters};
 pub use confirm::Confirm;
 pub use delete::{Cascade, DeleteFlags, DryRunMode, delete};
 pub use diff::diff;
@@ -66,12 +62,13 @@ pub use get::{GetOptions, api_resources, get};
 pub use history::{
     ObjectChange, preview_undo, record_revision, revision_changes, revision_log, undo, undo_target,
 };
-pub use hub::{Hub, HubLocation};
+pub use fleet_client::clusters::tunnels;
+pub use fleet_client::resolve::{SelectBy, Selection, Target};
+pub use fleet_client::{Hub, HubLocation, Lister, Namespaces, Objects, SubscriptionName};
 pub use import_test::{ImportFiles, import_test};
 pub use join::{HubUrl, JoinOptions, check_version, join};
 pub use kubeconfig::{kubeconfig, templates_kubeconfig};
 pub use leave::{DeliveredObjects, leave};
-pub use lister::{Lister, Objects};
 pub use manifests::{crds, print as print_manifests, print_rbac, search_crds};
 pub use member::{KubectlArgs, run_in_member};
 pub use membership::{Scheduling, cordon, remove_cluster};
@@ -81,15 +78,13 @@ pub use objects::{Source, parse, read};
 pub use output::Format;
 pub use plan::{Intent, PlanOptions, changed_fields, plan, render};
 pub use preview::Preview;
-pub use resolve::{SelectBy, Selection, Target};
 pub use rollout::{
     Follow, RolloutOperation, rollout_action, rollout_approve, rollout_history, rollout_status,
     
 };
 pub use scale::{ScalableTemplate, scale};
-pub use scope::Namespaces;
 pub use status::{Causes, StatusOptions, UnavailableItems, hub_state, member_client, read_snapshot, status};
-pub use subscription::{ClusterSelector, SubscriptionArgs, SubscriptionName};
+pub use subscription::{ClusterSelector, SubscriptionArgs};
 pub use sync::sync;
 pub use text::decode_text;
 pub use version::version;

@@ -40,10 +40,10 @@ pub async fn cordon(
     desired: Scheduling,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let all = clusters::list(hub, "").await?;
+    let all = fleet_client::clusters::list(hub, "").await?;
     let selected: Result<Vec<&Value>, Error> = names
         .iter()
-        .map(|name| clusters::find_by_name(&all, name))
+        .map(|name| fleet_client::clusters::find_by_name(&all, name))
         .collect();
     let action = match desired {
         Scheduling::Cordoned => "cordoned",
@@ -108,7 +108,7 @@ pub async fn remove_cluster(
     confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let cluster = clusters::find(hub, name).await?;
+    let cluster = fleet_client::clusters::find(hub, name).await?;
     let (namespace, name) = (Some(meta::namespace(&cluster)), meta::name(&cluster));
     let failed = || Error::hub(format!("cannot remove cluster {name:?}"));
     let has = |annotation: &str| meta::annotation(&cluster, annotation) == Some("true");

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::data_loss::DataLoss;
 use crate::error::Failures;
 use crate::output::ResultPrinter;
-use crate::resolve::ObjectRef;
+use fleet_client::resolve::ObjectRef;
 use crate::{Confirm, Error, Format, Hub, Selection, applied};
 
 /// Changes to labels or annotations: `KEY=VALUE` sets a key, and `KEY-` removes it.
@@ -132,7 +132,7 @@ pub async fn edit_metadata(
     };
     let discovery = hub.discover().await?;
     let (mut failures, mut results) = (Failures::default(), ResultPrinter::new(output));
-    for object in ObjectRef::find(hub, &discovery, selection, out).await? {
+    for object in crate::output::find_or_report(hub, &discovery, selection, out).await? {
         let changed = change_one(hub, &object, changes, existing, (field, verb)).await;
         let report = |(action, live)| results.add(out, &format!("{} {action}", object.title()), live);
         failures.record(changed.and_then(report))?;

@@ -4,6 +4,9 @@ use std::borrow::Cow;
 use std::io::Write;
 use std::str::FromStr;
 
+use fleet_client::resolve::{ApiDiscovery, ObjectRef, Selection};
+use fleet_client::Hub;
+use fleet_client::sanitize;
 use machinery::json::items;
 use machinery::jsonpath::{JsonPath, Template, to_text};
 use machinery::meta;
@@ -79,36 +82,6 @@ fn column(text: &str) -> Result<(String, JsonPath), String> {
     }
 }
 
-/// Makes untrusted text, such as a member's message, safe for one terminal line. As kubectl does, it cuts the text at
-/// the first line break and replaces characters that could move the cursor, or colour or hide other output.
-pub(crate) fn sanitize(text: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| !c.is_control() && !BIDI_CONTROLS.contains(&c);
-    if text.chars().all(is_plain) {
-        return Cow::Borrowed(text);
-    }
-    let is_line_break = |c: char| matches!(c, '\n' | '\r' | '\u{b}' | '\u{c}');
-    let (line, rest) = text.split_at(text.find(is_line_break).unwrap_or(text.len()));
-    let mut shown = String::with_capacity(text.len());
-    for c in line.chars() {
-        match c {
-            '\u{1b}' => shown.push_str("^["),
-            '\t' => shown.push(' '),
-            c if is_plain(c) => shown.push(c),
-            _ => shown.push(char::REPLACEMENT_CHARACTER),
-        }
-    }
-    if !rest.is_empty() {
-        shown.push_str("...");
-    }
-    Cow::Owned(shown)
-}
-
-/// Unicode controls that change the direction of the following text.
-const BIDI_CONTROLS: [char; 9] = [
-    '\u{202a}', '\u{202b}', '\u{202c}', '\u{202d}', '\u{202e}', '\u{2066}', '\u{2067}', '\u{2068}',
-    '\u{2069}',
-];
-
 /// Prints rows of cells, padded as in kubectl. Later rows reuse the column widths of earlier ones.
 #[derive(Default)]
 pub(crate) struct Columns {
@@ -144,6 +117,20 @@ impl Columns {
 /// Prints a header and lines of cells.
 pub(crate) fn print_table(out: &mut dyn Write, header: &[String], rows: &[Vec<String>]) -> Result<(), Error> {
     Columns::default().print(out, &[&[header.to_vec()], rows].concat())
+}
+
+/// Returns the selected objects, and prints a message if there are none.
+pub(crate) async fn find_or_report(
+    hub: &Hub,
+    discovery: &ApiDiscovery,
+    selection: &Selection,
+    out: &mut (dyn Write + Send),
+) -> Result<Vec<ObjectRef>, Error> {
+    let found = ObjectRef::find(hub, discovery, selection).await?;
+    if found.is_empty() && !selection.is_empty() {
+        writeln!(out, "No resources found")?;
+    }
+    Ok(found)
 }
 
 /// The options for showing a server-side table.

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::sync::Arc;
 
+use fleet_client::sanitize;
 use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use api::annotations::{APPROVE, RETRY, UNDO};
 use api::apps::SUBSCRIPTIONS;
@@ -14,7 +15,7 @@ use machinery::conditions::condition;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::output::{print_objects, print_table, sanitize};
+use crate::output::{print_objects, print_table};
 use crate::{Confirm, Error, Format, Hub, Preview, applied, confirm, data_loss, explain, history};
 
 /// Whether to wait until a Rollout has finished.
@@ -236,7 +237,7 @@ impl Resolved {
 }
 
 async fn find(hub: &Hub, text: &str) -> Result<Resolved, Error> {
-    let (namespace, name) = explain::subscription_name(text.strip_prefix("rollout/").unwrap_or(text))?;
+    let (namespace, name) = fleet_client::subscriptions::split_name(text.strip_prefix("rollout/").unwrap_or(text))?;
     let namespace = hub.scope.namespace_for(&ROLLOUTS, namespace)?;
     let title = format!("{}/{name}", namespace.unwrap_or_default());
     match hub.client.get(&ROLLOUTS, namespace, name).await {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::error::Failures;
 use crate::output::ResultPrinter;
-use crate::resolve::{ObjectRef, SHADOW};
+use fleet_client::resolve::{ObjectRef, SHADOW};
 use crate::{Error, Format, Hub, Selection, applied};
 
 /// Sets the number of replicas of templates.
@@ -25,7 +25,7 @@ pub async fn scale(
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
     let (mut failures, mut results) = (Failures::default(), ResultPrinter::new(output));
-    for object in ObjectRef::find(hub, &discovery, selection, out).await? {
+    for object in crate::output::find_or_report(hub, &discovery, selection, out).await? {
         let scaled = scale_one(hub, &object, replicas, output).await;
         let line = format!("{} scaled", object.title());
         failures.record(scaled.and_then(|scaled| results.add(out, &line, scaled)))?;

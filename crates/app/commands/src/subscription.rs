@@ -4,6 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use fleet_client::SubscriptionName;
 use api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
 use api::annotations::DEPENDS_ON;
 use api::clusters::MANAGED_CLUSTERS;
@@ -16,54 +17,8 @@ use serde_json::{Value, json};
 
 use crate::apply::{WriteResult, patch, post};
 use crate::desired::DesiredObject;
-use crate::resolve::{ObjectRef, SHADOW};
+use fleet_client::resolve::{ObjectRef, SHADOW};
 use crate::{DryRunMode, Error, Hub};
-
-/// `NAME` or `NAMESPACE/NAME` of a Subscription. A bare name is in `default` unless [`Hub::qualify`] moves it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SubscriptionName {
-    pub(crate) namespace: String,
-    pub(crate) name: String,
-    pub(crate) is_bare: bool,
-}
-
-impl FromStr for SubscriptionName {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        let (namespace, name) = text.split_once('/').unwrap_or(("default", text));
-        names::is_dns1123_label(namespace)
-            .map_err(|problem| Error::Usage(format!("namespace {namespace:?}: {problem}")))?;
-        names::is_dns1123_subdomain(name)
-            .map_err(|problem| Error::Usage(format!("name {name:?}: {problem}")))?;
-        Ok(Self {
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-            is_bare: !text.contains('/'),
-        })
-    }
-}
-
-impl SubscriptionName {
-    pub(crate) fn object_ref(&self) -> ObjectRef {
-        ObjectRef {
-            resource: SUBSCRIPTIONS,
-            namespace: Some(self.namespace.clone()),
-            name: self.name.clone(),
-        }
-    }
-
-    pub(crate) fn find<'a>(&self, all: &'a [Value]) -> Option<&'a Value> {
-        all.iter()
-            .find(|it| meta::namespace(it) == self.namespace && meta::name(it) == self.name)
-    }
-}
-
-impl fmt::Display for SubscriptionName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.name)
-    }
-}
 
 /// The `clusterAffinity` of a subscriber, parsed from a label selector that is not empty.
 #[derive(Debug, Clone, PartialEq, Eq)]

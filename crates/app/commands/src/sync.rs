@@ -16,7 +16,7 @@ use crate::{Error, Hub, explain};
 /// # Errors
 /// Returns an [`Error`] if the Subscription does not exist or cannot be patched.
 pub async fn sync(hub: &Hub, name: &str, now: Timestamp, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let subscription = explain::subscription(hub, name).await?;
+    let subscription = fleet_client::subscriptions::get(hub, name).await?;
     let (namespace, name) = (meta::namespace(&subscription), meta::name(&subscription));
     let patch = json!({"metadata": {"annotations": {SYNC: now.to_string()}}});
     let patched = hub

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use api::install::{GroupResources, MemberOptions};
 use assembly::UpConfig;
-use assembly::sim::{SimConfig, SimFailure};
 use clock::Env;
 use commands::{
     DeleteFlags, DeliveredObjects, ExistingValues, Follow, GetOptions, Hub, HubLocation, ImportFiles, Intent,
@@ -13,6 +12,7 @@ use commands::{
     SelectBy, Selection, Source, Target,
 };
 use jiff::SignedDuration;
+use sim::{SimConfig, SimFailure};
 use tombolo_node::conversion;
 use tombolo_node::process::{self, shutdown_on_signal};
 
@@ -43,6 +43,12 @@ impl Failure {
     /// Sets exit code 2, for commands whose code 1 reports a finding such as differences.
     pub(crate) fn with_code_2(self) -> Self {
         Self { code: 2, ..self }
+    }
+}
+
+impl From<fleet_client::Error> for Failure {
+    fn from(error: fleet_client::Error) -> Self {
+        commands::Error::from(error).into()
     }
 }
 
@@ -524,7 +530,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
             .map(|duration| Duration::try_from(duration).unwrap_or_default()),
         seed,
     };
-    if let Some(limitation) = assembly::sim::LIMITATION {
+    if let Some(limitation) = sim::LIMITATION {
         writeln!(std::io::stderr(), "warning: {limitation}").map_err(anyhow::Error::from)?;
     }
     let Some(time_limit) = args.fresh_seeds_for else {
@@ -532,9 +538,9 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
         let outcome = if large || args.duration.is_some() {
             // Progress messages are best effort.
             let progress = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
-            assembly::sim::run_with_progress(&config, progress)
+            sim::run_with_progress(&config, progress)
         } else {
-            assembly::sim::run(&config)
+            sim::run(&config)
         };
         if args.trace {
             let trace = outcome
@@ -552,7 +558,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     // Keep the seed short enough to type.
     let first = args.seed.unwrap_or_else(|| env.random_u64() % 1_000_000_000);
     let end = env.now() + time_limit;
-    let runs = assembly::sim::run_seeds(config(first), || env.now() < end, out).map_err(failed)?;
+    let runs = sim::run_seeds(config(first), || env.now() < end, out).map_err(failed)?;
     Ok(writeln!(out, "{runs} seeds passed, starting at {first}").map_err(anyhow::Error::from)?)
 }
 

@@ -13,7 +13,7 @@ use super::{
     API, CLUSTER_ANNOTATION, FindOptions, Output, PAGE_SIZE, Search, cluster_of, continue_token, take_items,
     unsupported,
 };
-use crate::output::sanitize;
+use fleet_client::sanitize;
 use crate::plan::fields::{Change, Field, diff};
 use crate::{Error, Format};
 

@@ -10,7 +10,7 @@ use super::list::NO_OBJECTS;
 use super::print::Printer;
 use super::sort::{limit, sorted};
 use super::{FindOptions, Search, unsupported};
-use crate::output::sanitize;
+use fleet_client::sanitize;
 use crate::{Error, Format};
 
 pub(super) async fn count(

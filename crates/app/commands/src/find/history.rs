@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::print::Printer;
 use super::{FindOptions, PAGE_SIZE, Search, continue_token, sort, take_items, unsupported};
-use crate::output::sanitize;
+use fleet_client::sanitize;
 use crate::plan::fields::{self, Field};
 use crate::{Error, Format, Hub};
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::print::Printer;
 use super::sort::{SortBy, limit};
 use super::{FindOptions, Output, PAGE_SIZE, Search, cluster_of, continue_token, search_error, take_items};
-use crate::output::sanitize;
+use fleet_client::sanitize;
 use crate::{Error, Format, Hub};
 
 /// The duration of one watch request. Each request returns the current warnings about stale clusters.

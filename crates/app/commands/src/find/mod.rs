@@ -19,7 +19,7 @@ use serde_json::Value;
 pub use self::history::{History, recent_changes};
 pub use self::list::export;
 pub use self::print::Output;
-use crate::output::sanitize;
+use fleet_client::sanitize;
 use crate::{Error, Hub};
 
 const API: &str = "/apis/clusterpedia.io/v1beta1";

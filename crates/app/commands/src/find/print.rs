@@ -4,10 +4,11 @@
 use std::io::Write;
 use std::str::FromStr;
 
+use fleet_client::sanitize;
 use serde_json::Value;
 
 use super::FindOptions;
-use crate::output::{Columns, custom_rows, print_objects, sanitize};
+use crate::output::{Columns, custom_rows, print_objects};
 use crate::{Error, Format};
 
 /// `-o` of `find`.

@@ -34,7 +34,7 @@ use crate::apply::apply_client_side;
 use crate::desired::{DesiredObject, read_desired};
 use crate::error::Failures;
 use crate::output::print_objects;
-use crate::resolve::{ObjectRef, SHADOW};
+use fleet_client::resolve::{ObjectRef, SHADOW};
 use crate::teams::{self, Confinement};
 use crate::{DryRunMode, Error, Format, Hub, Source, SubscriptionArgs, applied, shared_feed};
 
@@ -462,8 +462,8 @@ impl Edits {
     /// Reads the hub's objects and applies the edits to them.
     async fn hub_objects(&self, hub: &Hub) -> Result<HubObjects, Error> {
         let overrides = match list(hub, &OVERRIDES, None, "").await {
-            Err(Error::Hub { source, .. }) if source.is_not_found() => Vec::new(),
-            Err(Error::Hub { source, .. }) if source.is_forbidden() => {
+            Err(Error::Client(fleet_client::Error::Hub { source, .. })) if source.is_not_found() => Vec::new(),
+            Err(Error::Client(fleet_client::Error::Hub { source, .. })) if source.is_forbidden() => {
                 hub.warn("the plan ignores the hub's Overrides, which you may not list");
                 Vec::new()
             }
@@ -472,7 +472,7 @@ impl Edits {
         let mut hub_objects = HubObjects {
             overrides: self.apply_to(&OVERRIDES, overrides),
             clusters: list(hub, &MANAGED_CLUSTERS, None, "").await?,
-            tenancy: teams::tenancy(&hub.client).await?,
+            tenancy: fleet_client::teams::tenancy(&hub.client).await?,
             globalizations: self.apply_to(&GLOBALIZATIONS, list(hub, &GLOBALIZATIONS, None, "").await?),
             subscriptions: self.apply_to(&SUBSCRIPTIONS, list(hub, &SUBSCRIPTIONS, None, "").await?),
             ..HubObjects::default()

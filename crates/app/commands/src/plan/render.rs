@@ -16,8 +16,8 @@ use crate::{Error, Hub, clusters, explain};
 /// Returns an [`Error`] if nothing is rendered for the cluster, or after printing if the latest edit cannot be.
 pub async fn render(hub: &Hub, name: &str, cluster: &str, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let (subscription, member) = (
-        explain::subscription(hub, name).await?,
-        clusters::find(hub, cluster).await?,
+        fleet_client::subscriptions::get(hub, name).await?,
+        fleet_client::clusters::find(hub, cluster).await?,
     );
     let mut live = read_live_state(hub, &subscription).await?;
     for objects in [&mut live.bases, &mut live.descriptions] {

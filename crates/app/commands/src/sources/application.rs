@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::applied::{self, contains_feed};
 use crate::desired::resolve;
-use crate::scope::Scope;
+use fleet_client::Scope;
 use crate::{
     ApplyOptions, ClusterSelector, Confirm, DeleteFlags, DryRunMode, Error, Format, Hub, Intent, Namespaces,
     PlanOptions, Prune, Selection, Source, SubscriptionArgs, SubscriptionName, Tracking, WriteOptions,

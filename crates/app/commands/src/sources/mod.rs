@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 pub use self::application::Application;
 pub(crate) use self::application::check_exclusive;
-use crate::output::sanitize;
+use fleet_client::sanitize;
 use crate::{ClusterSelector, Error, Hub, Lister as _, SubscriptionName};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -67,7 +67,7 @@ pub async fn of_same_team(hub: &Hub, source: &Value) -> Result<Vec<Arc<Value>>, 
         Err(error) if error.is_forbidden() => Vec::new(),
         listed => listed.map_err(Error::hub("cannot list Sources"))?,
     };
-    let tenancy = crate::teams::tenancy(&hub.client).await?;
+    let tenancy = fleet_client::teams::tenancy(&hub.client).await?;
     let team = |it: &Value| {
         tenancy
             .owner(meta::namespace(it))
@@ -125,7 +125,7 @@ pub async fn run(
         return Ok(());
     };
     while Source::view(&source).status().observed_generation() != Some(meta::generation(&source))
-        || Source::view(source).status().last_handled_fetch() != meta::annotation(&source, FETCH)
+        || Source::view(&source).status().last_handled_fetch() != meta::annotation(&source, FETCH)
     {
         if started.elapsed() > wait {
             return Err(Error::Failed(format!(

@@ -150,12 +150,12 @@ impl Reader<'_> {
 
 async fn snapshot(hub: &Hub, options: &StatusOptions, now: Timestamp) -> Result<Snapshot, Error> {
     let subscription = match &options.subscription {
-        Some(name) => Some(Arc::new(explain::subscription(hub, name).await?)),
+        Some(name) => Some(Arc::new(fleet_client::subscriptions::get(hub, name).await?)),
         None => None,
     };
     let mut snapshot = read_snapshot(hub, &hub.client, subscription, now).await?;
     if let Some(name) = &options.cluster {
-        let cluster = Arc::new(clusters::find(hub, name).await?);
+        let cluster = Arc::new(fleet_client::clusters::find(hub, name).await?);
         let namespace = Some(meta::namespace(&cluster));
         let listed = hub.client.objects(&DESCRIPTIONS, namespace, "").await;
         let descriptions = listed.map_err(Error::hub("cannot list the cluster's Descriptions"))?;
@@ -242,13 +242,13 @@ pub async fn read_snapshot(
         .flatten()
         .any(|it| ManagedCluster::view(it).uses_tunnel())
     {
-        match clusters::tunnels(lister).await {
+        match fleet_client::clusters::tunnels(lister).await {
             Ok(tunnels) => snapshot.tunnels = Some(tunnels),
             Err(error) => reader.skipped.push(format!("tunnels ({})", Chain(&error))),
         }
     }
     read_overrides(&mut reader, &mut snapshot).await?;
-    (snapshot.teams, snapshot.team_namespaces) = crate::teams::list(lister).await?;
+    (snapshot.teams, snapshot.team_namespaces) = fleet_client::teams::list(lister).await?;
     snapshot.has_limited_role =
         !(snapshot.teams.is_empty() && reader.skipped.is_empty()) && hub.has_limited_role().await;
     if snapshot.has_limited_role {

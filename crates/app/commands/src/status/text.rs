@@ -2,12 +2,13 @@
 
 use std::io::Write;
 
+use fleet_client::sanitize;
 use jiff::Timestamp;
 use machinery::age::human_duration;
 use overview::{PodCause, Problem, Report, Severity, SubscriptionStatus};
 
 use crate::Error;
-use crate::output::{print_table, sanitize};
+use crate::output::{print_table};
 
 /// How many problems, causes of one problem, and rows of a table are shown without `-o wide`.
 const MAX_PROBLEMS: usize = 8;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::apps::Subscription;
-use api::rollouts::{Rollout, RolloutPhase, self};
+use api::rollouts::{Rollout, RolloutPhase};
 use api::{apps, labels};
 use distribution::dependencies::{self, Graph, InCluster};
 use distribution::version::Version;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use api::apps::{Description, Subscription};
-use api::overrides::{OVERRIDES, Override, self};
+use api::overrides::{OVERRIDES, Override};
 use api::rollouts::Rollout;
 use api::{annotations, apps, entry, kubernetes, labels, payloads, rollouts};
 use distribution::moves::ReplicaCounts;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::clusters::ManagedCluster;
 use api::entry::Digest;
 use api::{apps, clusters, kubernetes, labels, payloads, reasons};
 use distribution::change_set::ChangeSetState;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::apps::Subscription;
-use api::apps;
 use machinery::meta;
 use serde_json::Value;
 use tokio::time::Instant;

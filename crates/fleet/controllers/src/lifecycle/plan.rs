@@ -6,7 +6,6 @@ use api::clusters::ManagedCluster;
 use api::{annotations, clusters, reasons, transitions};
 use distribution::{Action, Next, Plan};
 use jiff::Timestamp;
-use machinery::json::list;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 

@@ -9,7 +9,6 @@ use api::clusters::ClusterRegistrationRequest;
 use api::{annotations, clusters, kubernetes, labels, names, reasons};
 use distribution::{Action, Next, Plan, Target};
 use jiff::Timestamp;
-use machinery::json::text;
 use machinery::{ApiResource, meta, names as rules};
 use serde_json::{Map, Value, json};
 

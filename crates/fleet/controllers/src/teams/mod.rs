@@ -12,7 +12,6 @@ use api::teams::{Bounds, Team, self};
 use api::{apps, clusters, kubernetes, reasons};
 use kubeio::controller::{Controller, Index, Plan};
 use kubeio::{CacheOptions, Change, Error};
-use machinery::json::strings;
 use machinery::meta;
 use serde_json::Value;
 

@@ -10,7 +10,6 @@ use api::{apps, kubernetes, reasons};
 use distribution::status::Causes;
 use distribution::{Action, Next, Plan};
 use jiff::Timestamp;
-use machinery::json::{list, strings};
 use machinery::{ApiResource, conditions, meta, patch};
 use serde_json::{Value, json};
 

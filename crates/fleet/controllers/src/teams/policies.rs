@@ -6,7 +6,6 @@
 use api::teams::{Bounds, Team, self};
 use api::apps;
 pub(super) use api::install::admission::{BINDINGS, POLICIES};
-use machinery::json::items;
 use serde_json::{Value, json};
 
 use super::rbac::{PREFIX, identity, object};

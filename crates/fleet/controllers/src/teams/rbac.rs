@@ -4,8 +4,7 @@ use api::clusters::ManagedCluster;
 use api::install::people::{PROXY_VERBS, TEAM_MEMBER, TEAM_SEARCH, TEAM_VIEWER};
 use api::kubernetes::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
 use api::teams::{self, Bounds};
-use api::{clusters, proxies};
-use machinery::json::{items, text};
+use api::proxies;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -87,19 +86,19 @@ pub(super) fn subject(kind: &str, name: &str) -> Value {
 }
 
 /// Returns a subject as `User` or `Group`, with the name that it authenticates as.
-pub(super) fn identity(subject: &Value) -> (&str, String) {
-    let name = text(&subject["name"]);
-    match text(&subject["kind"]) {
+pub(super) fn identity(subject: api::teams::SubjectView<'_>) -> (&str, String) {
+    let name = subject.name();
+    match subject.kind() {
         "ServiceAccount" => (
             "User",
-            format!("system:serviceaccount:{}:{name}", text(&subject["namespace"])),
+            format!("system:serviceaccount:{}:{name}", subject.namespace().unwrap_or_default()),
         ),
         kind => (kind, name.to_owned()),
     }
 }
 
 /// A ServiceAccount is bound by its user name, so that a malformed one cannot invalidate the whole binding.
-fn normalized(listed: &Value) -> Value {
+fn normalized(listed: api::teams::SubjectView<'_>) -> Value {
     let (kind, name) = identity(listed);
     subject(kind, &name)
 }

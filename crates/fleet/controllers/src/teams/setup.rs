@@ -3,7 +3,6 @@
 use api::kubernetes::{NAMESPACES, SERVICE_ACCOUNTS};
 use api::teams::{self, Bounds};
 use api::{annotations, apps, finalizers, secret};
-use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 

@@ -6,13 +6,14 @@ use std::sync::{Arc, Mutex};
 
 use api::kubernetes::SELF_SUBJECT_ACCESS_REVIEWS;
 use clock::MutexExt as _;
+use hub::shadow::split_endpoint_url;
 use kubeio::{Client, ConfigOverrides, FieldValidation, Kubeconfig};
 use machinery::ApiResource;
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use crate::Error;
-use crate::output::sanitize;
+use crate::sanitize;
 use crate::resolve::ApiDiscovery;
 use crate::scope::{Namespaces, Scope};
 use crate::teams::Views;
@@ -70,17 +71,17 @@ pub struct Hub {
     /// A client of the hub's API server.
     pub client: Client,
     /// The client that impersonates this connection's user, if one does.
-    pub(crate) impersonator: Option<Client>,
+    pub impersonator: Option<Client>,
     pub(crate) views: Arc<Views>,
-    pub(crate) scope: Scope,
-    pub(crate) endpoint: Endpoint,
+    pub scope: Scope,
+    pub endpoint: Endpoint,
     /// The kubeconfig and context of this connection.
     source: Option<(Kubeconfig, ConfigOverrides)>,
-    pub(crate) validation: FieldValidation,
+    pub validation: FieldValidation,
     /// Selects which objects from files are used.
-    pub(crate) selector: LabelSelector,
+    pub selector: LabelSelector,
     /// `NAMESPACE/NAME` of the Subscription that the kubeconfig is scoped to; commands do not use that scope.
-    pub(crate) scoped_to: Option<String>,
+    pub scoped_to: Option<String>,
     warn: Option<Warnings>,
 }
 
@@ -102,11 +103,11 @@ impl Warnings {
 
 /// The hub's address and CA from the kubeconfig.
 #[derive(Debug, Clone)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     /// The URL, without a trailing slash.
-    pub(crate) server: String,
+    pub server: String,
     /// The CA certificate (PEM), if the kubeconfig has one.
-    pub(crate) ca: Option<Vec<u8>>,
+    pub ca: Option<Vec<u8>>,
 }
 
 impl Hub {
@@ -119,7 +120,7 @@ impl Hub {
         let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
         let failed = || Error::hub(format!("cannot use kubeconfig {}", names.join(":")));
         let kubeconfig = Kubeconfig::read(&files).map_err(failed())?;
-        let (kubeconfig, choice, scoped_to) = crate::kubeconfig::hub_kubeconfig(kubeconfig, &location.choice);
+        let (kubeconfig, choice, scoped_to) = hub_kubeconfig(kubeconfig, &location.choice);
         let mut own = kubeconfig.clone();
         // The hub of a data directory is on this machine, where compression only costs time.
         if files
@@ -200,7 +201,7 @@ impl Hub {
         .await
     }
 
-    pub(crate) async fn is_allowed(&self, attributes: Value) -> Result<bool, Error> {
+    pub async fn is_allowed(&self, attributes: Value) -> Result<bool, Error> {
         let reviews = SELF_SUBJECT_ACCESS_REVIEWS;
         let review = json!({
             "apiVersion": reviews.api_version(), "kind": reviews.kind, "spec": {"resourceAttributes": attributes},
@@ -209,7 +210,7 @@ impl Hub {
         Ok(review.map_err(Error::hub("cannot check the user's permissions"))?["status"]["allowed"] == true)
     }
 
-    pub(crate) fn kubeconfig(&self) -> Result<&(Kubeconfig, ConfigOverrides), Error> {
+    pub fn kubeconfig(&self) -> Result<&(Kubeconfig, ConfigOverrides), Error> {
         self.source.as_ref().ok_or(Error::NoHub)
     }
 
@@ -252,19 +253,40 @@ impl Hub {
         Ok(Self { selector, ..self })
     }
 
-    pub(crate) fn warn(&self, text: &str) {
+    pub fn warn(&self, text: &str) {
         if let Some(warnings) = &self.warn {
             warnings.warn(text);
         }
     }
 
-    pub(crate) async fn discover(&self) -> Result<ApiDiscovery, Error> {
+    pub async fn discover(&self) -> Result<ApiDiscovery, Error> {
         let discovery = self.client.discover().await;
         let discovery = discovery.map_err(Error::hub("API discovery failed"))?;
         // If the shadow group is unavailable, the fleet's own kinds are still usable.
         let shadow = self.client.get_path("/apis/shadow/v1alpha1").await;
         Ok(ApiDiscovery::new(discovery.resources, shadow.unwrap_or_default()))
     }
+}
+
+/// Converts a kubeconfig that `tombolo kubeconfig --templates` printed back to the hub's, and returns its Subscription. Any
+/// other kubeconfig is returned unchanged. This lets commands work while `KUBECONFIG` names a templates kubeconfig.
+fn hub_kubeconfig(
+    kubeconfig: Kubeconfig,
+    overrides: &ConfigOverrides,
+) -> (Kubeconfig, ConfigOverrides, Option<String>) {
+    let strip_endpoint = || {
+        let mut document = kubeconfig.with_server_path(overrides, "", "hub").ok()?;
+        let server = &mut document["clusters"][0]["cluster"]["server"];
+        let (hub, subscription) = split_endpoint_url(server.as_str()?)?;
+        let subscription = subscription.map(|(namespace, name)| format!("{namespace}/{name}"));
+        *server = json!(hub);
+        Some((
+            Kubeconfig::from_value(document).ok()?,
+            ConfigOverrides::default(),
+            subscription,
+        ))
+    };
+    strip_endpoint().unwrap_or_else(|| (kubeconfig, overrides.clone(), None))
 }
 
 #[cfg(test)]

@@ -18,13 +18,13 @@ pub enum Namespaces {
 
 /// The namespaces that a command acts on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Scope {
+pub struct Scope {
     flag: Namespaces,
     context_namespace: String,
 }
 
 impl Scope {
-    pub(crate) fn new(flag: Namespaces, context_namespace: String) -> Self {
+    pub fn new(flag: Namespaces, context_namespace: String) -> Self {
         Self {
             flag,
             context_namespace,
@@ -32,7 +32,7 @@ impl Scope {
     }
 
     /// Returns the namespace for one object, which may name one itself.
-    pub(crate) fn namespace_for<'a>(
+    pub fn namespace_for<'a>(
         &'a self,
         resource: &ApiResource,
         object_namespace: &'a str,
@@ -61,16 +61,16 @@ impl Scope {
     }
 
     /// Whether the command or its context names a namespace.
-    pub(crate) fn is_explicit(&self) -> bool {
+    pub fn is_explicit(&self) -> bool {
         matches!(self.flag, Namespaces::Explicit(_)) || self.context_namespace != "default"
     }
 
-    pub(crate) fn context_namespace(&self) -> &str {
+    pub fn context_namespace(&self) -> &str {
         &self.context_namespace
     }
 
     /// Returns the namespace in which objects are listed; `None` for all.
-    pub(crate) fn list_namespace(&self, resource: &ApiResource) -> Option<&str> {
+    pub fn list_namespace(&self, resource: &ApiResource) -> Option<&str> {
         match &self.flag {
             _ if !resource.namespaced => None,
             Namespaces::FromContext => Some(&self.context_namespace),

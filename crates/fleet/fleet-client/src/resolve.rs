@@ -1,8 +1,6 @@
 //! Resolves command-line arguments to resources of the hub. Templates are in the shadow group, and the fleet's own
 //! kinds in their own groups.
 
-use std::io::Write;
-
 use kubeio::{Discovered, ListOptions};
 use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
@@ -10,7 +8,7 @@ use serde_json::Value;
 use crate::{Error, Hub};
 
 /// The group that mirrors templates.
-pub(crate) const SHADOW: &str = "shadow";
+pub const SHADOW: &str = "shadow";
 
 /// A resource type as typed on the command line, with an optional object name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,6 +91,11 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// Returns whether it names no type, and so selects nothing.
+    pub fn is_empty(&self) -> bool {
+        self.targets.is_empty()
+    }
+
     /// Parses the selection of a command that changes objects. `verb` names the command in the error message.
     ///
     /// # Errors
@@ -117,16 +120,16 @@ impl Selection {
 }
 
 /// The resources that a hub serves.
-pub(crate) struct ApiDiscovery {
+pub struct ApiDiscovery {
     /// Preferred groups and versions first.
-    pub(crate) resources: Vec<Discovered>,
+    pub resources: Vec<Discovered>,
     /// The `APIResourceList` of the shadow group, which records the original group of each plural.
-    pub(crate) shadow: Value,
+    pub shadow: Value,
 }
 
 impl ApiDiscovery {
     /// Takes the shadow group from its own list, since an aggregator's copy in `resources` may be a minute old.
-    pub(crate) fn new(mut resources: Vec<Discovered>, mut shadow: Value) -> Self {
+    pub fn new(mut resources: Vec<Discovered>, mut shadow: Value) -> Self {
         resources.retain(|found| found.resource.group != SHADOW);
         if let Some(Value::Array(listed)) = shadow.get_mut("resources") {
             add_unlisted_kinds(listed, &resources);
@@ -155,7 +158,7 @@ impl ApiDiscovery {
     }
 
     /// `KIND.GROUP/NAME`, as `--output name` prints it.
-    pub(crate) fn name_of(&self, object: &ObjectRef) -> String {
+    pub fn name_of(&self, object: &ObjectRef) -> String {
         let (kind, group) = (
             object.resource.kind.to_lowercase(),
             self.group_of(&object.resource),
@@ -238,11 +241,11 @@ fn is_candidate(resource: &ApiResource) -> bool {
 
 /// A type that commands address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ResourceType {
+pub struct ResourceType {
     /// The resource that requests go to.
-    pub(crate) resource: ApiResource,
+    pub resource: ApiResource,
     /// The name to show when several types are printed, such as `deployment.apps`.
-    pub(crate) title: String,
+    pub title: String,
 }
 
 /// Resolves a word to one type by its name, or to the types of a category.
@@ -250,7 +253,7 @@ pub(crate) struct ResourceType {
 /// The word is looked up in everything that the hub serves, because the shadow group lists no short names (kubectl
 /// would warn about them) and no categories. The match is then addressed as a template. Without a group, the fleet's
 /// own kind wins, and then the kind that has the bare plural.
-pub(crate) fn resolve_types(discovery: &ApiDiscovery, word: &str) -> Result<Vec<ResourceType>, Error> {
+pub fn resolve_types(discovery: &ApiDiscovery, word: &str) -> Result<Vec<ResourceType>, Error> {
     let (name, group) = word
         .split_once('.')
         .map_or((word, None), |(name, group)| (name, Some(group)));
@@ -333,7 +336,7 @@ fn unknown_type_error(discovery: &ApiDiscovery, word: String, matched: Option<&A
 }
 
 /// Returns the resource that stores objects of a kind.
-pub(crate) fn by_kind(discovery: &ApiDiscovery, kind: &Gvk) -> Result<ApiResource, Error> {
+pub fn by_kind(discovery: &ApiDiscovery, kind: &Gvk) -> Result<ApiResource, Error> {
     let is_fleet_kind = api::is_own_group(&kind.group);
     let is_match = |it: &&ApiResource| {
         it.kind == kind.kind
@@ -345,7 +348,7 @@ pub(crate) fn by_kind(discovery: &ApiDiscovery, kind: &Gvk) -> Result<ApiResourc
 }
 
 /// Like [`by_kind`], and also for a custom kind whose CRD the hub lacks. Its scope is then assumed from `has_namespace`.
-pub(crate) fn for_object(
+pub fn for_object(
     discovery: &ApiDiscovery,
     kind: &Gvk,
     has_namespace: bool,
@@ -378,20 +381,18 @@ pub(crate) fn for_object(
 }
 
 /// A reference to one object on the hub.
-pub(crate) struct ObjectRef {
-    pub(crate) resource: ApiResource,
-    pub(crate) namespace: Option<String>,
-    pub(crate) name: String,
+pub struct ObjectRef {
+    pub resource: ApiResource,
+    pub namespace: Option<String>,
+    pub name: String,
 }
 
 impl ObjectRef {
-    /// Returns the selected objects in order, and prints a message if there are none. One invalid target fails the
-    /// whole selection.
-    pub(crate) async fn find(
+    /// Returns the selected objects in order. One invalid target fails the whole selection.
+    pub async fn find(
         hub: &Hub,
         discovery: &ApiDiscovery,
         selection: &Selection,
-        out: &mut (dyn Write + Send),
     ) -> Result<Vec<Self>, Error> {
         let mut found = Vec::new();
         for target in &selection.targets {
@@ -405,9 +406,6 @@ impl ObjectRef {
                     None => found.extend(Self::list(hub, resource, &selection.select_by).await?),
                 }
             }
-        }
-        if found.is_empty() && !selection.targets.is_empty() {
-            writeln!(out, "No resources found")?;
         }
         Ok(found)
     }
@@ -435,7 +433,7 @@ impl ObjectRef {
     }
 
     /// Returns `kind/name`, for messages.
-    pub(crate) fn title(&self) -> String {
+    pub fn title(&self) -> String {
         format!("{}/{}", self.resource.kind.to_lowercase(), self.name)
     }
 }

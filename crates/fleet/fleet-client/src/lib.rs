@@ -1,0 +1,19 @@
+//! Reaches a hub: finds its kubeconfig, resolves the names of kinds, clusters and Subscriptions, and lists objects, for a
+//! Team's members through the hub's view of their Teams. The entry type is [`Hub`]. It changes nothing and prints nothing.
+
+pub mod clusters;
+mod error;
+mod hub;
+mod lister;
+pub mod resolve;
+mod scope;
+pub mod subscriptions;
+pub mod teams;
+mod text;
+
+pub use error::Error;
+pub use hub::{Endpoint, Hub, HubLocation};
+pub use lister::{Lister, Objects};
+pub use scope::{Namespaces, Scope};
+pub use subscriptions::SubscriptionName;
+pub use text::sanitize;

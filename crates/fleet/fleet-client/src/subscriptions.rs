@@ -1,0 +1,91 @@
+//! Parses the names of Subscriptions, and finds one by its name.
+
+use std::fmt;
+use std::str::FromStr;
+
+use api::apps::SUBSCRIPTIONS;
+use machinery::{meta, names};
+use serde_json::Value;
+
+use crate::resolve::ObjectRef;
+use crate::{Error, Hub};
+
+/// `NAME` or `NAMESPACE/NAME` of a Subscription. A bare name is in `default` unless [`Hub::qualify`] moves it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SubscriptionName {
+    pub namespace: String,
+    pub name: String,
+    pub is_bare: bool,
+}
+
+impl FromStr for SubscriptionName {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let (namespace, name) = text.split_once('/').unwrap_or(("default", text));
+        names::is_dns1123_label(namespace)
+            .map_err(|problem| Error::Usage(format!("namespace {namespace:?}: {problem}")))?;
+        names::is_dns1123_subdomain(name)
+            .map_err(|problem| Error::Usage(format!("name {name:?}: {problem}")))?;
+        Ok(Self {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            is_bare: !text.contains('/'),
+        })
+    }
+}
+
+impl SubscriptionName {
+    pub fn object_ref(&self) -> ObjectRef {
+        ObjectRef {
+            resource: SUBSCRIPTIONS,
+            namespace: Some(self.namespace.clone()),
+            name: self.name.clone(),
+        }
+    }
+
+    pub fn find<'a>(&self, all: &'a [Value]) -> Option<&'a Value> {
+        all.iter()
+            .find(|it| meta::namespace(it) == self.namespace && meta::name(it) == self.name)
+    }
+}
+
+impl fmt::Display for SubscriptionName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// Gets the Subscription that `NAME`, `NAMESPACE/NAME` or `subscription/NAME` names.
+pub async fn get(hub: &Hub, text: &str) -> Result<Value, Error> {
+    let (explicit_namespace, name) = split_name(text)?;
+    let namespace = hub.scope.namespace_for(&SUBSCRIPTIONS, explicit_namespace)?;
+    let title = format!("Subscription {}/{name}", namespace.unwrap_or_default());
+    let found = hub.client.get_opt(&SUBSCRIPTIONS, namespace, name).await;
+    let found = found.map_err(Error::hub(format!("cannot get {title}")))?;
+    found.ok_or_else(|| {
+        Error::Missing(format!(
+            "{title} not found: `tombolo get subscriptions -A` lists them"
+        ))
+    })
+}
+
+/// Parses `NAME`, `NAMESPACE/NAME` or `subscription/NAME` into a namespace, which may be empty, and a name.
+pub fn split_name(text: &str) -> Result<(&str, &str), Error> {
+    const TYPES: [&str; 6] = [
+        "sub",
+        "subs",
+        "subscription",
+        "subscriptions",
+        "subscription.apps.clusternet.io",
+        "subscriptions.apps.clusternet.io",
+    ];
+    let (namespace, name) = text.split_once('/').unwrap_or(("", text));
+    if name.is_empty() || name.contains('/') {
+        return Err(Error::Usage(format!(
+            "invalid Subscription {text:?}: use NAME, NAMESPACE/NAME or subscription/NAME"
+        )));
+    }
+    let is_type = TYPES.contains(&namespace.to_lowercase().as_str());
+    Ok((if is_type { "" } else { namespace }, name))
+}
