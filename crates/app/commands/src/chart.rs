@@ -4,14 +4,16 @@ use std::path::PathBuf;
 
 use api::apps::HELM_CHARTS;
 use api::overrides::OVERRIDES;
+use application::applied;
+use application::manifest::ParseError;
 use distribution::overrides::scoped::merge_values;
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
 use crate::objects::read_error;
+use crate::{Error, Hub, Source, SubscriptionName};
 use fleet_client::resolve::ObjectRef;
 use fleet_client::{Namespaces, Scope};
-use crate::{Error, Hub, Source, SubscriptionName, applied, text};
 
 /// A chart that is named on the command line.
 #[derive(Debug, Clone)]
@@ -55,7 +57,9 @@ impl ChartOptions {
         };
 
         let current = live(HELM_CHARTS).await?;
-if let Some(current) = current.as_ref().map(|it| api::apps::HelmChart::view(it).spec().target_namespace())
+        if let Some(current) = current
+            .as_ref()
+            .map(|it| api::apps::HelmChart::view(it).spec().target_namespace())
             .filter(|it| *it != target)
         {
             return Err(Error::Usage(format!(
@@ -87,11 +91,14 @@ if let Some(current) = current.as_ref().map(|it| api::apps::HelmChart::view(it).
         let mut merged = json!({});
         for file in &self.values {
             let (bytes, path) = (std::fs::read(file).map_err(read_error(file))?, file.display());
-            let invalid = |problem: String| Error::Parse {
-                path: path.to_string(),
-                problem,
+            let invalid = |problem: String| {
+                Error::Parse(ParseError {
+                    path: path.to_string(),
+                    problem,
+                })
             };
-            let documents = text::documents(&bytes, &mut |warning| hub.warn(&format!("{path}: {warning}")));
+            let documents =
+                application::documents(&bytes, &mut |warning| hub.warn(&format!("{path}: {warning}")));
             for document in documents.map_err(invalid)?.into_iter().filter(|it| !it.is_null()) {
                 if !document.is_object() {
                     return Err(invalid(

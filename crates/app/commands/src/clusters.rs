@@ -3,21 +3,19 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
+use api::clusters::{ManagedCluster, is_cordoned};
+use application::clusters::{confirm_labels, label};
+use application::metadata::{ExistingValues, MetadataChanges, MetadataField};
 use fleet_client::clusters::{find_by_name, list, tunnels};
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, is_cordoned};
-use api::proxies::SOCKETS;
 use jiff::Timestamp;
-use kubeio::ListOptions;
 use machinery::age::human_duration;
-use machinery::json::items;
 use machinery::meta;
-use machinery::selector::LabelSelector;
 use serde_json::Value;
 
 use crate::error::Failures;
 use crate::output::{print_objects, print_table};
-use fleet_client::resolve::ObjectRef;
-use crate::{Confirm, Error, ExistingValues, Format, Hub, Lister, MetadataChanges, metadata};
+use crate::terminal::Terminal;
+use crate::{Confirm, Error, Format, Hub, metadata};
 
 /// Which clusters are printed, and how.
 #[derive(Debug, Clone, Default)]
@@ -115,16 +113,19 @@ pub async fn label_clusters(
             .map(|name| find_by_name(&all, name))
             .collect::<Result<_, _>>()?,
     };
-    changes.confirm_labels(hub, &selected, existing, confirm).await?;
+    confirm_labels(
+        hub,
+        &selected,
+        changes,
+        existing,
+        &mut Terminal::new(hub, out, confirm),
+    )
+    .await?;
     let mut failures = Failures::default();
     for cluster in selected {
-        let object = ObjectRef {
-            resource: MANAGED_CLUSTERS,
-            namespace: Some(meta::namespace(cluster).to_owned()),
-            name: meta::name(cluster).to_owned(),
-        };
-        let outcome = metadata::change_one(hub, &object, changes, existing, ("labels", "labeled")).await;
-        failures.record(outcome.and_then(|(action, _)| Ok(writeln!(out, "{} {action}", object.title())?)))?;
+        let edited = label(hub, cluster, changes, existing).await.map_err(Error::from);
+        let line = edited.map(|it| metadata::result_line(&it, MetadataField::Labels));
+        failures.record(line.and_then(|line| Ok(writeln!(out, "{line}")?)))?;
     }
     failures.finish()
 }
@@ -138,19 +139,22 @@ fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) ->
         Some(false) => "Lost",
         None => "Unknown",
     };
-    let ready = status.conditions().iter()
+    let ready = status
+        .conditions()
+        .iter()
         .find(|condition| condition["type"] == "Ready")
         .and_then(|condition| condition["status"].as_str())
         // The condition depends on heartbeats, which take minutes to time out.
         .filter(|ready| *ready != "True" || tunnel != "Lost")
         .unwrap_or("Unknown");
     let (ready_nodes, all) = status.node_statistics().ready_and_total();
-    let heartbeat = status.last_observed_time()
+    let heartbeat = status
+        .last_observed_time()
         .and_then(|time| time.parse::<Timestamp>().ok())
         .map_or("never".to_owned(), |time| {
             format!("{} ago", human_duration(now.duration_since(time)))
         });
-    
+
     vec![
         meta::name(cluster).to_owned(),
         meta::namespace(cluster).to_owned(),
@@ -159,7 +163,11 @@ fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) ->
         } else {
             ready.to_owned()
         },
-        ManagedCluster::view(cluster).spec().sync_mode().as_str().to_owned(),
+        ManagedCluster::view(cluster)
+            .spec()
+            .sync_mode()
+            .as_str()
+            .to_owned(),
         status.k8s_version().unwrap_or_default().to_owned(),
         format!("{ready_nodes}/{all}"),
         tunnel.to_owned(),

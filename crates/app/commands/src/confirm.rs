@@ -3,10 +3,8 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader, IsTerminal as _, Write, stderr, stdin, stdout};
 
-use api::feed::Feed;
-
-use fleet_client::sanitize;
 use crate::{Error, Source};
+use fleet_client::sanitize;
 
 /// Whether a command asks before it deletes data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,15 +65,6 @@ fn prompt(
         return Ok(());
     }
     Err(Error::Failed("cancelled; nothing was changed".into()))
-}
-
-/// Describes what a feed creates in a member cluster.
-pub(crate) fn describe(feed: &Feed) -> String {
-    if feed.is_chart() {
-        format!("the Helm release of {feed}")
-    } else {
-        feed.to_string()
-    }
 }
 
 #[cfg(test)]

@@ -3,15 +3,16 @@
 use std::io::Write;
 
 use api::overrides::Override;
+use application::DryRunMode;
+use application::confinement::Confinement;
+use application::three_way::remove_last_applied;
+use application::write::{apply_client_side, comparable_content};
 use machinery::meta;
 use serde_json::{Value, json};
 use similar::{Algorithm, ChangeTag, capture_diff_slices};
 
-use crate::apply::{apply_client_side, comparable_content};
-use crate::desired::read_desired;
-use crate::teams::Confinement;
-use crate::three_way::remove_last_applied;
-use crate::{DryRunMode, Error, Hub, Source};
+use crate::objects::read_desired;
+use crate::{Error, Hub, Source};
 
 /// Shows what [`apply`](crate::apply()) would change, as a line diff of the YAML. Secrets are masked.
 ///
@@ -112,7 +113,7 @@ fn changed_lines(before: &str, after: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::three_way::with_last_applied;
+    use application::three_way::with_last_applied;
 
     #[test]
     fn shows_changed_lines_only() {

@@ -4,11 +4,11 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use application::manifest::parse;
 use machinery::meta;
 use serde_json::Value;
 
-use crate::objects::{parse, read_error};
-use fleet_client::resolve::ObjectRef;
+use crate::objects::read_error;
 use crate::{Error, Hub, Selection};
 
 /// Opens each template in an editor in turn, and stores the result. `editor` is a shell command that takes a file name
@@ -116,7 +116,10 @@ fn read_edited(
     }
     let mut objects = parse(&file.display().to_string(), &after, warn)?;
     match objects.len() {
-        1 => crate::desired::reject_null_selectors(&objects[0]).map(|()| objects.pop()),
+        1 => {
+            application::desired::reject_null_selectors(&objects[0])?;
+            Ok(objects.pop())
+        }
         count => Err(Error::Missing(format!(
             "expected one object in the edited file, found {count}"
         ))),

@@ -16,12 +16,8 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A file is not the YAML or JSON of Kubernetes objects.
-    #[error("{path}: {problem}")]
-    Parse {
-        path: String,
-        /// What is wrong, with line and column where known.
-        problem: String,
-    },
+    #[error(transparent)]
+    Parse(#[from] application::manifest::ParseError),
     /// Something that a command needs does not exist (yet).
     #[error("{0}")]
     Missing(String),
@@ -50,6 +46,26 @@ impl From<fleet_client::Error> for Error {
             Self::Missing(message)
         } else {
             Self::Client(error)
+        }
+    }
+}
+
+impl From<application::Error> for Error {
+    fn from(error: application::Error) -> Self {
+        use application::{Error as Inner, ErrorKind};
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors have a kind")]
+        match error {
+            Inner::Client(error) => error.into(),
+            Inner::Several(errors) => Self::Several(errors.into_iter().map(Self::from).collect()),
+            // The terminal's own error comes back as it was.
+            Inner::Observer(error) => error
+                .downcast()
+                .map_or_else(|other| Self::Failed(other.to_string()), |own| *own),
+            error => match (error.kind(), crate::messages::message(&error)) {
+                (Some(ErrorKind::Usage), message) => Self::Usage(message),
+                (Some(ErrorKind::Missing), message) => Self::Missing(message),
+                (Some(ErrorKind::Failed) | None, message) => Self::Failed(message),
+            },
         }
     }
 }

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::error::Failures;
 use crate::output::{Columns, TableView, custom_rows, print_objects, print_table};
-use fleet_client::resolve::{ResourceType, SHADOW, resolve_types};
 use crate::{Error, Format, Hub, Target};
+use fleet_client::resolve::{ResourceType, SHADOW, resolve_types};
 
 /// The delay before restarting a watch that the hub closed.
 const WATCH_RESTART_DELAY: Duration = Duration::from_secs(1);

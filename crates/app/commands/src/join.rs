@@ -119,11 +119,13 @@ async fn readmit(hub: &Hub, name: &str) -> Result<(), kubeio::Error> {
         .client
         .list_all(&REGISTRATION_REQUESTS, None, &ListOptions::default())
         .await?;
-    for request in requests
-        .items
-        .iter()
-        .filter(|it| api::clusters::ClusterRegistrationRequest::view(it).spec().cluster_name() == Some(name) && is_removed(it))
-    {
+    for request in requests.items.iter().filter(|it| {
+        api::clusters::ClusterRegistrationRequest::view(it)
+            .spec()
+            .cluster_name()
+            == Some(name)
+            && is_removed(it)
+    }) {
         let options = DeleteOptions::background();
         hub.client
             .delete(&REGISTRATION_REQUESTS, None, meta::name(request), &options)

@@ -12,14 +12,13 @@ use api::names::{APP_DEPLOYER, CHILD_DEPLOYER_SECRET, HUB_PROXY, SYSTEM_NAMESPAC
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Request;
-use hub::shadow::{endpoint_path, split_endpoint_url};
-use kubeio::{ConfigOverrides, Kubeconfig};
+use hub::shadow::endpoint_path;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
-use fleet_client::clusters::find;
-use fleet_client::Endpoint;
 use crate::{Error, Hub, SubscriptionArgs};
+use fleet_client::Endpoint;
+use fleet_client::clusters::find;
 
 const TOKEN_LIFETIME_SECS: u32 = 3_600;
 

@@ -313,7 +313,10 @@ async fn can_claim_name(hub: &Hub, name: &str, id: Option<&str>) -> Result<bool,
         .await
         .map_err(Error::hub("cannot list the clusters"))?
         .items;
-    Ok(clusters.is_empty() || clusters.iter().any(|it| Some(api::clusters::ManagedCluster::view(it).spec().cluster_id()) == id))
+    Ok(clusters.is_empty()
+        || clusters
+            .iter()
+            .any(|it| Some(api::clusters::ManagedCluster::view(it).spec().cluster_id()) == id))
 }
 
 /// Waits until no agent pod is left that could register again.

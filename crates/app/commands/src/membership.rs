@@ -4,31 +4,22 @@
 use std::io::Write;
 use std::time::Duration;
 
-use api::apps::{DESCRIPTIONS, Description};
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, is_cordoned, is_ready};
 use api::annotations::{EXPEL, KEEP};
+use api::apps::{DESCRIPTIONS, Description};
+use api::clusters::{MANAGED_CLUSTERS, is_ready};
 use api::entry::{self, Entry};
-use api::feed::{Feed, HELM_CHART};
+use api::feed::Feed;
 use api::finalizers::DEREGISTRATION;
-use api::reasons::TAINT_CORDONED;
+use application::clusters::{Scheduling, set_scheduling};
 use kubeio::{DeleteOptions, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::{Confirm, DeliveredObjects, Error, Hub, Lister as _, clusters, confirm};
+use crate::{Confirm, DeliveredObjects, Error, Hub, Lister as _};
 
 /// The number of polls, and the interval between them, before a removal is left to finish in the background.
 const REMOVAL_POLL_ATTEMPTS: u32 = 240;
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of attempts to write taints, which may conflict with heartbeats.
-const MAX_ATTEMPTS: u32 = 5;
-
-/// Whether a cluster gets new Subscriptions and replicas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scheduling {
-    Cordoned,
-    Uncordoned,
-}
 
 /// Cordons or uncordons clusters.
 ///
@@ -41,7 +32,7 @@ pub async fn cordon(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let all = fleet_client::clusters::list(hub, "").await?;
-    let selected: Result<Vec<&Value>, Error> = names
+    let selected: Result<Vec<&Value>, _> = names
         .iter()
         .map(|name| fleet_client::clusters::find_by_name(&all, name))
         .collect();
@@ -51,10 +42,7 @@ pub async fn cordon(
     };
     for cluster in selected? {
         let name = meta::name(cluster);
-        let changed = set_taint(hub, cluster.clone(), desired).await;
-        let changed = changed.map_err(Error::hub(format!(
-            "cannot change the taints of cluster {name:?}"
-        )))?;
+        let changed = set_scheduling(hub, cluster, desired).await?;
         writeln!(
             out,
             "cluster {name} {}{action}",
@@ -62,38 +50,6 @@ pub async fn cordon(
         )?;
     }
     Ok(())
-}
-
-/// Returns whether it changed anything.
-async fn set_taint(hub: &Hub, mut cluster: Value, desired: Scheduling) -> Result<bool, kubeio::Error> {
-    let (mut attempts, should_cordon) = (1, desired == Scheduling::Cordoned);
-    while is_cordoned(&cluster) != should_cordon {
-        let mut taints: Vec<Value> = ManagedCluster::view(&cluster).spec().taints().to_vec();
-        taints.retain(|taint| taint["key"] != TAINT_CORDONED);
-        taints.extend(should_cordon.then(|| json!({"key": TAINT_CORDONED, "effect": "NoSchedule"})));
-        let version = meta::resource_version(&cluster);
-        let body = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
-        match patch(hub, &cluster, &body).await {
-            Err(error) if error.is_conflict() && attempts < MAX_ATTEMPTS => attempts += 1,
-            outcome => return outcome.map(|_| true),
-        }
-        cluster = hub
-            .client
-            .get(
-                &MANAGED_CLUSTERS,
-                Some(meta::namespace(&cluster)),
-                meta::name(&cluster),
-            )
-            .await?;
-    }
-    Ok(false)
-}
-
-async fn patch(hub: &Hub, cluster: &Value, body: &Value) -> Result<Value, kubeio::Error> {
-    let (namespace, name) = (Some(meta::namespace(cluster)), meta::name(cluster));
-    hub.client
-        .patch(&MANAGED_CLUSTERS, namespace, name, None, Patch::Merge, body)
-        .await
 }
 
 /// Removes a cluster from the fleet, and waits a minute for that to finish.
@@ -120,7 +76,10 @@ pub async fn remove_cluster(
             )));
         }
         let body = json!({"metadata": {"uid": meta::uid(&cluster), "annotations": {KEEP: "true"}}});
-        patch(hub, &cluster, &body).await.map_err(failed())?;
+        hub.client
+            .patch(&MANAGED_CLUSTERS, namespace, name, None, Patch::Merge, &body)
+            .await
+            .map_err(failed())?;
     }
     let keep = delivered == DeliveredObjects::Keep || has(KEEP) || has(EXPEL);
     if !keep && confirm == Confirm::Ask {
@@ -177,8 +136,12 @@ pub async fn remove_cluster(
 /// Describes the objects of a Description that hold data.
 fn objects_with_data(description: &Value) -> Vec<String> {
     let feeds: Vec<Feed> = if Description::view(description).is_helm() {
-        
-        Description::view(description).spec().charts().iter().map(|chart| chart.feed()).collect()
+        Description::view(description)
+            .spec()
+            .charts()
+            .iter()
+            .map(|chart| chart.feed())
+            .collect()
     } else {
         let is_kept = |it: &Entry| matches!(it, Entry::Object(object) if meta::annotation(object, KEEP) == Some("true"));
         entry::entries(description)
@@ -189,7 +152,7 @@ fn objects_with_data(description: &Value) -> Vec<String> {
     feeds
         .iter()
         .filter(|it| api::data::needs_confirmation(it))
-        .map(confirm::describe)
+        .map(application::data_loss::describe)
         .collect()
 }
 

@@ -3,9 +3,11 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use application::desired::{DesiredObject, resolve};
+use application::manifest::parse;
 use serde_json::Value;
 
-use crate::{Error, Hub, KubectlArgs, text};
+use crate::{Error, Hub, KubectlArgs};
 
 /// Where objects come from (`-f`).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,24 +50,31 @@ pub fn read(sources: &[Source]) -> Result<Vec<Value>, Error> {
     })
 }
 
-impl Hub {
-    /// Reads the objects in the files that match `--selector`. Fails if there are none.
-    pub(crate) fn read(&self, sources: &[Source]) -> Result<Vec<Value>, Error> {
-        let mut objects = read_with(sources, &|warning| self.warn(warning))?;
-        if objects.is_empty() {
-            return Err(Error::Usage(
-                "no objects found in the given files; subdirectories are read only with -R".into(),
-            ));
-        }
-        objects.retain(|object| self.selector.matches_labels(&object["metadata"]["labels"]));
-        if objects.is_empty() {
-            let selector = self.selector.to_string();
-            return Err(Error::Missing(format!(
-                "no object in the given files matches {selector:?}"
-            )));
-        }
-        Ok(objects)
+/// Reads the objects in the files that match `--selector`. Fails if there are none.
+pub(crate) fn read_selected(hub: &Hub, sources: &[Source]) -> Result<Vec<Value>, Error> {
+    let mut objects = read_with(sources, &|warning| hub.warn(warning))?;
+    if objects.is_empty() {
+        return Err(Error::Usage(
+            "no objects found in the given files; subdirectories are read only with -R".into(),
+        ));
     }
+    objects.retain(|object| hub.selector.matches_labels(&object["metadata"]["labels"]));
+    if objects.is_empty() {
+        let selector = hub.selector.to_string();
+        return Err(Error::Missing(format!(
+            "no object in the given files matches {selector:?}"
+        )));
+    }
+    Ok(objects)
+}
+
+/// Reads and resolves the objects in the files; see [`resolve`].
+pub(crate) async fn read_desired(
+    hub: &Hub,
+    sources: &[Source],
+) -> Result<Vec<Result<DesiredObject, application::Error>>, Error> {
+    let objects = read_selected(hub, sources)?;
+    Ok(resolve(&hub.discover().await?, &hub.scope, objects))
 }
 
 fn read_with(sources: &[Source], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Error> {
@@ -126,128 +135,9 @@ fn files(path: &Path, source: &Source) -> Result<Vec<PathBuf>, Error> {
     Ok(found)
 }
 
-/// Parses the objects of a file with any number of documents.
-///
-/// # Errors
-/// [`Error::Parse`], naming `path`.
-pub fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Error> {
-    let failed = |problem: String| Error::Parse {
-        path: path.to_owned(),
-        problem,
-    };
-    let documents = text::documents(bytes, &mut |warning| warn(&format!("{path}: {warning}")));
-    let is_kustomization = Path::new(path)
-        .file_stem()
-        .is_some_and(|stem| stem == "kustomization");
-    let mut objects = Vec::new();
-    for (index, document) in documents.map_err(failed)?.into_iter().enumerate() {
-        if api::overrides::is_override(&document) {
-            validate_override(&document, bytes, index).map_err(failed)?;
-        }
-        for object in items(document) {
-            let api_version = object["apiVersion"].as_str();
-            if api_version.map_or(is_kustomization, |it| it.starts_with("kustomize.config.k8s.io/")) {
-                return Err(failed(
-                    "this is a kustomization; use `tombolo apply -k DIR`, or pipe `kubectl kustomize DIR` into `-f -`"
-                        .into(),
-                ));
-            }
-            for field in ["apiVersion", "kind"] {
-                if object[field].as_str().is_none_or(str::is_empty) {
-                    return Err(failed(format!("document {} has no {field}", index + 1)));
-                }
-            }
-            objects.push(object);
-        }
-    }
-    Ok(objects)
-}
-
-/// The hub refuses an invalid Override too, but it does not have the file to point into.
-fn validate_override(object: &Value, file: &[u8], document: usize) -> Result<(), String> {
-    let Err(problem) = distribution::overrides::scoped::validate(object) else {
-        return Ok(());
-    };
-    let field = problem.split(": ").next().unwrap_or_default();
-    // A partial object is enough to delete one.
-    if field == "spec" {
-        return Ok(());
-    }
-    let position = codec::yaml::locate(&text::decode_text(file)?, document, &format!(".{field}"));
-    let position = position.map_or_else(String::new, |(line, column)| {
-        format!("line {line}, column {column}: ")
-    });
-    Err(format!(
-        "{position}Override {}: {problem}",
-        object["metadata"]["name"]
-    ))
-}
-
-/// Returns the items of a list, or the document itself. The items of a typed list such as `RoleList` may omit their
-/// type.
-fn items(mut document: Value) -> Vec<Value> {
-    let item_kind = document["kind"]
-        .as_str()
-        .and_then(|kind| kind.strip_suffix("List"));
-    let (kind, list) = match (item_kind.map(ToOwned::to_owned), document.get_mut("items")) {
-        (Some(kind), Some(Value::Array(list))) => (kind, std::mem::take(list)),
-        (Some(_), Some(Value::Null)) => return Vec::new(),
-        _ => return Vec::from_iter(Some(document).filter(|document| !document.is_null())),
-    };
-    let typed = |mut item: Value| {
-        if let Some(item) = item.as_object_mut().filter(|_| !kind.is_empty()) {
-            item.entry("kind").or_insert_with(|| kind.as_str().into());
-            item.entry("apiVersion")
-                .or_insert_with(|| document["apiVersion"].clone());
-        }
-        item
-    };
-    list.into_iter().map(typed).flat_map(items).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_invalid_override_is_located_in_its_file() {
-        for (spec, expected) in [
-            (
-                "patch:\n  - {op: remove, path: /a}\n  - op: ad\n    path: /b",
-                "line 12, column 5: Override \"o\": spec.patch[1]",
-            ),
-            ("patch: [{op: add}]", "line 10, column 11"),
-            ("patch: [{op: add, path: a, value: 1}]", "must start with /"),
-            ("patch: [{op: add, path: /a}]", "value is missing"),
-            (
-                "template: true\n  values: {a: 1, a.b: [x, '{{ if']}",
-                "line 11, column 27",
-            ),
-        ] {
-            let text = format!(
-                "---\n# empty\n---\n{{apiVersion: v1, kind: Secret}}\n---\napiVersion: apps.tombolo.io/v1alpha1\nkind: Override\nmetadata: {{name: o}}\nspec:\n  {spec}\n"
-            );
-            for saved in [format!("\u{feff}{}", text.replace('\n', "\r\n")), text] {
-                let error = parse("o.yaml", saved.as_bytes(), &|_| {})
-                    .unwrap_err()
-                    .to_string();
-                assert!(error.contains(expected), "{error}");
-            }
-        }
-    }
-
-    #[test]
-    fn splits_documents_and_flattens_lists() {
-        let text = "apiVersion: v1\nkind: A\n---\n---\napiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: B}\n\
-            - {apiVersion: v1, kind: CList, items: [{}]}\n---\n{apiVersion: v1, kind: DList, items: null}\n\
-            ---\n{apiVersion: v1, kind: AccessList}\n";
-        let kinds: Vec<String> = parse("x", text.as_bytes(), &|_| {})
-            .expect("it parses")
-            .iter()
-            .map(|object| object["kind"].as_str().unwrap_or_default().to_owned())
-            .collect();
-        assert_eq!(kinds, ["A", "B", "C", "AccessList"]);
-    }
 
     #[test]
     fn subdirectories_are_read_only_recursively() {
@@ -275,11 +165,5 @@ mod tests {
         };
         assert_eq!(kinds(Source::Path(root.path().into())), "AC");
         assert_eq!(kinds(Source::Tree(root.path().into())), "ABC");
-    }
-
-    #[test]
-    fn names_the_file_and_the_document_without_a_kind() {
-        let error = parse("web.yaml", b"apiVersion: v1\nkind: A\n---\na: 1\n", &|_| {}).expect_err("no kind");
-        assert_eq!(error.to_string(), "web.yaml: document 2 has no apiVersion");
     }
 }

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::io::Write;
 use std::str::FromStr;
 
-use fleet_client::resolve::{ApiDiscovery, ObjectRef, Selection};
 use fleet_client::Hub;
+use fleet_client::resolve::{ApiDiscovery, ObjectRef, Selection};
 use fleet_client::sanitize;
 use machinery::json::items;
 use machinery::jsonpath::{JsonPath, Template, to_text};

@@ -40,7 +40,9 @@ pub async fn find(hub: &Hub, name: &str) -> Result<Value, Error> {
 pub fn find_by_name<'a>(clusters: &'a [Value], name: &str) -> Result<&'a Value, Error> {
     let is_match = |cluster: &&Value| {
         let qualified = meta::namespaced_name(cluster);
-        meta::name(cluster) == name || qualified == name || ManagedCluster::view(cluster).spec().cluster_id() == name
+        meta::name(cluster) == name
+            || qualified == name
+            || ManagedCluster::view(cluster).spec().cluster_id() == name
     };
     let mut found = clusters.iter().filter(is_match);
     let first = found

@@ -13,8 +13,8 @@ use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use crate::Error;
-use crate::sanitize;
 use crate::resolve::ApiDiscovery;
+use crate::sanitize;
 use crate::scope::{Namespaces, Scope};
 use crate::teams::Views;
 

@@ -348,11 +348,7 @@ pub fn by_kind(discovery: &ApiDiscovery, kind: &Gvk) -> Result<ApiResource, Erro
 }
 
 /// Like [`by_kind`], and also for a custom kind whose CRD the hub lacks. Its scope is then assumed from `has_namespace`.
-pub fn for_object(
-    discovery: &ApiDiscovery,
-    kind: &Gvk,
-    has_namespace: bool,
-) -> Result<ApiResource, Error> {
+pub fn for_object(discovery: &ApiDiscovery, kind: &Gvk, has_namespace: bool) -> Result<ApiResource, Error> {
     match (
         by_kind(discovery, kind),
         hub::shadow::assumed_resource(kind, has_namespace),

@@ -89,3 +89,22 @@ pub fn split_name(text: &str) -> Result<(&str, &str), Error> {
     let is_type = TYPES.contains(&namespace.to_lowercase().as_str());
     Ok((if is_type { "" } else { namespace }, name))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_subscription_names() {
+        for (text, expected) in [
+            ("app", Some(("", "app"))),
+            ("subs/app", Some(("", "app"))),
+            ("Subscription/app", Some(("", "app"))),
+            ("shop/app", Some(("shop", "app"))),
+            ("a/b/c", None),
+            ("subs/", None),
+        ] {
+            assert_eq!(split_name(text).ok(), expected, "{text}");
+        }
+    }
+}

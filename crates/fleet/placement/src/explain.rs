@@ -209,6 +209,17 @@ fn taint_remedy(subscription: &Subscription, cluster: &Cluster) -> String {
     steps.join("; ")
 }
 
+/// Formats the first few names in sorted order, followed by the number of remaining ones.
+pub fn examples(names: &[String]) -> String {
+    const SHOWN: usize = 3;
+    let mut names: Vec<&str> = names.iter().map(String::as_str).collect();
+    names.sort_unstable();
+    match names.split_at_checked(SHOWN) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        Some(_) | None => names.join(", "),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};

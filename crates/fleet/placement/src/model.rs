@@ -5,11 +5,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use api::view::unsigned;
 use api::apps::{self, DividingType, DynamicDividingView, FeedInventory, FeedOrderView, SchedulingStrategy};
 use api::clusters::ManagedCluster;
 use api::feed::Feed;
 use api::teams::{Bounds, Tenancy};
+use api::view::unsigned;
 use api::{clusters, stateful};
 
 use machinery::selector::LabelSelector;
@@ -91,7 +91,12 @@ impl Cluster {
         Some(Self {
             key,
             labels: labels(object),
-            taints: ManagedCluster::view(object).spec().taints().iter().map(Taint::from_value).collect(),
+            taints: ManagedCluster::view(object)
+                .spec()
+                .taints()
+                .iter()
+                .map(Taint::from_value)
+                .collect(),
             deleting: !metadata["deletionTimestamp"].is_null() && !is_detaching,
             id: ManagedCluster::view(object).spec().cluster_id().to_owned(),
             predictor: Predictor::from_value(object),
@@ -303,11 +308,11 @@ impl Subscription {
             scheduler_name: spec.scheduler_name().unwrap_or_default().to_owned(),
             strategy: strategy(spec)?,
             by_sub_group: spec.scheduling_by_sub_group().unwrap_or(false),
-            priority: spec.priority()
-                .and_then(|n| i32::try_from(n).ok())
-                .unwrap_or(0),
+            priority: spec.priority().and_then(|n| i32::try_from(n).ok()).unwrap_or(0),
             subscribers: subscribers.collect::<Result<_, _>>()?,
-            tolerations: spec.cluster_tolerations().iter()
+            tolerations: spec
+                .cluster_tolerations()
+                .iter()
                 .map(Toleration::from_value)
                 .collect(),
             feeds: spec.feeds().iter().collect(),
@@ -387,7 +392,8 @@ impl Subscription {
     }
 }
 
-fn subscriber(index: usize, subscriber: apps::SubscriberView<'_>) -> Result<Subscriber, InvalidSubscription> { let affinity = subscriber.cluster_affinity();
+fn subscriber(index: usize, subscriber: apps::SubscriberView<'_>) -> Result<Subscriber, InvalidSubscription> {
+    let affinity = subscriber.cluster_affinity();
     let affinity = if affinity.is_null() {
         LabelSelector::nothing()
     } else {
@@ -400,7 +406,9 @@ fn subscriber(index: usize, subscriber: apps::SubscriberView<'_>) -> Result<Subs
     Ok(Subscriber {
         affinity,
         weight: unsigned(subscriber.weight()).unwrap_or(0),
-        min_clusters: sub_group.is_present().then(|| unsigned(sub_group.min_clusters()).unwrap_or(0)),
+        min_clusters: sub_group
+            .is_present()
+            .then(|| unsigned(sub_group.min_clusters()).unwrap_or(0)),
     })
 }
 
@@ -432,7 +440,10 @@ fn dynamic(details: DynamicDividingView<'_>) -> Result<Strategy, InvalidSubscrip
     let strategy = Some(details.strategy().as_str()).filter(|it| !matches!(*it, "" | "Spread"));
     refuse("spec.dividingScheduling.dynamicDividing.strategy", strategy)?;
     let ignored = [
-        ("topologySpreadConstraints", !details.topology_spread_constraints().is_empty()),
+        (
+            "topologySpreadConstraints",
+            !details.topology_spread_constraints().is_empty(),
+        ),
         ("preferredClusters", !details.preferred_clusters().is_empty()),
         ("minClusters", details.min_clusters().is_some()),
         ("maxClusters", details.max_clusters().is_some()),

@@ -41,7 +41,8 @@ impl Predictor {
     /// Reads the predictor from a ManagedCluster's status.
     pub fn from_value(cluster: &Value) -> Self {
         let cluster = ManagedCluster::view(cluster);
-let status = cluster.status(); let address = status.predictor_address().unwrap_or_default();
+        let status = cluster.status();
+        let address = status.predictor_address().unwrap_or_default();
         let address = address.trim_end_matches('/');
         if status.predictor_enabled() != Some(true) || address.is_empty() {
             return Self::Off;

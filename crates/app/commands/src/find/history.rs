@@ -3,21 +3,16 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use api::annotations::{APPLIED_HASH, KUBECTL_LAST_APPLIED, LAST_APPLIED};
-use machinery::meta;
-use serde_json::{Value, json};
+use application::plan::fields::Field;
+use find::{Change, Search};
+use fleet_client::{Hub, sanitize};
 
 use super::print::Printer;
-use super::{FindOptions, PAGE_SIZE, Search, continue_token, sort, take_items, unsupported};
-use fleet_client::sanitize;
-use crate::plan::fields::{self, Field};
-use crate::{Error, Format, Hub};
+use super::{FindOptions, limit};
+use crate::{Error, Format};
 
 /// The maximum number of fields in the FIELDS column, unless the table is wide.
 const MAX_FIELDS: usize = 3;
-const HIDDEN: &str = "(not stored)";
-const LATE_WARNING: &str = "some changes were noticed late, as after an outage: each happened within the interval shown, and \
-    may combine several";
 
 /// Which changes are listed.
 #[derive(Debug, Clone, Default)]
@@ -32,186 +27,31 @@ pub struct History {
     pub with_status: bool,
 }
 
-struct Change {
-    /// The item that the server sent. For a table, its objects are removed.
-    item: Value,
-    /// Cluster, namespace, kind and name.
-    key: [String; 4],
-    uid: String,
-    api_version: String,
-    /// `None` unless there is both an old and a new object.
-    fields: Option<Vec<Field>>,
-}
-
-/// Annotations that record what was last applied repeat the other changes, so they show only if nothing else changed.
-fn changed_fields(old: &mut Value, new: &mut Value) -> Vec<Field> {
-    let all = fields::diff(old, new);
-    for object in [&mut *old, &mut *new] {
-        meta::ensure_annotations(object)
-            .retain(|key, _| ![APPLIED_HASH, LAST_APPLIED, KUBECTL_LAST_APPLIED].contains(&key.as_str()));
-    }
-    Some(fields::diff(old, new))
-        .filter(|rest| !rest.is_empty())
-        .unwrap_or(all)
-}
-
-impl Change {
-    fn new(mut item: Value, with_status: bool, keeps_objects: bool) -> Self {
-        let [mut old, mut new] = ["oldObject", "object"].map(|key| match item.get_mut(key) {
-            Some(object) if keeps_objects => object.clone(),
-            object => object.map(Value::take).unwrap_or_default(),
-        });
-        for object in [&mut old, &mut new] {
-            query::remove_noise(object, with_status);
-        }
-        let fields = old.is_object().then(|| changed_fields(&mut old, &mut new));
-        let cluster = item["cluster"].as_str().unwrap_or_default();
-        Self {
-            key: [cluster, meta::namespace(&new), meta::kind(&new), meta::name(&new)].map(str::to_owned),
-            uid: meta::uid(&new).to_owned(),
-            api_version: meta::api_version(&new).to_owned(),
-            fields,
-            item,
-        }
-    }
-
-    fn text(&self, key: &str) -> String {
-        self.item[key].as_str().unwrap_or_default().to_owned()
-    }
-
-    /// Returns the time of the change, or an ISO 8601 interval if it was noticed late.
-    fn time(&self) -> String {
-        match self.item["notBefore"].as_str() {
-            Some(start) => format!("{start}/{}", self.text("time")),
-            None if self.item["late"] == true => format!("../{}", self.text("time")),
-            None => self.text("time"),
-        }
-    }
-
-    fn name(&self) -> String {
-        let [cluster, namespace, kind, name] = &self.key;
-        format!("{cluster}/{namespace}/{}/{name}", kind.to_lowercase())
-    }
-
-    fn cells(&self, more: impl IntoIterator<Item = String>) -> Vec<String> {
-        let cells = [self.time()].into_iter().chain(self.key.clone());
-        cells.chain([self.text("action")]).chain(more).collect()
-    }
-
-    fn paths(&self, limit: usize) -> String {
-        let Some(fields) = &self.fields else {
-            return String::new();
-        };
-        let mut paths = Vec::from_iter(fields.iter().take(limit).map(|field| field.path.clone()));
-        paths.extend((fields.len() > limit).then(|| format!("+{} more", fields.len() - limit)));
-        paths.extend(fields.is_empty().then(|| HIDDEN.to_owned()));
-        paths.join(",")
-    }
-
-    /// Returns a row for each field, with its old and new value.
-    fn field_rows(&self) -> Vec<Vec<String>> {
-        let Some(fields) = self.fields.as_ref().filter(|fields| !fields.is_empty()) else {
-            return vec![self.cells([self.paths(0), String::new(), String::new()])];
-        };
-        let text = |value: &Option<Value>| match value {
-            Some(Value::String(text)) => text.clone(),
-            value => value.as_ref().map(Value::to_string).unwrap_or_default(),
-        };
-        let row = |field: &Field| match &field.change {
-            fields::Change::Shown(old, new) => [field.path.clone(), text(old), text(new)],
-            fields::Change::Hidden(action) => [field.path.clone(), String::new(), format!("({action})")],
-        };
-        fields.iter().map(|field| self.cells(row(field))).collect()
-    }
-}
-
 pub(super) async fn history(
+    hub: &Hub,
     search: &mut Search<'_>,
     options: &FindOptions,
     filter: &History,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let mut printer = Printer::new(options);
-    let mut changes = read(search, filter, !printer.is_table(), options.max_changes).await?;
+    let request = find::History {
+        since: filter.since.as_deref(),
+        before: filter.before.as_deref(),
+        with_status: filter.with_status,
+        keeps_objects: !printer.is_table(),
+        max_changes: None,
+    };
+    let mut changes = search.history(&request).await?;
     // The limit keeps the newest.
     changes.reverse();
-    sort::limit(search, options, &mut changes);
+    limit(hub, options, &mut changes);
     changes.reverse();
-    if changes.iter().any(|change| change.item["late"] == true) {
-        search.hub.warn(LATE_WARNING);
-    }
+    find::warn_if_late(hub, &changes);
     if changes.is_empty() && printer.report_empty("No changes found.")? {
         return Ok(());
     }
     print(&mut printer, changes, filter.diff, out)
-}
-
-/// Returns the changes that match, newest first, each with a line for each changed field.
-///
-/// # Errors
-/// Returns an [`Error`] if the search fails.
-pub async fn recent_changes(hub: &Hub, options: &FindOptions, filter: &History) -> Result<Vec<Value>, Error> {
-    let changes = read(&mut Search::new(hub, options), filter, false, options.max_changes).await?;
-    if changes.iter().any(|change| change.item["late"] == true) {
-        hub.warn(LATE_WARNING);
-    }
-    let summary = |change: Change| {
-        let [cluster, namespace, kind, name] = &change.key;
-        let lines = change
-            .fields
-            .as_ref()
-            .map(|it| Vec::from_iter(it.iter().map(Field::to_line)));
-        json!({
-            "time": change.item["time"], "interval": change.time(), "action": change.item["action"], "fields": lines,
-            "cluster": cluster, "apiVersion": change.api_version, "kind": kind, "namespace": namespace, "name": name,
-        })
-    };
-    Ok(changes.into_iter().rev().map(summary).collect())
-}
-
-async fn read(
-    search: &mut Search<'_>,
-    filter: &History,
-    keeps_objects: bool,
-    max_changes: Option<usize>,
-) -> Result<Vec<Change>, Error> {
-    let mut parameters = vec![("limit", PAGE_SIZE)];
-    parameters.extend(filter.since.as_deref().map(|since| ("changedSince", since)));
-    parameters.extend(filter.before.as_deref().map(|before| ("changedBefore", before)));
-    parameters.extend(filter.with_status.then_some(("statusChanges", "true")));
-    let (mut changes, mut token, mut seen) = (Vec::new(), String::new(), BTreeSet::new());
-    loop {
-        let mut page = match search
-            .get(&[&parameters[..], &[("continue", &token)]].concat())
-            .await
-        {
-            Err(Error::Usage(text)) => {
-                let text = text.replace("changedSince", "--changed-since");
-                return Err(Error::Usage(text.replace("changedBefore", "--changed-before")));
-            }
-            page => page?,
-        };
-        if page["kind"] != "ChangeList" {
-            return Err(unsupported("--changed-since and --changed-before"));
-        }
-        for item in take_items(&mut page) {
-            let versions = ["oldObject", "object"].map(|key| meta::resource_version(&item[key]).to_owned());
-            let change = Change::new(item, filter.with_status, keeps_objects);
-            // A custom resource may be stored in several versions.
-            if seen.insert((change.name(), change.uid.clone(), change.text("action"), versions)) {
-                changes.push(change);
-            }
-        }
-        if let Some(max_changes) = max_changes.filter(|it| changes.len() > *it) {
-            return Err(Error::Usage(format!(
-                "there are more than {max_changes} changes: narrow the query or the period"
-            )));
-        }
-        token = continue_token(&page);
-        if token.is_empty() {
-            return Ok(changes);
-        }
-    }
 }
 
 fn print(
@@ -220,8 +60,6 @@ fn print(
     diff: bool,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
-    let header =
-        |more: &[&'static str]| [&["TIME", "CLUSTER", "NAMESPACE", "KIND", "NAME", "CHANGE"], more].concat();
     if printer.is(&Format::Name) {
         let names = BTreeSet::from_iter(changes.iter().map(Change::name));
         return names
@@ -240,17 +78,17 @@ fn print(
     if !diff {
         let limit = if printer.is_wide() { usize::MAX } else { MAX_FIELDS };
         let rows = changes.iter().map(|change| change.cells([change.paths(limit)]));
-        return printer.rows(out, &header(&["FIELDS"]), rows.collect());
+        return printer.rows(out, &Change::header(&["FIELDS"]), rows.collect());
     }
     if printer.is_csv() {
         let rows = changes.iter().flat_map(Change::field_rows);
-        return printer.rows(out, &header(&["FIELD", "OLD", "NEW"]), rows.collect());
+        return printer.rows(out, &Change::header(&["FIELD", "OLD", "NEW"]), rows.collect());
     }
     for change in &changes {
         let mut lines = vec![format!(
             "{} {} {}",
-            change.time(),
-            change.text("action"),
+            change.interval(),
+            change.action,
             change.name()
         )];
         lines.extend(
@@ -273,7 +111,8 @@ fn print(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::annotations::APPLIED_HASH;
+    use serde_json::{Value, json};
 
     use super::*;
 

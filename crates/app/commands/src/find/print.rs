@@ -1,10 +1,8 @@
-//! The output formats of `find`. Object text is untrusted, so a cell must not become a terminal escape, a second row or
-//! a spreadsheet formula.
+//! The output formats of `find`.
 
 use std::io::Write;
 use std::str::FromStr;
 
-use fleet_client::sanitize;
 use serde_json::Value;
 
 use super::FindOptions;
@@ -94,8 +92,7 @@ impl<'a> Printer<'a> {
         }
         if self.is_csv() {
             for row in &rows {
-                let cells: Vec<String> = row.iter().map(|cell| csv_cell(cell)).collect();
-                write!(out, "{}\r\n", cells.join(","))?;
+                write!(out, "{}", find::csv::line(row))?;
             }
             return Ok(());
         }
@@ -127,55 +124,9 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// A spreadsheet evaluates a cell that starts with a sign, also in quotes and after blanks, unless an apostrophe comes
-/// first. In many locales it also starts a cell at each semicolon.
-fn csv_cell(text: &str) -> String {
-    let line = text.replace('\r', "\\r").replace('\n', "\\n");
-    let line = line.replace('\u{b}', "\\v").replace('\u{c}', "\\f");
-    let mut cell = String::new();
-    for part in sanitize(&line).split_inclusive(';') {
-        let start = part
-            .trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\u{feff}' | '\u{200b}'));
-        if start.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) {
-            cell.push('\'');
-        }
-        cell.push_str(part);
-    }
-    if cell.contains([',', '"']) {
-        format!("\"{}\"", cell.replace('"', "\"\""))
-    } else {
-        cell
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn no_csv_cell_is_a_formula_an_escape_or_a_row() {
-        for (text, expected) in [
-            ("web-1", "web-1"),
-            ("", ""),
-            ("a,b", "\"a,b\""),
-            ("say \"hi\"", "\"say \"\"hi\"\"\""),
-            ("=1+1", "'=1+1"),
-            ("+1", "'+1"),
-            ("-1", "'-1"),
-            ("@SUM(A1,A2)", "\"'@SUM(A1,A2)\""),
-            ("＝1", "'＝1"),
-            (" \u{a0}=1", "' \u{a0}=1"),
-            ("\t=1", "' =1"),
-            ("\r=1", "\\r=1"),
-            ("a\r\n=1", "a\\r\\n=1"),
-            ("\0=1", "\u{fffd}=1"),
-            ("a; =1;b", "a;' =1;b"),
-            ("a;\"=1", "\"a;'\"\"=1\""),
-            ("\u{1b}[2J", "^[[2J"),
-        ] {
-            assert_eq!(csv_cell(text), expected, "{text:?}");
-        }
-    }
 
     #[test]
     fn the_unknown_format_error_mentions_csv() {

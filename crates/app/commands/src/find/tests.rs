@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use serde_json::json;
+use find::{CLUSTER_ANNOTATION, take_items};
+use serde_json::{Value, json};
 
 use super::*;
 use crate::{HubLocation, Namespaces};

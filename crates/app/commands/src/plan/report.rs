@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use application::plan::fields::Field;
+use application::plan::{
+    ChangeKind, ClusterChange, Note, ObjectChange, Plan, PlannedReplicas, Replicas, SubscriptionPlan,
+    Transition,
+};
 use placement::ClusterKey;
 use serde_json::{Value, json};
 
-use super::compare::{ChangeKind, ClusterChange, ObjectChange, PlannedReplicas, Replicas, Transition};
-use super::dry_run::SubscriptionPlan;
-use super::fields::Field;
 use crate::Error;
 use crate::output::print_table;
 
@@ -17,18 +19,28 @@ const MAX_NAMED_CLUSTERS: usize = 5;
 
 /// Everything that would change.
 pub(super) struct Report {
-    pub(super) plans: Vec<SubscriptionPlan>,
-    /// Remarks that concern no single Subscription, as sentences.
-    pub(super) notes: Vec<String>,
-    pub(super) names: ClusterNames,
+    plans: Vec<SubscriptionPlan>,
+    /// Remarks that concern no single Subscription.
+    notes: Vec<Note>,
+    names: ClusterNames,
+}
+
+impl From<Plan> for Report {
+    fn from(plan: Plan) -> Self {
+        Self {
+            names: ClusterNames::new(plan.cluster_names.iter().map(String::as_str)),
+            plans: plan.subscriptions,
+            notes: plan.notes,
+        }
+    }
 }
 
 /// The names that several clusters share. Those clusters are shown as `NAMESPACE/NAME`, and others by name.
 #[derive(Default)]
-pub(super) struct ClusterNames(BTreeSet<String>);
+struct ClusterNames(BTreeSet<String>);
 
 impl ClusterNames {
-    pub(super) fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
+    fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
         let mut seen = BTreeSet::new();
         let shared = names.filter(|name| !seen.insert((*name).to_owned()));
         Self(shared.map(ToOwned::to_owned).collect())
@@ -143,7 +155,7 @@ impl Report {
         let subscriptions: Vec<Value> = self.plans.iter().map(plan_to_value).collect();
         let totals = self.totals();
         json!({
-            "subscriptions": subscriptions, "notes": self.notes, "conclusion": self.conclusion(),
+            "subscriptions": subscriptions, "notes": sentences(&self.notes), "conclusion": self.conclusion(),
             "changes": self.differs(),
             "summary": {
                 "clusters": totals.clusters, "gained": totals.gained, "lost": totals.lost,
@@ -161,7 +173,7 @@ impl Report {
             self.print_plan(plan, out)?;
             writeln!(out)?;
         }
-        for note in &self.notes {
+        for note in sentences(&self.notes) {
             writeln!(out, "{note}")?;
         }
         Ok(writeln!(out, "{}", self.conclusion())?)
@@ -194,7 +206,7 @@ impl Report {
                 writeln!(out, "  {word}: {}", self.names.list(clusters))?;
             }
         }
-        for note in &plan.notes {
+        for note in sentences(&plan.notes) {
             writeln!(out, "  {note}")?;
         }
         self.print_replicas(plan, out)?;
@@ -238,6 +250,21 @@ impl Report {
             .collect();
         print_table(out, &header, &cells)
     }
+}
+
+/// Formats the notes, with the flags that they call for.
+fn sentences(notes: &[Note]) -> Vec<String> {
+    let sentence = |note: &Note| match note {
+        Note::UnknownProfile { .. } => format!(
+            "{}; pass --scheduler-config.",
+            note.to_string().trim_end_matches('.')
+        ),
+        Note::NewApplication => {
+            "To preview a new application, add --subscription NAME --to SELECTOR.".to_owned()
+        }
+        Note::Remark(text) => text.clone(),
+    };
+    notes.iter().map(sentence).collect()
 }
 
 /// Groups the clusters by `key`, in order of first appearance.
@@ -307,7 +334,7 @@ fn plan_to_value(plan: &SubscriptionPlan) -> Value {
         .collect();
     json!({
         "namespace": plan.namespace, "name": plan.name, "strategy": plan.strategy,
-        "notes": plan.notes, "clusters": clusters,
+        "notes": sentences(&plan.notes), "clusters": clusters,
     })
 }
 
@@ -333,9 +360,9 @@ fn changes_to_value(changes: &[ObjectChange]) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use application::plan::fields::Change;
     use distribution::Feed;
 
-    use super::super::fields::Change;
     use super::*;
 
     fn feed(name: &str) -> Feed {

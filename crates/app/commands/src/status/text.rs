@@ -3,12 +3,12 @@
 use std::io::Write;
 
 use fleet_client::sanitize;
+use fleet_status::overview::{PodCause, Problem, Report, Severity, SubscriptionStatus};
 use jiff::Timestamp;
 use machinery::age::human_duration;
-use overview::{PodCause, Problem, Report, Severity, SubscriptionStatus};
 
 use crate::Error;
-use crate::output::{print_table};
+use crate::output::print_table;
 
 /// How many problems, causes of one problem, and rows of a table are shown without `-o wide`.
 const MAX_PROBLEMS: usize = 8;
@@ -188,7 +188,7 @@ fn pod(cause: &PodCause) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use overview::Snapshot;
+    use fleet_status::overview::{self, Snapshot};
     use serde_json::{Value, json};
 
     use super::*;

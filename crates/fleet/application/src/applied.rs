@@ -1,0 +1,255 @@
+//! Tracks the objects that were applied with a Subscription, in its [`APPLIED_OBJECTS`] annotation.
+//!
+//! An override is listed until it is dropped from the files, which deletes it. A template, HelmChart or Rollout is
+//! listed until the application is deleted.
+
+use api::annotations::APPLIED_OBJECTS;
+use api::apps::{self, GLOBALIZATIONS, Globalization, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
+use api::feed::Feed;
+use api::overrides::{OVERRIDES, belongs_to};
+use api::rollouts::ROLLOUTS;
+use kubeio::ListOptions;
+use machinery::meta::namespaced_name;
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
+
+use crate::Error;
+use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW, for_object};
+use fleet_client::{Hub, SubscriptionName};
+
+/// The maximum size of the list: half of the limit on an object's annotations.
+const MAX_ANNOTATION_BYTES: usize = 128 << 10;
+
+fn is_kind(feed: &Feed, resource: &ApiResource) -> bool {
+    feed.kind == resource.kind && feed.api_version == resource.api_version()
+}
+
+pub fn is_override(feed: &Feed) -> bool {
+    override_resource(feed).is_some()
+}
+
+fn override_resource(feed: &Feed) -> Option<ApiResource> {
+    [GLOBALIZATIONS, OVERRIDES, LOCALIZATIONS]
+        .into_iter()
+        .find(|it| is_kind(feed, it))
+}
+
+pub fn is_subscription(feed: &Feed) -> bool {
+    is_kind(feed, &SUBSCRIPTIONS)
+}
+
+pub fn is_rollout(feed: &Feed) -> bool {
+    is_kind(feed, &ROLLOUTS)
+}
+
+/// Whether an object of this kind can belong to a Subscription.
+fn can_belong(feed: &Feed) -> bool {
+    let group = machinery::resource::split_api_version(&feed.api_version).0;
+    !api::is_own_group(group) || feed.is_chart() || is_override(feed) || is_rollout(feed)
+}
+
+pub fn contains_feed(feeds: &[Feed], feed: &Feed) -> bool {
+    feeds.iter().any(|it| it.is_same(feed))
+}
+
+/// Returns the feed that identifies an object. For a Manifest, that is the template inside it.
+pub fn feed_of(object: &Value) -> Feed {
+    let own = Feed::from_object(object);
+    Feed::from_template(object)
+        .filter(|_| is_kind(&own, &MANIFESTS))
+        .unwrap_or(own)
+}
+
+/// Returns the objects that were applied with a Subscription, oldest first.
+pub fn objects_of(subscription: &Value) -> Vec<Feed> {
+    let text = meta::annotation(subscription, APPLIED_OBJECTS).unwrap_or_default();
+    let entries: Vec<[String; 4]> = serde_json::from_str(text).unwrap_or_default();
+    let feed = |[api_version, kind, namespace, name]: [String; 4]| Feed {
+        kind,
+        api_version,
+        namespace,
+        name,
+    };
+    entries.into_iter().map(feed).filter(can_belong).collect()
+}
+
+/// Returns the annotation value with `added` appended and `removed` left out. Beyond [`MAX_ANNOTATION_BYTES`], the
+/// oldest entries are dropped.
+pub fn updated_annotation(subscription: &Value, added: &[Feed], removed: &[Feed]) -> String {
+    let mut all = objects_of(subscription);
+    all.retain(|it| !contains_feed(removed, it));
+    for feed in added.iter().filter(|it| can_belong(it)) {
+        all.retain(|it| !it.is_same(feed));
+        all.push(feed.clone());
+    }
+    let (mut entries, mut size) = (Vec::new(), 1);
+    for feed in all.iter().rev() {
+        let entry = json!([feed.api_version, feed.kind, feed.namespace, feed.name]).to_string();
+        size += entry.len() + 1;
+        entries.extend((size <= MAX_ANNOTATION_BYTES).then_some(entry));
+    }
+    entries.reverse();
+    format!("[{}]", entries.join(","))
+}
+
+/// Returns the Subscription in `all` that has an object as a feed, or that an override was applied with.
+pub fn find_user<'a>(mut all: impl Iterator<Item = &'a Value>, feed: &Feed) -> Option<&'a Value> {
+    all.find(|it| {
+        contains_feed(
+            &if is_override(feed) {
+                objects_of(it)
+            } else {
+                Feed::all_from_spec(it)
+            },
+            feed,
+        )
+    })
+}
+
+/// Returns the Subscription in `all` whose feed an override targets, and which therefore depends on the override's
+/// values.
+pub fn find_override_user<'a>(mut all: impl Iterator<Item = &'a Value>, live: &Value) -> Option<&'a Value> {
+    if api::overrides::is_override(live) {
+        return all.find(|it| belongs_to(live, it));
+    }
+    find_user(all, &Globalization::view(&live).target()).filter(|_| is_override(&feed_of(live)))
+}
+
+/// Returns the overrides that were applied with a Subscription and are not in `desired`.
+pub fn dropped_overrides(subscription: &Value, desired: &[Feed]) -> Vec<Feed> {
+    let mut dropped = objects_of(subscription);
+    dropped.retain(|it| is_override(it) && !contains_feed(desired, it));
+    dropped
+}
+
+/// Returns those of a Subscription's `overrides` that exist and were applied with no other Subscription. An override
+/// whose feed is no longer in `desired` is left out if another Subscription has that feed.
+pub async fn exclusive_overrides(
+    hub: &Hub,
+    all: &[Value],
+    subscription: &Value,
+    overrides: &[Feed],
+    desired: &[Feed],
+) -> Result<Vec<(ObjectRef, Value)>, Error> {
+    let mut found = Vec::new();
+    for feed in overrides {
+        let others = all
+            .iter()
+            .filter(|it| namespaced_name(it) != namespaced_name(subscription));
+        if find_user(others.clone(), feed).is_none()
+            && let Some(resource) = override_resource(feed)
+        {
+            let object = to_ref(resource, feed);
+            let Some(live) = read(hub, &object).await? else {
+                continue;
+            };
+            let has_moved = !contains_feed(desired, &Globalization::view(&live).target());
+            match find_override_user(others, &live)
+                .filter(|_| has_moved)
+                .map(namespaced_name)
+            {
+                Some(user) => hub.warn(&format!("{feed} is kept: subscription {user:?} uses its feed")),
+                None => found.push((object, live)),
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn to_ref(resource: ApiResource, feed: &Feed) -> ObjectRef {
+    ObjectRef {
+        namespace: resource.namespaced.then(|| feed.namespace.clone()),
+        name: feed.name.clone(),
+        resource,
+    }
+}
+
+/// Returns the resource and name under which the hub stores an object.
+pub fn locate(discovery: &ApiDiscovery, feed: &Feed) -> Result<ObjectRef, Error> {
+    Ok(to_ref(
+        for_object(
+            discovery,
+            &meta::gvk(&feed.to_value()),
+            !feed.namespace.is_empty(),
+        )?,
+        feed,
+    ))
+}
+
+pub async fn read(hub: &Hub, object: &ObjectRef) -> Result<Option<Value>, Error> {
+    let found = hub
+        .client
+        .get_opt(&object.resource, object.namespace.as_deref(), &object.name)
+        .await;
+    found.map_err(Error::hub(format!("cannot get {}", object.title())))
+}
+
+pub async fn get(hub: &Hub, discovery: &ApiDiscovery, feed: &Feed) -> Result<Option<Value>, Error> {
+    read(hub, &locate(discovery, feed)?).await
+}
+
+/// Whether objects of a resource can be feeds.
+pub fn is_template(resource: &ApiResource) -> bool {
+    resource.group == SHADOW || *resource == apps::HELM_CHARTS
+}
+
+/// Lists the Subscriptions that are not being deleted. A user who may not list them gets only the `named` one.
+pub async fn subscriptions(hub: &Hub, named: Option<&SubscriptionName>) -> Result<Vec<Value>, Error> {
+    let options = ListOptions {
+        omit: apps::AVAILABLE_DETAILS,
+        ..ListOptions::default()
+    };
+    let mut all = match hub.client.list_all(&SUBSCRIPTIONS, None, &options).await {
+        Err(error) if error.is_forbidden() || error.is_not_found() => match named {
+            Some(name) => Vec::from_iter(read(hub, &name.object_ref()).await?),
+            None => Vec::new(),
+        },
+        listed => listed.map_err(Error::hub("cannot list subscriptions"))?.items,
+    };
+    all.retain(|it| !meta::is_deleting(it));
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn feed(api_version: &str, kind: &str, name: &str) -> Feed {
+        Feed::from_value(&json!({"apiVersion": api_version, "kind": kind, "name": name}))
+    }
+
+    fn annotated(text: &str) -> Value {
+        json!({"metadata": {"annotations": {APPLIED_OBJECTS: text}}})
+    }
+
+    #[test]
+    fn lists_dropped_templates_but_never_clusters() {
+        let values = feed("apps.clusternet.io/v1alpha1", "Globalization", "values");
+        let (old, new) = (feed("v1", "ConfigMap", "old"), feed("v1", "ConfigMap", "new"));
+        let cluster = feed("clusters.clusternet.io/v1beta1", "ManagedCluster", "edge");
+        let first = annotated(&updated_annotation(
+            &annotated("corrupt"),
+            &[old.clone(), values.clone(), cluster],
+            &[],
+        ));
+        let files = [new.clone()];
+        let dropped = dropped_overrides(&first, &files);
+        assert_eq!(dropped, [values]);
+        assert_eq!(
+            objects_of(&annotated(&updated_annotation(&first, &files, &dropped))),
+            [old, new]
+        );
+        let stored = r#"[["v1","Namespace","","a"],["apps.clusternet.io/v1alpha1","Subscription","b","c"]]"#;
+        assert_eq!(objects_of(&annotated(stored)), [feed("v1", "Namespace", "a")]);
+    }
+
+    #[test]
+    fn a_full_list_drops_the_oldest_entries() {
+        let all: Vec<Feed> = (0..600)
+            .map(|it| feed("v1", "ConfigMap", &format!("{it:0250}")))
+            .collect();
+        let text = updated_annotation(&Value::Null, &all, &[]);
+        let retained = objects_of(&annotated(&text));
+        assert!(text.len() <= MAX_ANNOTATION_BYTES && retained.len() > 400 && all.ends_with(&retained));
+    }
+}

@@ -1,0 +1,435 @@
+//! Applies and creates objects. An apply dry-runs every write before making the first, and writes under a
+//! [`Hold`].
+
+use api::apps::{SUBSCRIPTIONS, Subscription};
+use api::change_set;
+use api::feed::Feed;
+
+use machinery::meta;
+use machinery::meta::namespaced_name;
+use serde_json::Value;
+
+use crate::applied;
+use crate::confinement::Confinement;
+use crate::dangling::{self, KnownFeeds};
+use crate::data_loss::DataLoss;
+use crate::desired::{DesiredObject, resolve};
+use crate::error::Failures;
+use crate::history::HistoryRecorder;
+use crate::hold::{self, Hold, PlannedWrites};
+use crate::observer::{Event, Observer};
+use crate::subscription::SubscriptionArgs;
+use crate::write::{Tracking, WriteResult, comparable_content, write};
+use crate::{DryRunMode, Error, shared_feed};
+use fleet_client::Hub;
+use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind};
+
+/// Whether an apply removes the Subscription's objects that it does not include.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prune {
+    /// Their feeds and the overrides are removed.
+    Yes,
+    /// They are kept.
+    No,
+}
+
+/// How objects are applied.
+#[derive(Debug, Clone)]
+pub struct Apply {
+    pub tracking: Tracking,
+    /// The Subscription that delivers them, which makes them an application.
+    pub subscribe: Option<SubscriptionArgs>,
+    pub prune: Prune,
+    pub dry_run: DryRunMode,
+}
+
+/// Creates or updates objects and, if requested, the Subscription that feeds them.
+///
+/// # Errors
+/// Returns an [`Error`] for every object that would be rejected, and writes nothing. If a write fails despite its dry
+/// run, the Subscriptions stay frozen until the same apply succeeds.
+pub async fn apply(
+    hub: &Hub,
+    objects: Vec<Value>,
+    options: &Apply,
+    observer: &mut dyn Observer,
+) -> Result<(), Error> {
+    let all = resolve(&hub.discover().await?, &hub.scope, objects);
+    let mut failures = Failures::default();
+    let name = options.subscribe.as_ref().map(|it| &it.name);
+    let confinement = Confinement::read(hub, name).await?;
+    let all = confinement.skip_namespaces(all);
+    confinement.check(&all, options.subscribe.as_ref()).await?;
+    let subscriptions = applied::subscriptions(hub, name).await?;
+    let owner = name.and_then(|it| it.find(&subscriptions));
+    let mut plan = ApplyPlan::new(hub, all, options, &subscriptions, owner, &mut failures, observer).await?;
+    if options.dry_run != DryRunMode::No {
+        for step in plan.steps {
+            report(observer, &step.desired.title(), step.dry_run_result)?;
+        }
+        report_subscription(
+            observer,
+            options.subscribe.as_ref().zip(plan.subscription),
+            &plan.pruned,
+        )?;
+        return failures.finish();
+    }
+    if let Err(error) = failures.finish() {
+        return Err(Error::Several(vec![error, Error::NothingChanged]));
+    }
+    plan.losses(&subscriptions).confirm(hub, observer).await?;
+    // The objects are listed before they are written, so that an undo finds them if this command is killed.
+    let owner = match owner {
+        Some(owner) => Some(hold::record_applied(hub, owner, &plan.objects, &[]).await?),
+        None => None,
+    };
+    let history = HistoryRecorder::start(hub, name, &subscriptions, &plan.objects).await;
+    let hold = Hold::begin(hub, &subscriptions, &plan.writes(owner.as_ref(), options.prune)).await?;
+    let writes = plan.write(hub, options, observer).await;
+    hold.release(hub, writes).await?;
+    let source = options
+        .subscribe
+        .as_ref()
+        .and_then(|it| it.source_metadata.as_ref());
+    history
+        .record(
+            hub,
+            source.and_then(|it| it["annotations"][api::sources::COMMIT].as_str()),
+        )
+        .await;
+    Ok(())
+}
+
+/// One object from the files, and the result of its dry run.
+struct Step {
+    desired: DesiredObject,
+    live: Option<Value>,
+    dry_run_result: WriteResult,
+}
+
+impl Step {
+    fn is_change(&self) -> bool {
+        self.live
+            .as_ref()
+            .is_none_or(|live| comparable_content(live) != comparable_content(&self.dry_run_result.object))
+    }
+
+    /// Refuses a change that would reach another Subscription's clusters.
+    fn check_not_shared(&self, subscribe: &SubscriptionArgs, subscriptions: &[Value]) -> Result<(), Error> {
+        let Some(live) = self.live.as_ref().filter(|_| self.is_change()) else {
+            return Ok(());
+        };
+        if subscribe.source_metadata.is_some() {
+            return crate::source::check_exclusive(&subscribe.name, Some(live), subscriptions);
+        }
+        shared_feed::check_unchanged(&subscribe.name, live, &self.dry_run_result.object, subscriptions)
+    }
+}
+
+/// The writes of an apply, each checked by a dry run.
+#[derive(Default)]
+struct ApplyPlan {
+    /// In the order of the files, but with Subscriptions last.
+    steps: Vec<Step>,
+    /// The objects of the files.
+    objects: Vec<Feed>,
+    /// For an application, the Subscription's feeds and the result of its dry run.
+    feeds: Vec<Value>,
+    subscription: Option<WriteResult>,
+    /// The Subscription's overrides that are not in the files, and the subset that will be deleted.
+    dropped: Vec<Feed>,
+    pruned: Vec<(ObjectRef, Value)>,
+}
+
+impl ApplyPlan {
+    /// Dry-runs every write and adds the rejections to `failures`.
+    async fn new(
+        hub: &Hub,
+        all: Vec<Result<DesiredObject, Error>>,
+        options: &Apply,
+        subscriptions: &[Value],
+        owner: Option<&Value>,
+        failures: &mut Failures,
+        observer: &mut dyn Observer,
+    ) -> Result<Self, Error> {
+        let dry_run = if options.dry_run == DryRunMode::Client {
+            DryRunMode::Client
+        } else {
+            DryRunMode::Server
+        };
+        let (mut plan, mut known) = (Self::default(), Vec::new());
+        for desired in all {
+            failures.record(desired.map(|it| known.push(it)))?;
+        }
+        known.sort_by_key(|it| it.resource == SUBSCRIPTIONS);
+        plan.objects = known.iter().map(|it| Feed::from_object(&it.object)).collect();
+        if let Some(subscribe) = options.subscribe.as_ref().filter(|_| failures.is_empty()) {
+            plan.feeds = subscribe.feeds(known.iter())?;
+            match (owner, options.prune) {
+                (Some(owner), Prune::No) => plan.feeds = with_live_feeds(owner, &plan.feeds),
+                (Some(owner), Prune::Yes) => {
+                    plan.dropped = applied::dropped_overrides(owner, &plan.objects);
+                    plan.pruned =
+                        applied::exclusive_overrides(hub, subscriptions, owner, &plan.dropped, &plan.objects)
+                            .await?;
+                    failures.record(hold::prune(hub, &plan.pruned, dry_run).await)?;
+                }
+                (None, _) => {}
+            }
+            plan.subscription = Some(subscribe.write(hub, &plan.feeds, dry_run, observer).await?);
+        }
+        for desired in known {
+            let step = plan.dry_run_step(hub, desired, &options.tracking, dry_run).await;
+            failures.record(step.map(|it| plan.steps.push(it)))?;
+        }
+        let after = plan.losses(subscriptions).after;
+        let in_files = plan.steps.iter().map(|it| applied::feed_of(&it.desired.object));
+        let feeds = KnownFeeds {
+            known: (after.iter().flat_map(Feed::all_from_spec).chain(in_files))
+                .chain(plan.objects.iter().cloned())
+                .collect(),
+            is_application: options.subscribe.is_some(),
+        };
+        let named = plan.subscription.as_ref().map(|it| &it.object);
+        let written = Vec::from_iter(plan.steps.iter().map(|it| &it.dry_run_result.object).chain(named));
+        failures.record(dangling::check_dependencies(hub, &written, &after))?;
+        dangling::warn_of_values_sources(hub, &written).await;
+        if options.prune == Prune::Yes {
+            dangling::warn_of_other_overrides(hub, &written, subscriptions, &plan.dropped).await;
+        }
+        for step in &plan.steps {
+            if let Some(subscribe) = &options.subscribe {
+                failures.record(step.check_not_shared(subscribe, subscriptions))?;
+            }
+            failures.record(dangling::check_target(
+                hub,
+                &step.dry_run_result.object,
+                named,
+                &after,
+            ))?;
+            failures.record(
+                feeds
+                    .check(hub, step.live.as_ref(), &step.dry_run_result.object)
+                    .await,
+            )?;
+        }
+        Ok(plan)
+    }
+
+    async fn dry_run_step(
+        &self,
+        hub: &Hub,
+        mut desired: DesiredObject,
+        tracking: &Tracking,
+        dry_run: DryRunMode,
+    ) -> Result<Step, Error> {
+        warn_if_managed(hub, &desired);
+        let earlier = |kind: &str, name: &str| {
+            let mut steps = self.steps.iter();
+            steps.rfind(|it| meta::kind(&it.desired.object) == kind && it.desired.name() == name)
+        };
+        // If the hub already has this exact CRD, its dry run checks more than local validation, such as the user's
+        // permissions.
+        let crd = desired
+            .crd
+            .as_deref()
+            .and_then(|it| earlier(meta::kind(it), meta::name(it)));
+        if crd.is_some_and(|it| !it.is_change()) {
+            desired.crd = None;
+        }
+        let live = match desired.live(hub).await {
+            // Server-side apply needs no permission to read.
+            Err(_) if *tracking != Tracking::Annotation => None,
+            live => live?,
+        };
+        let role = &desired.object["roleRef"];
+        let own_role = self
+            .objects
+            .iter()
+            .find(|it| role["kind"] == it.kind && role["name"] == it.name);
+        let binds_own_role =
+            own_role.is_some_and(|it| earlier(&it.kind, &it.name).is_none_or(Step::is_change));
+        let dry_run_result = match write(hub, &desired, live.as_ref(), Some(tracking), dry_run).await {
+            // The hub can check whether the user may bind a role only once the role is stored.
+            Err(Error::Client(fleet_client::Error::Hub { source, .. }))
+                if binds_own_role && (source.is_forbidden() || source.is_not_found()) =>
+            {
+                write(hub, &desired, live.as_ref(), Some(tracking), DryRunMode::Client).await?
+            }
+            dry_run_result => dry_run_result?,
+        };
+        Ok(Step {
+            desired,
+            live,
+            dry_run_result,
+        })
+    }
+
+    fn losses<'a>(&self, subscriptions: &'a [Value]) -> DataLoss<'a> {
+        let mut losses = DataLoss::new(subscriptions);
+        for step in &self.steps {
+            losses.write(step.live.as_ref(), &step.dry_run_result.object);
+        }
+        if let Some(subscription) = &self.subscription {
+            losses.write(None, &subscription.object);
+        }
+        losses
+    }
+
+    fn writes<'a>(&'a self, owner: Option<&'a Value>, prune: Prune) -> PlannedWrites<'a> {
+        let steps = self
+            .steps
+            .iter()
+            .filter(|it| it.is_change())
+            .map(|it| &it.dry_run_result);
+        let subscription = self.subscription.iter().filter(|it| it.action != "unchanged");
+        let written = steps.chain(subscription).map(|it| &it.object);
+        let in_files = self.steps.iter().map(|it| &it.desired);
+        let exempt = in_files
+            .filter(|it| it.resource == SUBSCRIPTIONS && change_set::from_object(&it.object).is_some());
+        PlannedWrites {
+            command: hold::command_id("apply", self.objects.iter().map(Feed::to_string)),
+            changes: written.chain(self.pruned.iter().map(|it| &it.1)).collect(),
+            owner,
+            is_full_apply: prune == Prune::Yes,
+            exempt: exempt.map(|it| namespaced_name(&it.object)).collect(),
+        }
+    }
+
+    /// Performs the writes, stopping at the first failure.
+    async fn write(&mut self, hub: &Hub, options: &Apply, observer: &mut dyn Observer) -> Result<(), Error> {
+        let (mut discovery, mut written) = (None, Vec::new());
+        for step in std::mem::take(&mut self.steps) {
+            let feed = Feed::from_object(&step.desired.object);
+            let is_unchanged = step.dry_run_result.action == "unchanged"
+                && !step.is_change()
+                && !applied::contains_feed(&written, &feed);
+            let Step {
+                mut desired,
+                mut dry_run_result,
+                ..
+            } = step;
+            if !is_unchanged {
+                use_served_name(hub, &mut desired, &mut discovery).await?;
+                let is_client_side = options.tracking == Tracking::Annotation;
+                let live = if is_client_side {
+                    desired.live(hub).await?
+                } else {
+                    None
+                };
+                dry_run_result = write(
+                    hub,
+                    &desired,
+                    live.as_ref(),
+                    Some(&options.tracking),
+                    DryRunMode::No,
+                )
+                .await?;
+                written.push(feed);
+            }
+            report(observer, &desired.title(), dry_run_result)?;
+        }
+        let Some(subscribe) = &options.subscribe else {
+            return Ok(());
+        };
+        hold::prune(hub, &self.pruned, DryRunMode::No).await?;
+        let mut written = subscribe
+            .write(hub, &self.feeds, DryRunMode::No, observer)
+            .await?;
+        written.object = hold::record_applied(hub, &written.object, &self.objects, &self.dropped).await?;
+        report_subscription(observer, Some((subscribe, written)), &self.pruned)
+    }
+}
+
+fn report(observer: &mut dyn Observer, title: &str, result: WriteResult) -> Result<(), Error> {
+    Ok(observer.notify(Event::Written { title, result })?)
+}
+
+/// Reports an application's Subscription and its pruned overrides.
+fn report_subscription(
+    observer: &mut dyn Observer,
+    written: Option<(&SubscriptionArgs, WriteResult)>,
+    pruned: &[(ObjectRef, Value)],
+) -> Result<(), Error> {
+    for (_, object) in pruned {
+        observer.notify(Event::OverridePruned(&Feed::from_object(object)))?;
+    }
+    written.map_or(Ok(()), |(subscribe, result)| {
+        report(observer, &subscribe.title(), result)
+    })
+}
+
+/// Returns a Subscription's feeds in their order, updated and extended by `feeds`.
+fn with_live_feeds(subscription: &Value, feeds: &[Value]) -> Vec<Value> {
+    let mut all = Subscription::view(subscription)
+        .spec()
+        .feeds()
+        .as_slice()
+        .to_vec();
+    for feed in feeds {
+        match all
+            .iter_mut()
+            .find(|it| Feed::from_value(it).is_same(&Feed::from_value(feed)))
+        {
+            Some(known) => known.clone_from(feed),
+            None => all.push(feed.clone()),
+        }
+    }
+    all
+}
+
+fn warn_if_managed(hub: &Hub, desired: &DesiredObject) {
+    if let Some(owner) = meta::controller(&desired.object).filter(|_| desired.resource.group == SHADOW) {
+        let (title, kind, name) = (desired.title(), owner.kind, owner.name);
+        hub.warn(&format!(
+            "{title} is managed by {kind} {name:?}; deliver only the {kind}"
+        ));
+    }
+}
+
+/// Switches to the resource name that the hub gave a kind once its CRD is stored. RBAC rules refer to that name.
+async fn use_served_name(
+    hub: &Hub,
+    desired: &mut DesiredObject,
+    discovery: &mut Option<ApiDiscovery>,
+) -> Result<(), Error> {
+    if desired.crd.is_some() {
+        let discovery = match discovery {
+            Some(discovery) => discovery,
+            None => discovery.insert(hub.discover().await?),
+        };
+        if let Ok(resource) = by_kind(discovery, &meta::gvk(&desired.object)) {
+            desired.resource = resource;
+        }
+    }
+    Ok(())
+}
+
+/// Creates objects that must not exist yet.
+///
+/// # Errors
+/// Returns an [`Error`] for the objects that fail; the others are created.
+pub async fn create(
+    hub: &Hub,
+    objects: Vec<Value>,
+    dry_run: DryRunMode,
+    observer: &mut dyn Observer,
+) -> Result<(), Error> {
+    let (mut failures, mut discovery) = (Failures::default(), None);
+    for desired in resolve(&hub.discover().await?, &hub.scope, objects) {
+        let mut desired = match desired {
+            Ok(desired) => desired,
+            Err(error) => {
+                failures.record(Err(error))?;
+                continue;
+            }
+        };
+        warn_if_managed(hub, &desired);
+        if dry_run == DryRunMode::No {
+            use_served_name(hub, &mut desired, &mut discovery).await?;
+        }
+        let result = write(hub, &desired, None, None, dry_run).await;
+        failures.record(result.and_then(|result| report(observer, &desired.title(), result)))?;
+    }
+    failures.finish()
+}

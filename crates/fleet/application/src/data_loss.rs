@@ -1,0 +1,330 @@
+//! Finds the data that an edit of Subscriptions would delete in member clusters, for the [prompt](crate::confirm).
+//!
+//! The estimate uses only the hub's objects. The deployer decides, and may keep more, such as an object that existed
+//! before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::annotations::KEEP;
+use api::apps::{HelmChart, Subscription};
+use api::clusters::{self, MANAGED_CLUSTERS};
+use api::data::needs_confirmation;
+use api::feed::Feed;
+use api::teams::Tenancy;
+use kubeio::ListOptions;
+use machinery::meta;
+use machinery::meta::namespaced_name;
+use machinery::selector::LabelSelector;
+use serde_json::Value;
+
+use crate::Error;
+use crate::Observer;
+use crate::applied::{self, contains_feed};
+use fleet_client::Hub;
+
+/// The maximum number of clusters that a line names.
+const MAX_NAMED_CLUSTERS: usize = 3;
+
+pub const HEADING: &str = "This deletes from the member clusters, with their data:";
+
+/// All Subscriptions before and after a command.
+#[derive(Clone)]
+pub struct DataLoss<'a> {
+    before: &'a [Value],
+    pub after: Vec<Value>,
+    /// Feeds whose objects are deleted, whichever Subscription has them.
+    removed: Vec<Feed>,
+    /// The ManagedClusters whose labels change, with the new labels.
+    relabeled: Vec<Value>,
+    tenancy: Tenancy,
+}
+
+impl<'a> DataLoss<'a> {
+    pub fn new(before: &'a [Value]) -> Self {
+        Self {
+            before,
+            after: before.to_vec(),
+            removed: Vec::new(),
+            relabeled: Vec::new(),
+            tenancy: Tenancy::default(),
+        }
+    }
+
+    /// Records a write of an object of any kind.
+    pub fn write(&mut self, live: Option<&Value>, object: &Value) {
+        let (feed, target_namespace) = (
+            Feed::from_object(object),
+            HelmChart::view(object).spec().target_namespace(),
+        );
+        if applied::is_subscription(&feed) {
+            self.after
+                .retain(|it| namespaced_name(it) != namespaced_name(object));
+            self.after.push(object.clone());
+        } else if feed.is_chart()
+            && live.is_some_and(|it| HelmChart::view(it).spec().target_namespace() != target_namespace)
+        {
+            self.removed.push(feed);
+        } else if feed.kind == MANAGED_CLUSTERS.kind
+            && live.is_some_and(|it| meta::labels(it) != meta::labels(object))
+        {
+            self.relabeled.push(object.clone());
+        }
+    }
+
+    /// Records a deletion of an object of any kind.
+    pub fn delete(&mut self, object: &Value) {
+        let (feed, key) = (applied::feed_of(object), namespaced_name(object));
+        if applied::is_subscription(&feed) || meta::has_finalizer(object, api::sources::MANAGED) {
+            self.after.retain(|it| namespaced_name(it) != key || is_kept(it));
+        } else if feed.kind == MANAGED_CLUSTERS.kind {
+            let bound = self.after.iter_mut();
+            for bound in bound.filter_map(|it| it["status"]["bindingClusters"].as_array_mut()) {
+                bound.retain(|it| *it != key);
+            }
+        } else if needs_confirmation(&feed) {
+            // Without the feature gate `FeedInUseProtection`, a deleted template is removed from the feeds.
+            self.removed.push(feed);
+        }
+    }
+
+    /// Returns the clusters that a Subscription will be bound to. It keeps its clusters if its selectors will match
+    /// none.
+    fn clusters_after(&self, subscription: &Value, clusters: &[Value]) -> BTreeSet<String> {
+        let subscribers = Subscription::view(subscription).spec().subscribers();
+        let selectors: Vec<LabelSelector> = subscribers
+            .iter()
+            .filter_map(|it| LabelSelector::from_value(it.cluster_affinity()).ok())
+            .collect();
+        let is_selected = |it: &&Value| {
+            !self.is_outside_team(subscription, it)
+                && selectors
+                    .iter()
+                    .any(|selector| selector.matches(|key| clusters::label(it, key)))
+        };
+        let is_same = |it: &Value| {
+            namespaced_name(it) == namespaced_name(subscription)
+                && Subscription::view(it).spec().subscribers() == subscribers
+        };
+        let is_unchanged = self.before.iter().any(is_same);
+        let mut selected: BTreeSet<String> = if is_unchanged {
+            bound(subscription).collect()
+        } else {
+            clusters.iter().filter(is_selected).map(namespaced_name).collect()
+        };
+        for cluster in &self.relabeled {
+            selected.remove(&namespaced_name(cluster));
+        }
+        selected.extend(self.relabeled.iter().filter(is_selected).map(namespaced_name));
+        if selected.is_empty() && (is_unchanged || !clusters.is_empty()) {
+            selected.extend(bound(subscription).filter(|it| !self.leaves_team(subscription, it)));
+        }
+        selected
+    }
+
+    fn is_outside_team(&self, subscription: &Value, cluster: &Value) -> bool {
+        let owner = self.tenancy.owner(meta::namespace(subscription));
+        owner.bounds().is_some_and(|it| !it.selects(cluster))
+    }
+
+    /// Returns whether new labels take a cluster out of a Subscription's Team. It then keeps only claims and namespaces.
+    fn leaves_team(&self, subscription: &Value, cluster: &str) -> bool {
+        let mut relabeled = self.relabeled.iter();
+        relabeled.any(|it| namespaced_name(it) == cluster && self.is_outside_team(subscription, it))
+    }
+
+    /// Returns the feeds that hold data, each with the clusters where no Subscription delivers it afterwards.
+    fn lost(&self, clusters: &[Value]) -> BTreeMap<Feed, BTreeSet<String>> {
+        let data =
+            |it: &Value| Vec::from_iter(Feed::all_from_spec(it).into_iter().filter(needs_confirmation));
+        let after: Vec<_> = (self.after.iter())
+            .map(|it| (data(it), self.clusters_after(it, clusters)))
+            .collect();
+        let mut lost: BTreeMap<Feed, BTreeSet<String>> = BTreeMap::new();
+        for subscription in self.before {
+            for feed in data(subscription) {
+                let users = after
+                    .iter()
+                    .filter(|it| contains_feed(&it.0, &feed) && !contains_feed(&self.removed, &feed));
+                let users: Vec<_> = users.map(|it| &it.1).collect();
+                for cluster in bound(subscription).filter(|it| !users.iter().any(|names| names.contains(it)))
+                {
+                    let outlives_team = matches!(&*feed.kind, "PersistentVolumeClaim" | "Namespace");
+                    if !(outlives_team && self.leaves_team(subscription, &cluster)) {
+                        lost.entry(feed.clone()).or_default().insert(cluster);
+                    }
+                }
+            }
+        }
+        lost
+    }
+
+    /// Lets the observer cancel the operation if data would be lost.
+    ///
+    /// # Errors
+    /// If it does, or the hub cannot be read.
+    pub async fn confirm(&self, hub: &Hub, observer: &mut dyn Observer) -> Result<(), Error> {
+        if observer.asks() {
+            let losses = self.lines(hub).await?;
+            observer.confirm(HEADING, &losses)?;
+        }
+        Ok(())
+    }
+
+    /// Describes what would be lost, and where.
+    pub async fn lines(&self, hub: &Hub) -> Result<Vec<String>, Error> {
+        // If the user may not list clusters, a changed selector is assumed to lose all of them.
+        let options = ListOptions::default();
+        let clusters = hub.client.list_all(&MANAGED_CLUSTERS, None, &options).await;
+        let (discovery, mut lines) = (hub.discover().await?, Vec::new());
+        let losses = Self {
+            tenancy: fleet_client::teams::tenancy(&hub.client).await?,
+            ..self.clone()
+        };
+        for (feed, clusters) in losses.lost(&clusters.unwrap_or_default().items) {
+            let template = applied::get(hub, &discovery, &feed).await;
+            if template.is_ok_and(|it| it.as_ref().is_some_and(is_kept)) {
+                continue;
+            }
+            let names = clusters.iter().filter_map(|it| it.rsplit('/').next());
+            let mut names: Vec<String> = names.map(str::to_owned).collect();
+            names.sort();
+            if names.len() > MAX_NAMED_CLUSTERS {
+                let more = names.split_off(MAX_NAMED_CLUSTERS).len();
+                names.push(format!("{more} more"));
+            }
+            lines.push(format!("{} (in {})", describe(&feed), names.join(", ")));
+        }
+        Ok(lines)
+    }
+}
+
+pub fn is_kept(object: &Value) -> bool {
+    meta::annotation(object, KEEP) == Some("true")
+        || meta::annotation(object, "helm.sh/resource-policy") == Some("keep")
+}
+
+fn bound(subscription: &Value) -> impl Iterator<Item = String> {
+    Subscription::view(subscription)
+        .status()
+        .binding_clusters()
+        .iter()
+        .map(str::to_owned)
+}
+
+/// Describes what a feed creates in a member cluster.
+pub fn describe(feed: &Feed) -> String {
+    if feed.is_chart() {
+        format!("the Helm release of {feed}")
+    } else {
+        feed.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const API: &str = "apps.clusternet.io/v1alpha1";
+
+    fn object(kind: &str, name: &str, spec: Value) -> Value {
+        let api_version = if kind == "Subscription" || kind == "HelmChart" {
+            API
+        } else {
+            "v1"
+        };
+        json!({"apiVersion": api_version, "kind": kind, "metadata": {"namespace": "n", "name": name}, "spec": spec})
+    }
+
+    /// Returns a Subscription that feeds one object of each kind and is bound to clusters with one-letter names.
+    fn subscription(name: &str, kinds: &str, labels: Value, bound: &str) -> Value {
+        let feed = |kind| Feed::from_object(&object(kind, "x", Value::Null)).to_value();
+        let feeds: Vec<Value> = kinds.split_whitespace().map(feed).collect();
+        let spec = json!({"feeds": feeds, "subscribers": [{"clusterAffinity": {"matchLabels": labels}}]});
+        let mut it = object("Subscription", name, spec);
+        it["status"]["bindingClusters"] = bound.chars().map(|it| format!("n/{it}")).collect();
+        it
+    }
+
+    #[test]
+    fn lists_the_data_that_no_subscription_delivers_afterwards() {
+        let all = "ConfigMap HelmChart Namespace StatefulSet";
+        let app = |kinds, labels| subscription("app", kinds, labels, "ab");
+        let before = [
+            app(all, json!({})),
+            subscription("other", "Namespace", json!({"zone": "a"}), "a"),
+        ];
+        let cluster = |name: &str| {
+            let mut it = object("ManagedCluster", name, Value::Null);
+            it["metadata"]["labels"] = json!({"zone": name});
+            it
+        };
+        let check = |edit: &dyn Fn(&mut DataLoss<'_>), expected: &str| {
+            let mut data_loss = DataLoss::new(&before);
+            edit(&mut data_loss);
+            let lost = data_loss.lost(&[cluster("a"), cluster("b")]).into_iter();
+            let lost: Vec<String> = lost
+                .map(|(feed, names)| format!("{}:{}", feed.kind, String::from_iter(names)))
+                .collect();
+            assert_eq!(lost.join(" ").replace("n/", ""), expected);
+        };
+        let write = |object: Value| move |it: &mut DataLoss<'_>| it.write(None, &object);
+        check(&write(app("HelmChart Namespace StatefulSet", json!({}))), "");
+        check(&write(app("HelmChart", json!({}))), "Namespace:b StatefulSet:ab");
+        check(
+            &write(app(all, json!({"zone": "b"}))),
+            "HelmChart:a StatefulSet:a",
+        );
+        check(&write(app(all, json!({"zone": "none"}))), "");
+        check(
+            &|it| it.delete(&before[0]),
+            "HelmChart:ab Namespace:b StatefulSet:ab",
+        );
+        check(
+            &|it| it.delete(&cluster("b")),
+            "HelmChart:b Namespace:b StatefulSet:b",
+        );
+        check(
+            &|it| it.delete(&object("StatefulSet", "x", Value::Null)),
+            "StatefulSet:ab",
+        );
+        let renamed = |it: &mut DataLoss<'_>| {
+            it.delete(&before[0]);
+            it.write(None, &subscription("new", all, json!({}), ""));
+        };
+        check(&renamed, "");
+        let relabeled = |it: &mut DataLoss<'_>| {
+            let mut moved = cluster("b");
+            moved["metadata"]["labels"]["zone"] = json!("a");
+            it.write(Some(&cluster("b")), &moved);
+            it.delete(&before[0]);
+        };
+        check(&relabeled, "HelmChart:ab StatefulSet:ab");
+        let chart =
+            |target_namespace: &str| object("HelmChart", "x", json!({"targetNamespace": target_namespace}));
+        check(&|it| it.write(Some(&chart("a")), &chart("a")), "");
+        check(&|it| it.write(Some(&chart("a")), &chart("b")), "HelmChart:ab");
+    }
+
+    #[test]
+    fn a_cluster_that_leaves_a_team_loses_its_applications_but_no_claim() {
+        let spec = json!({"namespaces": ["a"], "clusterSelector": {"matchLabels": {"team": "a"}}});
+        let team = json!({"metadata": {"name": "a"}, "spec": spec});
+        let namespace = json!({"metadata": {"name": "a", "labels": {api::teams::LABEL: "a"}}});
+        let feeds = ["PersistentVolumeClaim", "StatefulSet"].map(|kind| json!({"kind": kind, "name": "db"}));
+        let before = [json!({
+            "metadata": {"namespace": "a", "name": "app"}, "status": {"bindingClusters": ["ns/c"]},
+            "spec": {"feeds": feeds, "subscribers": [{"clusterAffinity": {}}]},
+        })];
+        let losses = DataLoss {
+            tenancy: Tenancy::new(&[team.into()], &[namespace.into()]),
+            relabeled: vec![json!({"metadata": {"namespace": "ns", "name": "c"}})],
+            ..DataLoss::new(&before)
+        };
+        assert_eq!(
+            Vec::from_iter(losses.lost(&[]).into_keys().map(|it| it.kind)),
+            ["StatefulSet"]
+        );
+    }
+}

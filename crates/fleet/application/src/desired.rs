@@ -1,0 +1,258 @@
+//! Pairs the objects from files with the hub resources that store them.
+
+use std::sync::Arc;
+
+use kubeio::FieldValidation;
+use machinery::{ApiError, ApiResource, Gvk, meta};
+use serde_json::{Value, json};
+
+use crate::Error;
+use fleet_client::Hub;
+use fleet_client::Scope;
+use fleet_client::resolve::{ApiDiscovery, SHADOW, by_kind, for_object};
+
+/// Metadata that an API server sets. `kubectl get -o yaml` prints it; sent back, it would act as a precondition.
+const SERVER_METADATA: [&str; 8] = [
+    "creationTimestamp",
+    "deletionGracePeriodSeconds",
+    "deletionTimestamp",
+    "generation",
+    "managedFields",
+    "resourceVersion",
+    "selfLink",
+    "uid",
+];
+
+/// The desired state of an object, from a file.
+pub struct DesiredObject {
+    pub resource: ApiResource,
+    pub namespace: Option<String>,
+    pub object: Value,
+    /// Its CRD, if that is in the same files.
+    pub crd: Option<Arc<Value>>,
+}
+
+impl DesiredObject {
+    fn new(
+        discovery: &ApiDiscovery,
+        scope: &Scope,
+        crds: &[Arc<Value>],
+        mut object: Value,
+    ) -> Result<Self, Error> {
+        let gvk = meta::gvk(&object);
+        let defined = crds
+            .iter()
+            .rev()
+            .find_map(|crd| Some((defined_by(crd, &gvk)?, crd)));
+        let resource = match (by_kind(discovery, &gvk), &defined) {
+            (Err(_), Some((resource, _))) => resource.clone(),
+            (Ok(served), Some((resource, _))) => ApiResource {
+                namespaced: resource.namespaced,
+                ..served
+            },
+            // With its group's CRDs in the files, an unknown kind or version is a typo.
+            (Err(error), None) if crds.iter().any(|it| it["spec"]["group"] == gvk.group) => {
+                return Err(error.into());
+            }
+            (_, None) => {
+                let has_namespace = !meta::namespace(&object).is_empty()
+                    || scope.is_explicit() && !gvk.kind.starts_with("Cluster");
+                for_object(discovery, &gvk, has_namespace)?
+            }
+        };
+        if meta::name(&object).is_empty() {
+            return Err(Error::Unnamed {
+                kind: meta::kind(&object).to_owned(),
+            });
+        }
+        let namespace = scope
+            .namespace_for(&resource, meta::namespace(&object))?
+            .map(ToOwned::to_owned);
+        let is_template = resource.group == SHADOW;
+        if is_template {
+            // The hub does this too, but it sees only patches, and does not look into the last-applied annotation.
+            api::exported::strip(&mut object);
+        }
+        let metadata = meta::ensure_metadata(&mut object);
+        metadata.retain(|field, _| !SERVER_METADATA.contains(&field.as_str()));
+        match &namespace {
+            Some(namespace) => metadata.insert("namespace".into(), json!(namespace)),
+            None => metadata.remove("namespace"),
+        };
+        Ok(Self {
+            resource,
+            namespace,
+            object,
+            crd: defined.filter(|_| is_template).map(|(_, crd)| Arc::clone(crd)),
+        })
+    }
+
+    pub fn name(&self) -> &str {
+        meta::name(&self.object)
+    }
+
+    pub fn title(&self) -> String {
+        let group = meta::gvk(&self.object).group;
+        let dot = if group.is_empty() { "" } else { "." };
+        let kind = meta::kind(&self.object).to_lowercase();
+        format!("{kind}{dot}{group}/{}", self.name())
+    }
+
+    pub async fn live(&self, hub: &Hub) -> Result<Option<Value>, Error> {
+        hub.client
+            .get_opt(&self.resource, self.namespace.as_deref(), self.name())
+            .await
+            .map_err(Error::hub(format!("cannot get {}", self.title())))
+    }
+
+    /// Validates the object against the CRD in its files, which the hub does not have during a dry run.
+    pub fn validate_locally(&self, hub: &Hub) -> Result<(), Error> {
+        let skipped = meta::annotation(&self.object, api::annotations::SKIP_VALIDATING) == Some("true");
+        let crd = self.crd.as_ref().filter(|_| !skipped);
+        // An unreadable CRD is reported separately.
+        let kind = crd.and_then(|crd| hub::shadow::kind_of_template(crd, &meta::gvk(&self.object).version));
+        let Some((kind, schema)) = kind.as_ref().and_then(|kind| Some((kind, kind.schema()?))) else {
+            return Ok(());
+        };
+        let mut object = self.object.clone();
+        let unknown = schema.prune(&mut object);
+        let unknown: Vec<String> = unknown
+            .iter()
+            .map(|path| format!("unknown field {path:?}"))
+            .collect();
+        let rejected =
+            |error: ApiError| Error::hub(format!("{} does not match its CRD", self.title()))(error.into());
+        match hub.validation {
+            FieldValidation::Strict if !unknown.is_empty() => {
+                let message = format!("strict decoding error: {}", unknown.join(", "));
+                return Err(rejected(ApiError::bad_request(message)));
+            }
+            FieldValidation::Warn => unknown.iter().for_each(|warning| hub.warn(warning)),
+            FieldValidation::Strict | FieldValidation::Ignore => {}
+        }
+        schema.drop_nulls(&mut object);
+        kind.validate(&object).map(drop).map_err(rejected)
+    }
+}
+
+/// Rejects a null in a selector of one of our kinds, which is what `env: $ENV` becomes if the variable is unset. An API
+/// server drops it before validation and admission, and the selector then matches more clusters, or all.
+pub fn reject_null_selectors(object: &Value) -> Result<(), Error> {
+    fn find(value: &Value, path: &str, in_selector: bool, found: &mut Vec<String>) {
+        match value {
+            Value::Null if in_selector => found.push(path.to_owned()),
+            Value::Object(fields) => {
+                for (key, value) in fields
+                    .iter()
+                    .filter(|(key, _)| in_selector || !key.to_lowercase().ends_with("template"))
+                {
+                    let is_selector =
+                        key == "clusterAffinity" || key == "selector" || key.ends_with("Selector");
+                    find(value, &format!("{path}.{key}"), in_selector || is_selector, found);
+                }
+            }
+            Value::Array(items) => {
+                for (index, item) in items.iter().enumerate() {
+                    find(item, &format!("{path}[{index}]"), in_selector, found);
+                }
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+        }
+    }
+    let (group, mut found) = (meta::gvk(object).group, Vec::new());
+    if api::is_own_group(&group) || group.ends_with(".openyurt.io") {
+        find(&object["spec"], "spec", false, &mut found);
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    Err(Error::NullInSelector {
+        kind: meta::kind(object).to_owned(),
+        name: meta::name(object).to_owned(),
+        paths: fleet_client::sanitize(&found.join(", ")).into_owned(),
+    })
+}
+
+fn is_crd(object: &Value) -> bool {
+    meta::kind(object) == "CustomResourceDefinition" && meta::gvk(object).group == "apiextensions.k8s.io"
+}
+
+/// Returns the shadow resource of a kind, if `crd` serves it.
+fn defined_by(crd: &Value, gvk: &Gvk) -> Option<ApiResource> {
+    let spec = &crd["spec"];
+    if spec["group"] != gvk.group || spec["names"]["kind"] != gvk.kind {
+        return None;
+    }
+    let mut versions = spec["versions"].as_array()?.iter();
+    versions.find(|version| version["name"] == gvk.version && version["served"] == true)?;
+    Some(ApiResource {
+        group: SHADOW.into(),
+        version: hub::shadow::VERSION.into(),
+        plural: format!("{}.{}", spec["names"]["plural"].as_str()?, gvk.group).into(),
+        kind: gvk.kind.clone().into(),
+        namespaced: spec["scope"] == "Namespaced",
+    })
+}
+
+/// Resolves objects to their resources: CRDs first, then the rest in file order. Each invalid object yields its own
+/// error.
+pub fn resolve(
+    discovery: &ApiDiscovery,
+    scope: &Scope,
+    objects: Vec<Value>,
+) -> Vec<Result<DesiredObject, Error>> {
+    let (crds, rest): (Vec<Value>, Vec<Value>) = objects.into_iter().partition(is_crd);
+    let objects = crds.clone().into_iter().chain(rest);
+    let crds: Vec<Arc<Value>> = crds.into_iter().map(Arc::new).collect();
+    objects
+        .map(|object| DesiredObject::new(discovery, scope, &crds, object))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_a_null_anywhere_in_a_selector_of_our_kinds() {
+        let (fleet, edge) = ("apps.clusternet.io", "apps.openyurt.io");
+        for (group, spec, path) in [
+            (
+                fleet,
+                "{subscribers: [{clusterAffinity: {matchLabels: {a: b, env: }}}]}",
+                "spec.subscribers[0].clusterAffinity.matchLabels.env",
+            ),
+            (
+                fleet,
+                "{clusterAffinity: {matchLabels: }}",
+                "spec.clusterAffinity.matchLabels",
+            ),
+            (fleet, "{clusterAffinity: }", "spec.clusterAffinity"),
+            (
+                "apps.tombolo.io",
+                "{waves: [{clusterSelector: {matchExpressions: [{values: [null]}]}}]}",
+                "spec.waves[0].clusterSelector.matchExpressions[0].values[0]",
+            ),
+            (
+                edge,
+                "{nodepoolSelector: {matchLabels: {env: }}}",
+                "spec.nodepoolSelector.matchLabels.env",
+            ),
+            (
+                fleet,
+                "{clusterAffinity: {matchLabels: {env: ''}}, priority: }",
+                "",
+            ),
+            (edge, "{workloadTemplate: {nodeSelector: }}", ""),
+            ("apps", "{selector: }", ""),
+        ] {
+            let spec = codec::yaml::parse_one(spec).unwrap();
+            let object = json!({"apiVersion": format!("{group}/v1"), "kind": "K", "metadata": {"name": "n"}, "spec": spec});
+            let error = reject_null_selectors(&object).err().map(|it| it.to_string());
+            let reported_path = error
+                .as_deref()
+                .and_then(|it| it.strip_prefix("K \"n\": ")?.split(' ').next());
+            assert_eq!(reported_path.unwrap_or_default(), path, "{error:?}");
+        }
+    }
+}

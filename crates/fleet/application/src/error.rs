@@ -1,0 +1,215 @@
+//! Why an operation fails. The messages suit every caller; the CLI adds its flags to some of them.
+
+use std::time::Duration;
+
+use api::feed::Feed;
+use fleet_client::SubscriptionName;
+
+use crate::ObserverError;
+
+/// Why an operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The hub, or an object on it, cannot be reached.
+    #[error(transparent)]
+    Client(#[from] fleet_client::Error),
+    /// The observer stopped the operation.
+    #[error(transparent)]
+    Observer(#[from] ObserverError),
+    #[error(transparent)]
+    Plan(#[from] crate::plan::PlanError),
+    #[error(transparent)]
+    Explain(#[from] crate::explain::ExplainError),
+    /// Several objects failed, or one did and a note follows. Each has its own line.
+    #[error("{}", lines(.0))]
+    Several(Vec<Self>),
+    /// The note after the rejections of an apply.
+    #[error("nothing was changed")]
+    NothingChanged,
+    /// The note after the rejections of a deletion.
+    #[error("nothing was deleted")]
+    NothingDeleted,
+    /// The note after a Subscription that is not gone in time.
+    #[error("no other object was deleted; run the command again")]
+    RestNotDeleted,
+    /// The note for a Subscription that stays frozen after a failed write.
+    #[error("subscription {subscription:?}: {reason}")]
+    LeftFrozen { subscription: String, reason: String },
+
+    #[error("an object of kind {kind} has no metadata.name")]
+    Unnamed { kind: String },
+    #[error("{object}: {problem}")]
+    InvalidObject { object: Box<Feed>, problem: String },
+    #[error(
+        "{kind} {name:?}: {paths} has no value, so the selector would ignore it; give it a value (\"\" for an empty label), or remove it"
+    )]
+    NullInSelector {
+        kind: String,
+        name: String,
+        paths: String,
+    },
+    #[error("cannot compute a patch for {title}: {problem}")]
+    Unpatchable { title: String, problem: String },
+    /// A Team's bounds, or its frozen namespace, forbid an object.
+    #[error("{0}")]
+    OutsideTeam(String),
+    /// A selector matches none of the clusters of the Subscription's Team.
+    #[error("{}: it matches none of the Team's clusters", .bounds.outside_clusters(format!("{selector:?}")))]
+    NoTeamCluster {
+        selector: String,
+        bounds: std::sync::Arc<api::teams::Bounds>,
+    },
+    /// An Override names another Subscription than the one that it is applied with.
+    #[error("{object}: spec.subscription names {named}, but it is applied with {owner}")]
+    ForeignOverride {
+        object: Box<Feed>,
+        named: String,
+        owner: String,
+    },
+    /// The object differs from the one that another Subscription delivers.
+    #[error(
+        "{feed} differs from the one that subscription {user:?} delivers, and the hub stores it once: use another name \
+         or namespace, or an Override"
+    )]
+    SharedFeed { feed: Box<Feed>, user: String },
+    #[error("an empty selector matches every cluster")]
+    EmptySelector,
+    /// The Subscription that is applied cannot be written.
+    #[error("subscription {:?} {problem}", .name.to_string())]
+    Subscription {
+        name: SubscriptionName,
+        problem: crate::subscription::Problem,
+    },
+    /// The application of a Source cannot be written.
+    #[error(transparent)]
+    Source(#[from] Box<crate::source::Refusal>),
+    #[error(transparent)]
+    History(#[from] crate::history::HistoryError),
+    #[error(transparent)]
+    Rollout(#[from] crate::rollout::RolloutError),
+    #[error(transparent)]
+    Metadata(#[from] crate::metadata::MetadataError),
+    #[error("{0} has no template")]
+    NoTemplate(Box<Feed>),
+
+    #[error("subscription {:?} not found, so no template was deleted", .0.to_string())]
+    NoSubscription(SubscriptionName),
+    /// Orphaning was requested, and no Subscription is deleted.
+    #[error("only the objects of a deleted Subscription can be orphaned")]
+    NothingToOrphan,
+    #[error("cannot orphan the objects of subscription {subscription:?}: {reason}")]
+    CannotOrphan { subscription: String, reason: String },
+    #[error("Source {0} would create its Subscription again, without the data; delete the Source instead")]
+    ManagedBySource(String),
+    #[error("cannot delete {title}: subscription {user:?} uses it; remove it from the feeds first")]
+    InUse { title: String, user: String },
+    #[error("{title} is still terminating after {limit:?}, and waits for {blocker}")]
+    StillTerminating {
+        title: String,
+        limit: Duration,
+        blocker: String,
+    },
+}
+
+/// What a caller can do about an [`Error`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The request is invalid, whatever the hub's state.
+    Usage,
+    /// Something that the request needs does not exist.
+    Missing,
+    /// The request is refused in this state, or what it started has failed.
+    Failed,
+}
+
+impl Error {
+    /// Returns the kind, or `None` if this wraps other errors.
+    pub fn kind(&self) -> Option<ErrorKind> {
+        Some(match self {
+            Self::Client(_) | Self::Observer(_) | Self::Several(_) => return None,
+            Self::History(error) => error.kind(),
+            Self::Rollout(error) => error.kind(),
+            Self::Metadata(error) => error.kind(),
+            Self::Plan(error) => error.kind(),
+            Self::Explain(error) => error.kind(),
+            Self::Unnamed { .. }
+            | Self::EmptySelector
+            | Self::Subscription { .. }
+            | Self::NothingToOrphan => ErrorKind::Usage,
+            Self::Unpatchable { .. } | Self::NoSubscription(_) | Self::NoTemplate(_) => ErrorKind::Missing,
+            Self::NothingChanged
+            | Self::NothingDeleted
+            | Self::RestNotDeleted
+            | Self::LeftFrozen { .. }
+            | Self::InvalidObject { .. }
+            | Self::NullInSelector { .. }
+            | Self::OutsideTeam(_)
+            | Self::NoTeamCluster { .. }
+            | Self::ForeignOverride { .. }
+            | Self::SharedFeed { .. }
+            | Self::Source(_)
+            | Self::CannotOrphan { .. }
+            | Self::ManagedBySource(_)
+            | Self::InUse { .. }
+            | Self::StillTerminating { .. } => ErrorKind::Failed,
+        })
+    }
+
+    /// Returns the client's error, if a request failed.
+    pub fn request_error(&self) -> Option<&kubeio::Error> {
+        let Self::Client(error) = self else {
+            return None;
+        };
+        error.request_error()
+    }
+
+    pub(crate) fn hub(context: impl Into<String>) -> impl FnOnce(kubeio::Error) -> Self {
+        let with_context = fleet_client::Error::hub(context);
+        |source| with_context(source).into()
+    }
+
+    pub(crate) fn invalid(object: &Feed, problem: impl ToString) -> Self {
+        Self::InvalidObject {
+            object: Box::new(object.clone()),
+            problem: problem.to_string(),
+        }
+    }
+}
+
+/// Formats each error with its causes on its own line. The caller prints the prefix of the first line.
+fn lines(errors: &[Error]) -> String {
+    let line = |error: &Error| runtime::Chain(error).to_string();
+    errors.iter().map(line).collect::<Vec<_>>().join("\nerror: ")
+}
+
+/// Collects the errors of an operation over many objects. As with kubectl, one failure does not block the others.
+#[derive(Debug, Default)]
+pub(crate) struct Failures(Vec<Error>);
+
+impl Failures {
+    /// Records the result for one object.
+    ///
+    /// # Errors
+    /// Returns [`Error::Observer`] immediately.
+    pub(crate) fn record(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
+        match outcome {
+            Ok(()) => {}
+            Err(error @ Error::Observer(_)) => return Err(error),
+            Err(error) => self.0.push(error),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the combined result.
+    pub(crate) fn finish(mut self) -> Result<(), Error> {
+        match self.0.len() {
+            0 => Ok(()),
+            1 => Err(self.0.remove(0)),
+            _ => Err(Error::Several(self.0)),
+        }
+    }
+}

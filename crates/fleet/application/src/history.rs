@@ -1,0 +1,80 @@
+//! Keeps the revision history of a Subscription, and rolls back to earlier revisions.
+//!
+//! A revision holds the Subscription's feeds with their templates, and the overrides that were [applied with
+//! it](crate::applied). As in Helm, each revision is stored in a Secret, which here the Subscription owns. A Rollout keeps its
+//! own versions and does not use this history.
+
+mod content;
+mod log;
+mod pin;
+mod record;
+mod rollback;
+mod store;
+mod undo;
+
+use machinery::meta;
+use serde_json::Value;
+
+pub(crate) use self::content::read_content;
+pub(crate) use self::log::changes;
+pub use self::log::{ObjectChange, revision_changes, revision_log};
+pub(crate) use self::record::HistoryRecorder;
+pub use self::record::record_revision;
+pub use self::undo::{Undone, can_undo, preview_undo, undo, undo_target};
+use crate::ErrorKind;
+
+/// Why a revision or a version cannot be read or restored.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    #[error("Subscription {subscription} has no revision history")]
+    Empty { subscription: String },
+    #[error("the history has no revision {0}")]
+    NoRevision(u64),
+    /// There is no revision to roll back to. Without a `number`, the one before the current state was requested.
+    #[error(
+        "Subscription {subscription} has no {}: its history holds {}",
+        .number.map_or("earlier revision".to_owned(), |it| format!("revision {it}")),
+        range(*.oldest, *.newest)
+    )]
+    NoTarget {
+        subscription: String,
+        number: Option<u64>,
+        oldest: u64,
+        newest: u64,
+    },
+    #[error("revision {number} is corrupt: cannot decode Secret {secret:?}")]
+    Undecodable { number: u64, secret: String },
+    #[error("the revision is corrupt: {0} is not a template")]
+    NotATemplate(Box<api::feed::Feed>),
+    /// A Rollout's version cannot be loaded.
+    #[error("version {version}: {problem}")]
+    UnreadableVersion { version: String, problem: String },
+}
+
+impl HistoryError {
+    /// Returns the error for a Subscription without revisions.
+    pub fn empty(subscription: &Value) -> Self {
+        Self::Empty {
+            subscription: meta::namespaced_name(subscription),
+        }
+    }
+
+    pub(crate) fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Empty { .. }
+            | Self::NoRevision(_)
+            | Self::NoTarget { .. }
+            | Self::Undecodable { .. }
+            | Self::NotATemplate(_)
+            | Self::UnreadableVersion { .. } => ErrorKind::Missing,
+        }
+    }
+}
+
+fn range(oldest: u64, newest: u64) -> String {
+    if oldest == newest {
+        format!("only revision {oldest}")
+    } else {
+        format!("revisions {oldest} to {newest}")
+    }
+}

@@ -1,0 +1,187 @@
+//! Writes the objects and feeds of a revision back to the hub.
+
+use api::apps::SUBSCRIPTIONS;
+use api::change_set::held_by;
+use api::feed::Feed;
+use fleet_client::resolve::ApiDiscovery;
+use fleet_client::{Hub, SubscriptionName};
+use kubeio::Patch;
+use machinery::meta;
+use machinery::patch::merge_diff;
+use runtime::Chain;
+use serde_json::{Value, json};
+
+use super::HistoryError;
+use super::content::{find, normalize, objects};
+use super::store::{Revision, append};
+use crate::applied::{self, is_override};
+use crate::data_loss::DataLoss;
+use crate::desired::DesiredObject;
+use crate::hold::{self, Hold, PlannedWrites};
+use crate::{DryRunMode, Error, Observer, write};
+
+/// Returns the id under which a rollback to a revision holds the Subscription.
+pub(super) fn undo_command(subscription: &Value, number: u64) -> String {
+    hold::command_id(
+        "undo",
+        [format!("{} {number}", meta::uid(subscription))].into_iter(),
+    )
+}
+
+/// A rollback of a Subscription from its `live_content` to the `content` of a revision.
+pub(super) struct Rollback<'a> {
+    pub(super) hub: &'a Hub,
+    pub(super) discovery: &'a ApiDiscovery,
+    pub(super) subscription: &'a Value,
+    pub(super) live_content: &'a Value,
+    pub(super) content: &'a Value,
+}
+
+impl Rollback<'_> {
+    /// Dry-runs every write, then performs them under a hold. Returns the updated Subscription.
+    pub(super) async fn run(
+        &self,
+        number: u64,
+        observer: &mut dyn Observer,
+        revisions: &mut Vec<Revision>,
+    ) -> Result<Value, Error> {
+        let Self {
+            hub,
+            subscription,
+            live_content,
+            content,
+            ..
+        } = *self;
+        let name: SubscriptionName = meta::namespaced_name(subscription).parse()?;
+        let all = applied::subscriptions(hub, Some(&name)).await?;
+        let desired: Vec<Feed> = objects(content).map(Feed::from_object).collect();
+        let dropped = applied::dropped_overrides(subscription, &desired);
+        let pruned = applied::exclusive_overrides(hub, &all, subscription, &dropped, &desired).await?;
+        hold::prune(hub, &pruned, DryRunMode::Server).await?;
+        let after = self.restore(DryRunMode::Server).await?;
+        let changed = objects(content).filter(|it| find(live_content, it) != Some(it));
+        let changed: Vec<&Value> = changed
+            .chain((after["spec"] != subscription["spec"]).then_some(&after))
+            .collect();
+        let mut losses = DataLoss::new(&all);
+        for object in &changed {
+            losses.write(find(live_content, object), object);
+        }
+        losses.confirm(hub, observer).await?;
+        if held_by(subscription).is_none()
+            && let Err(error) = append(hub, subscription, live_content, &[], revisions).await
+        {
+            hub.warn(&format!(
+                "the state before the rollback is not kept: {}",
+                Chain(&error)
+            ));
+        }
+        let overrides: Vec<Feed> = desired.into_iter().filter(is_override).collect();
+        let owner = hold::record_applied(hub, subscription, &overrides, &[]).await?;
+        let planned = PlannedWrites {
+            command: undo_command(subscription, number),
+            changes: changed.into_iter().chain(pruned.iter().map(|it| &it.1)).collect(),
+            owner: Some(&owner),
+            is_full_apply: true,
+            exempt: Vec::new(),
+        };
+        let hold = Hold::begin(hub, &all, &planned).await?;
+        let writes = async {
+            hold::prune(hub, &pruned, DryRunMode::No).await?;
+            self.restore(DryRunMode::No).await.map(drop)
+        };
+        hold.release(hub, writes.await).await?;
+        let mut after = hold::record_applied(hub, &owner, &[], &dropped).await?;
+        after["spec"]["feeds"] = content["feeds"].clone();
+        Ok(after)
+    }
+
+    /// Writes the objects and then the feeds. Returns the Subscription.
+    async fn restore(&self, dry_run: DryRunMode) -> Result<Value, Error> {
+        let hub = self.hub;
+        for object in objects(self.content) {
+            let feed = Feed::from_object(object);
+            let target = applied::locate(self.discovery, &feed)?;
+            // Other users may be able to write the history Secret, so it must not make this command write any other
+            // kind.
+            if !applied::is_template(&target.resource) && !is_override(&feed) {
+                return Err(HistoryError::NotATemplate(Box::new(feed)).into());
+            }
+            let desired = DesiredObject {
+                resource: target.resource,
+                namespace: target.namespace,
+                object: object.clone(),
+                crd: None,
+            };
+            let result = match desired.live(hub).await?.map(normalize) {
+                Some(live) if live == *object => continue,
+                Some(live) => {
+                    write::patch(
+                        &hub.client,
+                        &desired,
+                        Patch::Merge,
+                        &restore_patch(live, object),
+                        dry_run,
+                    )
+                    .await
+                }
+                None => write::post(&hub.client, &desired, object, dry_run).await,
+            };
+            match result {
+                Err(error) if error.is_not_found() && is_override(&feed) => {
+                    hub.warn(&format!(
+                        "{feed} is not restored: its cluster's namespace is gone"
+                    ));
+                }
+                result => drop(result.map_err(Error::hub(format!("cannot restore {feed}")))?),
+            }
+        }
+        if self.content["feeds"] == self.live_content["feeds"] {
+            return Ok(self.subscription.clone());
+        }
+        let desired = DesiredObject {
+            resource: SUBSCRIPTIONS,
+            namespace: Some(meta::namespace(self.subscription).to_owned()),
+            object: self.subscription.clone(),
+            crd: None,
+        };
+        let feeds = json!({"spec": {"feeds": self.content["feeds"]}});
+        let patched = write::patch(&hub.client, &desired, Patch::Merge, &feeds, dry_run).await;
+        let key = meta::namespaced_name(self.subscription);
+        patched.map_err(Error::hub(format!(
+            "cannot restore the feeds of Subscription {key}"
+        )))
+    }
+}
+
+/// Returns the merge patch from one normalized template to another. It removes labels and annotations one by one, never
+/// the whole map, which also holds those of the controllers.
+fn restore_patch(mut live: Value, desired: &Value) -> Value {
+    let mut desired = desired.clone();
+    for object in [&mut live, &mut desired] {
+        meta::ensure_labels(object);
+        meta::ensure_annotations(object);
+    }
+    merge_diff(&live, &desired)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn controller_metadata_of_a_chart_is_neither_stored_nor_removed() {
+        let chart = |labels: Value, version: &str| {
+            json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "spec": {"version": version},
+                "metadata": {"name": "db", "uid": version, "finalizers": ["f"], "labels": labels}, "status": {}})
+        };
+        let uid = "20fa46fc-d1d6-4080-b27e-bc6790b47feb";
+        let old = normalize(chart(json!({uid: "Base"}), "1"));
+        assert_eq!(old["metadata"], json!({"name": "db"}));
+        let live = normalize(chart(json!({uid: "Subscription", "a": "b"}), "2"));
+        assert_eq!(
+            restore_patch(live, &old),
+            json!({"metadata": {"labels": {"a": null}}, "spec": {"version": "1"}})
+        );
+    }
+}

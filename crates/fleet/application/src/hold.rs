@@ -1,0 +1,343 @@
+//! Freezes Subscriptions while a command writes several of their objects, so that members get all of the writes or
+//! none.
+//!
+//! A hold is a [change set](api::change_set::hold) that only the Subscription carries, and that never completes. A
+//! command that is killed leaves it in place, and the same command removes it when it runs again. A released hold
+//! leaves no trace on any object, so controllers without change set support have nothing to record.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use api::annotations::{APPLIED_OBJECTS, CHANGE_SET, FROZEN_BY, OVERRIDES_REVISION};
+use api::apps::SUBSCRIPTIONS;
+use api::change_set::{self, held_by};
+use api::entry::Digest;
+use api::feed::Feed;
+use kubeio::Patch;
+use machinery::meta;
+use machinery::meta::namespaced_name;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::applied::{self, contains_feed};
+use crate::{DryRunMode, Error};
+use fleet_client::Hub;
+use fleet_client::resolve::ObjectRef;
+
+/// How long the controllers get to acknowledge a write. If they are down, they will start with all writes in their
+/// caches.
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(15);
+
+/// Identifies a command by its objects, so that a rerun is recognized even with corrected files.
+pub(crate) fn command_id(verb: &str, objects: impl Iterator<Item = String>) -> String {
+    let objects = Vec::from_iter(BTreeSet::from_iter(objects)).join("\n");
+    let digest = Digest::from_bytes(objects.as_bytes()).to_string();
+    format!("{verb}-{}", &digest[digest.len() - 12..])
+}
+
+/// The writes that a command is about to make.
+#[derive(Default)]
+pub(crate) struct PlannedWrites<'a> {
+    /// The command's ID; see [`command_id`].
+    pub(crate) command: String,
+    /// The objects that it creates, changes or deletes.
+    pub(crate) changes: Vec<&'a Value>,
+    /// The Subscription that the changed overrides are applied with.
+    pub(crate) owner: Option<&'a Value>,
+    /// Whether the command writes the owner's whole application, and so supersedes any interrupted command.
+    pub(crate) is_full_apply: bool,
+    /// The Subscriptions that the files put into a change set of their own.
+    pub(crate) exempt: Vec<String>,
+}
+
+impl PlannedWrites<'_> {
+    fn is_owner(&self, subscription: &Value) -> bool {
+        self.owner
+            .is_some_and(|it| namespaced_name(it) == namespaced_name(subscription))
+    }
+
+    /// Whether the overrides applied with a Subscription change. They then take effect regardless of their policy.
+    fn changes_overrides_of(&self, subscription: &Value) -> bool {
+        self.is_owner(subscription)
+            && self
+                .changes
+                .iter()
+                .any(|it| applied::is_override(&Feed::from_object(it)))
+    }
+
+    /// Returns the number of changes that concern a Subscription.
+    fn count_changes(&self, subscription: &Value) -> usize {
+        let key = namespaced_name(subscription);
+        let is_this_subscription =
+            |it: &Value| applied::is_subscription(&Feed::from_object(it)) && namespaced_name(it) == key;
+        let states = self.changes.iter().copied().filter(|it| is_this_subscription(it));
+        let feeds: Vec<Feed> = states
+            .chain([subscription])
+            .flat_map(Feed::all_from_spec)
+            .collect();
+        let concerns = |it: &Value| match applied::feed_of(it) {
+            feed if applied::is_override(&feed) => {
+                api::overrides::belongs_to(it, subscription)
+                    || contains_feed(&feeds, &api::apps::Globalization::view(it).target())
+            }
+            feed if applied::is_rollout(&feed) => {
+                feed.namespace == meta::namespace(subscription)
+                    && api::rollouts::Rollout::view(it).spec().subscription() == meta::name(subscription)
+            }
+            feed => is_this_subscription(it) || contains_feed(&feeds, &feed),
+        };
+        self.changes.iter().filter(|it| concerns(it)).count()
+    }
+
+    fn decide(&self, subscription: &Value) -> Decision {
+        let superseded = self.owner.filter(|_| self.is_full_apply).and_then(held_by);
+        match held_by(subscription) {
+            Some(other) if other == self.command || Some(other) == superseded => return Decision::Hold,
+            Some(_) if self.count_changes(subscription) > 0 => return Decision::HeldByAnother,
+            Some(_) => return Decision::Skip,
+            None => {}
+        }
+        let is_waiting =
+            change_set::from_object(subscription).is_some() && change_set::is_frozen(subscription);
+        let is_exempt = is_waiting || self.exempt.contains(&namespaced_name(subscription));
+        // A dependent must not start before the other writes, which may be for its dependencies.
+        let has_order = self.changes.len() > 1 && distribution::dependencies::has_any(subscription);
+        if !is_exempt
+            && (self.count_changes(subscription) > usize::from(!has_order)
+                || self.changes_overrides_of(subscription))
+        {
+            Decision::Hold
+        } else {
+            Decision::Skip
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    Hold,
+    /// A single write is atomic, and a user's own change set must not be replaced.
+    Skip,
+    /// Releasing the Subscription would deliver another command's partial writes.
+    HeldByAnother,
+}
+
+/// The Subscriptions that a command has frozen. They stay frozen unless the hold is released.
+#[must_use]
+pub(crate) struct Hold {
+    held: Vec<Value>,
+    /// The Subscription whose overrides take effect on release.
+    overridden: Option<Value>,
+}
+
+impl Hold {
+    /// Freezes the Subscriptions that need it, and waits until the controllers have observed that.
+    pub(crate) async fn begin(
+        hub: &Hub,
+        subscriptions: &[Value],
+        plan: &PlannedWrites<'_>,
+    ) -> Result<Self, Error> {
+        let mut held = Vec::new();
+        // The owner is frozen last, because until then it names the interrupted command that this one supersedes.
+        let (owner, others): (Vec<&Value>, _) = subscriptions.iter().partition(|it| plan.is_owner(it));
+        for subscription in others.into_iter().chain(owner) {
+            match plan.decide(subscription) {
+                Decision::Hold => {
+                    let set = change_set::hold(&plan.command, meta::uid(subscription));
+                    held.extend(annotate(hub, subscription, &json!({CHANGE_SET: set})).await?);
+                }
+                Decision::HeldByAnother => hub.warn(&format!(
+                    "subscription {:?} does not get this change yet: {}",
+                    namespaced_name(subscription),
+                    change_set::interrupted(subscription).unwrap_or_default()
+                )),
+                Decision::Skip => {}
+            }
+        }
+        // Templates reach the controllers through another watch, which may overtake that of the Subscriptions.
+        let deadline = Instant::now() + ACK_TIMEOUT;
+        for subscription in held.iter().filter(|it| has_tombolo_controllers(it)) {
+            let set = change_set::from_object(subscription).unwrap_or_default();
+            let is_acknowledged =
+                |it: &Value| meta::annotation(it, FROZEN_BY).is_some_and(|it| it.contains(set));
+            wait(hub, &object_ref(subscription), deadline, is_acknowledged).await?;
+        }
+        // An interrupted command may have written the overrides already.
+        let must_apply = |it: &&Value| plan.changes_overrides_of(it) || held_by(it).is_some();
+        let overridden = plan.owner.filter(must_apply).cloned();
+        Ok(Self { held, overridden })
+    }
+
+    /// Releases the Subscriptions if all `writes` succeeded.
+    pub(crate) async fn release(self, hub: &Hub, writes: Result<(), Error>) -> Result<(), Error> {
+        if let Err(error) = writes {
+            let note = |it: &Value| {
+                let reason = change_set::interrupted(it).unwrap_or_default();
+                Error::LeftFrozen {
+                    subscription: namespaced_name(it),
+                    reason: reason.to_owned(),
+                }
+            };
+            let notes: Vec<Error> = self.held.iter().map(note).collect();
+            return Err(if notes.is_empty() {
+                error
+            } else {
+                Error::Several([error].into_iter().chain(notes).collect())
+            });
+        }
+        if let Some(owner) = &self.overridden {
+            annotate(
+                hub,
+                owner,
+                &json!({OVERRIDES_REVISION: meta::resource_version(owner)}),
+            )
+            .await?;
+        }
+        for subscription in &self.held {
+            let live = applied::read(hub, &object_ref(subscription)).await?;
+            match live.filter(|it| held_by(it).is_some()) {
+                Some(live) if held_by(&live) == held_by(subscription) => {
+                    annotate(hub, subscription, &json!({CHANGE_SET: null})).await?;
+                }
+                Some(_) => hub.warn(&format!(
+                    "another command is changing subscription {:?} at the same time",
+                    namespaced_name(subscription)
+                )),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Deletes overrides, and waits until the controllers have removed their finalizers.
+pub(crate) async fn prune(
+    hub: &Hub,
+    overrides: &[(ObjectRef, Value)],
+    dry_run: DryRunMode,
+) -> Result<(), Error> {
+    for (object, _) in overrides {
+        match crate::delete::send_delete(hub, object, dry_run).await {
+            Err(error) if error.is_not_found() => {}
+            outcome => outcome.map_err(Error::hub(format!("cannot delete {}", object.title())))?,
+        }
+    }
+    let deadline = Instant::now() + ACK_TIMEOUT;
+    for (object, _) in overrides.iter().filter(|_| dry_run == DryRunMode::No) {
+        wait(hub, object, deadline, |it| !meta::is_deleting(it)).await?;
+    }
+    Ok(())
+}
+
+/// Whether Tombolo's controllers have reported on a Subscription. Clusternet's controllers write no conditions.
+pub(crate) fn has_tombolo_controllers(subscription: &Value) -> bool {
+    !machinery::conditions::condition(subscription, api::reasons::APPLIED).is_none()
+}
+
+fn object_ref(subscription: &Value) -> ObjectRef {
+    ObjectRef {
+        resource: SUBSCRIPTIONS,
+        namespace: Some(meta::namespace(subscription).to_owned()),
+        name: meta::name(subscription).to_owned(),
+    }
+}
+
+/// Waits until an object is gone or `is_done`, at most until the deadline.
+async fn wait(
+    hub: &Hub,
+    object: &ObjectRef,
+    deadline: Instant,
+    is_done: impl Fn(&Value) -> bool,
+) -> Result<(), Error> {
+    while Instant::now() < deadline && applied::read(hub, object).await?.is_some_and(|it| !is_done(&it)) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Updates the [list of objects](applied) that were applied with a Subscription, and returns the updated Subscription.
+pub(crate) async fn record_applied(
+    hub: &Hub,
+    subscription: &Value,
+    added: &[Feed],
+    removed: &[Feed],
+) -> Result<Value, Error> {
+    let text = applied::updated_annotation(subscription, added, removed);
+    if meta::annotation(subscription, APPLIED_OBJECTS) == Some(&text) {
+        return Ok(subscription.clone());
+    }
+    let patched = annotate(hub, subscription, &json!({APPLIED_OBJECTS: text})).await?;
+    Ok(patched.unwrap_or_else(|| subscription.clone()))
+}
+
+/// Patches a Subscription's annotations. Returns `None` if it is gone, or if the user may write only templates.
+pub(crate) async fn annotate(
+    hub: &Hub,
+    subscription: &Value,
+    annotations: &Value,
+) -> Result<Option<Value>, Error> {
+    let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
+    let (patch, key) = (
+        json!({"metadata": {"annotations": annotations}}),
+        namespaced_name(subscription),
+    );
+    match hub
+        .client
+        .patch(&SUBSCRIPTIONS, Some(namespace), name, None, Patch::Merge, &patch)
+        .await
+    {
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) if error.is_forbidden() => {
+            hub.warn(&format!(
+                "without the permission to patch subscription {key:?}, its clusters may get these changes one by one"
+            ));
+            Ok(None)
+        }
+        patched => patched
+            .map(Some)
+            .map_err(Error::hub(format!("cannot annotate subscription {key:?}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn holds_for_several_writes_and_releases_only_what_it_completes() {
+        let api = "apps.clusternet.io/v1alpha1";
+        let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+        let (a, b, foreign) = (map("a"), map("b"), map("foreign"));
+        let feeds = [&a, &b].map(|it| Feed::from_object(it).to_value());
+        let values = json!({"apiVersion": api, "kind": "Globalization", "spec": {"feed": feeds[0]}});
+        let held = |command: &str| change_set::hold(command, "uid");
+        for (set, changes, role, expected) in [
+            (String::new(), vec![&a, &foreign], "", Decision::Skip),
+            (String::new(), vec![&a, &b], "", Decision::Hold),
+            (String::new(), vec![&b, &values], "", Decision::Hold),
+            (String::new(), vec![&values], "", Decision::Skip),
+            (String::new(), vec![&values], "owner", Decision::Hold),
+            (String::new(), vec![&a, &b], "exempt", Decision::Skip),
+            ("waiting/3".into(), vec![&a, &b], "", Decision::Skip),
+            ("done/3".into(), vec![&a, &b], "", Decision::Hold),
+            (held("apply-1"), vec![], "", Decision::Hold),
+            (held("apply-2"), vec![&a], "", Decision::HeldByAnother),
+            (held("apply-2"), vec![&a], "owner", Decision::HeldByAnother),
+            (held("apply-2"), vec![&foreign], "", Decision::Skip),
+            (held("apply-2"), vec![], "whole", Decision::Hold),
+        ] {
+            let mut it = json!({"apiVersion": api, "kind": "Subscription", "spec": {"feeds": feeds}});
+            it["metadata"] = json!({"namespace": "n", "name": "app", "annotations": {
+                api::annotations::COMPLETED_CHANGE_SETS: "done/3", CHANGE_SET: (!set.is_empty()).then_some(&set)}});
+            let plan = PlannedWrites {
+                command: "apply-1".into(),
+                changes,
+                owner: matches!(role, "owner" | "whole").then_some(&it),
+                is_full_apply: role == "whole",
+                exempt: Vec::from_iter((role == "exempt").then(|| "n/app".to_owned())),
+            };
+            assert_eq!(plan.decide(&it), expected, "{set} {role} {:?}", plan.changes);
+        }
+    }
+}

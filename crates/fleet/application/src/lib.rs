@@ -1,0 +1,37 @@
+//! Changes an application on a hub: applies, plans and deletes it, keeps its history, and steers its Rollout.
+//!
+//! The CLI, the console and the controller of Sources all call this crate. It takes typed requests and returns typed
+//! plans, outcomes and [`Error`]s. It reads no files and prints nothing: an [`Observer`] follows a long operation.
+
+pub mod applied;
+pub mod apply;
+pub mod clusters;
+pub mod confinement;
+mod dangling;
+pub mod data_loss;
+pub mod delete;
+pub mod desired;
+mod error;
+pub mod explain;
+pub mod history;
+mod hold;
+mod kept_objects;
+pub mod manifest;
+pub mod metadata;
+mod observer;
+pub mod plan;
+pub mod preview;
+pub mod rollout;
+pub mod scale;
+mod shared_feed;
+pub mod source;
+pub mod subscription;
+pub mod sync;
+mod text;
+pub mod three_way;
+pub mod write;
+
+pub use error::{Error, ErrorKind};
+pub use observer::{Event, Observer, ObserverError, Unattended};
+pub use text::{decode_text, documents};
+pub use write::DryRunMode;

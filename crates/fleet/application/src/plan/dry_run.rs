@@ -1,0 +1,636 @@
+//! Simulates an edit for one Subscription: runs the scheduler's decision and the controllers' plans on the edited
+//! objects, and compares the result with the live state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::apps::FeedInventory;
+use api::entry::{self, Entry};
+use api::teams::Tenancy;
+use api::{annotations, apps, clusters, labels};
+use distribution::deferred::{self, EffectiveOverrides};
+use distribution::overrides::values_from::{Lookup, Source};
+use distribution::overrides::{Overrides, scoped};
+use distribution::pack::Packing;
+use distribution::replicas::{CustomKind, CustomKinds};
+use distribution::{
+    Action, Feed, FeedIndex, Next, Target, base, change_set, division, inventory, subscription,
+};
+use jiff::Timestamp;
+use machinery::patch::merge_patch;
+use machinery::{ApiResource, Gvk, builtin, meta, resource};
+use placement::{
+    Binding, Cluster, ClusterKey, Config, Decision, Fleet, Inventory, Prediction, Snapshot, Subscription,
+    UNDIVIDED_MESSAGE, Verdict, decide, place, status_patch,
+};
+use serde_json::{Value, json};
+
+use super::compare::{ChangeKind, ClusterChange, Comparison, Ranges};
+use super::{Note, PlanError};
+use crate::Error;
+
+/// The UID of an object that does not exist yet.
+const PLACEHOLDER_UID: &str = "new";
+/// A capacity that exceeds any demand.
+const UNLIMITED_CAPACITY: u32 = 1 << 30;
+
+/// The hub's objects that the simulation of a Subscription reads.
+#[derive(Default)]
+pub(super) struct HubObjects {
+    pub(super) clusters: Vec<Arc<Value>>,
+    pub(super) tenancy: Tenancy,
+    /// Manifests and HelmCharts.
+    pub(super) templates: FeedIndex,
+    pub(super) globalizations: Vec<Arc<Value>>,
+    pub(super) overrides: Vec<Arc<Value>>,
+    /// The objects that the Overrides take values from, by plural, namespace and name.
+    pub(super) values_sources: BTreeMap<[String; 3], Lookup>,
+    /// Localizations by namespace.
+    pub(super) localizations: BTreeMap<String, Vec<Arc<Value>>>,
+    /// The feeds that may have a template.
+    pub(super) feeds: BTreeSet<Feed>,
+    /// All Subscriptions, since any may be part of a change set or record a completed one.
+    pub(super) subscriptions: Vec<Arc<Value>>,
+}
+
+pub(super) fn source_key(source: &Source<'_>) -> [String; 3] {
+    [&source.resource.plural, source.namespace, source.name].map(str::to_owned)
+}
+
+/// The live objects that belong to the Subscription.
+#[derive(Default)]
+pub(super) struct LiveState {
+    pub(super) inventory: Option<Value>,
+    pub(super) bases: Vec<Arc<Value>>,
+    pub(super) descriptions: Vec<Arc<Value>>,
+    /// The Descriptions that [`LiveState::render`] produces, if one has an encrypted object.
+    pub(super) unedited: Vec<Arc<Value>>,
+    /// The Secrets that store the overrides in effect, if an edit of one is waiting.
+    pub(super) stored_overrides: Vec<Arc<Value>>,
+}
+
+impl LiveState {
+    pub(super) fn has_waiting_overrides(&self) -> bool {
+        self.bases.iter().any(|it| has_waiting_overrides(it))
+    }
+
+    pub(super) fn has_encrypted(&self) -> bool {
+        let mut entries = self.descriptions.iter().flat_map(|it| entry::entries(it));
+        entries.any(|it| matches!(it, Entry::Sealed(_)))
+    }
+
+    /// Renders the Descriptions, unencrypted, from the hub's objects without the edit.
+    pub(super) fn render(&mut self, subscription: &Value, unedited: &HubObjects) {
+        self.unedited =
+            descriptions_after(subscription, self.inventory.as_ref(), self, &self.bases, unedited).0;
+    }
+}
+
+/// How the hub's scheduler and controllers are configured.
+pub(super) struct SimulationConfig<'a> {
+    pub(super) placement: &'a Config,
+    pub(super) custom_kinds: &'a [CustomKind],
+    /// The time at which the scheduler decides.
+    pub(super) now: Option<Timestamp>,
+}
+
+/// The planned changes of a Subscription.
+#[derive(Debug)]
+pub struct SubscriptionPlan {
+    pub namespace: String,
+    pub name: String,
+    pub strategy: &'static str,
+    pub notes: Vec<Note>,
+    /// Every cluster that has, or would have, objects of the Subscription.
+    pub clusters: Vec<ClusterChange>,
+}
+
+/// Simulates the Subscription `object`, which has the edited spec and the current status.
+///
+/// # Errors
+/// Returns an [`Error`] if the Subscription is invalid or a Description cannot be read.
+pub(super) fn simulate(
+    object: &Value,
+    live: &LiveState,
+    hub_objects: &HubObjects,
+    config: &SimulationConfig<'_>,
+) -> Result<SubscriptionPlan, Error> {
+    let mut after = object.clone();
+    if meta::uid(&after).is_empty() {
+        after["metadata"]["uid"] = json!(PLACEHOLDER_UID);
+    }
+    let parsed = Subscription::from_value(&after);
+    let parsed = parsed.map_err(|reason| PlanError::InvalidSubscription {
+        name: meta::name(object).to_owned(),
+        reason: reason.to_string(),
+    })?;
+    let mut notes = Vec::new();
+    let inventory = inventory_after(&after, live, hub_objects, config, &mut notes);
+    let mut ranges = Ranges::new();
+    if !parsed.deleting {
+        match parsed.clone().confine(&hub_objects.tenancy) {
+            Ok(confined) => {
+                let scheduling = Scheduling {
+                    subscription: &confined,
+                    inventory: inventory.as_ref().map(Inventory::from_value),
+                    hub_objects,
+                    config,
+                };
+                ranges = scheduling.bind(&mut after, &mut notes);
+            }
+            Err(reason) => notes.push(Note::Remark(format!("It cannot be scheduled: {reason}."))),
+        }
+        notes.extend(awaited_change_sets(&after, hub_objects));
+        notes.extend(
+            meta::annotation(&after, annotations::DEPENDS_ON)
+                .map(|it| Note::Remark(format!("In each cluster, new content waits for {it}."))),
+        );
+    }
+    let bases = bases_after(&after, live, hub_objects);
+    let (descriptions, blocked) = descriptions_after(&after, inventory.as_ref(), live, &bases, hub_objects);
+    for (reason, count) in blocked {
+        notes.push(Note::Remark(format!(
+            "Nothing changes in {count} cluster(s) for now: {reason}."
+        )));
+    }
+    if live
+        .bases
+        .iter()
+        .any(|it| meta::annotation(it, annotations::VERSION).is_some())
+    {
+        notes.push(Note::Remark(
+            "A Rollout delivers this in waves; the plan shows the final state.".to_owned(),
+        ));
+    }
+    let mut clusters = Comparison {
+        before: &parsed,
+        after: &after,
+        divided: divided(&after, inventory.as_ref()),
+        ranges,
+    }
+    .cluster_changes(&live.bases, &live.descriptions, &live.unedited, &descriptions)?;
+    // A Team's namespaces outlive the applications that deliver them too.
+    let is_provided = |it: &Feed| {
+        it.kind == "Namespace"
+            && hub_objects
+                .tenancy
+                .owner(&parsed.namespace)
+                .team()
+                .is_some_and(|team| team.contains(it))
+    };
+    for cluster in &mut clusters {
+        cluster
+            .objects
+            .retain(|it| it.kind != ChangeKind::Removed || !is_provided(&it.object));
+    }
+    Ok(SubscriptionPlan {
+        namespace: parsed.namespace.clone(),
+        name: parsed.name.clone(),
+        strategy: crate::explain::strategy(parsed.strategy),
+        notes,
+        clusters,
+    })
+}
+
+/// Returns a note for each change set that the Subscription would wait for.
+fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<Note> {
+    let feeds = Feed::all_from_spec(after);
+    let policies = || {
+        hub_objects
+            .localizations
+            .values()
+            .flatten()
+            .chain(&hub_objects.globalizations)
+            .chain(&hub_objects.overrides)
+    };
+    let own_policies = policies().filter(|it| {
+        api::overrides::belongs_to(it, after)
+            || super::uses(&feeds, &[api::apps::Globalization::view(it).target()])
+    });
+    let own_templates = feeds.iter().filter_map(|feed| hub_objects.templates.get(feed));
+    let related: Vec<Arc<Value>> = own_templates.chain(own_policies).cloned().collect();
+    let objects_in_set = |set: &str| {
+        let templates = hub_objects
+            .feeds
+            .iter()
+            .filter_map(|feed| hub_objects.templates.get(feed));
+        let all = templates.chain(policies()).chain(&hub_objects.subscriptions);
+        all.filter(|it| api::change_set::from_object(it) == Some(set))
+            .cloned()
+            .collect()
+    };
+    let was_complete = |set: &str| {
+        let mut completed_sets = hub_objects
+            .subscriptions
+            .iter()
+            .flat_map(|it| api::change_set::completed(it));
+        completed_sets.any(|it| it == set)
+    };
+    let sets = change_set::state(after, &related, &objects_in_set, &was_complete).incomplete;
+    sets.iter()
+        .map(|set| Note::Remark(format!("These changes would be held: {set}.")))
+        .collect()
+}
+
+/// Returns the planned FeedInventory.
+fn inventory_after(
+    after: &Value,
+    live: &LiveState,
+    hub_objects: &HubObjects,
+    config: &SimulationConfig<'_>,
+    notes: &mut Vec<Note>,
+) -> Option<Value> {
+    let inferred = live.inventory.as_ref().into_iter().flat_map(inferred_kinds);
+    let custom_kinds: CustomKinds = inferred.chain(config.custom_kinds.iter().cloned()).collect();
+    let plan = inventory::plan(&inventory::View {
+        subscription: after,
+        inventory: live.inventory.as_ref(),
+        template: &|feed| hub_objects.templates.get(feed).cloned(),
+        custom_kinds: &custom_kinds,
+    });
+    if let Next::Blocked(reason) = &plan.next {
+        notes.push(Note::Remark(format!(
+            "The division of replicas does not change: {reason}."
+        )));
+    }
+    let current = live.inventory.clone().map(Arc::new).into_iter().collect();
+    let after = apply_actions(current, &apps::FEED_INVENTORIES, plan.actions).pop();
+    after.map(|it| Value::clone(&it))
+}
+
+/// Returns the custom kinds that the controllers already divide, according to an inventory.
+fn inferred_kinds(inventory: &Value) -> Vec<CustomKind> {
+    let feeds = FeedInventory::view(inventory).spec().feeds().iter();
+    feeds
+        .filter_map(|entry| {
+            let feed = entry.feed();
+            let path = entry.replica_json_path()?;
+            let group = resource::split_api_version(&feed.api_version).0;
+            let is_builtin = builtin::schema(&Gvk::new(&feed.api_version, &feed.kind)).is_some();
+            (!is_builtin)
+                .then(|| format!("{}.{group}={path}", feed.kind).parse().ok())
+                .flatten()
+        })
+        .collect()
+}
+
+/// Returns the objects of one resource after a plan's actions are applied.
+pub(super) fn apply_actions(
+    current: Vec<Arc<Value>>,
+    resource: &ApiResource,
+    actions: Vec<Action>,
+) -> Vec<Arc<Value>> {
+    let current = current
+        .into_iter()
+        .map(|object| (Target::from_object(&object), object));
+    let mut objects: BTreeMap<Target, Arc<Value>> = current.collect();
+    for action in actions {
+        match action {
+            Action::Create {
+                resource: action_resource,
+                mut object,
+            } if action_resource == *resource => {
+                object["metadata"]["uid"] = json!(PLACEHOLDER_UID);
+                objects.insert(Target::from_object(&object), Arc::new(object));
+            }
+            Action::Patch {
+                resource: action_resource,
+                target,
+                patch,
+                ..
+            } if action_resource == *resource => {
+                if let Some(object) = objects.get_mut(&target) {
+                    merge_patch(Arc::make_mut(object), &patch);
+                }
+            }
+            Action::Delete {
+                resource: action_resource,
+                target,
+            } if action_resource == *resource => {
+                objects.remove(&target);
+            }
+            Action::Create { .. }
+            | Action::Apply { .. }
+            | Action::Patch { .. }
+            | Action::Delete { .. }
+            | Action::Event { .. } => {}
+        }
+    }
+    objects.into_values().collect()
+}
+
+struct Scheduling<'a> {
+    subscription: &'a Subscription,
+    inventory: Option<Inventory>,
+    hub_objects: &'a HubObjects,
+    config: &'a SimulationConfig<'a>,
+}
+
+impl Scheduling<'_> {
+    /// Writes the planned binding to a Subscription's status. Returns ranges for the replica counts that depend on the
+    /// clusters' reported capacity.
+    fn bind(&self, after: &mut Value, notes: &mut Vec<Note>) -> Ranges {
+        let Some(profile) = self.config.placement.profile(&self.subscription.scheduler_name) else {
+            notes.push(Note::UnknownProfile {
+                scheduler_name: self.subscription.scheduler_name.clone(),
+            });
+            return Ranges::new();
+        };
+        let clusters = self.hub_objects.clusters.iter();
+        let clusters: Fleet = clusters
+            .filter_map(|object| Cluster::from_value(object))
+            .collect();
+        let snapshot = Snapshot {
+            inventory: self.inventory.as_ref(),
+            percentage_to_score: self.config.placement.percentage_to_score,
+            now: self.config.now,
+            ..Snapshot::new(self.subscription, &clusters, profile)
+        };
+        let placement = place(&snapshot);
+        let mut verdicts = placement.verdicts.values();
+        if verdicts.any(|verdict| *verdict == Verdict::Unsampled) {
+            notes.push(Note::Remark(
+                "More clusters are feasible than the scheduler scores, so it may choose different ones."
+                    .to_owned(),
+            ));
+        }
+        match placement.decision {
+            Decision::Bind {
+                binding,
+                unscheduled,
+                is_undivided,
+            } => {
+                write_binding(after, &binding);
+                for (feed, count) in unscheduled {
+                    notes.push(Note::Remark(format!(
+                        "No cluster has capacity for {count} replica(s) of {feed}."
+                    )));
+                }
+                if is_undivided {
+                    notes.push(Note::Remark(format!("But {UNDIVIDED_MESSAGE}.")));
+                }
+                Ranges::new()
+            }
+            Decision::Unschedulable { error, kept } => {
+                if let Some(kept) = kept {
+                    write_binding(after, &kept);
+                }
+                notes.push(Note::Remark(format!("The placement does not change: {error}")));
+                Ranges::new()
+            }
+            Decision::Waiting(_) => {
+                notes.push(Note::Remark(
+                    "The scheduler would wait until every feed has a template.".to_owned(),
+                ));
+                Ranges::new()
+            }
+            Decision::Failed(failure) => {
+                notes.push(Note::Remark(format!("It cannot be scheduled: {failure}.")));
+                Ranges::new()
+            }
+            Decision::Predict(queried) => replica_ranges(&snapshot, &queried, after, notes),
+        }
+    }
+}
+
+fn write_binding(after: &mut Value, binding: &Binding<'_>) {
+    if let Some(patch) = status_patch(&after["status"], binding) {
+        merge_patch(after, &patch);
+    }
+}
+
+/// Computes the replica ranges from two decisions: one with no free capacity anywhere, and one with unlimited capacity.
+fn replica_ranges(
+    snapshot: &Snapshot<'_>,
+    queried: &[&ClusterKey],
+    after: &mut Value,
+    notes: &mut Vec<Note>,
+) -> Ranges {
+    let feeds = snapshot.inventory.map_or(0, |inventory| inventory.feeds.len());
+    let predictions_for = |capacity: u32| -> BTreeMap<ClusterKey, Prediction> {
+        let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(capacity); feeds]));
+        queried.iter().map(prediction).collect()
+    };
+    let (none, unlimited) = (predictions_for(0), predictions_for(UNLIMITED_CAPACITY));
+    let (Some((min_binding, unplaced)), Some((max_binding, _))) =
+        (bind_with(snapshot, &none), bind_with(snapshot, &unlimited))
+    else {
+        notes.push(Note::Remark(
+            "The placement depends on the free capacity that the clusters report.".to_owned(),
+        ));
+        return Ranges::new();
+    };
+    for entry in snapshot.inventory.into_iter().flat_map(|it| &it.feeds) {
+        if let Some(count) = unplaced.get(&entry.feed.key()) {
+            notes.push(Note::Remark(format!(
+                "{count} replica(s) of {} are placed by free capacity: the plan shows ranges until {} cluster(s) \
+                 report theirs.",
+                entry.feed,
+                queried.len()
+            )));
+        }
+    }
+    let mut ranges = Ranges::new();
+    for (feed, unplaced) in &unplaced {
+        let (none, unlimited) = (shares(&min_binding, feed), shares(&max_binding, feed));
+        for (cluster, none) in none {
+            let unlimited = unlimited.get(cluster).copied().unwrap_or(0);
+            // The queried clusters are sorted by key.
+            let range = if queried.binary_search(&cluster).is_ok() {
+                (none, none + i64::from(*unplaced))
+            } else {
+                (none.min(unlimited), none.max(unlimited))
+            };
+            if range.0 < range.1 {
+                ranges.insert((cluster.clone(), feed.clone()), range);
+            }
+        }
+    }
+    write_binding(after, &min_binding);
+    ranges
+}
+
+/// Returns the binding for the given capacity predictions, and the number of replicas of each feed that do not fit.
+fn bind_with<'a>(
+    snapshot: &Snapshot<'a>,
+    predictions: &'a BTreeMap<ClusterKey, Prediction>,
+) -> Option<(Binding<'a>, BTreeMap<String, u32>)> {
+    let snapshot = Snapshot {
+        predictions,
+        ..*snapshot
+    };
+    match decide(&snapshot).decision {
+        Decision::Bind {
+            binding, unscheduled, ..
+        } => Some((binding, unscheduled)),
+        Decision::Predict(_)
+        | Decision::Unschedulable { .. }
+        | Decision::Waiting(_)
+        | Decision::Failed(_) => None,
+    }
+}
+
+/// Returns each cluster's number of replicas of a feed.
+fn shares<'a>(binding: &Binding<'a>, feed: &str) -> BTreeMap<&'a ClusterKey, i64> {
+    let replicas = binding.replicas().get(feed).into_iter().flatten();
+    let replicas = replicas.map(|count| i64::from(*count));
+    binding.clusters().iter().copied().zip(replicas).collect()
+}
+
+/// Returns the planned Bases.
+fn bases_after(after: &Value, live: &LiveState, hub_objects: &HubObjects) -> Vec<Arc<Value>> {
+    let namespaces: BTreeMap<String, Arc<Value>> = hub_objects
+        .clusters
+        .iter()
+        .map(|cluster| {
+            let labels: BTreeMap<&str, &str> = clusters::identity_labels(cluster).collect();
+            let namespace = meta::namespace(cluster);
+            let object = json!({"metadata": {"name": namespace, "labels": labels}});
+            (namespace.to_owned(), Arc::new(object))
+        })
+        .collect();
+    let plan = subscription::plan(&subscription::View {
+        is_outside_team: None,
+        subscription: after,
+        namespace: &|name| namespaces.get(name).cloned(),
+        bases: &live.bases,
+        template: &|feed| hub_objects.templates.get(feed).cloned(),
+        // Show the final state, however long a move is held.
+        hold_reason: &|_| None,
+        is_taken: &|_, _| false,
+        change_sets: &change_set::ChangeSetState::default(),
+    });
+    apply_actions(live.bases.clone(), &apps::BASES, plan.actions)
+}
+
+/// Returns the planned Descriptions, and the number of blocked clusters by reason.
+fn descriptions_after(
+    after: &Value,
+    inventory: Option<&Value>,
+    live: &LiveState,
+    bases: &[Arc<Value>],
+    hub_objects: &HubObjects,
+) -> (Vec<Arc<Value>>, BTreeMap<String, usize>) {
+    let mut members: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
+    for cluster in &hub_objects.clusters {
+        let in_namespace = members.entry(meta::namespace(cluster)).or_default();
+        in_namespace.push(Arc::clone(cluster));
+    }
+    let (mut descriptions, mut blocked) = (Vec::new(), BTreeMap::new());
+    let mut by_base: BTreeMap<(&str, &str), Vec<Arc<Value>>> = BTreeMap::new();
+    for description in &live.descriptions {
+        let base = meta::label(description, labels::CONFIG_UID).unwrap_or_default();
+        let key = (meta::namespace(description), base);
+        by_base.entry(key).or_default().push(Arc::clone(description));
+    }
+    let globalizations = [
+        &hub_objects.globalizations[..],
+        &scoped::resolve(after, &hub_objects.overrides, &|it| {
+            hub_objects
+                .values_sources
+                .get(&source_key(it))
+                .cloned()
+                .unwrap_or(Lookup::Skipped)
+        }),
+    ]
+    .concat();
+    for object in bases {
+        let namespace = meta::namespace(object);
+        let current = by_base
+            .remove(&(namespace, meta::uid(object)))
+            .unwrap_or_default();
+        let division = division::for_cluster(Some(after), inventory, namespace);
+        let none = Vec::new();
+        let mut overrides = Overrides {
+            globalizations: &globalizations,
+            localizations: hub_objects.localizations.get(namespace).unwrap_or(&none),
+            clusters: members.get(namespace).unwrap_or(&none),
+            division: Some(&division),
+        };
+        let effective = has_waiting_overrides(object)
+            .then(|| effective_overrides(object, after, &overrides, live, hub_objects));
+        if let Some(effective) = &effective {
+            overrides.globalizations = &effective.globalizations;
+            overrides.localizations = &effective.localizations;
+        }
+        let plan = base::plan(&base::View {
+            base: object,
+            // Show the final state, whichever wave a cluster waits for.
+            content: base::Content::Current,
+            template: &|feed| hub_objects.templates.get(feed).cloned(),
+            descriptions: &current,
+            overrides: &overrides,
+            packing: &Packing::default(),
+            tenancy: &hub_objects.tenancy,
+        });
+        if let Next::Blocked(reason) = plan.next {
+            *blocked.entry(reason).or_default() += 1;
+        }
+        descriptions.extend(apply_actions(current, &apps::DESCRIPTIONS, plan.actions));
+    }
+    (descriptions, blocked)
+}
+
+fn has_waiting_overrides(base: &Value) -> bool {
+    meta::annotation(base, annotations::WAITING_OVERRIDES).is_some()
+}
+
+/// Returns the overrides that a Base would be rendered with. A waiting edit counts only if the planned edit releases
+/// it.
+fn effective_overrides(
+    base: &Value,
+    after: &Value,
+    overrides: &Overrides<'_>,
+    live: &LiveState,
+    hub_objects: &HubObjects,
+) -> EffectiveOverrides {
+    let feeds = Feed::all_from_spec(base);
+    let templates = feeds
+        .iter()
+        .filter_map(|it| Some((it, &**hub_objects.templates.get(it)?)));
+    deferred::plan(&deferred::View {
+        base,
+        subscription: after,
+        rendered_generation: None,
+        templates: &templates.collect::<Vec<_>>(),
+        overrides,
+        is_versioned: meta::annotation(base, annotations::VERSION).is_some(),
+        // These two are used only for a feed that the Base has no record of, and such a feed has no waiting override
+        // edit.
+        descriptions: &Vec::new,
+        changed_feeds: &|_| BTreeSet::new(),
+        secret: &|name| {
+            live.stored_overrides
+                .iter()
+                .find(|it| meta::name(it) == name)
+                .cloned()
+        },
+        reserved_namespace: api::names::RESERVED_NAMESPACE,
+    })
+}
+
+/// Returns the divided feeds, each with the JSON pointer to its replica count.
+fn divided(after: &Value, inventory: Option<&Value>) -> Vec<(Feed, String)> {
+    let subscription = api::apps::Subscription::view(after);
+    if !subscription.is_dividing() {
+        return Vec::new();
+    }
+    let entries = inventory
+        .into_iter()
+        .flat_map(|it| FeedInventory::view(it).spec().feeds());
+    entries
+        .filter(|entry| {
+            entry.is_divided()
+                && !subscription
+                    .status()
+                    .replicas()
+                    .at(&entry.feed().key())
+                    .is_empty()
+        })
+        .filter_map(|entry| Some((entry.feed(), entry.replica_json_path()?.to_owned())))
+        .collect()
+}
+
+#[cfg(test)]
+#[path = "dry_run_tests.rs"]
+mod tests;

@@ -1,0 +1,30 @@
+//! The remarks of a plan.
+
+use std::fmt;
+
+/// A remark, which displays as a sentence. Those that a caller can add advice to have a variant of their own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Note {
+    /// The Subscription names a profile that [`PlanOptions::placement`](super::PlanOptions::placement) lacks.
+    UnknownProfile { scheduler_name: String },
+    /// No Subscription uses a new template, so the objects may be an application that has none yet.
+    NewApplication,
+    /// Any other sentence.
+    Remark(String),
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::UnknownProfile { scheduler_name } => write!(
+                f,
+                "The placement is assumed not to change: spec.schedulerName {scheduler_name:?} is not a profile of \
+                 the default scheduler configuration."
+            ),
+            Self::NewApplication => {
+                f.write_str("To preview a new application, name its Subscription and select its clusters.")
+            }
+            Self::Remark(text) => f.write_str(text),
+        }
+    }
+}

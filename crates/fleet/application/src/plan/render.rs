@@ -1,0 +1,66 @@
+//! Reads what the hub has rendered of a Subscription for one cluster.
+
+use api::annotations::BLOCKED;
+use fleet_client::Hub;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::compare::{Content, decode};
+use super::{Edits, read_live_state};
+use crate::Error;
+
+/// What the hub has rendered of a Subscription for one cluster.
+#[derive(Debug)]
+pub struct Rendered {
+    /// The objects of the cluster's Descriptions. A HelmChart has its values, and a Secret is masked.
+    pub objects: Vec<Value>,
+    /// Why the latest edit is not rendered, if it is not.
+    pub blocked: Option<String>,
+}
+
+/// Reads what is rendered of the Subscription `name` for a cluster.
+///
+/// # Errors
+/// Returns an [`Error`] if the Subscription or the cluster does not exist, or a Description cannot be read.
+pub async fn render(hub: &Hub, name: &str, cluster: &str) -> Result<Rendered, Error> {
+    let (subscription, member) = (
+        fleet_client::subscriptions::get(hub, name).await?,
+        fleet_client::clusters::find(hub, cluster).await?,
+    );
+    let mut live = read_live_state(hub, &subscription).await?;
+    for objects in [&mut live.bases, &mut live.descriptions] {
+        objects.retain(|it| meta::namespace(it) == meta::namespace(&member) && !meta::is_deleting(it));
+    }
+    let decode_all =
+        |all: &[std::sync::Arc<Value>]| all.iter().map(|it| decode(it)).collect::<Result<Vec<_>, _>>();
+    let contents = decode_all(&live.descriptions)?.concat();
+    // A Description has only the digest of a large object, and a Team's member may not read Payloads.
+    if contents.iter().any(|it| matches!(it, Content::Digest(_))) {
+        // Rendering would reuse their references.
+        live.descriptions.clear();
+        live.render(&subscription, &Edits(Vec::new()).hub_objects(hub).await?);
+    }
+    let current = decode_all(&live.unedited)?.concat();
+    let printable = |content: &Content| {
+        let feed = content.feed();
+        let is_secret = feed.kind == "Secret" && feed.api_version == "v1";
+        let same = current
+            .iter()
+            .find(|it| it.feed() == feed && it.digest() == content.digest());
+        if let (Content::Full(object), false) = (same.unwrap_or(content), is_secret) {
+            return object.clone();
+        }
+        // This is no valid object, so applying the output cannot overwrite the real one.
+        let reason = if is_secret {
+            "(masked)"
+        } else {
+            "(not shown: a large object of an earlier revision)"
+        };
+        json!({"apiVersion": feed.api_version, "kind": feed.kind, "metadata": {"namespace": feed.namespace, "name": feed.name}, "data": reason})
+    };
+    let blocked = live.bases.iter().find_map(|it| meta::annotation(it, BLOCKED));
+    Ok(Rendered {
+        objects: contents.iter().map(printable).collect(),
+        blocked: blocked.map(str::to_owned),
+    })
+}

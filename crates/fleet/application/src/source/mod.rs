@@ -1,0 +1,389 @@
+//! Writes the application of a Source, through [`apply`] and [`delete`].
+
+mod operation;
+
+use std::collections::BTreeSet;
+
+use api::annotations::{HEALTH_CHECKS, KEEP};
+use api::apps::{SUBSCRIPTIONS, Subscription};
+use api::entry::Digest;
+use api::feed::Feed;
+use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
+use api::sources::{COMMIT, MANAGED, SOURCES};
+use fleet_client::resolve::Selection;
+use kubeio::{FieldValidation, Patch};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::Unattended;
+use crate::applied::{self, contains_feed};
+use crate::apply::{Apply, Prune, apply};
+use crate::delete::{Delete, delete};
+use crate::desired::resolve;
+use crate::subscription::{ClusterSelector, SubscriptionArgs};
+use crate::write::Tracking;
+use crate::{DryRunMode, Error, history, hold};
+use fleet_client::Scope;
+use fleet_client::{Hub, Namespaces, SubscriptionName};
+
+pub use self::operation::{Operation, change, of_same_team, of_subscription};
+
+/// Why the application of a Source cannot be written.
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    #[error("Subscription {0} is being deleted")]
+    Deleting(SubscriptionName),
+    #[error(
+        "Subscription {0} is not managed by this Source; to replace its feeds with the repository's, run `tombolo \
+         annotate subscription {name} -n {namespace} {MANAGED}=true`", name = .0.name, namespace = .0.namespace
+    )]
+    Unmanaged(SubscriptionName),
+    /// The revision may not change the live Rollout as it does.
+    #[error("{feed} {problem}")]
+    Rollout { feed: Feed, problem: &'static str },
+    #[error(
+        "{feed} is used by Subscription {user} with other content, and the hub stores it once; to move it, add it \
+         unchanged and edit it in a later commit; to run both, use two namespaces or one Source with Overrides"
+    )]
+    Shared { feed: Feed, user: String },
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Box::new(refusal).into()
+    }
+}
+
+/// A Source's Subscription, with its templates, Overrides and Rollout.
+#[derive(Debug)]
+pub struct Application<'a> {
+    hub: Hub,
+    source: &'a Value,
+    name: SubscriptionName,
+}
+
+impl<'a> Application<'a> {
+    pub fn new(hub: &Hub, source: &'a Value) -> Self {
+        let (mut hub, namespace) = (
+            hub.clone().with_validation(FieldValidation::Strict),
+            meta::namespace(source),
+        );
+        hub.scope = Scope::new(
+            Namespaces::FromContext,
+            api::sources::Source::view(source)
+                .spec()
+                .default_namespace()
+                .unwrap_or(namespace)
+                .to_owned(),
+        );
+        let name = SubscriptionName {
+            namespace: namespace.to_owned(),
+            name: meta::name(source).to_owned(),
+            is_bare: false,
+        };
+        Self { hub, source, name }
+    }
+
+    fn subscription_args(&self, commit: Option<&str>) -> SubscriptionArgs {
+        let spec = api::sources::Source::view(self.source).spec();
+        let owner = json!({
+            "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "name": self.name.name,
+            "uid": meta::uid(self.source), "controller": true,
+        });
+        let rules = Some(spec.health_check_exprs())
+            .filter(|it| it.is_present())
+            .map(|it| it.json().to_string());
+        let mut metadata =
+            json!({"ownerReferences": [owner], "annotations": {MANAGED: "true", HEALTH_CHECKS: rules}});
+        if let Some(commit) = commit {
+            metadata["annotations"][COMMIT] = json!(commit);
+        }
+        SubscriptionArgs {
+            name: self.name.clone(),
+            to: Some(ClusterSelector(spec.cluster_selector().clone())),
+            depends_on: Some(spec.depends_on().iter().map(str::to_owned).collect()),
+            source_metadata: Some(metadata),
+        }
+    }
+
+    /// Gets the Subscription, which must be the Source's to change.
+    async fn subscription(&self) -> Result<Option<Value>, Error> {
+        match applied::read(&self.hub, &self.name.object_ref()).await? {
+            Some(it) if meta::is_deleting(&it) => Err(Refusal::Deleting(self.name.clone()).into()),
+            Some(it) if meta::annotation(&it, MANAGED) != Some("true") => {
+                Err(Refusal::Unmanaged(self.name.clone()).into())
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// Refuses the hub's own kinds, except those of this application, and objects that occur twice.
+    async fn admit(&self, mut objects: Vec<Value>) -> Result<(Vec<Value>, Vec<Feed>), Error> {
+        let live = self.subscription().await?.unwrap_or_default();
+        for feed in applied::objects_of(&live).into_iter().filter(applied::is_rollout) {
+            let found = self
+                .hub
+                .client
+                .get_opt(&ROLLOUTS, Some(&feed.namespace), &feed.name)
+                .await;
+            if let Some(problem) = found
+                .map_err(Error::hub(format!("cannot get {feed}")))?
+                .and_then(|it| rollout_problem(&it, &objects))
+            {
+                return Err(Refusal::Rollout { feed, problem }.into());
+            }
+        }
+        for object in objects.iter_mut().filter(|it| has_prune_guard(it)) {
+            meta::set_annotation(object, KEEP, "true");
+        }
+        for object in objects
+            .iter_mut()
+            .filter(|it| meta::gvk(it).group == SOURCES.group)
+        {
+            // A kustomization's `namespace` is meant for the members.
+            meta::set_text(object, "namespace", &self.name.namespace);
+        }
+        let mut seen = BTreeSet::new();
+        for desired in resolve(&self.hub.discover().await?, &self.hub.scope, objects.clone())
+            .into_iter()
+            .flatten()
+        {
+            let (feed, target) = (
+                Feed::from_object(&desired.object),
+                Rollout::view(&desired.object).spec().subscription(),
+            );
+            let is_setting = api::overrides::is_override(&desired.object) || applied::is_rollout(&feed);
+            let problem = if is_setting && target != self.name.name {
+                format!(
+                    "spec.subscription is {target:?}, and must be the Source's name {:?}",
+                    self.name.name
+                )
+            } else if !is_setting && !applied::is_template(&desired.resource) {
+                "a Source delivers only templates, HelmCharts, Overrides and a Rollout".to_owned()
+            } else if desired.object["sops"].is_object() {
+                "it is encrypted with SOPS, which a Source does not decrypt".to_owned()
+            } else if !seen.insert(feed.clone()) {
+                "it is defined more than once".to_owned()
+            } else {
+                continue;
+            };
+            return Err(Error::invalid(&feed, problem));
+        }
+        Ok((objects, Vec::from_iter(seen)))
+    }
+
+    /// Returns the feeds that identify a revision's objects.
+    ///
+    /// # Errors
+    /// If the hub does not respond, or an object's kind or name is invalid.
+    pub async fn feeds(&self, objects: Vec<Value>) -> Result<Vec<Feed>, Error> {
+        resolve(&self.hub.discover().await?, &self.hub.scope, objects)
+            .into_iter()
+            .map(|it| Ok(Feed::from_object(&it?.object)))
+            .collect()
+    }
+
+    async fn write(
+        &self,
+        objects: Vec<Value>,
+        commit: Option<&str>,
+        dry_run: DryRunMode,
+    ) -> Result<(), Error> {
+        let request = Apply {
+            tracking: Tracking::Annotation,
+            subscribe: Some(self.subscription_args(commit)),
+            prune: Prune::Yes,
+            dry_run,
+        };
+        apply(&self.hub, objects, &request, &mut Unattended).await
+    }
+
+    /// Applies a revision, whole or not at all.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] for every object that is refused.
+    pub async fn apply(&self, objects: Vec<Value>, commit: &str) -> Result<(), Error> {
+        let (objects, kept) = self.admit(objects).await?;
+        let is_dropped_rollout = |feed: &Feed| applied::is_rollout(feed) && !contains_feed(&kept, feed);
+
+        self.write(objects, Some(commit), DryRunMode::No).await?;
+        self.prune(is_dropped_rollout).await
+    }
+
+    /// Checks a revision as [`Self::apply`] does, and returns what a plan of it needs.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] for every object that is refused.
+    pub async fn prepare(&self, objects: Vec<Value>) -> Result<(Hub, Vec<Value>, SubscriptionArgs), Error> {
+        let (objects, _) = self.admit(objects).await?;
+        self.write(objects.clone(), None, DryRunMode::Server).await?;
+        Ok((self.hub.clone(), objects, self.subscription_args(None)))
+    }
+
+    /// Gives the Subscription the Source's selector, dependencies and health rules. Returns a digest of what it delivers,
+    /// or `None` if a revision must be applied: it does not exist, or an apply was interrupted.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the hub cannot be read or written.
+    pub async fn configure(&self) -> Result<Option<String>, Error> {
+        let is_whole = |it: &Value| api::change_set::held_by(it).is_none_or(|it| !it.starts_with("apply"));
+        let Some(live) = self.subscription().await?.filter(is_whole) else {
+            return Ok(None);
+        };
+        let content = history::read_content(&self.hub, &self.hub.discover().await?, &live).await?;
+        let feeds = Subscription::view(&live).spec().feeds().as_slice().to_vec();
+        self.subscription_args(None)
+            .write_over(&self.hub, Some(live), &feeds, DryRunMode::No, &mut Unattended)
+            .await?;
+        Ok(Some(
+            Digest::from_bytes(content.to_string().as_bytes()).to_string(),
+        ))
+    }
+
+    /// Deletes the templates of earlier revisions that no Subscription delivers.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the hub cannot be read or written.
+    pub async fn prune_templates(&self) -> Result<(), Error> {
+        self.prune(|it| !applied::is_rollout(it) && !applied::is_override(it))
+            .await
+    }
+
+    async fn prune(&self, is_dropped: impl Fn(&Feed) -> bool) -> Result<(), Error> {
+        let (hub, live) = (&self.hub, self.subscription().await?.unwrap_or_default());
+        let (mut dropped, feeds) = (applied::objects_of(&live), Feed::all_from_spec(&live));
+        dropped.retain(|it| is_dropped(it) && !contains_feed(&feeds, it));
+        if dropped.is_empty() {
+            return Ok(());
+        }
+        let (all, discovery) = (applied::subscriptions(hub, None).await?, hub.discover().await?);
+        let unused = Vec::from_iter(
+            dropped
+                .iter()
+                .filter(|it| applied::find_user(all.iter(), it).is_none())
+                .filter_map(|it| Some((applied::locate(&discovery, it).ok()?, Value::Null))),
+        );
+        hold::prune(hub, &unused, DryRunMode::No).await?;
+        hold::record_applied(hub, &live, &[], &dropped).await.map(drop)
+    }
+
+    /// Deletes the application, unless the Source does not own it. Returns whether nothing of the Source's remains.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the hub refuses a deletion.
+    pub async fn delete(&self) -> Result<bool, Error> {
+        let live = applied::read(&self.hub, &self.name.object_ref()).await?;
+        let is_owned = live
+            .as_ref()
+            .and_then(meta::controller)
+            .is_some_and(|it| it.uid == meta::uid(self.source));
+        if is_owned {
+            // Admission protects a Subscription that has this annotation.
+            let (name, patch) = (&self.name, json!({"metadata": {"annotations": {MANAGED: null}}}));
+            let released = self
+                .hub
+                .client
+                .patch(
+                    &SUBSCRIPTIONS,
+                    Some(&name.namespace),
+                    &name.name,
+                    None,
+                    Patch::Merge,
+                    &patch,
+                )
+                .await;
+            released.map_err(Error::hub(format!("cannot patch Subscription {name}")))?;
+            let request = Delete {
+                ignore_not_found: true,
+                subscription: Some(self.name.clone()),
+                ..Delete::default()
+            };
+            delete(
+                &self.hub,
+                Vec::new(),
+                &Selection::default(),
+                &request,
+                &mut Unattended,
+            )
+            .await?;
+        }
+        Ok(!is_owned)
+    }
+}
+
+/// Returns whether an object is annotated so that Flux or Argo CD would not delete it.
+fn has_prune_guard(object: &Value) -> bool {
+    const FLUX: &str = "kustomize.toolkit.fluxcd.io/prune";
+    let mut argo = meta::annotation(object, "argocd.argoproj.io/sync-options")
+        .unwrap_or_default()
+        .split(',');
+    [meta::annotation(object, FLUX), meta::label(object, FLUX)]
+        .into_iter()
+        .flatten()
+        .any(|it| it.eq_ignore_ascii_case("disabled"))
+        || argo.any(|it| {
+            matches!(
+                it.trim().split_once('='),
+                Some(("Prune" | "Delete", "false" | "confirm"))
+            )
+        })
+}
+
+/// Returns why a revision may not change the live Rollout as it does.
+fn rollout_problem(live: &Value, objects: &[Value]) -> Option<&'static str> {
+    let rollouts = Vec::from_iter(
+        objects
+            .iter()
+            .filter(|it| applied::is_rollout(&Feed::from_object(it))),
+    );
+    let next = rollouts.iter().find(|it| meta::name(it) == meta::name(live));
+    let current = Rollout::view(live).spec();
+    let keeps_gates = next.map(|it| Rollout::view(it).spec()).is_some_and(|next| {
+        next.waves().as_slice() == current.waves().as_slice()
+            && next.windows().as_slice() == current.windows().as_slice()
+    });
+    if !keeps_gates && current.waves().iter().any(|it| it.approval() == Some(true)) {
+        Some(
+            "has an approval, so an approver must first change its waves and windows on the hub, or delete it",
+        )
+    } else if next.is_none() && !rollouts.is_empty() {
+        Some(
+            "cannot be renamed, because it holds the stable version; remove it in one commit, and add the new one in the next",
+        )
+    } else if next.is_none()
+        && Rollout::view(live)
+            .status()
+            .phase()
+            .known()
+            .is_some_and(|it| it != RolloutPhase::Complete)
+    {
+        Some(
+            "is not complete, so removing it would deliver its version to all clusters at once; to do that, delete it on the hub",
+        )
+    } else {
+        None
+    }
+}
+
+/// Refuses to change an object that another Subscription uses, which would get a commit that is not its own.
+pub(crate) fn check_exclusive(
+    own: &SubscriptionName,
+    live: Option<&Value>,
+    all: &[Value],
+) -> Result<(), Error> {
+    let Some(live) = live.filter(|it| meta::kind(it) != "Namespace") else {
+        return Ok(());
+    };
+    let (feed, target) = (Feed::from_object(live), Rollout::view(live).spec().subscription());
+    let others = all
+        .iter()
+        .filter(|it| meta::namespaced_name(it) != own.to_string());
+    let user = if meta::gvk(live).group == SOURCES.group {
+        Some(target)
+            .filter(|it| !it.is_empty() && *it != own.name)
+            .map(str::to_owned)
+    } else {
+        applied::find_user(others, &feed).map(meta::namespaced_name)
+    };
+    user.map_or(Ok(()), |user| Err(Refusal::Shared { feed, user }.into()))
+}

@@ -1,0 +1,43 @@
+//! Requests a sync of a Subscription's clusters.
+
+use api::annotations::SYNC;
+use api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_client::Hub;
+use jiff::Timestamp;
+use kubeio::Patch;
+use machinery::meta;
+use serde_json::json;
+
+use crate::Error;
+
+/// A sync that was requested.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SyncRequest {
+    /// `NAMESPACE/NAME`.
+    pub subscription: String,
+    /// How many clusters it reaches.
+    pub clusters: usize,
+}
+
+/// Asks a Subscription's clusters to repair drift and retry failures, once and without backoff.
+///
+/// # Errors
+/// Returns an [`Error`] if the Subscription does not exist or cannot be patched.
+pub async fn request(hub: &Hub, name: &str, now: Timestamp) -> Result<SyncRequest, Error> {
+    let subscription = fleet_client::subscriptions::get(hub, name).await?;
+    let (namespace, name) = (meta::namespace(&subscription), meta::name(&subscription));
+    let patch = json!({"metadata": {"annotations": {SYNC: now.to_string()}}});
+    let patched = hub
+        .client
+        .patch(&SUBSCRIPTIONS, Some(namespace), name, None, Patch::Merge, &patch)
+        .await;
+    patched.map_err(Error::hub(format!("cannot sync Subscription {namespace}/{name}")))?;
+    let clusters = Subscription::view(&subscription)
+        .status()
+        .binding_clusters()
+        .len();
+    Ok(SyncRequest {
+        subscription: format!("{namespace}/{name}"),
+        clusters,
+    })
+}

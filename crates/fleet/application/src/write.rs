@@ -1,0 +1,289 @@
+//! Writes one object to the hub, as `kubectl apply` or `kubectl create` does.
+
+use api::feed::Feed;
+use api::overrides::OVERRIDES;
+use fleet_client::Hub;
+use kubeio::{Client, Patch};
+use machinery::meta;
+use machinery::patch::merge_diff;
+use serde_json::{Value, json};
+
+use crate::Error;
+use crate::desired::{DesiredObject, reject_null_selectors};
+use crate::three_way::{Merge, with_last_applied};
+
+/// Whether a change is made.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum DryRunMode {
+    /// The change is made.
+    #[default]
+    No,
+    /// The change is only computed, without asking the hub.
+    Client,
+    /// The hub checks the change without storing it.
+    Server,
+}
+
+/// How the applied fields are tracked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Tracking {
+    /// In an annotation on the object, as with `kubectl apply`.
+    Annotation,
+    /// By the hub (server-side apply).
+    FieldManager {
+        /// The name under which the fields are owned.
+        manager: String,
+        /// Take fields over from other managers.
+        force: bool,
+    },
+}
+
+/// The object that a real or dry-run write returned, and what happened to it, such as `created`.
+pub struct WriteResult {
+    pub object: Value,
+    pub action: &'static str,
+}
+
+/// Applies an object; without `tracking`, creates it. Only a client-side apply needs the `live` one.
+pub(crate) async fn write(
+    hub: &Hub,
+    desired: &DesiredObject,
+    live: Option<&Value>,
+    tracking: Option<&Tracking>,
+    dry_run: DryRunMode,
+) -> Result<WriteResult, Error> {
+    let (object, action) = match tracking {
+        None => {
+            let dry_run = effective_dry_run(hub, desired, dry_run)?;
+            let created = post(&hub.client, desired, &desired.object, dry_run).await;
+            let failed = Error::hub(format!("cannot create {}", desired.title()));
+            (created.map_err(failed)?, "created")
+        }
+        Some(Tracking::Annotation) => return apply_client_side(hub, desired, live, dry_run).await,
+        Some(Tracking::FieldManager { manager, force }) => {
+            let apply = Patch::Apply {
+                manager: manager.clone(),
+                force: *force,
+            };
+            let object = match effective_dry_run(hub, desired, dry_run)? {
+                DryRunMode::Client => Ok(desired.object.clone()),
+                dry_run @ (DryRunMode::No | DryRunMode::Server) => {
+                    patch(&hub.client, desired, apply, &desired.object, dry_run).await
+                }
+            };
+            (object.map_err(apply_error(desired))?, "serverside-applied")
+        }
+    };
+    Ok(WriteResult { object, action })
+}
+
+/// Applies one object over the `live` one, as `kubectl apply` does.
+pub async fn apply_client_side(
+    hub: &Hub,
+    desired: &DesiredObject,
+    live: Option<&Value>,
+    dry_run: DryRunMode,
+) -> Result<WriteResult, Error> {
+    let dry_run = effective_dry_run(hub, desired, dry_run)?;
+    let Some(live) = live else {
+        let created = post(&hub.client, desired, &with_last_applied(&desired.object), dry_run).await;
+        return Ok(WriteResult {
+            object: created.map_err(apply_error(desired))?,
+            action: "created",
+        });
+    };
+    let merge = Merge::new(&desired.object, live).map_err(|error| Error::Unpatchable {
+        title: desired.title(),
+        problem: error.to_string(),
+    })?;
+    let object = if merge.is_empty() || dry_run == DryRunMode::Client {
+        merge.merged
+    } else {
+        send_merge(&hub.client, desired, live, &merge, dry_run)
+            .await
+            .map_err(apply_error(desired))?
+    };
+    let same = comparable_content(&object) == comparable_content(live);
+    Ok(WriteResult {
+        object,
+        action: if same { "unchanged" } else { "configured" },
+    })
+}
+
+/// Returns an object without its status and the metadata that changes as a side effect of a write.
+pub fn comparable_content(object: &Value) -> Value {
+    let mut object = object.clone();
+    let metadata = meta::ensure_metadata(&mut object);
+    for field in ["generation", "managedFields", "resourceVersion"] {
+        metadata.remove(field);
+    }
+    object.as_object_mut().expect("it has metadata").remove("status");
+    object
+}
+
+/// Validates what the hub may not: selectors, Overrides, and an object whose CRD is only dry-run in the same command.
+/// Returns the dry-run mode to use for the write.
+fn effective_dry_run(hub: &Hub, desired: &DesiredObject, dry_run: DryRunMode) -> Result<DryRunMode, Error> {
+    reject_null_selectors(&desired.object)?;
+    let invalid = |problem: String| Error::invalid(&Feed::from_object(&desired.object), problem);
+    hub::validate(&Value::Null, &desired.object).map_err(invalid)?;
+    if desired.resource == api::apps::HELM_CHARTS {
+        deployer::DriftPolicy::of(&desired.object).map_err(invalid)?;
+    }
+    if dry_run == DryRunMode::Server && desired.crd.is_some() {
+        desired.validate_locally(hub)?;
+        return Ok(DryRunMode::Client);
+    }
+    Ok(dry_run)
+}
+
+fn apply_error(desired: &DesiredObject) -> impl FnOnce(kubeio::Error) -> Error {
+    Error::hub(format!("cannot apply {}", desired.title()))
+}
+
+pub async fn post(
+    client: &Client,
+    desired: &DesiredObject,
+    object: &Value,
+    dry_run: DryRunMode,
+) -> Result<Value, kubeio::Error> {
+    let (resource, namespace) = (&desired.resource, desired.namespace.as_deref());
+    match dry_run {
+        DryRunMode::No => client.create(resource, namespace, object).await,
+        DryRunMode::Server => client.dry_run_create(resource, namespace, object).await,
+        DryRunMode::Client => Ok(object.clone()),
+    }
+}
+
+pub async fn patch(
+    client: &Client,
+    desired: &DesiredObject,
+    patch_type: Patch,
+    body: &Value,
+    dry_run: DryRunMode,
+) -> Result<Value, kubeio::Error> {
+    let (resource, namespace, name) = (&desired.resource, desired.namespace.as_deref(), desired.name());
+    // A null in an Override removes a field in the members, and a merge patch cannot store one.
+    let (patch_type, body) = if *resource == OVERRIDES && patch_type == Patch::Merge {
+        let mut merged = client.get(resource, namespace, name).await?;
+        machinery::patch::merge_patch(&mut merged, body);
+        for field in ["patch", "values"] {
+            if let Some(content) = desired.object["spec"].get(field) {
+                merged["spec"][field] = content.clone();
+            }
+        }
+        (
+            Patch::Json,
+            &json!(
+                ["metadata", "spec"]
+                    .map(|it| json!({"op": "replace", "path": format!("/{it}"), "value": merged[it]}))
+            ),
+        )
+    } else {
+        (patch_type, body)
+    };
+    match dry_run {
+        DryRunMode::No => {
+            client
+                .patch(resource, namespace, name, None, patch_type, body)
+                .await
+        }
+        DryRunMode::Client | DryRunMode::Server => {
+            client
+                .dry_run_patch(resource, namespace, name, patch_type, body)
+                .await
+        }
+    }
+}
+
+/// Sends a merge. Clusternet's hub has no types for templates and rejects strategic patches, so it gets a JSON merge
+/// patch.
+async fn send_merge(
+    client: &Client,
+    desired: &DesiredObject,
+    live: &Value,
+    merge: &Merge,
+    dry_run: DryRunMode,
+) -> Result<Value, kubeio::Error> {
+    let sent = patch(client, desired, merge.patch_type.clone(), &merge.patch, dry_run).await;
+    match &sent {
+        Err(kubeio::Error::Api(error))
+            if merge.patch_type == Patch::Strategic && matches!(error.code, 400 | 415) =>
+        {
+            patch(
+                client,
+                desired,
+                Patch::Merge,
+                &merge_diff(live, &merge.merged),
+                dry_run,
+            )
+            .await
+        }
+        Ok(_) | Err(_) => sent,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use http_body_util::BodyExt as _;
+    use machinery::ApiResource;
+    use machinery::patch::merge_patch;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn falls_back_to_merge_patch_if_strategic_is_rejected() {
+        let deployment = |image: &str| {
+            json!({
+                "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default"},
+                "spec": {"template": {"spec": {"containers": [{"name": "web", "image": image}]}}},
+            })
+        };
+        let desired = |image: &str| DesiredObject {
+            resource: ApiResource::namespaced("shadow", "v1alpha1", "deployments", "Deployment"),
+            namespace: Some("default".into()),
+            object: deployment(image),
+            crd: None,
+        };
+        let mut live = with_last_applied(&deployment("old"));
+        live["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+        let desired = desired("new");
+        for (status_code, attempts) in [(400, 2), (415, 2), (403, 1), (409, 1)] {
+            let content_types = Arc::new(Mutex::new(Vec::new()));
+            let (requests, before) = (Arc::clone(&content_types), live.clone());
+            let client = Client::from_service(tower::service_fn(
+                move |request: http::Request<http_body_util::Full<bytes::Bytes>>| {
+                    let (requests, before) = (Arc::clone(&requests), before.clone());
+                    async move {
+                        let kind = request.headers()["content-type"].to_str().unwrap().to_owned();
+                        let body = request.into_body().collect().await.unwrap().to_bytes();
+                        let strategic = kind.starts_with("application/strategic-merge-patch");
+                        requests.lock().unwrap().push(kind);
+                        let mut after = before;
+                        merge_patch(&mut after, &serde_json::from_slice(&body).unwrap());
+                        let response = http::Response::builder().header("content-type", "application/json");
+                        Ok::<_, std::convert::Infallible>(if strategic {
+                            let status = json!({"kind": "Status", "apiVersion": "v1", "code": status_code,
+                                "message": "strategic merge patch format is not supported"});
+                            response.status(status_code).body(status.to_string()).unwrap()
+                        } else {
+                            response.body(after.to_string()).unwrap()
+                        })
+                    }
+                },
+            ));
+            let merge = Merge::new(&desired.object, &live).unwrap();
+            let sent = send_merge(&client, &desired, &live, &merge, DryRunMode::No).await;
+            assert_eq!(content_types.lock().unwrap().len(), attempts, "{status_code}");
+            assert_eq!(sent.is_ok(), attempts == 2, "{status_code}");
+            if let Ok(stored) = sent {
+                let container = &stored["spec"]["template"]["spec"]["containers"][0];
+                let expected = json!({"name": "web", "image": "new", "imagePullPolicy": "Always"});
+                assert_eq!(*container, expected, "server defaults are preserved");
+            }
+        }
+    }
+}
