@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 
-use api::sources::{FORCE, MANAGED, MODIFIED, Revision, SOURCES, SUSPENDED, Source, Spec, Transport, self};
-use api::rollouts::Rollout;
 use api::entry::Digest;
 use api::kstatus::Health;
 use api::kubernetes::{NAMESPACES, SECRETS};
+use api::rollouts::Rollout;
+use api::sources::{self, FORCE, MANAGED, MODIFIED, Revision, SOURCES, SUSPENDED, Source, Spec, Transport};
+use application::source::Application;
 use clock::MutexExt as _;
-use commands::sources::Application;
 use kubeio::controller::{Action, Plan};
 use kubeio::{ObjectKey, Outcome, Patch};
 use machinery::json::{entries, text};
@@ -65,18 +65,19 @@ enum Step {
     Deliver(Arc<Checkout>),
 }
 
-fn write_failed(error: commands::Error) -> Unsynced {
+fn write_failed(error: application::Error) -> Unsynced {
     Unsynced::new("ApplyFailed", Chain(&error).to_string())
 }
 
 fn is_forced(source: &Value) -> bool {
-    meta::annotation(source, FORCE).is_some_and(|it| Source::view(source).status().last_handled_force() != Some(it))
+    meta::annotation(source, FORCE)
+        .is_some_and(|it| Source::view(source).status().last_handled_force() != Some(it))
 }
 
 /// Digests the fields that decide which objects a commit yields.
 fn settings_digest(source: &Value) -> String {
     let spec = Source::view(source).spec();
-let settings = json!([spec.path(), spec.default_namespace()]);
+    let settings = json!([spec.path(), spec.default_namespace()]);
     format!("{:016x}", clock::fnv1a(settings.to_string().bytes()))
 }
 
@@ -92,7 +93,7 @@ impl Reconciler {
             .filter(|it| it.uid == meta::uid(&source))
             .unwrap_or_else(|| State {
                 uid: meta::uid(&source).to_owned(),
-                revision: Source::view(source).status().revision().json().clone(),
+                revision: Source::view(&source).status().revision().json().clone(),
                 ..State::default()
             });
         let pass = Pass {
@@ -228,7 +229,8 @@ impl<'a> Pass<'a> {
         }
         self.state.failure = None;
         let applied = Revision::view(&self.state.revision);
-if self.state.content.as_deref() != applied.is_present().then(|| applied.content_digest()) { let name = applied.name();
+        if self.state.content.as_deref() != applied.is_present().then(|| applied.content_digest()) {
+            let name = applied.name();
             let message = format!(
                 "it was edited or rolled back on the hub since {name}; the next change in the repository or `source sync --force` replaces that"
             );
@@ -239,7 +241,7 @@ if self.state.content.as_deref() != applied.is_present().then(|| applied.content
 
     async fn credentials(&self) -> Result<Credentials, Unsynced> {
         let reference = Source::view(self.source).spec().secret_ref();
-let Some(name) = reference.is_present().then(|| reference.name()) else {
+        let Some(name) = reference.is_present().then(|| reference.name()) else {
             return Ok(Credentials::default());
         };
         let secret = self
@@ -279,7 +281,7 @@ let Some(name) = reference.is_present().then(|| reference.name()) else {
         }
         self.state.next_check = Some(repository.expires(remote.spec.interval));
         let revision = Revision::view(&self.state.revision);
-let applied = Target::new(revision.resolved_ref(), revision.id());
+        let applied = Target::new(revision.resolved_ref(), revision.id());
         let refs = repository
             .refs
             .as_ref()
@@ -296,8 +298,8 @@ let applied = Target::new(revision.resolved_ref(), revision.id());
             return Err(failure.cause.clone());
         }
         let is_forced = is_forced(source);
-        let is_same_ref =
-            target.reference == applied.reference && Revision::view(&self.state.revision).url() == remote.spec.url;
+        let is_same_ref = target.reference == applied.reference
+            && Revision::view(&self.state.revision).url() == remote.spec.url;
         if is_same_ref
             && target == applied
             && !is_forced

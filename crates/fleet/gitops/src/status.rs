@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use api::sources::{FETCH, FORCE, Revision, SUSPENDED, SYNCED, Source, self};
 use api::kstatus::Health;
 use api::reasons::READY;
+use api::sources::{self, FETCH, FORCE, Revision, SUSPENDED, SYNCED, Source};
 use jiff::Timestamp;
-use machinery::json::{list, text};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
@@ -79,7 +78,10 @@ pub(crate) fn desired(
         ),
         _ => (Health::Reconciling, &synced),
     };
-    let mut all = conditions::merge(Source::view(source).status().conditions().as_slice(), synced.clone());
+    let mut all = conditions::merge(
+        Source::view(source).status().conditions().as_slice(),
+        synced.clone(),
+    );
     health.set(&mut all, cause, generation, now);
     json!({
         "observedGeneration": generation, "revision": revision, "conditions": all,

@@ -5,15 +5,15 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use api::apps::Subscription;
-use api::overrides::{OVERRIDES, Override};
-use api::rollouts::Rollout;
 use api::feed::Feed;
 use api::kstatus::Health;
+use api::overrides::{OVERRIDES, Override};
+use api::rollouts::Rollout;
 use api::sources::{self, FETCH, SOURCES};
 use api::teams::{self, Owner, Tenancy};
 use api::{apps, kubernetes, labels, rollouts};
 use clock::MutexExt as _;
-use commands::Hub;
+use fleet_client::Hub;
 use futures::FutureExt as _;
 use kubeio::controller::{Context, Controller, Index};
 use kubeio::{Cache, CacheOptions, Change, ObjectKey, Outcome, Queue, QueueOptions};
@@ -229,7 +229,8 @@ impl Reconciler {
         };
         if self.subscriptions.get_key(&key).is_some_and(has_history)
             && let Ok(hub) = self.hub(&key.namespace)
-            && let Err(error) = commands::record_revision(&hub, &key.namespace, &key.name, None).await
+            && let Err(error) =
+                application::history::record_revision(&hub, &key.namespace, &key.name, None).await
         {
             tracing::warn!(?key, error = %Chain(&error), "cannot record a revision of a Subscription, retrying");
             return Outcome::Retry;

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use api::sources::{Source, Spec};
 use api::feed::Feed;
-use commands::sources::Application;
-use commands::{Error, Hub};
+use api::sources::{Source, Spec};
+use application::Error;
+use application::source::Application;
+use fleet_client::Hub;
 use kubeio::ObjectKey;
-use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
 
@@ -27,10 +27,8 @@ fn contains(feeds: &[Feed], feed: &Feed) -> bool {
 /// Returns whether `other` follows the same commits as `source`, whose ref resolves to `reference`.
 fn is_sibling(other: &Value, source: &Value, reference: &str) -> bool {
     let [own, sibling] = [source, other].map(Source::view);
-let [url, other_url] = [own, sibling].map(|it| { it.spec().url()
-            .trim_end_matches('/')
-            .trim_end_matches(".git")
-    });
+    let [url, other_url] =
+        [own, sibling].map(|it| it.spec().url().trim_end_matches('/').trim_end_matches(".git"));
     let is_same_branch =
         reference.starts_with(HEADS) && sibling.status().revision().resolved_ref() == reference;
     url == other_url
@@ -39,7 +37,8 @@ let [url, other_url] = [own, sibling].map(|it| { it.spec().url()
         && !meta::is_deleting(other)
 }
 
-/// Returns the feeds that a checkout gives to the Sources that can take over objects from `source`.
+/// Returns the feeds that a checkout gives to the Sources that can take over objects from `source`. A Source that
+/// cannot be rendered from it is left out.
 ///
 /// # Errors
 /// If the hub cannot be read.
@@ -48,11 +47,16 @@ pub async fn sibling_feeds(
     source: &Value,
     directory: &Path,
 ) -> Result<Vec<(String, Vec<Feed>)>, Error> {
-    let root = checkout_root(source, directory).map_err(Error::Failed)?.0;
+    let Ok((root, _)) = checkout_root(source, directory) else {
+        return Ok(Vec::new());
+    };
     let mut found = Vec::new();
-    for other in commands::sources::of_same_team(hub, source).await? {
-        if is_sibling(&other, source, Source::view(source).status().revision().resolved_ref())
-            && let Ok(objects) = render_checkout(&other, &root).await
+    for other in application::source::of_same_team(hub, source).await? {
+        if is_sibling(
+            &other,
+            source,
+            Source::view(source).status().revision().resolved_ref(),
+        ) && let Ok(objects) = render_checkout(&other, &root).await
             && let Ok(feeds) = Application::new(hub, &other).feeds(objects).await
         {
             found.push((meta::namespaced_name(&other), feeds));

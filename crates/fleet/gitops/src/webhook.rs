@@ -51,8 +51,13 @@ async fn handle(
         .get_opt(&SOURCES, Some(namespace), name)
         .await?
         .unwrap_or_default();
-    let secret = match Some(api::sources::Source::view(&source).spec().webhook_secret_ref().name())
-        .filter(|it| is_name(it))
+    let secret = match Some(
+        api::sources::Source::view(&source)
+            .spec()
+            .webhook_secret_ref()
+            .name(),
+    )
+    .filter(|it| is_name(it))
     {
         Some(secret) => client.get_opt(&SECRETS, Some(namespace), secret).await?,
         None => None,

@@ -106,7 +106,7 @@ fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
     }
     // Nobody would see a warning, such as the one for a duplicate key after a bad merge.
     let warning = std::cell::Cell::new(None);
-    let objects = commands::parse(name, bytes, &|it| {
+    let objects = application::manifest::parse(name, bytes, &|it| {
         warning.set(it.split(';').next().map(str::to_owned))
     });
     warning

@@ -29,7 +29,7 @@ impl Credentials {
             let Some(bytes) = api::secret::bytes(secret, key) else {
                 continue;
             };
-            let text = commands::decode_text(&bytes).map_err(|problem| format!("key {key}: {problem}"))?;
+            let text = application::decode_text(&bytes).map_err(|problem| format!("key {key}: {problem}"))?;
             let text = text.replace("\r\n", "\n").trim_end_matches('\n').to_owned();
             if matches!(key, "username" | "password" | "bearerToken") && text.contains(char::is_control) {
                 return Err(format!("key {key} must be one line"));

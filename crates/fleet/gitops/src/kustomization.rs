@@ -66,7 +66,7 @@ pub(crate) fn check(root: &Path, directory: &Path) -> Result<(), String> {
 }
 
 fn parse(bytes: &[u8]) -> Result<Value, String> {
-    codec::yaml::parse(&commands::decode_text(bytes)?)
+    codec::yaml::parse(&application::decode_text(bytes)?)
         .map(Value::from)
         .map_err(|error| error.to_string())
 }
