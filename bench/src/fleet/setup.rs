@@ -20,7 +20,7 @@ pub(crate) const JSON: &str = "application/json";
 pub(crate) async fn add_clusters(clients: &[Client], count: usize) -> anyhow::Result<()> {
     create(clients, kubernetes::NAMESPACES, count, |index| {
         let cluster = data::cluster(index);
-        let labels = json!({api::labels::CREATED_BY: api::labels::CREATED_BY_AGENT, api::labels::CLUSTER_ID: clusters::id(&cluster), api::labels::CLUSTER_NAME: meta::name(&cluster)});
+        let labels = json!({api::labels::CREATED_BY: api::labels::CREATED_BY_AGENT, api::labels::CLUSTER_ID: clusters::ManagedCluster::view(&cluster).spec().cluster_id(), api::labels::CLUSTER_NAME: meta::name(&cluster)});
         json!({"metadata": {"name": meta::namespace(&cluster), "labels": labels}})
     })
     .await?;

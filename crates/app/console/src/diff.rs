@@ -1,7 +1,8 @@
 //! Shows changed templates and overrides as line diffs of their YAML, without secret values. Pure.
 
 use api::annotations::{KUBECTL_LAST_APPLIED, LAST_APPLIED};
-use commands::{ObjectChange, Preview};
+use application::history::ObjectChange;
+use application::preview::Preview;
 use machinery::meta;
 use serde_json::Value;
 use similar::{Algorithm, ChangeTag};
@@ -59,8 +60,8 @@ fn block(change: &ObjectChange) -> Block {
         lines.push(("gap", format!("{more} more lines are not shown.")));
     }
     if let ([Some(before), Some(after)], [Some(shown_before), Some(shown_after)]) = (&states, &redacted)
-        && commands::changed_fields(before, after).len()
-            > commands::changed_fields(shown_before, shown_after).len()
+        && application::plan::changed_fields(before, after).len()
+            > application::plan::changed_fields(shown_before, shown_after).len()
     {
         lines.push(("gap", "Hidden values have changed.".to_owned()));
     }

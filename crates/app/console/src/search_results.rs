@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use commands::{cluster_of, search_error, search_path};
+use find::{cluster_of, search_error, search_path};
+use fleet_status::overview::text;
 use kubeio::{Client, ResponseFormat, WatchEvent};
 use machinery::{ApiError, Reason, meta};
-use overview::text;
 use serde_json::Value;
 use tokio::sync::watch;
 

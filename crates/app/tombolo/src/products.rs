@@ -37,8 +37,6 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
     };
     let options = commands::FindOptions {
         terms,
-        query: None,
-        max_changes: None,
         mode,
         output: args.output,
         no_headers: args.no_headers,

@@ -133,7 +133,7 @@ pub(crate) async fn extensions(
 ) -> Result<Vec<Arc<dyn ::controllers::Extension>>, Failure> {
     Ok(vec![
         crate::sources::controller(sources, demo_repository).await?,
-        Arc::new(monitoring::Exporter::default()),
+        Arc::new(fleet_status::monitoring::Exporter::default()),
     ])
 }
 

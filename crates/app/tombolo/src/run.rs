@@ -473,9 +473,7 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
                 .await
                 .map_err(commands::Error::Failed)?;
             options.siblings = gitops::sibling_feeds(&hub, &source, directory).await?;
-            return commands::sources::Application::new(&hub, &source)
-                .plan(objects, options, &args.output.output, out)
-                .await;
+            return commands::plan_source(&hub, &source, objects, options, &args.output.output, out).await;
         }
         sources.extend(args.source.sources(&mut hub, subscription).await?);
         commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await
@@ -623,7 +621,7 @@ async fn edit_metadata(
     let is_change = |arg: &String| arg.contains('=') || arg.ends_with('-');
     let (pairs, names): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_change);
     let selection = Selection::parse(&names, SelectBy::from(&args.selection), verb)?;
-    let changes = MetadataChanges::parse(&pairs)?;
+    let changes = MetadataChanges::parse(&pairs).map_err(commands::Error::from)?;
     let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
     let existing = if args.overwrite {
         ExistingValues::Replace

@@ -54,7 +54,8 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             let (changes, names): (Vec<String>, Vec<String>) = words
                 .into_iter()
                 .partition(|it| it.contains('=') || it.ends_with('-'));
-            let (changes, selector) = (MetadataChanges::parse(&changes)?, selector.or(args.selector));
+            let changes = MetadataChanges::parse(&changes).map_err(commands::Error::from)?;
+            let selector = selector.or(args.selector);
             let existing = if overwrite {
                 ExistingValues::Replace
             } else {

@@ -1,17 +1,17 @@
 //! The actions on an application, as `tombolo rollout undo`, `sync`, `scale` and `source sync`, `suspend` and `resume`.
 
-use std::io::sink;
 use std::sync::Arc;
 
-use api::apps::{Globalization, SUBSCRIPTIONS, Subscription, binding_clusters, is_dividing};
+use api::apps::{Globalization, SUBSCRIPTIONS, Subscription};
 use api::feed::Feed;
 use api::sources::SOURCES;
 use api::teams::{Owner, Tenancy};
-use commands::ScalableTemplate;
-use commands::sources::Operation;
+use application::scale::ScalableTemplate;
+use application::source::Operation;
+use application::{Unattended, history, sync};
+use fleet_status::overview::{self, Snapshot, pluralize, qualified_name, text};
 use kubeio::query_string;
 use machinery::{ApiError, meta};
-use overview::{Snapshot, pluralize, qualified_name, text};
 use serde_json::Value;
 
 use super::{Plan, conflict, rollout, unknown};
@@ -60,10 +60,12 @@ pub(crate) async fn buttons(
     if let Some(origin) = snapshot.sources.first()
         && source.can("patch", &SOURCES, namespace).await == Ok(true)
     {
-        buttons.extend(match api::sources::Source::view(origin).spec().suspend() == Some(true) {
-            true => vec![button("Resume Source…", "unsuspend")],
-            false => vec![button("Fetch…", "fetch"), button("Suspend…", "suspend")],
-        });
+        buttons.extend(
+            match api::sources::Source::view(origin).spec().suspend() == Some(true) {
+                true => vec![button("Resume Source…", "unsuspend")],
+                false => vec![button("Fetch…", "fetch"), button("Suspend…", "suspend")],
+            },
+        );
     }
     buttons
 }
@@ -81,7 +83,14 @@ pub(super) async fn plan<'a>(
     }
     let application = Application {
         snapshot: source.snapshot(Some(subscription.clone())).await?,
-        clusters: pluralize(Subscription::view(&subscription).status().binding_clusters().len(), "cluster", "clusters"),
+        clusters: pluralize(
+            Subscription::view(&subscription)
+                .status()
+                .binding_clusters()
+                .len(),
+            "cluster",
+            "clusters",
+        ),
         source,
         subscription,
         namespace,
@@ -142,7 +151,7 @@ impl<'a> Application<'a> {
         }
         let mut number = self.location.get("revision").parse().ok();
         if verb == "undo" {
-            let previous = commands::undo_target(hub, &subscription)
+            let previous = history::undo_target(hub, &subscription)
                 .await
                 .map_err(command_error)?;
             number = previous.filter(|_| number.is_none() || number == previous);
@@ -150,7 +159,7 @@ impl<'a> Application<'a> {
         let number = number.ok_or_else(|| {
             conflict("the application has changed since the page showed it; nothing was undone")
         })?;
-        let preview = commands::preview_undo(hub, &subscription, number)
+        let preview = history::preview_undo(hub, &subscription, number)
             .await
             .map_err(command_error)?;
         let title = format!("{} to revision {number}", self.title("Roll back"));
@@ -170,7 +179,11 @@ impl<'a> Application<'a> {
         );
         self.warn_of_sharing(&mut plan, &feeds).await;
         plan.changes = diff::blocks(&preview.changes);
-        Ok(plan.writing(async move { commands::undo(hub, &subscription, Some(number), &mut sink()).await }))
+        Ok(plan.writing(async move {
+            history::undo(hub, &subscription, Some(number), &mut Unattended)
+                .await
+                .map(drop)
+        }))
     }
 
     fn sync(self) -> Plan<'a> {
@@ -194,7 +207,11 @@ impl<'a> Application<'a> {
             plan.warn(format!("This repairs: {}", text(&drift["message"])));
         }
         let (source, name) = (self.source, qualified_name(&self.subscription));
-        plan.writing(async move { commands::sync(&source.hub, &name, source.env.now(), &mut sink()).await })
+        plan.writing(async move {
+            sync::request(&source.hub, &name, source.env.now())
+                .await
+                .map(drop)
+        })
     }
 
     async fn scale(self) -> Result<Plan<'a>, ApiError> {
@@ -242,7 +259,7 @@ impl<'a> Application<'a> {
             }
             return Ok(plan);
         };
-        let spread = if is_dividing(&self.subscription) {
+        let spread = if Subscription::view(&self.subscription).is_dividing() {
             "divided among"
         } else {
             "in each of"
@@ -251,7 +268,9 @@ impl<'a> Application<'a> {
             "Replicas go from {current} to {replicas}, {spread} {}.",
             self.clusters
         ));
-        if self.snapshot.rollout_of(&self.subscription).is_some() && !is_dividing(&self.subscription) {
+        if self.snapshot.rollout_of(&self.subscription).is_some()
+            && !Subscription::view(&self.subscription).is_dividing()
+        {
             plan.say("This is a new version, which the Rollout delivers in waves.");
         }
         let snapshot = &self.snapshot;
@@ -313,7 +332,9 @@ impl<'a> Application<'a> {
         plan.say(effect);
         let (hub, name) = (&self.source.hub, qualified_name(origin));
         Ok(plan.writing(async move {
-            commands::sources::run(hub, &name.parse()?, operation, None, &mut sink()).await
+            application::source::change(hub, &name.parse()?, operation)
+                .await
+                .map(drop)
         }))
     }
 }

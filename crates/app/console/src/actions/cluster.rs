@@ -1,18 +1,18 @@
 //! The actions on a cluster, as `tombolo clusters label`, `cordon` and `uncordon`.
 
-use std::io::sink;
 use std::sync::Arc;
 
-use api::overrides::Override;
-use api::apps::{Globalization, SUBSCRIPTIONS, Subscription, bound_keys};
-use api::rollouts::Rollout;
+use api::apps::{Globalization, SUBSCRIPTIONS, Subscription};
 use api::clusters::{MANAGED_CLUSTERS, is_cordoned};
+use api::overrides::Override;
+use api::rollouts::Rollout;
 use api::teams::Tenancy;
-use commands::{Confirm, ExistingValues, MetadataChanges, Preview, Scheduling};
-use machinery::json::items;
+use application::clusters::{self, Scheduling};
+use application::metadata::{ExistingValues, MetadataChanges};
+use application::preview::Preview;
+use fleet_status::overview::{self, Snapshot, pluralize, qualified_name};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, meta, names};
-use overview::{Snapshot, pluralize, qualified_name};
 use serde_json::{Value, json};
 
 use super::{Plan, unknown};
@@ -65,7 +65,7 @@ pub(super) async fn plan<'a>(
     };
     let (key, snapshot) = (qualified_name(&cluster), source.snapshot(None).await?);
     let tenancy = Tenancy::new(&snapshot.teams, &snapshot.team_namespaces);
-    let is_bound = |it: &Value| bound_keys(it).any(|it| it == key);
+    let is_bound = |it: &Value| Subscription::view(it).status().binding_clusters().contains(&key);
     let concerned = Vec::from_iter(snapshot.subscriptions.iter().filter(|it| match scheduling {
         Scheduling::Cordoned => is_bound(it),
         Scheduling::Uncordoned => !is_bound(it) && selects(it, &cluster, &tenancy),
@@ -78,7 +78,12 @@ pub(super) async fn plan<'a>(
     plan.effect.extend(
         (!concerned.is_empty()).then(|| Block::Chips(concerned.into_iter().map(|it| name_of(it)).collect())),
     );
-    Ok(plan.writing(async move { commands::cordon(&source.hub, &[key], scheduling, &mut sink()).await }))
+    Ok(plan.writing(async move {
+        let cluster = fleet_client::clusters::find(&source.hub, &key).await?;
+        clusters::set_scheduling(&source.hub, &cluster, scheduling)
+            .await
+            .map(drop)
+    }))
 }
 
 fn name_of(object: &Value) -> Cell {
@@ -91,7 +96,9 @@ fn name_of(object: &Value) -> Cell {
 /// Whether a Subscription within its Team, a Team or an override selects a cluster. An absent selector depends on no label.
 fn selects(object: &Value, cluster: &Value, tenancy: &Tenancy) -> bool {
     let owner = tenancy.owner(meta::namespace(object));
-    if Subscription::view(object).spec().subscribers().is_present() && owner.bounds().is_some_and(|it| !it.selects(cluster)) {
+    if Subscription::view(object).spec().subscribers().is_present()
+        && owner.bounds().is_some_and(|it| !it.selects(cluster))
+    {
         return false;
     }
     let subscribers = Subscription::view(object).spec().subscribers().iter();
@@ -143,14 +150,16 @@ fn affected(snapshot: &Snapshot, before: &Value, after: &Value) -> Vec<[Cell; 3]
 /// Whether a Subscription is in the middle of a rollout whose waves change between the two states of a cluster.
 fn is_gated(snapshot: &Snapshot, subscription: &Value, states: [&Value; 2]) -> bool {
     let rollout = snapshot.rollout_of(subscription);
-    let Some(rollout) = rollout.filter(|it| Rollout::view(it).status().has_new_target())
-    else {
+    let Some(rollout) = rollout.filter(|it| Rollout::view(it).status().has_new_target()) else {
         return false;
     };
     let tenancy = Tenancy::new(&snapshot.teams, &snapshot.team_namespaces);
     let [before, after] = states.map(|cluster| {
-        let waves =
-            Rollout::view(rollout).spec().waves().iter().map(|wave| selects(&json!({"spec": wave.json()}), cluster, &tenancy));
+        let waves = Rollout::view(&rollout)
+            .spec()
+            .waves()
+            .iter()
+            .map(|wave| selects(&json!({"spec": wave.json()}), cluster, &tenancy));
         selects(subscription, cluster, &tenancy).then(|| Vec::from_iter(waves))
     });
     before != after
@@ -217,7 +226,7 @@ async fn label<'a>(
             "The label {key} identifies the cluster. Selectors and commands rely on its value."
         ));
     }
-    let fields = commands::changed_fields(&cluster["metadata"], &after["metadata"]);
+    let fields = application::plan::changed_fields(&cluster["metadata"], &after["metadata"]);
     plan.effect.extend(diff::losses(&preview));
     plan.changes = vec![Block::Facts(vec![("Labels", Cell::Code(fields))])];
     if rows.is_empty() {
@@ -227,17 +236,10 @@ async fn label<'a>(
         plan.changes.push(Block::table(["Kind", "Name", "Effect"], rows));
     }
     Ok(plan.writing(async move {
-        let (names, existing) = ([qualified_name(&cluster)], ExistingValues::Replace);
-        commands::label_clusters(
-            &source.hub,
-            &names,
-            None,
-            &changes,
-            existing,
-            Confirm::Skip,
-            &mut sink(),
-        )
-        .await
+        let cluster = fleet_client::clusters::find(&source.hub, &qualified_name(&cluster)).await?;
+        clusters::label(&source.hub, &cluster, &changes, ExistingValues::Replace)
+            .await
+            .map(drop)
     }))
 }
 

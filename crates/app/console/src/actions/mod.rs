@@ -17,7 +17,7 @@ use crate::sessions::digest;
 use crate::source::{Source, command_error};
 use crate::view::{Action, Block, Health, Page, Section, link};
 
-type Write<'a> = BoxFuture<'a, Result<(), commands::Error>>;
+type Write<'a> = BoxFuture<'a, Result<(), ::application::Error>>;
 
 /// An action on the current state of its object.
 struct Plan<'a> {
@@ -61,7 +61,7 @@ impl<'a> Plan<'a> {
         self.effect.push(Block::Notice(Health::Warning.status(text)));
     }
 
-    fn writing(self, write: impl Future<Output = Result<(), commands::Error>> + Send + 'a) -> Self {
+    fn writing(self, write: impl Future<Output = Result<(), ::application::Error>> + Send + 'a) -> Self {
         Self {
             write: Some(Box::pin(write)),
             ..self

@@ -1,12 +1,12 @@
 //! The actions on a Rollout, as `tombolo rollout approve`, `pause`, `resume`, `undo` and `retry`.
 
-use api::rollouts::{ROLLOUTS, Rollout, is_paused, unapproved_wave};
-use commands::{Preview, RolloutOperation};
+use api::rollouts::{ROLLOUTS, Rollout};
+use application::preview::Preview;
+use application::rollout::{RolloutOperation, approve};
 use distribution::rollout::short_version;
+use fleet_status::overview::{self, qualified_name};
 use kubeio::query_string;
-use machinery::json::items;
 use machinery::{ApiError, meta};
-use overview::{qualified_name, text};
 use serde_json::Value;
 
 use super::{Plan, conflict, unknown};
@@ -19,20 +19,24 @@ const UNDO: RolloutOperation = RolloutOperation::Undo(None);
 
 /// Each button carries the version that the page showed.
 pub(super) async fn buttons(source: &Source, subscription: &Value, rollout: &Value) -> Vec<Action> {
-    let version = Rollout::view(rollout).status().target_version().unwrap_or_default();
+    let version = Rollout::view(rollout)
+        .status()
+        .target_version()
+        .unwrap_or_default();
     let query = query_string(&[("rollout", meta::name(rollout)), ("version", version)]);
     let href = |verb: &str| format!("{}/{verb}{query}", href::application(subscription));
     let can = async |verb| source.can(verb, &ROLLOUTS, Some(meta::namespace(rollout))).await == Ok(true);
     if !can("patch").await {
         return Vec::new();
     }
+    let is_paused = Rollout::view(rollout).spec().paused() == Some(true);
     let has_failed = RolloutOperation::Retry.applies_to(rollout);
     let buttons = [
-        (unapproved_wave(rollout).is_some() && can("approve").await)
+        (Rollout::view(rollout).unapproved_wave().is_some() && can("approve").await)
             .then(|| Action::link("Approve…", href("approve"))),
         // Stopping a bad version should take one click.
-        (!is_paused(rollout) && !has_failed).then(|| Action::post("Pause", href("pause"))),
-        is_paused(rollout).then(|| Action::post("Resume", href("resume"))),
+        (!is_paused && !has_failed).then(|| Action::post("Pause", href("pause"))),
+        is_paused.then(|| Action::post("Resume", href("resume"))),
         UNDO.applies_to(rollout)
             .then(|| Action::link("Undo…", href("undo"))),
         has_failed.then(|| Action::link("Retry…", href("retry"))),
@@ -59,8 +63,12 @@ pub(super) async fn plan<'a>(
         ));
     }
     let status = Rollout::view(&rollout).status();
-    let [target, stable, earlier] = [status.target_version(), status.stable_version(), status.undo_version()]
-        .map(|version| version.unwrap_or_default().to_owned());
+    let [target, stable, earlier] = [
+        status.target_version(),
+        status.stable_version(),
+        status.undo_version(),
+    ]
+    .map(|version| version.unwrap_or_default().to_owned());
     if matches!(verb, "approve" | "undo" | "retry") && target != location.get("version") {
         return Err(conflict(
             "the Rollout has a newer version than the page showed; nothing was changed",
@@ -76,24 +84,29 @@ pub(super) async fn plan<'a>(
     let short = short_version(&target);
     let (mut plan, operation) = match verb {
         "approve" => {
-            let wave =
-                unapproved_wave(&rollout).ok_or_else(|| conflict("no wave is waiting for approval"))?;
+            let wave = Rollout::view(&rollout)
+                .unapproved_wave()
+                .ok_or_else(|| conflict("no wave is waiting for approval"))?;
             let mut plan = Plan::new(
                 "Approve",
                 format!("Approve the wave “{wave}” of {name}"),
                 ("approve", ROLLOUTS, namespace),
             );
-            let status = Rollout::view(&rollout).status().waves().iter().find(|it| it.name() == wave);
-let clusters = status.and_then(|it| api::view::unsigned(it.clusters())).unwrap_or(0);
-let clusters = overview::pluralize(clusters, "cluster", "clusters");
+            let status = Rollout::view(&rollout)
+                .status()
+                .waves()
+                .iter()
+                .find(|it| it.name() == wave);
+            let clusters = status
+                .and_then(|it| api::view::unsigned(it.clusters()))
+                .unwrap_or(0);
+            let clusters = overview::pluralize(clusters, "cluster", "clusters");
             plan.say(format!(
                 "Version {short} goes to this wave ({clusters}), and then on to the next approval or the end."
             ));
             compare(source, &mut plan, subscription, &stable, &target).await;
             let name = qualified_name(&rollout);
-            return Ok(plan.writing(async move {
-                commands::rollout_approve(hub, &name, Some(&target), &mut std::io::sink()).await
-            }));
+            return Ok(plan.writing(async move { approve(hub, &name, Some(&target)).await.map(drop) }));
         }
         "undo" => (new("Undo"), UNDO),
         "retry" => (new("Retry"), RolloutOperation::Retry),

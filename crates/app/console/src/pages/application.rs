@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
 use api::labels::SUBSCRIPTION_UID;
+use application::explain::Explanation;
 use clock::MutexExt as _;
-use commands::{Explanation, Lister as _};
 use distribution::dependencies::direct;
+use fleet_client::Lister as _;
+use fleet_status::overview::{self, Snapshot, has_lost_tunnel};
 use machinery::json::list;
 use machinery::{ApiError, meta};
-use overview::{Snapshot, has_lost_tunnel, text};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
@@ -65,7 +66,10 @@ pub(super) async fn load(
     clusters.retain(|it| it.member().is_some());
     let field = (clusters.len() >= FILTER_FROM || !filter.is_empty()).then(|| filter.field());
     clusters.retain(|it| filter.matches(it.object));
-    let keys: BTreeSet<_> = Subscription::view(&subscription).status().bound_clusters().collect();
+    let keys: BTreeSet<_> = Subscription::view(&subscription)
+        .status()
+        .bound_clusters()
+        .collect();
     let bound = clusters
         .iter()
         .filter(|it| keys.contains(&(meta::namespace(it.object), it.name())));
@@ -171,8 +175,7 @@ async fn dependencies(source: &Source, subscription: &Arc<Value>, snapshot: &Sna
 /// Names the commit that a Source has applied.
 fn origin(source: &Value) -> Section {
     let revision = api::sources::Source::view(source).status().revision();
-    Section::new("Source", [Block::Paragraph(api::sources::describe(revision))])
-        .subtitled(revision.url())
+    Section::new("Source", [Block::Paragraph(api::sources::describe(revision))]).subtitled(revision.url())
 }
 
 /// Clusters with the same verdict, reason and share are in one row.

@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
 use api::apps::{BASES, DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
+use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
 use api::feed::Feed;
 use api::labels::SUBSCRIPTION_UID;
 use api::reasons::{READY, SCHEDULED_CONDITION};
-use commands::Lister as _;
+use fleet_client::Lister as _;
+use fleet_status::overview::{condition, has_lost_tunnel, qualified_name, search_lag, text};
 use kubeio::query_string;
 use machinery::quantity::Quantity;
 use machinery::{ApiError, meta};
-use overview::{condition, has_lost_tunnel, qualified_name, search_lag, text};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
 use super::amount;
 use super::fleet::{self, Cluster};
-use super::{Location, ROWS, count, edge, href, labels, matrix, not_found, number, time};
+use super::{Location, ROWS, count, edge, href, labels, matrix, not_found, time};
 use crate::source::{Source, api_error};
 use crate::view::{Block, Cell, Health, Page, Section, link};
 
@@ -43,7 +43,7 @@ pub(super) async fn load(
             .filter(|it| !it.is_not_found())
             .map_or(missing, |error| api_error(error)));
     };
-    let tunnels = commands::tunnels(source).await.ok();
+    let tunnels = fleet_client::clusters::tunnels(source).await.ok();
     let mut facts = connection(cluster, tunnels.as_ref());
     // A user who may not list PediaClusters cannot tell whether it is searched.
     if !source
@@ -155,7 +155,10 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Vec<(
     match cluster.member() {
         None => {
             let status = search_api::PediaCluster::view(cluster.object).status();
-            vec![("API server", status.apiserver().into()), ("Kubernetes", status.version().into())]
+            vec![
+                ("API server", status.apiserver().into()),
+                ("Kubernetes", status.version().into()),
+            ]
         }
         Some(member) => {
             let view = ManagedCluster::view(member);
@@ -205,10 +208,7 @@ fn capacity(cluster: Cluster<'_>) -> Block {
                 .trim_end_matches(".0")
                 .to_owned()
         };
-        match (
-            milli(usage),
-            milli(status.allocatable().at(name)),
-        ) {
+        match (milli(usage), milli(status.allocatable().at(name))) {
             (Some(used), Some(total)) => Cell::Meter(
                 used,
                 total,
@@ -227,16 +227,24 @@ fn capacity(cluster: Cluster<'_>) -> Block {
         ),
         (
             "Pods",
-            if pods.is_null() {
+            if !pods.is_present() {
                 "".into()
             } else {
                 Cell::Meter(running, total, format!("{running} of {total} running"))
             },
         ),
-        ("CPU", resource("cpu", status.resource_usage().cpu_usage(), 1.0, "cores")),
+        (
+            "CPU",
+            resource("cpu", status.resource_usage().cpu_usage(), 1.0, "cores"),
+        ),
         (
             "Memory",
-            resource("memory", status.resource_usage().memory_usage(), f64::from(1 << 30), "GiB"),
+            resource(
+                "memory",
+                status.resource_usage().memory_usage(),
+                f64::from(1 << 30),
+                "GiB",
+            ),
         ),
     ])
 }
@@ -251,9 +259,13 @@ fn applications(
     location: &Location,
 ) -> (usize, Vec<Block>) {
     let key = qualified_name(member);
-    let bound = subscriptions
-        .iter()
-        .filter(|it| Subscription::view(it).status().binding_clusters().iter().any(|it| it == key));
+    let bound = subscriptions.iter().filter(|it| {
+        Subscription::view(it)
+            .status()
+            .binding_clusters()
+            .iter()
+            .any(|it| it == key)
+    });
     let state = |subscription: &Arc<Value>| {
         let matching = descriptions
             .iter()

@@ -105,7 +105,7 @@ pub(super) fn section<'a>(subscription: &'a Value, applications: &'a [Applicatio
 mod tests {
     use std::sync::Arc;
 
-    use overview::Snapshot;
+    use fleet_status::overview::{self, Snapshot};
     use serde_json::json;
 
     use super::super::health;

@@ -4,22 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use edge_api::device::{DEVICES, Device};
 use edge_api::app_set::YurtAppSet;
-use edge_api::node_pool::NodePool;
-use commands::Objects;
 use edge_api::builtin::{LEASES, NODES};
+use edge_api::device::{DEVICES, Device};
 use edge_api::keys::NODE_POOL_LABEL;
+use edge_api::node_pool::NodePool;
 use edge_api::raven::GATEWAYS;
 use edge_api::{NODE_POOLS, YURT_APP_SETS};
+use fleet_client::Objects;
+use fleet_status::overview::{condition, examples, qualified_name, text};
 use kubeio::CacheOptions;
-use machinery::json::{entries, items};
 use machinery::{ApiError, ApiResource, meta};
-use overview::{condition, examples, qualified_name, text};
 use serde_json::Value;
 
 use super::amount;
-use super::{Location, ROWS, href, network, number};
+use super::{Location, ROWS, href, network};
 use crate::source::{Loaded, Server, Source, api_error};
 use crate::view::{Block, Cell, Health, Section, link};
 
@@ -193,8 +192,14 @@ fn pool_table(
     let (shown, pager) = location.paginate("pools", &pools, ROWS);
     let rows = shown.iter().map(|pool| {
         let status = NodePool::view(pool).status();
-        let (ready, unready) = (amount(status.members().ready_node_num()), amount(status.members().unready_node_num()));
-        let leaders: Vec<&str> = status.leader_endpoints().iter().map(|it| it.node_name())
+        let (ready, unready) = (
+            amount(status.members().ready_node_num()),
+            amount(status.members().unready_node_num()),
+        );
+        let leaders: Vec<&str> = status
+            .leader_endpoints()
+            .iter()
+            .map(|it| it.node_name())
             .collect();
         let state = condition(pool, "LeaderReady");
         let leader = if NodePool::view(pool).spec().enable_leader_election() != Some(true) {
@@ -217,7 +222,13 @@ fn pool_table(
         };
         [
             name_cell(pool, cluster),
-            NodePool::view(pool).spec().v1beta1().common().r#type().unwrap_or_default().into(),
+            NodePool::view(pool)
+                .spec()
+                .v1beta1()
+                .common()
+                .r#type()
+                .unwrap_or_default()
+                .into(),
             Cell::Meter(
                 ready,
                 ready + unready,
@@ -258,7 +269,7 @@ fn app_set_table(sets: &[Arc<Value>], cluster: Option<&str>, location: &Location
     let (shown, pager) = location.paginate("workloads", sets, ROWS);
     let rows = shown.iter().map(|set| {
         let status = YurtAppSet::view(set).status();
-let (ready, total) = (status.ready_workloads().into(), status.total_workloads().into());
+        let (ready, total) = (status.ready_workloads().into(), status.total_workloads().into());
         let state = condition(set, "AppReady");
         let status = if state["status"] == "True" {
             Health::Ok.status("Ready")

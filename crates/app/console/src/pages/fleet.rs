@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use api::clusters::ManagedCluster;
 use api::reasons::READY;
+use fleet_status::overview::{condition, has_lost_tunnel, pluralize, search_lag};
 use machinery::meta;
-use overview::{condition, has_lost_tunnel, pluralize, search_lag, text};
 use serde_json::Value;
 
-use super::{href, number};
+use super::href;
 use crate::view::{Health, Link, Status, link};
 
 /// A ManagedCluster, its PediaCluster, or both.
@@ -37,8 +37,7 @@ pub(super) fn all<'a>(members: &'a [Arc<Value>], pedia_clusters: &'a [Arc<Value>
         .collect();
     for object in pedia_clusters {
         let member = search_api::PediaCluster::view(object).spec().managed_cluster();
-        let member =
-            Some((member.namespace(), member.name())).filter(|it| all.contains_key(it));
+        let member = Some((member.namespace(), member.name())).filter(|it| all.contains_key(it));
         let entry = all.entry(member.unwrap_or(key(object)));
         entry
             .or_insert(Cluster {
@@ -90,8 +89,11 @@ impl<'a> Cluster<'a> {
     }
 
     pub(super) fn nodes(self) -> (i128, i128) {
-        let (ready, total) = ManagedCluster::view(self.object).status().node_statistics().ready_and_total();
-(ready.into(), total.into())
+        let (ready, total) = ManagedCluster::view(self.object)
+            .status()
+            .node_statistics()
+            .ready_and_total();
+        (ready.into(), total.into())
     }
 
     pub(super) fn status(self, tunnels: Option<&BTreeSet<String>>) -> Status {
@@ -125,7 +127,13 @@ impl<'a> Cluster<'a> {
             Health::Ok.status("Ready")
         };
         let nodes = pluralize(usize::try_from(nodes).unwrap_or(0), "node", "nodes");
-        let facts = [ManagedCluster::view(member).status().k8s_version().unwrap_or_default(), &nodes];
+        let facts = [
+            ManagedCluster::view(member)
+                .status()
+                .k8s_version()
+                .unwrap_or_default(),
+            &nodes,
+        ];
         status.note(
             facts
                 .into_iter()
@@ -141,8 +149,7 @@ impl<'a> Cluster<'a> {
 }
 
 pub(super) fn nodes_at_risk(cluster: &Value) -> Option<usize> {
-    api::view::unsigned(ManagedCluster::view(cluster).status().edge_nodes_at_risk())
-        .filter(|it| *it > 0)
+    api::view::unsigned(ManagedCluster::view(cluster).status().edge_nodes_at_risk()).filter(|it| *it > 0)
 }
 
 #[cfg(test)]

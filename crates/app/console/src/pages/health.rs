@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::apps::{DESCRIPTIONS, Subscription};
 use api::clusters::ManagedCluster;
-use api::apps::{DESCRIPTIONS, aggregated_statuses, bound_namespaces};
 use api::feed::Feed;
 use api::labels::SUBSCRIPTION_UID;
-use commands::Lister as _;
-use machinery::json::{items, strings};
+use fleet_client::Lister as _;
+use fleet_status::overview::{self, Report, Snapshot, SubscriptionStatus, has_lost_tunnel, pluralize};
+use machinery::json::strings;
 use machinery::{ApiError, meta};
-use overview::{Report, Snapshot, SubscriptionStatus, has_lost_tunnel, pluralize, text};
 use serde_json::Value;
 
 use super::fleet::Cluster;
@@ -61,7 +61,11 @@ pub(super) fn applications<'a>(snapshot: &'a Snapshot, report: &'a Report) -> Ve
         let object = *objects.get(&(&*summary.namespace, &*summary.name))?;
         let unknown = match silent.is_empty() {
             true => 0,
-            false => bound_namespaces(object).filter(|it| silent.contains(it)).count(),
+            false => Subscription::view(object)
+                .status()
+                .bound_namespaces()
+                .filter(|it| silent.contains(it))
+                .count(),
         };
         let status = match problems::app_status(summary, report, snapshot.now) {
             status if status.health != Health::Ok || unknown == 0 => status,
@@ -113,7 +117,12 @@ impl<'a> ClusterHealth<'a> {
         let (mut health, mut truncated) = (Self::default(), Vec::new());
         for application in applications.iter().filter(|it| !it.summary.healthy) {
             let mut failing = listed_failures(application.object, &by_id);
-            failing.extend(bound_namespaces(application.object).filter(|it| unready.contains(it)));
+            failing.extend(
+                Subscription::view(application.object)
+                    .status()
+                    .bound_namespaces()
+                    .filter(|it| unready.contains(it)),
+            );
             let is_counted =
                 failing.len() + application.summary.available_clusters >= application.summary.clusters;
             if is_counted && application.summary.state != "NotApplied" {
@@ -147,7 +156,7 @@ impl<'a> ClusterHealth<'a> {
     }
 
     fn add(&mut self, application: &Application<'a>, failing: &BTreeSet<&str>, is_incomplete: bool) {
-        for namespace in bound_namespaces(application.object) {
+        for namespace in Subscription::view(application.object).status().bound_namespaces() {
             let cluster = self.0.entry(namespace).or_default();
             if failing.contains(namespace) {
                 cluster.count += 1;
@@ -185,7 +194,11 @@ impl<'a> ClusterHealth<'a> {
 
 /// The cluster namespaces that a Subscription's status lists as unavailable. In a large fleet these are only examples.
 fn listed_failures<'a>(subscription: &Value, by_id: &BTreeMap<&str, &'a str>) -> BTreeSet<&'a str> {
-    let details = api::apps::Subscription::view(subscription).status().aggregated_statuses().iter().flat_map(|it| it.feed_status_details());
+    let details = Subscription::view(subscription)
+        .status()
+        .aggregated_statuses()
+        .iter()
+        .flat_map(|it| it.feed_status_details());
     let failures = details.filter(|it| it.available() != Some(true));
     failures
         .filter_map(|it| by_id.get(it.cluster_id()?).copied())
@@ -202,7 +215,7 @@ async fn all_failures(source: Arc<Source>, subscription: Arc<Value>) -> Result<V
         matrix::by_namespace(&descriptions),
         Feed::all_from_spec(&subscription),
     );
-    let bound = BTreeSet::from_iter(bound_namespaces(&subscription));
+    let bound = BTreeSet::from_iter(Subscription::view(&subscription).status().bound_namespaces());
     let mut clusters = source.visible(&api::clusters::MANAGED_CLUSTERS).await;
     clusters.retain(|cluster| {
         let own = descriptions

@@ -1,5 +1,6 @@
 //! The URLs of the pages.
 
+use fleet_status::overview;
 use kubeio::query_string;
 use machinery::meta;
 use serde_json::Value;

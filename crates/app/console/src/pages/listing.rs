@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleet_status::overview::{qualified_name, text};
 use machinery::meta;
 use machinery::selector::LabelSelector;
-use overview::{qualified_name, text};
 use serde_json::Value;
 
 use super::{Location, ROWS};

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api::apps::bound_namespaces;
+use api::apps::Subscription;
 use api::teams::Tenancy;
+use fleet_status::overview::{self};
 use machinery::{ApiError, meta};
-use overview::text;
 
 use super::health::{self, ClusterHealth};
 use super::listing::{self, Row};
@@ -41,7 +41,11 @@ pub(super) async fn clusters(source: &Arc<Source>, location: &Location) -> Resul
     let report = overview::report(&snapshot);
     let health = ClusterHealth::read(source, &snapshot, &health::applications(&snapshot, &report)).await;
     let mut bound: HashMap<&str, usize> = HashMap::new();
-    for namespace in snapshot.subscriptions.iter().flat_map(|it| bound_namespaces(it)) {
+    for namespace in snapshot
+        .subscriptions
+        .iter()
+        .flat_map(|it| Subscription::view(it).status().bound_namespaces())
+    {
         *bound.entry(namespace).or_default() += 1;
     }
     let all = fleet::all(
@@ -64,8 +68,10 @@ pub(super) async fn clusters(source: &Arc<Source>, location: &Location) -> Resul
             0 => "".into(),
             _ => Cell::Meter(part, whole, format!("{part} of {whole}")),
         };
-        let status = api::clusters::ManagedCluster::view(object).status();
-let version = status.k8s_version().unwrap_or(search_api::PediaCluster::view(object).status().version());
+        let reported = api::clusters::ManagedCluster::view(object).status();
+        let version = reported
+            .k8s_version()
+            .unwrap_or(search_api::PediaCluster::view(object).status().version());
         Row {
             object,
             health: status.health,
@@ -81,7 +87,7 @@ let version = status.k8s_version().unwrap_or(search_api::PediaCluster::view(obje
                 fleet::nodes_at_risk(object)
                     .map_or("".into(), |it| Health::Warning.status(it.to_string()).into()),
                 version.into(),
-                time(status.last_observed_time()),
+                time(reported.last_observed_time()),
             ],
         }
     });
@@ -125,7 +131,7 @@ pub(super) async fn applications(source: &Arc<Source>, location: &Location) -> R
                     .as_ref()
                     .map_or("".into(), |it| rollout::phase(&it.phase).into()),
                 origin.map_or("", |it| &it.revision).into(),
-                time(&it.object["metadata"]["creationTimestamp"]),
+                time(Some(meta::creation_timestamp(it.object))),
             ],
         }
     });

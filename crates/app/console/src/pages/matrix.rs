@@ -6,8 +6,8 @@ use std::sync::Arc;
 use api::cause::{self, Cause, Reason};
 use api::feed::Feed;
 use distribution::status::{FeedState, feed_states};
+use fleet_status::overview::FeedStatus;
 use machinery::meta;
-use overview::FeedStatus;
 use serde_json::Value;
 
 use super::fleet::Cluster;

@@ -23,14 +23,15 @@ mod summary;
 
 use std::sync::Arc;
 
+use fleet_status::overview::{self, Snapshot};
 use http::Uri;
 use kubeio::query_string;
 use machinery::{ApiError, ApiResource, Reason, meta};
-use overview::Snapshot;
 use rest::query::{Query, decode};
 use serde_json::Value;
 
 pub(crate) use self::search::{export, status as object_status};
+pub(crate) use self::search_views::Found;
 use crate::source::{Loaded, Source};
 use crate::view::{Block, Cell, Link, Page, link};
 
@@ -156,7 +157,9 @@ fn is_hidden(snapshot: &Snapshot, resource: &ApiResource) -> bool {
         .any(|it| it.split(' ').next() == Some(&resource.plural))
 }
 
-fn time(time: Option<&str>) -> Cell { Cell::Time(time.unwrap_or_default().to_owned()) }
+fn time(time: Option<&str>) -> Cell {
+    Cell::Time(time.unwrap_or_default().to_owned())
+}
 
 /// Widens an optional count of one of our kinds, for meters.
 fn amount(count: Option<i64>) -> i128 {

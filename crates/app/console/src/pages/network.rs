@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 use std::sync::Arc;
 
-use commands::Objects;
 use edge_api::gateway::Gateway;
 use edge_api::raven::TUNNEL;
+use fleet_client::Objects;
+use fleet_status::overview::pluralize;
 use machinery::meta;
 use netplan::diagnosis::{Endpoints, elected_agent};
 use netplan::report::{Path, PathKind, Report};
-use overview::pluralize;
 use serde_json::Value;
 
 use super::{Location, ROWS};

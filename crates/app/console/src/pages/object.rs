@@ -6,12 +6,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use api::clusters::MANAGED_CLUSTERS;
+use fleet_status::overview::text;
 use http::Request;
 use kubeio::{CacheOptions, Client, query_string};
 use machinery::json::items;
 use machinery::resource::split_api_version;
 use machinery::{ApiError, ApiResource, meta};
-use overview::text;
 use regex::Regex;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
@@ -314,7 +314,7 @@ async fn events(source: &Source, member: &Member, cluster: &str, object: &Value)
             [
                 health.status(text(&it["reason"])).into(),
                 text(&it["message"]).into(),
-                time(last_seen(it)),
+                time(last_seen(it).as_str()),
             ]
         });
         Vec::from_iter((!events.is_empty()).then(|| Block::table(["Reason", "Message", "Last seen"], rows)))

@@ -7,8 +7,8 @@ use api::apps::{GLOBALIZATIONS, LOCALIZATIONS};
 use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
 use distribution::overrides::{self, Applied, OverrideError, Overrides, scoped};
+use fleet_status::overview::Snapshot;
 use machinery::meta;
-use overview::Snapshot;
 use serde_json::{Value, json};
 
 use super::fleet::Cluster;
@@ -89,7 +89,7 @@ fn changes(it: &AppliedOverride<'_>, template: Option<&Value>) -> Cell {
         (Ok(before), Ok(after)) => (before, after),
         (Err(error), _) | (_, Err(error)) => return error_cell("Cannot be applied", &error.to_string()),
     };
-    let mut lines = commands::changed_fields(&before, &after);
+    let mut lines = application::plan::changed_fields(&before, &after);
     if lines.len() > MAX_FIELDS {
         let more = lines.split_off(MAX_FIELDS).len();
         lines.push(format!("and {more} more fields"));

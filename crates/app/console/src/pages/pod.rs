@@ -1,7 +1,7 @@
 //! The summary of a pod and its containers. Pure.
 
+use fleet_status::overview::text;
 use machinery::json::items;
-use overview::text;
 use serde_json::Value;
 
 use super::href::Object;

@@ -1,9 +1,11 @@
 //! The problems of a report, with links to where they can be examined. Pure.
 
 use api::rollouts::Rollout;
+use fleet_status::overview::{
+    self, PodCause, Report, Severity, Snapshot, SubscriptionStatus, pluralize, qualified_name,
+};
 use jiff::{SignedDuration, Timestamp};
 use machinery::meta;
-use overview::{PodCause, Report, Severity, Snapshot, SubscriptionStatus, pluralize, qualified_name};
 
 use super::{Location, href};
 use crate::view::{Block, Cell, Health, Problem, Section, Status, link};

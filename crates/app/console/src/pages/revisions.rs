@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use api::rollouts::Rollout;
+use application::history::{revision_changes, revision_log};
+use fleet_status::overview::text;
 use kubeio::query_string;
 use machinery::json::{list, strings};
 use machinery::{ApiError, meta};
-use overview::text;
 use serde_json::Value;
 
 use super::{href, time};
@@ -20,7 +21,7 @@ const MAX_CHANGES: usize = 3;
 pub(super) async fn read(source: &Source, subscription: &Value) -> Loaded<Value> {
     let (hub, object) = (source.hub.clone(), subscription.clone());
     let read = async move {
-        commands::revision_log(&hub, &object)
+        revision_log(&hub, &object)
             .await
             .map(Value::from)
             .map_err(command_error)
@@ -90,7 +91,7 @@ pub(super) async fn load(source: &Source, subscription: &Value, number: &str) ->
     let (index, number) = found
         .zip(number)
         .ok_or_else(|| super::not_found("the history has no such revision".to_owned()))?;
-    let changes = commands::revision_changes(&source.hub, subscription, number)
+    let changes = revision_changes(&source.hub, subscription, number)
         .await
         .map_err(command_error)?;
     let (page, namespace) = (
@@ -99,7 +100,8 @@ pub(super) async fn load(source: &Source, subscription: &Value, number: &str) ->
     );
     let rollouts = source.visible(&api::rollouts::ROLLOUTS).await;
     let has_rollout = rollouts.iter().any(|it| {
-        Some(meta::namespace(it)) == namespace && Rollout::view(it).spec().subscription() == meta::name(subscription)
+        Some(meta::namespace(it)) == namespace
+            && Rollout::view(it).spec().subscription() == meta::name(subscription)
     });
     let can_restore = !has_rollout && source.can("patch", &api::apps::SUBSCRIPTIONS, namespace).await?;
     let restore = format!(
@@ -107,7 +109,7 @@ pub(super) async fn load(source: &Source, subscription: &Value, number: &str) ->
         query_string(&[("revision", &number.to_string())])
     );
     let facts = vec![
-        ("When", time(&log[index]["creationTimestamp"])),
+        ("When", time(log[index]["creationTimestamp"].as_str())),
         ("Commit or author", origin(&log[index]).into()),
     ];
     Ok(Page {

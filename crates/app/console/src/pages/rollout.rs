@@ -1,13 +1,12 @@
 //! A Rollout: its waves and its failures. Pure.
 
-use api::rollouts::{Rollout, RolloutPhase};
 use api::reasons::PROGRESSING;
-use machinery::json::{items, list};
+use api::rollouts::{Rollout, RolloutPhase};
+use fleet_status::overview::{condition, text};
 use machinery::meta;
-use overview::{condition, text};
 use serde_json::Value;
 
-use super::{number, problems, time};
+use super::{problems, time};
 use crate::view::{Block, Cell, Health, Section, Status, Wave};
 
 pub(super) fn phase(phase: &str) -> Status {
@@ -21,9 +20,19 @@ pub(super) fn phase(phase: &str) -> Status {
     health.status(problems::humanize(phase))
 }
 
-fn wave(wave: api::rollouts::WaveStatusView<'_>, phase: Option<RolloutPhase>, unapproved: Option<&str>) -> Wave {
-    let [clusters, updated, available, failed, unreachable] =
-        [wave.clusters(), wave.updated(), wave.available(), wave.failed(), wave.unreachable()].map(i128::from);
+fn wave(
+    wave: api::rollouts::WaveStatusView<'_>,
+    phase: Option<RolloutPhase>,
+    unapproved: Option<&str>,
+) -> Wave {
+    let [clusters, updated, available, failed, unreachable] = [
+        wave.clusters(),
+        wave.updated(),
+        wave.available(),
+        wave.failed(),
+        wave.unreachable(),
+    ]
+    .map(i128::from);
     let has_started = wave.started_at().is_some();
     let status = match phase {
         _ if failed > 0 => Health::Error.status(format!("{failed} failed")),
@@ -59,8 +68,12 @@ pub(super) fn section(rollout: &Value) -> Section {
         ("stable", status.stable_version()),
         ("failed", status.failed_version()),
     ];
-    let versions = versions.into_iter()
-        .filter_map(|(name, version)| Some(format!("{name} {}", distribution::rollout::short_version(version?))));
+    let versions = versions.into_iter().filter_map(|(name, version)| {
+        Some(format!(
+            "{name} {}",
+            distribution::rollout::short_version(version?)
+        ))
+    });
     let name = status.phase().as_str();
     let waves = status.waves().iter().map(|it| {
         wave(

@@ -1,9 +1,10 @@
 //! Search: the query line of `tombolo find`, and its results.
 
-use commands::{Lister as _, short_status};
+use find::short_status;
+use fleet_client::Lister as _;
+use fleet_status::overview::{self, pluralize};
 use kubeio::query_string;
 use machinery::ApiError;
-use overview::pluralize;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 

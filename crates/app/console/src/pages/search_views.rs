@@ -1,16 +1,18 @@
 //! The results of a query as counts, as a timeline of changes, and as one object compared across clusters.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use commands::{FindMode, FindOptions, FindOutput, Format, Hub};
-use machinery::ApiError;
-use machinery::json::{items, list, strings};
-use overview::{pluralize, text};
-use serde_json::{Value, json};
+use application::plan::fields::{self, Field};
+use find::{Change, Comparison, Counts, Group, History, OptionNames, Search, csv};
+use fleet_client::Hub;
+use fleet_status::overview::pluralize;
+use machinery::{ApiError, Reason, meta};
+use serde_json::Value;
 
-use super::{Location, ROWS, count, href, names, number};
+use super::{Location, ROWS, count, href, names};
 use crate::redact;
-use crate::source::{Source, command_error};
+use crate::source::{Source, api_error, refusal};
 use crate::view::{Block, Cell, Event, Health, link};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -19,35 +21,70 @@ const MAX_CHANGES: usize = 20_000;
 const MAX_SHOWN: usize = 200;
 const MAX_FIELDS: usize = 10;
 const MAX_CSV_ROWS: usize = 200_000;
+const OPTION_NAMES: OptionNames = OptionNames {
+    count_by: "--count-by",
+    before: "--changed-before",
+    ..OptionNames::PLAIN
+};
 
-pub(super) enum View<'a> {
+#[derive(Debug, Clone)]
+pub(super) enum View {
     /// By these comma-separated fields.
-    Counts(&'a str),
+    Counts(String),
     /// Since this age or time.
-    History(&'a str),
+    History(String),
     Comparison,
 }
 
-impl<'a> View<'a> {
+/// What a page shows of a [`View`]'s results, which is cached.
+pub(crate) struct Found {
+    shown: Shown,
+    /// The number of groups or changes, including those that are not kept.
+    total: usize,
+    warnings: Vec<String>,
+}
+
+enum Shown {
+    Bars(Vec<(String, i128)>),
+    Timeline(Vec<Event>),
+    Comparison(Comparison),
+}
+
+impl View {
     /// `None` for the list of objects.
-    pub(super) fn of(location: &'a Location) -> Option<Self> {
+    pub(super) fn of(location: &Location) -> Option<Self> {
         match ["count", "since", "compare"].map(|it| location.get(it)) {
             ["", "", ""] => None,
             ["", "", _] => Some(Self::Comparison),
-            ["", since, _] => Some(Self::History(since)),
-            [fields, ..] => Some(Self::Counts(fields)),
+            ["", since, _] => Some(Self::History(since.to_owned())),
+            [fields, ..] => Some(Self::Counts(fields.to_owned())),
         }
     }
 
-    fn mode(&self) -> FindMode {
-        match *self {
-            Self::Counts(fields) => FindMode::Count(fields.to_owned()),
-            Self::History(since) => FindMode::History(commands::FindHistory {
-                since: Some(since.to_owned()),
-                ..Default::default()
-            }),
-            Self::Comparison => FindMode::Compare,
-        }
+    async fn load(self, hub: Hub, query: String) -> Result<Found, find::Error> {
+        let mut search = Search::new(&hub, query);
+        let (shown, total) = match self {
+            Self::Counts(fields) => {
+                let counts = search.count(&fields, None).await?;
+                let bars = counts
+                    .groups
+                    .iter()
+                    .take(MAX_SHOWN)
+                    .map(|group| bar(&counts, group));
+                (Shown::Bars(bars.collect()), counts.groups.len())
+            }
+            Self::History(since) => {
+                let changes = changes(&hub, &mut search, &since).await?;
+                let events = changes.iter().rev().take(MAX_SHOWN).map(event);
+                (Shown::Timeline(events.collect()), changes.len())
+            }
+            Self::Comparison => (Shown::Comparison(search.compare().await?), 0),
+        };
+        Ok(Found {
+            shown,
+            total,
+            warnings: hub.warnings(),
+        })
     }
 
     pub(super) async fn blocks(
@@ -56,48 +93,39 @@ impl<'a> View<'a> {
         query: &str,
         location: &Location,
     ) -> Result<Vec<Block>, ApiError> {
-        let (options, hub, env) = (
-            options(query, self.mode()),
-            collecting_warnings(source),
-            source.env.clone(),
-        );
-        let key = format!("find {:?} {query}", options.mode);
-        let load = async move {
-            let mut result = find(&hub, &options, &env).await.map_err(without_flags)?;
-            if let Some(all) = result.get_mut("items").and_then(Value::as_array_mut) {
-                let total = all.len();
-                all.truncate(MAX_SHOWN);
-                result["total"] = total.into();
-            }
-            result["warnings"] = hub.warnings().into();
-            Ok(result)
-        };
-        let Some(result) = source
-            .poll(&source.hub_server(), &key, RELOAD_INTERVAL, |_| load)
-            .await
-            .transpose()?
-        else {
+        let load = self.clone().load(collecting_warnings(source), query.to_owned());
+        let load = async move { load.await.map(Arc::new).map_err(find_error) };
+        let found = source
+            .found(format!("{self:?} {query}"), RELOAD_INTERVAL, load)
+            .await;
+        let Some(found) = found.transpose()? else {
             return Ok(vec![Block::loading()]);
         };
-        let mut blocks =
-            Vec::from_iter(strings(&result["warnings"]).map(|it| Block::Notice(Health::Warning.status(it))));
-        let all = list(&result["items"]);
-        let (shown, pager) = location.paginate("rows", all, ROWS);
-        match self {
-            Self::Comparison => blocks.extend(comparison(&result)),
-            Self::Counts(_) if all.is_empty() => blocks.push(Block::text("No object matches.")),
-            Self::History(_) if all.is_empty() => {
+        let mut blocks = Vec::from_iter(
+            found
+                .warnings
+                .iter()
+                .map(|it| Block::Notice(Health::Warning.status(it.as_str()))),
+        );
+        match &found.shown {
+            Shown::Comparison(result) => blocks.extend(comparison(result)),
+            Shown::Bars(all) if all.is_empty() => blocks.push(Block::text("No object matches.")),
+            Shown::Timeline(all) if all.is_empty() => {
                 blocks.push(Block::text("No change was recorded in this period."))
             }
-            Self::Counts(_) => blocks.push(Block::Bars(
-                number(&all[0]["count"]),
-                shown.iter().map(bar).collect(),
-            )),
-            Self::History(_) => blocks.push(Block::Timeline(shown.iter().map(event).collect())),
+            Shown::Bars(all) => {
+                let (shown, pager) = location.paginate("rows", all, ROWS);
+                blocks.push(Block::Bars(all[0].1, shown.to_vec()));
+                blocks.extend(pager);
+            }
+            Shown::Timeline(all) => {
+                let (shown, pager) = location.paginate("rows", all, ROWS);
+                blocks.push(Block::Timeline(shown.to_vec()));
+                blocks.extend(pager);
+            }
         }
-        blocks.extend(pager);
-        let total = &result["total"];
-        blocks.extend((number(total) > all.len() as i128).then(|| {
+        let total = found.total;
+        blocks.extend((total > MAX_SHOWN).then(|| {
             Block::text(format!(
                 "These are the first {MAX_SHOWN} of {total}. The CSV has all."
             ))
@@ -106,37 +134,26 @@ impl<'a> View<'a> {
     }
 }
 
-/// Replaces the flags of `tombolo find` in an error.
-fn without_flags(error: commands::Error) -> ApiError {
-    let mut error = command_error(error);
-    error.message = error
-        .message
-        .replace("--compare", "a comparison")
-        .replace("--changed-since", "since");
-    error
+fn find_error(error: find::Error) -> ApiError {
+    match error.kind() {
+        Some(kind) => refusal(kind, error.message(&OPTION_NAMES)),
+        None => api_error(&error),
+    }
 }
 
 fn collecting_warnings(source: &Source) -> Hub {
     source.hub.clone().with_warnings(|_| {})
 }
 
-fn options(query: &str, mode: FindMode) -> FindOptions {
-    FindOptions {
-        query: Some(query.to_owned()),
-        mode,
-        output: FindOutput::Format(Format::Json),
+async fn changes(hub: &Hub, search: &mut Search<'_>, since: &str) -> Result<Vec<Change>, find::Error> {
+    let filter = History {
+        since: Some(since),
         max_changes: Some(MAX_CHANGES),
-        ..FindOptions::default()
-    }
-}
-
-async fn find(hub: &Hub, options: &FindOptions, env: &clock::Env) -> Result<Value, commands::Error> {
-    if let FindMode::History(filter) = &options.mode {
-        return Ok(json!({"items": commands::recent_changes(hub, options, filter).await?}));
-    }
-    let mut output = Vec::new();
-    commands::find(hub, options, env, &mut output).await?;
-    serde_json::from_slice(&output).map_err(|error| commands::Error::Failed(error.to_string()))
+        ..History::default()
+    };
+    let changes = search.history(&filter).await?;
+    find::warn_if_late(hub, &changes);
+    Ok(changes)
 }
 
 /// Returns what a search page shows as CSV, as `tombolo find -o csv` prints it, and the warnings about it.
@@ -145,21 +162,20 @@ pub(super) async fn export(
     query: &str,
     location: &Location,
 ) -> Result<(Vec<u8>, Vec<String>), ApiError> {
-    let (hub, mut csv) = (collecting_warnings(source), Vec::new());
-    let outcome = match View::of(location) {
-        None => commands::export(&hub, query, MAX_CSV_ROWS, &source.env, &mut csv).await,
-        Some(view) => {
-            let options = FindOptions {
-                output: FindOutput::Csv,
-                ..options(query, view.mode())
-            };
-            commands::find(&hub, &options, &source.env, &mut csv)
-                .await
-                .map(drop)
+    let hub = collecting_warnings(source);
+    let mut search = Search::new(&hub, query);
+    let text = match View::of(location) {
+        None => csv::objects(&mut search, MAX_CSV_ROWS).await,
+        Some(View::Counts(fields)) => search.count(&fields, None).await.map(|it| csv::counts(&it)),
+        Some(View::History(since)) => changes(&hub, &mut search, &since)
+            .await
+            .map(|it| csv::changes(&it)),
+        Some(View::Comparison) => {
+            let message = "a comparison takes -o table, wide, json, yaml or jsonpath=TEMPLATE";
+            return Err(ApiError::new(Reason::BadRequest, message));
         }
     };
-    outcome.map_err(without_flags)?;
-    Ok((csv, hub.warnings()))
+    Ok((text.map_err(find_error)?.into_bytes(), hub.warnings()))
 }
 
 fn plain(value: &Value) -> String {
@@ -170,32 +186,30 @@ fn plain(value: &Value) -> String {
     }
 }
 
-fn bar(group: &Value) -> (String, i128) {
-    let values = group["values"].as_object().into_iter().flatten();
-    (
-        Vec::from_iter(values.map(|(_, value)| plain(value))).join(" · "),
-        number(&group["count"]),
-    )
+fn bar(counts: &Counts, group: &Group) -> (String, i128) {
+    let values = Vec::from_iter(counts.values_of(group).values().map(plain));
+    (values.join(" · "), group.count.into())
 }
 
-fn event(change: &Value) -> Event {
-    let [cluster, api_version, kind, namespace, name, action] =
-        ["cluster", "apiVersion", "kind", "namespace", "name", "action"].map(|it| text(&change[it]));
+fn event(change: &Change) -> Event {
+    let [cluster, namespace, kind, name] = change.key.each_ref().map(String::as_str);
+    let (api_version, action) = (&*change.api_version, &*change.action);
     let health = match action {
         "Created" => Health::Ok,
         "Changed" => Health::Busy,
         _ => Health::Error,
     };
-    let mut fields = Vec::from_iter(strings(&change["fields"]).take(MAX_FIELDS).map(str::to_owned));
-    let more = list(&change["fields"]).len().saturating_sub(MAX_FIELDS);
+    let all = change.fields.as_deref().unwrap_or_default();
+    let mut fields = Vec::from_iter(all.iter().take(MAX_FIELDS).map(Field::to_line));
+    let more = all.len().saturating_sub(MAX_FIELDS);
     if redact::may_hold_secrets(kind) {
         fields
             .iter_mut()
             .for_each(|line| line.truncate(line.find(": ").unwrap_or(0)));
     }
     fields.extend((more > 0).then(|| format!("and {more} more fields")));
-    let late =
-        (change["interval"] != change["time"]).then(|| format!(", within {}", text(&change["interval"])));
+    let interval = change.interval();
+    let late = (interval != change.time).then(|| format!(", within {interval}"));
     let (object, slash) = (
         href::Object {
             cluster,
@@ -207,7 +221,7 @@ fn event(change: &Value) -> Event {
         if namespace.is_empty() { "" } else { "/" },
     );
     Event {
-        time: Cell::Time(text(&change["time"]).to_owned()),
+        time: Cell::Time(change.time.clone()),
         status: health
             .status(format!("{kind} {namespace}{slash}{name}"))
             .note(format!(
@@ -220,10 +234,10 @@ fn event(change: &Value) -> Event {
     }
 }
 
-fn comparison(result: &Value) -> Vec<Block> {
+fn comparison(result: &Comparison) -> Vec<Block> {
     let [api_version, kind, namespace, name] =
-        ["apiVersion", "kind", "namespace", "name"].map(|it| text(&result["object"][it]));
-    let clusters = |all: &Value| {
+        [meta::api_version, meta::kind, meta::namespace, meta::name].map(|field| field(&result.object));
+    let clusters = |all: &[String]| {
         let object = |cluster| {
             link(
                 cluster,
@@ -237,18 +251,16 @@ fn comparison(result: &Value) -> Vec<Block> {
                 .href(),
             )
         };
-        names(list(all).iter().map(text).map(object))
+        names(all.iter().map(String::as_str).map(object))
     };
-    let difference = |it: &Value| match it["hidden"].is_string() || redact::may_hold_secrets(kind) {
-        true => format!("{}: differs", text(&it["path"])),
-        false => format!(
-            "{}: {} -> {}",
-            text(&it["path"]),
-            plain(&it["old"]),
-            plain(&it["new"])
-        ),
+    let shown = |value: &Option<Value>| plain(value.as_ref().unwrap_or(&Value::Null));
+    let difference = |it: &Field| match &it.change {
+        fields::Change::Shown(old, new) if !redact::may_hold_secrets(kind) => {
+            format!("{}: {} -> {}", it.path, shown(old), shown(new))
+        }
+        fields::Change::Shown(..) | fields::Change::Hidden(_) => format!("{}: differs", it.path),
     };
-    let variants = list(&result["variants"]);
+    let variants = &result.variants;
     let mut rows = Vec::from_iter(variants.iter().enumerate().map(|(index, variant)| {
         let status = if index == 0 {
             Health::Ok.status("Baseline")
@@ -257,19 +269,20 @@ fn comparison(result: &Value) -> Vec<Block> {
         };
         [
             status.into(),
-            clusters(&variant["clusters"]),
-            Cell::Code(items(&variant["differences"]).map(difference).collect()),
+            clusters(&variant.clusters),
+            Cell::Code(variant.differences.iter().map(difference).collect()),
         ]
     }));
-    for (field, status) in [
-        ("missing", Health::Error.status("Missing")),
-        ("incomplete", Health::Neutral.status("Not searched completely")),
+    for (all, status) in [
+        (&result.missing, Health::Error.status("Missing")),
+        (
+            &result.incomplete,
+            Health::Neutral.status("Not searched completely"),
+        ),
     ] {
-        rows.extend(
-            (!list(&result[field]).is_empty()).then(|| [status.into(), clusters(&result[field]), "".into()]),
-        );
+        rows.extend((!all.is_empty()).then(|| [status.into(), clusters(all), "".into()]));
     }
-    let total: usize = variants.iter().map(|it| list(&it["clusters"]).len()).sum();
+    let total: usize = variants.iter().map(|it| it.clusters.len()).sum();
     let summary = format!(
         "{kind} {name} has {} in {}.",
         pluralize(variants.len(), "variant", "variants"),

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use api::apps::SUBSCRIPTIONS;
 use api::clusters::MANAGED_CLUSTERS;
 use api::rollouts::ROLLOUTS;
+use fleet_status::overview::{self, Report, Snapshot};
 use kubeio::query_string;
 use machinery::{ApiError, ApiResource};
-use overview::{Report, Snapshot};
 use search_api::PEDIA_CLUSTERS;
 
 use super::health::{self, Application, ClusterHealth};

@@ -116,9 +116,9 @@ impl Console {
     ///
     /// # Errors
     /// Fails if the hub is unreachable or denies access.
-    pub async fn check(&self) -> Result<String, commands::Error> {
+    pub async fn check(&self) -> Result<String, fleet_client::Error> {
         let source = self.0.sources.get(None).await?;
-        commands::read_snapshot(&source.hub, &*source, None, self.0.env.now()).await?;
+        fleet_status::read_snapshot(&source.hub, &*source, None, self.0.env.now()).await?;
         Ok(source.hub.client.server().to_owned())
     }
 
@@ -126,7 +126,7 @@ impl Console {
     ///
     /// # Errors
     /// Fails if the kubeconfig is unusable.
-    pub async fn server(&self) -> Result<String, commands::Error> {
+    pub async fn server(&self) -> Result<String, fleet_client::Error> {
         Ok(self.0.sources.get(None).await?.hub.client.server().to_owned())
     }
 

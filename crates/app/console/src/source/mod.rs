@@ -11,13 +11,16 @@ use api::apps::{DividingType, GLOBALIZATIONS, LOCALIZATIONS, SUBSCRIPTIONS, Subs
 use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
 use api::proxies::SOCKETS;
 use api::rollouts::ROLLOUTS;
+use application::ErrorKind;
+use application::explain::Explanation;
 use clock::Env;
-use commands::{Causes, Explanation, Hub, Lister, Objects, UnavailableItems};
 use distribution::status::FeedState;
+use fleet_client::{Hub, Lister, Objects};
+use fleet_status::overview::{Snapshot, condition};
+use fleet_status::{Causes, UnavailableItems};
 use futures::future::BoxFuture;
 use kubeio::{Bounds, Cache, CacheOptions, Client, ListOptions};
 use machinery::{ApiError, ApiResource, Reason, meta};
-use overview::{Snapshot, condition};
 use runtime::Chain;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
@@ -25,6 +28,7 @@ use tokio::sync::watch;
 
 pub use self::sources::HubAccess;
 pub(crate) use self::sources::Sources;
+use crate::pages::Found;
 use crate::refresh_cache::{RefreshCache, RefreshPolicy};
 use crate::search_results::SearchResults;
 
@@ -91,6 +95,7 @@ pub(crate) struct Source {
     members: RefreshCache<Result<Client, ApiError>>,
     values: RefreshCache<Result<Value, ApiError>>,
     searches: RefreshCache<Result<watch::Receiver<SearchResults>, ApiError>>,
+    found: RefreshCache<Result<Arc<Found>, ApiError>>,
     causes: RefreshCache<Causes>,
     explanations: RefreshCache<Result<Arc<Explanation>, ApiError>>,
     states: RefreshCache<Arc<Mutex<KnownStates>>>,
@@ -107,17 +112,28 @@ pub(crate) fn api_error(error: &(dyn std::error::Error + 'static)) -> ApiError {
     }
 }
 
-/// Like [`api_error`], but keeps a command's own refusals apart from outages.
-pub(crate) fn command_error(error: commands::Error) -> ApiError {
-    use commands::Error::{Failed, Missing, UnknownCluster, Usage};
-    let reason = if matches!(error, Usage(_)) {
-        Reason::BadRequest
-    } else if matches!(error, Missing(_) | Failed(_) | UnknownCluster(_)) {
-        Reason::Conflict
+/// Like [`api_error`], but keeps an operation's own refusals apart from outages.
+pub(crate) fn command_error(error: impl Into<application::Error>) -> ApiError {
+    use application::Error::Client;
+    use fleet_client::Error::{Missing, UnknownCluster, Usage};
+    let error = error.into();
+    let kind = if matches!(error, Client(Usage(_))) {
+        Some(ErrorKind::Usage)
+    } else if matches!(error, Client(Missing(_) | UnknownCluster(_))) {
+        Some(ErrorKind::Missing)
     } else {
-        return api_error(&error);
+        error.kind()
     };
-    ApiError::new(reason, error.to_string())
+    kind.map_or_else(|| api_error(&error), |kind| refusal(kind, error.to_string()))
+}
+
+/// Returns the error for a request that is refused, as opposed to an outage.
+pub(crate) fn refusal(kind: ErrorKind, message: String) -> ApiError {
+    let reason = match kind {
+        ErrorKind::Usage => Reason::BadRequest,
+        ErrorKind::Missing | ErrorKind::Failed => Reason::Conflict,
+    };
+    ApiError::new(reason, message)
 }
 
 async fn with_timeout<T>(load: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
@@ -191,6 +207,7 @@ impl Source {
             members: RefreshCache::new(WATCH_RETENTION),
             values: RefreshCache::default(),
             searches: RefreshCache::default(),
+            found: RefreshCache::default(),
             causes: RefreshCache::default(),
             explanations: RefreshCache::default(),
             states: RefreshCache::default(),
@@ -218,7 +235,7 @@ impl Source {
         let id = ManagedCluster::view(cluster).spec().cluster_id().to_owned();
         let key = format!("{namespace}/{id}");
         let connect = async move {
-            let client = commands::member_client(&hub, &namespace, &id).await;
+            let client = fleet_status::member_client(&hub, &namespace, &id).await;
             let (response_bytes, total_bytes) = MEMBER_LIMITS;
             let bounds = Bounds {
                 response_bytes,
@@ -343,6 +360,17 @@ impl Source {
         self.values.get(key, policy, |_| with_timeout(load)).await
     }
 
+    /// Like [`Source::poll`], for the counts, changes or comparison of a query.
+    pub(crate) async fn found(
+        &self,
+        key: String,
+        interval: Duration,
+        load: impl Future<Output = Result<Arc<Found>, ApiError>> + Send + 'static,
+    ) -> Loaded<Arc<Found>> {
+        let policy = self.hub_server().policy(interval);
+        self.found.get(key, policy, |_| with_timeout(load)).await
+    }
+
     /// The current results of a query, from the page that `token` names.
     pub(crate) async fn search(
         &self,
@@ -370,9 +398,9 @@ impl Source {
     /// Returns a snapshot of the fleet or of one Subscription, with the causes found so far.
     pub(crate) async fn snapshot(&self, subscription: Option<Arc<Value>>) -> Result<Snapshot, ApiError> {
         let key = subscription.as_deref().map_or("", meta::uid).to_owned();
-        let snapshot = commands::read_snapshot(&self.hub, self, subscription, self.env.now()).await;
+        let snapshot = fleet_status::read_snapshot(&self.hub, self, subscription, self.env.now()).await;
         let mut snapshot = snapshot.map_err(|error| {
-            if self.console.is_some() && matches!(error, commands::Error::Missing(_)) {
+            if self.console.is_some() && matches!(error, fleet_client::Error::Missing(_)) {
                 let message = "you have no role on this hub: ask to be added to a Team, or for a fleet role";
                 return ApiError::new(Reason::Forbidden, message);
             }
@@ -416,7 +444,11 @@ impl Source {
             );
             explanation.await.map(Arc::new).map_err(|error| api_error(&error))
         };
-        let is_dynamic = Subscription::view(subscription).spec().dividing_scheduling().r#type() == DividingType::Dynamic;
+        let is_dynamic = Subscription::view(subscription)
+            .spec()
+            .dividing_scheduling()
+            .r#type()
+            == DividingType::Dynamic;
         let policy = RefreshPolicy {
             interval: self.interval(if is_dynamic { RECHECK } else { POLL }),
             max_wait: MEMBER_WAIT,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use api::apps::{BASES, DESCRIPTIONS, HELM_CHARTS, MANIFESTS};
 use api::kubernetes::NAMESPACES;
-use commands::Objects;
+use fleet_client::Objects;
 use http::HeaderMap;
 use hub::proxy::team_view::{self, WHOLE_FLEET};
 use kubeio::CacheOptions;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::apps::SUBSCRIPTIONS;
 use api::clusters::MANAGED_CLUSTERS;
 use clock::Env;
-use commands::{Hub, HubLocation, Lister as _, Namespaces};
+use fleet_client::{Hub, HubLocation, Lister as _, Namespaces};
 use kubeio::Client;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -71,7 +71,7 @@ impl Sources {
     }
 
     /// Returns the source of a user, or the console's own.
-    pub(crate) async fn get(&self, user: Option<&Identity>) -> Result<Arc<Source>, commands::Error> {
+    pub(crate) async fn get(&self, user: Option<&Identity>) -> Result<Arc<Source>, fleet_client::Error> {
         let mut slot = self.connection.lock().await;
         let connection = match slot.take() {
             Some(connection) => slot.insert(connection),
@@ -99,7 +99,7 @@ impl Sources {
         Ok(source.clone())
     }
 
-    async fn connect(&self) -> Result<Connection, commands::Error> {
+    async fn connect(&self) -> Result<Connection, fleet_client::Error> {
         let hub = match &self.access {
             HubAccess::Kubeconfig(location) => Hub::connect(location, Namespaces::All).await?,
             HubAccess::Client(client) => Hub::from_client(client.clone()).in_all_namespaces(),

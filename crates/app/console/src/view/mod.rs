@@ -230,7 +230,7 @@ impl From<String> for Column {
     }
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Event {
     pub(crate) time: Cell,
     pub(crate) status: Status,

@@ -365,8 +365,7 @@ pub(crate) struct PlanArgs {
         long,
         value_name = "SELECTOR",
         requires = "subscription",
-        conflicts_with = "delete"
-    )]
+        conflicts_with = "delete", value_parser = commands::parse_selector)]
     pub(crate) to: Option<commands::ClusterSelector>,
     /// The Subscription would select every cluster.
     #[arg(long, requires = "subscription", conflicts_with_all = ["to", "delete"])]
@@ -427,7 +426,7 @@ pub(crate) struct KubeconfigArgs {
     pub(crate) subscription: Option<SubscriptionName>,
     /// Create the Subscription, for the clusters that match this label selector. If it exists with another selector, the
     /// command fails.
-    #[arg(long, value_name = "SELECTOR", requires = "subscription")]
+    #[arg(long, value_name = "SELECTOR", requires = "subscription", value_parser = commands::parse_selector)]
     pub(crate) to: Option<ClusterSelector>,
     /// Create the Subscription, for all clusters. If it exists with another selector, the command fails.
     #[arg(long, requires = "subscription", conflicts_with = "to")]

@@ -65,7 +65,7 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "DIR")]
     path: Option<String>,
     /// The clusters to deliver to, as a label selector.
-    #[arg(long, value_name = "SELECTOR", required_unless_present = "to_all")]
+    #[arg(long, value_name = "SELECTOR", required_unless_present = "to_all", value_parser = commands::parse_selector)]
     pub(crate) to: Option<ClusterSelector>,
     /// Deliver to every cluster.
     #[arg(long, conflicts_with = "to")]

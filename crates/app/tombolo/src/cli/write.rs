@@ -213,7 +213,7 @@ pub(crate) struct ApplyArgs {
     subscription: Option<SubscriptionName>,
     /// Deliver to the clusters that match this label selector, such as `env=prod,region in (eu,us)` [default: the
     /// Subscription's current selector].
-    #[arg(long, value_name = "SELECTOR", requires = "subscription")]
+    #[arg(long, value_name = "SELECTOR", requires = "subscription", value_parser = commands::parse_selector)]
     to: Option<ClusterSelector>,
     /// Deliver to all clusters.
     #[arg(long, requires = "subscription", conflicts_with = "to")]

@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use crate::model::{Problem, Severity};
+use super::model::{Problem, Severity};
 
 /// Far longer than a change of leader, and than the usual difference between two clocks.
 const LEASE_TIMEOUT: SignedDuration = SignedDuration::from_mins(1);
@@ -23,7 +23,7 @@ pub struct HubState {
     pub leases: Vec<Value>,
 }
 
-pub(crate) fn check(hub: &HubState, now: Timestamp, problems: &mut Vec<Problem>) {
+pub(super) fn check(hub: &HubState, now: Timestamp, problems: &mut Vec<Problem>) {
     let mut add = |reason, summary: &str, cause: &str| {
         problems.push(Problem {
             causes: vec![cause.to_owned()],
@@ -31,7 +31,7 @@ pub(crate) fn check(hub: &HubState, now: Timestamp, problems: &mut Vec<Problem>)
         });
     };
     for lease in &hub.leases {
-        if let Ok(renewed) = crate::text(&lease["spec"]["renewTime"]).parse()
+        if let Ok(renewed) = super::text(&lease["spec"]["renewTime"]).parse()
             && now.duration_since(renewed) > LEASE_TIMEOUT
         {
             let cause = format!(

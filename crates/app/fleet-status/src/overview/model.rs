@@ -60,7 +60,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    pub(crate) fn new(
+    pub(super) fn new(
         severity: Severity,
         reason: &'static str,
         kind: &str,
@@ -80,7 +80,7 @@ impl Problem {
         }
     }
 
-    pub(crate) fn hint(&mut self, purpose: &'static str, command: String) {
+    pub(super) fn hint(&mut self, purpose: &'static str, command: String) {
         self.hints.push(Hint { purpose, command });
     }
 }
@@ -113,7 +113,7 @@ pub struct Hint {
 }
 
 /// The purpose of the hint that undoes a change.
-pub(crate) const ROLL_BACK: &str = "Roll back";
+pub(super) const ROLL_BACK: &str = "Roll back";
 
 impl Hint {
     /// Returns whether the command undoes the latest change.

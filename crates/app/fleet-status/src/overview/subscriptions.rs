@@ -12,9 +12,9 @@ use jiff::SignedDuration;
 use machinery::meta;
 use serde_json::Value;
 
-use crate::clusters::examples;
-use crate::model::{FeedStatus, Problem, ROLL_BACK, RolloutStatus, Severity, SubscriptionStatus};
-use crate::{
+use super::clusters::examples;
+use super::model::{FeedStatus, Problem, ROLL_BACK, RolloutStatus, Severity, SubscriptionStatus};
+use super::{
     Members, Scope, Snapshot, bound_clusters, cli_args, condition, key, permissions, pluralize, pods,
     qualified_name, subscription_of, text, transition_time,
 };
@@ -25,7 +25,7 @@ const CLUSTERS_NOT_READY: &str = "ClustersNotReady";
 /// A rollback is suggested after this long, or as soon as a pod fails.
 const ROLLBACK_HINT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
-pub(crate) fn check_all(
+pub(super) fn check_all(
     snapshot: &Snapshot,
     members: &Members<'_>,
     problems: &mut Vec<Problem>,
@@ -361,7 +361,7 @@ fn warnings(subscription: &Value) -> impl Iterator<Item = Problem> {
     })
 }
 
-pub(crate) fn check_rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
+pub(super) fn check_rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     let subscriptions = BTreeSet::from_iter(snapshot.subscriptions.iter().map(|it| key(it)));
     let is_covered =
         |rollout: &Value| snapshot.scope == Scope::Fleet || subscriptions.contains(&subscription_of(rollout));

@@ -1,6 +1,6 @@
 //! Computes the health of a fleet: [`report`] turns a [`Snapshot`] of the hub's objects into a serializable [`Report`].
 //!
-//! This crate has no client, clock or terminal. A caller fills the snapshot in two rounds: it lists the hub's objects,
+//! This module has no client, clock or terminal. A caller fills the snapshot in two rounds: it lists the hub's objects,
 //! then runs the [`probes`], whose number grows with the problems and not with the fleet.
 
 mod clusters;
@@ -154,7 +154,10 @@ pub fn report(snapshot: &Snapshot) -> Report {
 
 /// Returns the known clusters that a Subscription is bound to.
 fn bound_clusters<'a>(subscription: &Value, members: &Members<'a>) -> Vec<&'a Arc<Value>> {
-    let keys = Subscription::view(subscription).status().binding_clusters().iter();
+    let keys = Subscription::view(subscription)
+        .status()
+        .binding_clusters()
+        .iter();
     keys.filter_map(|key| members.get(key).copied()).collect()
 }
 
@@ -164,7 +167,10 @@ fn key(object: &Value) -> (&str, &str) {
 
 /// Returns the [`key`] of a Rollout's Subscription.
 fn subscription_of(rollout: &Value) -> (&str, &str) {
-    (meta::namespace(rollout), Rollout::view(rollout).spec().subscription())
+    (
+        meta::namespace(rollout),
+        Rollout::view(rollout).spec().subscription(),
+    )
 }
 
 /// Returns `NAMESPACE/NAME`, or the name of a cluster-scoped object.

@@ -4,17 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::clusters::{ClusterRegistrationRequest, ManagedCluster, is_cordoned, is_removed};
 use api::annotations::HOLD_ORPHANS;
+use api::clusters::{ClusterRegistrationRequest, ManagedCluster, is_cordoned, is_removed};
 use api::proxies::DEMAND_FEATURE;
 use api::reasons;
 use distribution::sync;
 use jiff::Timestamp;
 use machinery::meta;
+pub use placement::explain::examples;
 use serde_json::Value;
 
-use crate::model::{ClusterCounts, Problem, SearchStatus, Severity};
-use crate::{Members, condition, pluralize, qualified_name, text, transition_time};
+use super::model::{ClusterCounts, Problem, SearchStatus, Severity};
+use super::{Members, condition, pluralize, qualified_name, text, transition_time};
 
 /// The number of distinct messages, and of names per message, that a problem lists.
 const EXAMPLES: usize = 3;
@@ -64,23 +65,13 @@ impl Group {
     }
 }
 
-/// Formats the first few names in sorted order, followed by the number of remaining ones.
-pub fn examples(names: &[String]) -> String {
-    let mut names: Vec<&str> = names.iter().map(String::as_str).collect();
-    names.sort_unstable();
-    match names.split_at_checked(EXAMPLES) {
-        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
-        Some(_) | None => names.join(", "),
-    }
-}
-
 /// Whether a cluster uses a tunnel that is known not to be connected.
 pub fn has_lost_tunnel(cluster: &Value, tunnels: Option<&BTreeSet<String>>) -> bool {
     ManagedCluster::view(cluster).uses_tunnel()
         && tunnels.is_some_and(|ids| !ids.contains(ManagedCluster::view(cluster).spec().cluster_id()))
 }
 
-pub(crate) fn check_members(
+pub(super) fn check_members(
     members: &Members<'_>,
     tunnels: Option<&BTreeSet<String>>,
     problems: &mut Vec<Problem>,
@@ -129,7 +120,7 @@ pub(crate) fn check_members(
 }
 
 /// Warns about running clusters that need attention.
-pub(crate) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>) {
+pub(super) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>) {
     let [mut cordoned, mut holding, mut at_risk, mut outdated] = <[Group; 4]>::default();
     for cluster in members.values() {
         let name = meta::name(cluster);
@@ -203,19 +194,32 @@ pub(crate) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
     }
 }
 
-pub(crate) fn check_requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
+pub(super) fn check_requests(requests: &[Arc<Value>], problems: &mut Vec<Problem>) {
     let mut group = Group::default();
-    for request in requests
-        .iter()
-        .filter(|it| ClusterRegistrationRequest::view(it).status().result() != Some("Approved") && !is_removed(it))
-    {
-        let message = match ClusterRegistrationRequest::view(request).status().error_message().unwrap_or_default() {
-            "" => ClusterRegistrationRequest::view(request).status().result()
+    for request in requests.iter().filter(|it| {
+        ClusterRegistrationRequest::view(it).status().result() != Some("Approved") && !is_removed(it)
+    }) {
+        let message = match ClusterRegistrationRequest::view(request)
+            .status()
+            .error_message()
+            .unwrap_or_default()
+        {
+            "" => ClusterRegistrationRequest::view(request)
+                .status()
+                .result()
                 .unwrap_or("waiting for approval"),
             message => message,
         };
         let created = meta::creation_timestamp(request).parse().ok();
-        group.add(request, ClusterRegistrationRequest::view(request).spec().cluster_name().unwrap_or_default(), message, created);
+        group.add(
+            request,
+            ClusterRegistrationRequest::view(request)
+                .spec()
+                .cluster_name()
+                .unwrap_or_default(),
+            message,
+            created,
+        );
     }
     let summary = ("cluster has not joined", "clusters have not joined");
     problems.extend(group.into_problem(
@@ -251,7 +255,7 @@ pub fn search_lag(cluster: &Value) -> Option<(String, Option<Timestamp>)> {
     Some((message, transition_time(sync_condition)))
 }
 
-pub(crate) fn check_search(clusters: &[Arc<Value>], problems: &mut Vec<Problem>) -> Option<SearchStatus> {
+pub(super) fn check_search(clusters: &[Arc<Value>], problems: &mut Vec<Problem>) -> Option<SearchStatus> {
     let mut group = Group::default();
     for cluster in clusters {
         if let Some((message, since)) = search_lag(cluster) {

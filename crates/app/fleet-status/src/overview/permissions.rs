@@ -7,10 +7,10 @@ use api::cause::{Group, Remedy};
 use machinery::{meta, names};
 use serde_json::Value;
 
-use crate::model::Problem;
+use super::model::Problem;
 
 /// Adds hints for the first bound cluster for which a cause reports a missing permission.
-pub(crate) fn add_hints(problem: &mut Problem, groups: &[Group], bound: &[&Arc<Value>]) {
+pub(super) fn add_hints(problem: &mut Problem, groups: &[Group], bound: &[&Arc<Value>]) {
     let Some(group) = groups.iter().find(|it| remedies(it).any(is_grant)) else {
         return;
     };

@@ -6,10 +6,10 @@ use machinery::meta;
 use placement::{Cluster, Subscription, model};
 use serde_json::Value;
 
-use crate::model::{Problem, Severity};
-use crate::{Members, Scope, Snapshot, bound_clusters, cli_args, condition, qualified_name, text};
+use super::model::{Problem, Severity};
+use super::{Members, Scope, Snapshot, bound_clusters, cli_args, condition, qualified_name, text};
 
-pub(crate) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut Vec<Problem>) {
+pub(super) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut Vec<Problem>) {
     for subscription in snapshot.subscriptions.iter().filter(|it| !meta::is_deleting(it)) {
         let scheduled = condition(subscription, reasons::SCHEDULED_CONDITION);
         if scheduled["status"] != "True" {
@@ -46,7 +46,7 @@ fn skipped_cordons(subscription: &Value, members: &Members<'_>) -> Option<Proble
             && Cluster::from_value(it).is_some_and(is_selected)
     });
     let names: Vec<String> = skipped.map(|it| meta::name(it).to_owned()).collect();
-    let phrase = format!("is not bound to cordoned {}", crate::clusters::examples(&names));
+    let phrase = format!("is not bound to cordoned {}", super::clusters::examples(&names));
     let cause = "objects that an earlier Subscription delivered there keep running, and are neither updated nor counted";
     (!names.is_empty()).then(|| warning("Cordoned", subscription, &phrase, cause))
 }

@@ -4,10 +4,10 @@ use api::reasons::READY;
 use api::sources::{MODIFIED, SUSPENDED, SYNCED, describe};
 use machinery::meta;
 
-use crate::model::{Problem, Severity, SourceStatus};
-use crate::{Snapshot, cli_args, condition, qualified_name, text, transition_time};
+use super::model::{Problem, Severity, SourceStatus};
+use super::{Snapshot, cli_args, condition, qualified_name, text, transition_time};
 
-pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
+pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
     let mut all = Vec::new();
     for source in &snapshot.sources {
         let (name, synced) = (qualified_name(source), condition(source, SYNCED));

@@ -9,9 +9,9 @@ use machinery::json::items;
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 
-use crate::clusters::has_lost_tunnel;
-use crate::model::PodCause;
-use crate::{Members, Snapshot, bound_clusters, condition, text};
+use super::clusters::has_lost_tunnel;
+use super::model::PodCause;
+use super::{Members, Snapshot, bound_clusters, condition, text};
 
 /// The maximum number of clusters that are probed for one feed.
 const CLUSTERS_PER_FEED: usize = 3;
@@ -82,16 +82,24 @@ pub fn probes(snapshot: &Snapshot) -> Vec<Probe> {
 
 /// Returns the feeds that are not available everywhere, each with the ready clusters that its status lists as examples.
 fn unavailable_feeds<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Feed, Vec<&'a Value>)> {
-    let statuses = Subscription::view(subscription).status().aggregated_statuses().iter();
+    let statuses = Subscription::view(subscription)
+        .status()
+        .aggregated_statuses()
+        .iter();
     let broken = statuses.filter(|it| it.feed_status_summary().available() != Some(true));
     let with_clusters = |status: api::apps::AggregatedStatusView<'_>| {
-        let details = status.feed_status_details().iter().filter(|it| it.available() != Some(true));
+        let details = status
+            .feed_status_details()
+            .iter()
+            .filter(|it| it.available() != Some(true));
         let ids: BTreeSet<&str> = details.filter_map(|it| it.cluster_id()).collect();
         let mut clusters: Vec<&Value> = bound_clusters(subscription, members)
             .into_iter()
             .map(|it| &**it)
             .collect();
-        clusters.retain(|it| ids.contains(ManagedCluster::view(it).spec().cluster_id()) && api::clusters::is_ready(it));
+        clusters.retain(|it| {
+            ids.contains(ManagedCluster::view(it).spec().cluster_id()) && api::clusters::is_ready(it)
+        });
         clusters.sort_by_key(|it| meta::name(it));
         (status.feed(), clusters)
     };
@@ -115,7 +123,9 @@ fn resource_of(feed: &Feed) -> Option<ApiResource> {
 /// `descriptions` are the Subscription's Descriptions in the cluster namespace, and are needed only for a chart.
 pub fn workloads(feed: &Feed, descriptions: &[Value]) -> Vec<(ApiResource, Feed)> {
     let feeds: Vec<Feed> = if feed.is_chart() {
-        let matching = descriptions.iter().filter_map(|it| api::apps::Description::view(it).status_of(feed));
+        let matching = descriptions
+            .iter()
+            .filter_map(|it| api::apps::Description::view(it).status_of(feed));
         matching
             .flat_map(|it| items(&it.observed_status()["workloads"]))
             .map(Feed::from_value)
@@ -211,7 +221,7 @@ fn diagnose_container(container: &Value) -> Option<Diagnosis> {
 
 /// Returns the cause that a probe found. A pod that only seems to be starting is explained by its last Warning event,
 /// since only events report a missing volume or a failing probe.
-pub(crate) fn cause(probe: &Probe, failing: &FailingPod) -> Option<PodCause> {
+pub(super) fn cause(probe: &Probe, failing: &FailingPod) -> Option<PodCause> {
     let mut found = diagnose(&failing.pod)?;
     let warnings = failing
         .events
@@ -244,7 +254,7 @@ impl PodCause {
 
     /// Returns the command that prints the container's log, if it has run. The names come from a member and the command
     /// will be pasted into a shell, so they must be valid names.
-    pub(crate) fn logs_command(&self) -> Option<String> {
+    pub(super) fn logs_command(&self) -> Option<String> {
         let previous = match &*self.reason {
             "Restarting" => " --previous",
             // While a container waits, its log is that of its last run.

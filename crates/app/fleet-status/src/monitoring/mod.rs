@@ -9,13 +9,15 @@ use std::time::Duration;
 use api::install::Controller;
 use api::kubernetes::{NAMESPACES, NODES, SECRETS};
 use clock::{Env, MutexExt as _};
-use commands::{Hub, Lister, Objects};
+use fleet_client::{Hub, Lister, Objects};
 use futures::future::BoxFuture;
 use kubeio::controller::Context;
 use kubeio::{Cache, CacheOptions, Client};
 use machinery::ApiResource;
 use runtime::Chain;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::read;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_INTERVAL: Duration = Duration::from_mins(1);
@@ -94,10 +96,10 @@ impl Collector {
         }
     }
 
-    async fn collect(&self) -> Result<String, commands::Error> {
+    async fn collect(&self) -> Result<String, fleet_client::Error> {
         let hub = Hub::from_client(self.client.clone()).in_all_namespaces();
-        let mut snapshot = commands::read_snapshot(&hub, self, None, self.env.now()).await?;
-        snapshot.hub = commands::hub_state(&self.client, Some("/apis/clusterpedia.io/v1beta1")).await;
+        let mut snapshot = read::read_snapshot(&hub, self, None, self.env.now()).await?;
+        snapshot.hub = read::hub_state(&self.client, Some("/apis/clusterpedia.io/v1beta1")).await;
         let nodes = self
             .client
             .objects(

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use api::teams::{Owner, Team, Tenancy};
 use api::reasons::READY;
+use api::teams::{Owner, Team, Tenancy};
 use machinery::meta;
 
-use crate::model::{Problem, Severity};
-use crate::{Scope, Snapshot, condition, transition_time};
+use super::model::{Problem, Severity};
+use super::{Scope, Snapshot, condition, transition_time};
 
-pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
+pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     let warning = |reason, kind: &str, name: &str, state: &str, cause: &str| Problem {
         causes: vec![cause.to_owned()],
         ..Problem::new(
@@ -60,8 +60,10 @@ pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     let teams = snapshot
         .teams
         .iter()
-        .filter(|it| meta::label(it, crate::SAMPLE_LABEL).is_none());
-    let mut statuses = teams.map(|it| Team::view(it).status()).filter(|it| it.is_present());
+        .filter(|it| meta::label(it, super::SAMPLE_LABEL).is_none());
+    let mut statuses = teams
+        .map(|it| Team::view(it).status())
+        .filter(|it| it.is_present());
     if is_fleet && !snapshot.has_limited_role && statuses.any(|it| !it.admin_namespaces().is_present()) {
         let summary = "Subscriptions are unconfined in every namespace that belongs to no Team";
         let cause = "whoever may create one there can deliver any Team's objects: set --admin-namespaces for \
@@ -103,7 +105,7 @@ mod tests {
         ] {
             let spec = json!({"namespaces": ["a"], "clusterSelector": {}});
             let namespace = json!({"metadata": {"name": namespace, "labels": {api::teams::LABEL: "a"}}});
-            let report = crate::report(&Snapshot {
+            let report = crate::overview::report(&Snapshot {
                 teams: vec![Arc::new(
                     json!({"metadata": {"name": "a"}, "spec": spec, "status": status}),
                 )],

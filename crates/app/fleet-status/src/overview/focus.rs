@@ -9,7 +9,7 @@ use api::{labels, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::{Scope, Snapshot, condition, qualified_name};
+use super::{Scope, Snapshot, condition, qualified_name};
 
 /// Narrows a snapshot to one cluster and the Subscriptions bound to it, as if it were their only cluster. Their status
 /// is computed from the cluster's `bases` and `descriptions`, since in a large fleet the stored status lists only

@@ -10,9 +10,9 @@ use distribution::{FeedIndex, division};
 use machinery::meta;
 use serde_json::Value;
 
-use crate::clusters::examples;
-use crate::model::{Problem, Severity};
-use crate::{Scope, Snapshot, cli_args, pluralize, qualified_name};
+use super::clusters::examples;
+use super::model::{Problem, Severity};
+use super::{Scope, Snapshot, cli_args, pluralize, qualified_name};
 
 /// Returns the overrides that users created.
 fn user_overrides(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Value>> {
@@ -24,7 +24,7 @@ fn feed_of(policy: &Value) -> Feed {
     api::apps::Globalization::view(policy).target()
 }
 
-pub(crate) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
+pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     if let Some(templates) = &snapshot.templates {
         check_unmatched(snapshot, templates, problems);
     }

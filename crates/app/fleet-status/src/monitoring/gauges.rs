@@ -8,10 +8,11 @@ use api::reasons::READY;
 use api::{annotations, clusters, labels, secret};
 use jiff::Timestamp;
 use machinery::meta;
-use overview::{Report, Snapshot, condition, text};
 use rest::metrics::Gauges;
 use rest::pki::expiry;
 use serde_json::{Value, json};
+
+use crate::overview::{self, Report, Snapshot, condition};
 
 type Gauge = [&'static str; 2];
 
@@ -152,12 +153,17 @@ fn add_clusters(gauges: &mut Gauges, snapshot: &Snapshot, credentials: &[Arc<Val
             .as_ref()
             .filter(|_| ManagedCluster::view(cluster).uses_tunnel())
         {
-            gauges.add(TUNNEL, &id, u8::from(tunnels.contains(ManagedCluster::view(cluster).spec().cluster_id())));
+            gauges.add(
+                TUNNEL,
+                &id,
+                u8::from(tunnels.contains(ManagedCluster::view(cluster).spec().cluster_id())),
+            );
         }
         gauges.add(
             AT_RISK,
             &id,
-            api::view::unsigned::<u64>(ManagedCluster::view(cluster).status().edge_nodes_at_risk()).unwrap_or(0),
+            api::view::unsigned::<u64>(ManagedCluster::view(cluster).status().edge_nodes_at_risk())
+                .unwrap_or(0),
         );
         let in_secret = |name| {
             (
@@ -211,7 +217,10 @@ fn add_applications(gauges: &mut Gauges, snapshot: &Snapshot, report: &Report) {
             &[
                 id(it),
                 [
-                    ("phase", api::rollouts::Rollout::view(it).status().phase().as_str()),
+                    (
+                        "phase",
+                        api::rollouts::Rollout::view(it).status().phase().as_str(),
+                    ),
                     reason(it, api::reasons::PROGRESSING),
                 ],
             ]

@@ -1,0 +1,123 @@
+//! Collects the slow part of a snapshot: why pods fail, whether there is a revision to roll back to, and the hub's own
+//! state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api::kubernetes::LEASES;
+use api::names::{CONTROLLERS, HUB_STATE_PATH, SCHEDULER, SYSTEM_NAMESPACE};
+use api::reasons::AVAILABLE;
+use application::history;
+use find::search_path;
+use fleet_client::{Hub, Objects};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kubeio::Client;
+use machinery::meta;
+
+use super::members;
+use crate::overview::{self, FailingPod, HubState, Probe, Scope, Snapshot, condition};
+
+/// The maximum number of unavailable Subscriptions whose history is read.
+const MAX_HISTORIES: usize = 20;
+/// How long search may take to find one object.
+const SEARCH_DEADLINE: Duration = Duration::from_secs(10);
+
+/// The feeds and Subscriptions that a snapshot shows as unavailable.
+#[derive(Debug)]
+pub struct UnavailableItems {
+    probes: Vec<Probe>,
+    subscriptions: Objects,
+    covers_search: bool,
+}
+
+/// The results of inspecting [`UnavailableItems`] in members and histories.
+#[derive(Debug, Clone, Default)]
+pub struct Causes {
+    pods: BTreeMap<Probe, Result<Option<FailingPod>, String>>,
+    revertible: BTreeSet<String>,
+    hub: HubState,
+}
+
+impl UnavailableItems {
+    pub fn from_snapshot(snapshot: &Snapshot) -> Self {
+        let probes = overview::probes(snapshot);
+        let mut subscriptions = snapshot.subscriptions.clone();
+        subscriptions.retain(|it| condition(it, AVAILABLE)["status"] == "False");
+        subscriptions.sort_by_key(|it| !probes.iter().any(|probe| probe.subscription == meta::uid(it)));
+        subscriptions.truncate(MAX_HISTORIES);
+        Self {
+            probes,
+            subscriptions,
+            covers_search: snapshot.scope != Scope::Subscriptions,
+        }
+    }
+
+    /// Queries the members for pods, and reads the histories.
+    pub async fn inspect(self, hub: &Hub) -> Causes {
+        let probes = self.probes.into_iter().map(|probe| async move {
+            let outcome = members::inspect(hub, &probe).await;
+            (probe, outcome)
+        });
+        let pods = FuturesUnordered::from_iter(probes).collect().await;
+        let mut revertible = BTreeSet::new();
+        for subscription in self.subscriptions {
+            // A user who may not read the history cannot roll back either.
+            if history::can_undo(hub, &subscription).await.unwrap_or(false) {
+                revertible.insert(meta::uid(&subscription).to_owned());
+            }
+        }
+        let probe = self
+            .covers_search
+            .then(|| search_path(&[("onlyMetadata", "true"), ("limit", "1")]));
+        let hub = hub_state(&hub.client, probe.as_deref()).await;
+        Causes {
+            pods,
+            revertible,
+            hub,
+        }
+    }
+}
+
+/// Reads the hub's own state. `search_probe` is a path of the search API; PediaClusters do not show that it is down,
+/// because their conditions stay unchanged.
+pub(crate) async fn hub_state(client: &Client, search_probe: Option<&str>) -> HubState {
+    let mut state = HubState::default();
+    let mut roles = vec![SCHEDULER, CONTROLLERS];
+    // Only the embedded control plane has this path, and the roles that run in it elect no leader.
+    if let Ok(embedded) = client.get_path(HUB_STATE_PATH).await {
+        state.is_disk_full = embedded["diskFull"] == true;
+        state.backup_error = embedded["backupError"].as_str().map(str::to_owned);
+        roles.retain(|role| machinery::json::items(&embedded["externalRoles"]).any(|it| it == role));
+    }
+    for role in roles {
+        state
+            .leases
+            .extend(client.get(&LEASES, Some(SYSTEM_NAMESPACE), role).await);
+    }
+    let Some(path) = search_probe else { return state };
+    match tokio::time::timeout(SEARCH_DEADLINE, client.get_path(path)).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => {
+            state.is_search_missing = error.is_not_found();
+            state.search_error = error
+                .api()
+                .filter(|it| it.code >= 500)
+                .map(|it| it.message.clone());
+        }
+        Err(_) => {
+            state.search_error = Some(format!(
+                "no response within {}s: check its database",
+                SEARCH_DEADLINE.as_secs()
+            ))
+        }
+    }
+    state
+}
+
+impl Causes {
+    /// Completes a snapshot.
+    pub fn add_to(self, snapshot: &mut Snapshot) {
+        (snapshot.pods, snapshot.revertible, snapshot.hub) = (self.pods, self.revertible, self.hub);
+    }
+}

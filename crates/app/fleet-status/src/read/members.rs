@@ -1,0 +1,119 @@
+//! Reads pods and their events from a member, through the hub's proxy and with the user's own permissions on the hub.
+
+use std::time::Duration;
+
+use api::apps::DESCRIPTIONS;
+use api::kubernetes::SECRETS;
+use api::labels::SUBSCRIPTION_UID;
+use api::names::CHILD_DEPLOYER_SECRET;
+use fleet_client::{Error, Hub};
+use http::{HeaderMap, HeaderValue};
+use kubeio::{Bounds, Client, ListOptions};
+use machinery::selector::LabelSelector;
+use machinery::{ApiResource, meta};
+use runtime::Chain;
+use serde_json::json;
+
+use crate::overview::{self, FailingPod, Probe};
+
+const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
+const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
+/// How long one member may take.
+const DEADLINE: Duration = Duration::from_secs(10);
+/// The maximum number of pods of a workload, and events of a pod, that are read.
+const MAX_OBJECTS: u32 = 500;
+/// The maximum size of a member's response.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
+
+/// Returns the pod that explains why a feed is unavailable in a cluster, or the error from querying the cluster.
+pub(super) async fn inspect(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, String> {
+    match tokio::time::timeout(DEADLINE, failing_pod(hub, probe)).await {
+        Ok(outcome) => outcome.map_err(|error| Chain(&error).to_string()),
+        Err(_) => Err(format!("no response within {}s", DEADLINE.as_secs())),
+    }
+}
+
+/// Returns a client for the member with this cluster namespace and cluster ID. It acts as the deployer if the user may
+/// read that credential, and otherwise as the user.
+///
+/// # Errors
+/// Returns an [`Error`] if the member's credential is missing or the hub fails.
+pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Client, Error> {
+    let secret = hub
+        .client
+        .get(&SECRETS, Some(namespace), CHILD_DEPLOYER_SECRET)
+        .await;
+    let bounds = Bounds {
+        response_bytes: MAX_RESPONSE_BYTES,
+        ..Bounds::default()
+    };
+    // Impersonation does not nest, so the impersonator sends the deployer's credential for a user who could.
+    let as_deployer = json!({"verb": "impersonate", "resource": "users", "name": "clusternet"});
+    if secret.as_ref().is_err_and(kubeio::Error::is_forbidden)
+        || hub.impersonator.is_some() && !hub.is_allowed(as_deployer).await?
+    {
+        let path = api::proxies::as_caller_path(id);
+        return Ok(hub
+            .client
+            .with_prefix(&path, HeaderMap::new())
+            .with_bounds(bounds));
+    }
+    let secret = secret.map_err(Error::hub("cannot read its credential"))?;
+    let token = api::secret::text(&secret, "token").and_then(|it| HeaderValue::from_str(it.trim()).ok());
+    let mut token =
+        token.ok_or_else(|| Error::Missing(format!("its Secret {CHILD_DEPLOYER_SECRET} has no token")))?;
+    token.set_sensitive(true);
+    let mut headers = HeaderMap::new();
+    headers.insert("impersonate-user", HeaderValue::from_static("clusternet"));
+    headers.insert("impersonate-extra-clusternet-token", token);
+    let proxy = format!("{}/proxy/direct", api::proxies::SOCKETS.path(None, Some(id)));
+    let client = hub.impersonator.as_ref().unwrap_or(&hub.client);
+    Ok(client.with_prefix(&proxy, headers).with_bounds(bounds))
+}
+
+async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Error> {
+    let mut descriptions = Vec::new();
+    if probe.feed.is_chart() {
+        let selector = ListOptions::labels(format!("{SUBSCRIPTION_UID}={}", probe.subscription));
+        let listed = hub
+            .client
+            .list(&DESCRIPTIONS, Some(&probe.cluster_namespace), &selector)
+            .await;
+        descriptions = listed.map_err(Error::hub("cannot list its Descriptions"))?.items;
+    }
+    let member = member_client(hub, &probe.cluster_namespace, &probe.cluster_id).await?;
+    let mut pods = Vec::new();
+    for (resource, workload) in overview::workloads(&probe.feed, &descriptions) {
+        let namespace = Some(&*workload.namespace);
+        let object = member.get_opt(&resource, namespace, &workload.name).await;
+        let Some(object) = object.map_err(Error::hub(format!("cannot get {workload}")))? else {
+            continue;
+        };
+        if resource == PODS {
+            pods.push(object);
+        } else if let Ok(selector) = LabelSelector::from_value(&object["spec"]["selector"]) {
+            let options = ListOptions {
+                limit: MAX_OBJECTS,
+                ..ListOptions::labels(selector.to_string())
+            };
+            let listed = member.list(&PODS, namespace, &options).await;
+            pods.extend(listed.map_err(Error::hub("cannot list pods"))?.items);
+        }
+        // A chart may have many workloads: keep one pod, not all.
+        pods = overview::failing_pod(pods).into_iter().collect();
+    }
+    let Some(pod) = pods.pop() else {
+        return Ok(None);
+    };
+    let event_options = ListOptions {
+        field_selector: format!("involvedObject.uid={}", meta::uid(&pod)),
+        limit: MAX_OBJECTS,
+        ..ListOptions::default()
+    };
+    // Events only add detail to the pod's status, so errors are ignored.
+    let events = member
+        .list(&EVENTS, Some(meta::namespace(&pod)), &event_options)
+        .await;
+    let events = events.map(|listed| listed.items).unwrap_or_default();
+    Ok(Some(FailingPod { pod, events }))
+}
