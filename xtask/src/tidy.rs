@@ -1,7 +1,9 @@
 //! The house rules that no compiler checks: layers, sizes, words, licences, sources, duplicates.
 
+mod application;
 mod libraries;
 mod links;
+mod lookups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -436,8 +438,40 @@ fn is_extra_test_binary(path: &str) -> bool {
     }
 }
 
+/// Whether a Rust file holds only tests, fuzz bodies or their fixtures.
+fn is_test_code(path: &str) -> bool {
+    path.contains("/tests/")
+        || ["tests.rs", "/fuzz.rs", "/fixtures.rs"]
+            .iter()
+            .any(|it| path.ends_with(it))
+}
+
+/// Returns a source file without the module of tests at its end.
+fn without_tests(source: &str) -> &str {
+    source
+        .split("#[cfg(test)]\nmod tests {")
+        .next()
+        .unwrap_or_default()
+}
+
+/// Reads the CRDs that the chart ships, and the table of built-in types.
+fn own_fields() -> anyhow::Result<lookups::Fields> {
+    let read =
+        |path: &str| std::fs::read_to_string(shell::root().join(path)).with_context(|| path.to_owned());
+    let mut crds = Vec::new();
+    for product in ["fleet", "edge", "search"] {
+        for line in read(&format!("deploy/charts/tombolo/files/{product}-crds.jsonl"))?.lines() {
+            crds.push(serde_json::from_str(line)?);
+        }
+    }
+    Ok(lookups::Fields::new(
+        &crds,
+        &read("crates/kube/machinery/src/builtin/types.txt")?,
+    ))
+}
+
 fn file_problems() -> anyhow::Result<Vec<String>> {
-    let mut problems = Vec::new();
+    let (mut problems, fields) = (Vec::new(), own_fields()?);
     for path in tracked()? {
         let Ok(content) = std::fs::read_to_string(shell::root().join(&path)) else {
             continue;
@@ -464,6 +498,8 @@ fn file_problems() -> anyhow::Result<Vec<String>> {
         if !path.ends_with(".rs") {
             continue;
         }
+        problems.extend(fields.problems(&path, &content));
+        problems.extend(application::problems(&path, &content));
         if is_extra_test_binary(&path) {
             problems.push(format!(
                 "{path} is a test binary of its own, and each takes a link: make it a module of tests/it/main.rs"
