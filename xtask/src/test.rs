@@ -77,7 +77,8 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
         let mut background = Vec::new();
         if part.is_none() {
             background.push(Background::start("docs", &check::docs(&[]))?);
-            background.push(Background::start("fresh seeds", &simulate())?);
+            // In the foreground, because the number of seeds depends on the processor time that they get.
+            shell::step("fresh seeds", || shell::run(&mut simulate()))?;
             shell::step("the differential suite", || {
                 differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
             })?;
