@@ -143,7 +143,12 @@ pub(crate) async fn with_rotated_ca(
     current: &Membership,
     request: &Value,
 ) -> Result<Option<Membership>, kubeio::Error> {
-    let published = secret::decode(ClusterRegistrationRequest::view(request).status().ca_certificate()).filter(|pem| !pem.is_empty());
+    let published = secret::decode(
+        ClusterRegistrationRequest::view(request)
+            .status()
+            .ca_certificate(),
+    )
+    .filter(|pem| !pem.is_empty());
     if published.is_none() || published == current.credential.ca {
         return Ok(None);
     }

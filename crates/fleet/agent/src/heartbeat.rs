@@ -8,7 +8,6 @@ use api::{clusters, kubernetes, labels, teams};
 use clock::{Backoff, Env};
 use http::Request;
 use kubeio::{Cache, Client, ListOptions, ObjectKey, Patch};
-use machinery::json::list;
 use machinery::meta;
 use machinery::quantity::Quantity;
 use sealing::KeyRing;

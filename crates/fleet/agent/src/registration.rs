@@ -67,7 +67,11 @@ pub fn decision(request: &Value) -> Decision {
             "" => Decision::Pending,
             message => Decision::Rejected(message.to_owned()),
         },
-        "Approved" if status.token().is_null() && !status.dedicated_namespace().unwrap_or_default().is_empty() => Decision::InUse,
+        "Approved"
+            if status.token().is_null() && !status.dedicated_namespace().unwrap_or_default().is_empty() =>
+        {
+            Decision::InUse
+        }
         "Approved" => {
             let (Some(token), Some(ca)) = (
                 secret::decode(status.token()),
@@ -107,7 +111,8 @@ pub fn approved_under_other_name<'a>(config: &Config, request: &'a Value) -> Opt
     );
     // The label keeps the requested name when an operator renames a pending request.
     let is_same = configured == approved || meta::label(request, labels::CLUSTER_NAME) == Some(configured);
-    (ClusterRegistrationRequest::view(request).status().result() == Some("Approved") && !is_same).then_some(approved)
+    (ClusterRegistrationRequest::view(request).status().result() == Some("Approved") && !is_same)
+        .then_some(approved)
 }
 
 /// Builds the Secret that stores a membership in the member.

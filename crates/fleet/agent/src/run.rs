@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::clusters::ClusterRegistrationRequest;
 use ::tunnel::Dialer;
+use api::clusters::ClusterRegistrationRequest;
 use api::{annotations, clusters, kubernetes, names};
 use clock::Env;
 use futures::future::BoxFuture;
@@ -286,7 +286,10 @@ impl Agent {
             None => "the hub's CA is not known".to_owned(),
             Some(client) => match client.get(&clusters::REGISTRATION_REQUESTS, None, &name).await {
                 Ok(request) => {
-                    let name = ClusterRegistrationRequest::view(&request).spec().cluster_name().unwrap_or_default();
+                    let name = ClusterRegistrationRequest::view(&request)
+                        .spec()
+                        .cluster_name()
+                        .unwrap_or_default();
                     self.store(cluster_id, name, &membership).await?;
                     tracing::info!(cluster = %cluster_id, old_url, url, "reconnected to the hub at its new URL");
                     return Ok(Some(membership));

@@ -19,14 +19,20 @@ pub fn is_exact(version: &str) -> bool {
 
 /// Returns `spec.version` of a HelmChart or HelmRelease, or an empty string.
 pub fn from_spec(object: &Value) -> &str {
-    HelmChart::view(object).spec().options().version().unwrap_or_default().trim()
+    HelmChart::view(object)
+        .spec()
+        .options()
+        .version()
+        .unwrap_or_default()
+        .trim()
 }
 
 /// Returns the version that a HelmChart's range resolved to, or `None` if it has no range or its status is stale.
 pub fn resolved(chart: &Value) -> Option<&str> {
     let status = HelmChart::view(chart).status();
     let is_current = status.observed_generation() == Some(meta::generation(chart));
-    status.version()
+    status
+        .version()
         .filter(|_| is_current && !is_exact(from_spec(chart)))
 }
 

@@ -23,8 +23,8 @@ pub use request::*;
 use crate::annotations::FENCED;
 use crate::crd_spec::CrdSpec;
 use crate::{labels, reasons};
-use machinery::meta;
 use crd_derive::View;
+use machinery::meta;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -81,12 +81,18 @@ pub const REMOVED_PREFIX: &str = "the cluster was removed from the fleet";
 /// register again.
 pub fn is_removed(request: &Value) -> bool {
     let status = ClusterRegistrationRequest::view(request).status();
-    status.result() == Some("Denied") && status.error_message().is_some_and(|it| it.starts_with(REMOVED_PREFIX))
+    status.result() == Some("Denied")
+        && status
+            .error_message()
+            .is_some_and(|it| it.starts_with(REMOVED_PREFIX))
 }
 
 /// Returns whether a ManagedCluster is cordoned: it keeps its workloads and gets no new ones.
 pub fn is_cordoned(cluster: &Value) -> bool {
-    ManagedCluster::view(cluster).spec().taints().iter()
+    ManagedCluster::view(cluster)
+        .spec()
+        .taints()
+        .iter()
         .any(|taint| taint["key"] == reasons::TAINT_CORDONED)
 }
 

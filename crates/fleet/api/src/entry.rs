@@ -221,18 +221,23 @@ pub fn is_document(object: &Feed) -> bool {
 
 /// Returns the valid entries of a Description, in order.
 pub fn entries(description: &Value) -> impl Iterator<Item = Entry> {
-    Description::view(description).spec().raw().iter()
+    Description::view(description)
+        .spec()
+        .raw()
+        .iter()
         .filter_map(|entry| Entry::read(entry).ok())
 }
-
-
 
 /// Returns the digests of the payloads that a Description references. This is a hot path, so only entries with the
 /// prefix of a wrapper document are decoded.
 pub fn digests(description: &Value) -> impl Iterator<Item = Digest> {
     let prefix = document_prefix();
     let has_prefix = move |entry: &&Value| entry.as_str().is_some_and(|text| text.starts_with(&prefix));
-    let documents = Description::view(description).spec().raw().iter().filter(has_prefix);
+    let documents = Description::view(description)
+        .spec()
+        .raw()
+        .iter()
+        .filter(has_prefix);
     documents.filter_map(|entry| match Entry::read(entry) {
         Ok(Entry::Reference(reference)) => Some(reference.digest),
         Ok(Entry::Object(_) | Entry::Sealed(_)) | Err(_) => None,

@@ -4,8 +4,8 @@
 use crd::Column;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-use machinery::{ApiResource, meta};
 use crd_derive::View;
+use machinery::{ApiResource, meta};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -19,8 +19,6 @@ pub const OVERRIDES: ApiResource = ApiResource::namespaced(GROUP, VERSION, "over
 pub fn is_override(object: &Value) -> bool {
     meta::kind(object) == OVERRIDES.kind && meta::api_version(object).starts_with(GROUP)
 }
-
-
 
 /// Returns whether an object is an Override of a Subscription.
 pub fn belongs_to(object: &Value, owner: &Value) -> bool {

@@ -1,9 +1,9 @@
 //! Payloads (`apps.tombolo.io/v1alpha1`): Description content that is stored once and shared by all clusters.
 
 use crd::Column;
+use crd_derive::View;
 use k8s_openapi::ByteString;
 use machinery::ApiResource;
-use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

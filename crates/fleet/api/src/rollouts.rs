@@ -2,13 +2,12 @@
 //! content in waves; without one, all clusters are updated at the same time.
 
 use crd::Column;
+use crd_derive::View;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use machinery::ApiResource;
-use crd_derive::View;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
-
 
 use crate::crd_spec::CrdSpec;
 
@@ -24,8 +23,10 @@ impl<'a> RolloutView<'a> {
         let status = self.status();
         let index = usize::try_from(status.current_wave()?).ok()?.checked_sub(1)?;
         let wave = status.waves().iter().nth(index)?;
-        let is_due = matches!(status.phase().known()?, RolloutPhase::Progressing | RolloutPhase::Paused)
-            && status.has_new_target()
+        let is_due = matches!(
+            status.phase().known()?,
+            RolloutPhase::Progressing | RolloutPhase::Paused
+        ) && status.has_new_target()
             && self.spec().waves().at(index).approval() == Some(true)
             && wave.approved_at().is_none();
         is_due.then(|| wave.name())

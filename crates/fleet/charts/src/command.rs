@@ -128,7 +128,9 @@ pub fn operation(
     spec: &Value,
     schema: Schema,
 ) -> Vec<String> {
-    let (options, is_set) = (api::apps::HelmOptions::view(spec), |flag: Option<bool>| flag == Some(true));
+    let (options, is_set) = (api::apps::HelmOptions::view(spec), |flag: Option<bool>| {
+        flag == Some(true)
+    });
     let (wait, rollback, force) = match major {
         Major::Three => ("--wait", "--atomic", "--force"),
         Major::Four => ("--wait=legacy", "--rollback-on-failure", "--force-replace"),

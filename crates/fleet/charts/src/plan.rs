@@ -113,7 +113,8 @@ pub fn earlier_revision(desired: &DesiredRelease, history: &[StoredRevision]) ->
 /// Before each run, the status is set to `pending-*` with the previous revision. A newer revision is therefore from one
 /// of our runs, and that run is dead: it reaches the cluster only through the process that started it.
 fn locked_for(view: &View<'_>, stored: &StoredRevision) -> Option<Duration> {
-    let reported = api::apps::HelmRelease::view(view.release).status(); if status::is_running(reported.json()) && stored.revision > reported.version().unwrap_or(0) {
+    let reported = api::apps::HelmRelease::view(view.release).status();
+    if status::is_running(reported.json()) && stored.revision > reported.version().unwrap_or(0) {
         return None;
     }
     let since: Timestamp = stored.info.last_deployed.parse().ok()?;

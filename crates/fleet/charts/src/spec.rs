@@ -109,7 +109,10 @@ impl Source {
             return Err(invalid("spec.chart", chart, rule));
         }
         let written = &spec.json()["version"];
-if !written.is_null() && !written.is_string() { return Err(invalid("spec.version", &written.to_string(),
+        if !written.is_null() && !written.is_string() {
+            return Err(invalid(
+                "spec.version",
+                &written.to_string(),
                 "must be a string; quote it",
             ));
         }
@@ -204,7 +207,10 @@ pub fn pull_secret(
             "is not the name of a Secret",
         ));
     }
-    let namespace = secret.namespace().filter(|it| !it.is_empty()).unwrap_or(chart_namespace);
+    let namespace = secret
+        .namespace()
+        .filter(|it| !it.is_empty())
+        .unwrap_or(chart_namespace);
     if namespace != chart_namespace && !shared.iter().any(|it| it == namespace) {
         let rule = format!(
             "is not the HelmChart's namespace {chart_namespace:?}; move the Secret there, or allow its namespace with \
@@ -228,15 +234,13 @@ impl Target {
     /// # Errors
     /// If Helm or Kubernetes would reject the name or the namespace.
     pub fn from_release(release: &Value) -> Result<Self, SpecError> {
-        Self::in_namespace(
-            release,
-            HelmRelease::view(release).spec().target_namespace(),
-        )
+        Self::in_namespace(release, HelmRelease::view(release).spec().target_namespace())
     }
 
     /// Returns the release that a HelmRelease has installed or adopted, according to its status.
     pub fn claimed_by(release: &Value) -> Option<Self> {
-        let status = HelmRelease::view(release).status(); match status.namespace() {
+        let status = HelmRelease::view(release).status();
+        match status.namespace() {
             Some(namespace) => Self::in_namespace(release, namespace).ok(),
             // Clusternet's agent and CRD have no `namespace` field.
             None if status.version() > Some(0) || crate::status::is_running(status.json()) => {
@@ -247,7 +251,9 @@ impl Target {
     }
 
     fn in_namespace(release: &Value, namespace: &str) -> Result<Self, SpecError> {
-        let name = HelmRelease::view(release).spec().release_name()
+        let name = HelmRelease::view(release)
+            .spec()
+            .release_name()
             .unwrap_or(meta::name(release));
         if name.len() > NAME_LIMIT || names::is_dns1123_subdomain(name).is_err() {
             let rule = format!("must be a DNS name of at most {NAME_LIMIT} characters; rename the HelmChart");

@@ -1,6 +1,6 @@
 //! Builds the status of a HelmRelease, and of the Description that aggregates its releases.
 
-use api::apps::{Description, DescriptionPhase, HelmRelease, self};
+use api::apps::{self, Description, DescriptionPhase, HelmRelease};
 use api::chart_values::SealedValues;
 use api::{reasons, secret};
 use jiff::Timestamp;
@@ -99,12 +99,17 @@ fn changes(old: &Value, status: Value) -> Option<Value> {
 /// moment after the Description.
 pub fn is_current(description: &Value, index: usize, release: &Value) -> bool {
     let spec = Description::view(description).spec();
-let chart = secret::decode(spec.chart_raw().at(index)).unwrap_or_default();
+    let chart = secret::decode(spec.chart_raw().at(index)).unwrap_or_default();
     let chart: Value = serde_json::from_slice(&chart).unwrap_or_default();
     let [actual, expected] = [release, &chart].map(|it| {
         let spec = HelmRelease::view(it).spec();
         let options = spec.options();
-        (options.repo(), options.chart(), options.version().unwrap_or_default(), spec.target_namespace())
+        (
+            options.repo(),
+            options.chart(),
+            options.version().unwrap_or_default(),
+            spec.target_namespace(),
+        )
     });
     let values = |raw: &Value| spec::values(raw).map_err(|_| SealedValues::read(raw));
     !meta::is_deleting(release)
@@ -222,10 +227,14 @@ fn text(Entry { title, state, .. }: &Entry) -> Option<String> {
 
 /// The elements of a Description's `spec.charts`, each with the name of its HelmRelease.
 pub fn charts(description: &Value) -> impl Iterator<Item = (&Value, String)> {
-    Description::view(description).spec().charts().iter().map(|chart| {
-        let name = [meta::name(description), chart.namespace(), chart.name()].join("-");
-        (chart.json(), name)
-    })
+    Description::view(description)
+        .spec()
+        .charts()
+        .iter()
+        .map(|chart| {
+            let name = [meta::name(description), chart.namespace(), chart.name()].join("-");
+            (chart.json(), name)
+        })
 }
 
 #[cfg(test)]

@@ -160,7 +160,14 @@ impl Imports<'_> {
     fn cluster_changed(&self, change: &Change, namespace: &str) -> Vec<Job> {
         let view = |it: &Arc<Value>| {
             let id = meta::label(it, labels::CLUSTER_ID).map(str::to_owned);
-            (api::clusters::ManagedCluster::view(it).spec().cluster_id().to_owned(), id, meta::is_deleting(it))
+            (
+                api::clusters::ManagedCluster::view(it)
+                    .spec()
+                    .cluster_id()
+                    .to_owned(),
+                id,
+                meta::is_deleting(it),
+            )
         };
         if change.old.as_ref().map(view) == change.new.as_ref().map(view) {
             return Vec::new();

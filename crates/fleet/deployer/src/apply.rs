@@ -283,7 +283,8 @@ impl Applier {
 /// Returns the metric label for a write.
 fn write_action(desired: &Desired, before: Option<&Value>, description: &Value) -> Action {
     let view = api::apps::Description::view(description);
-    let was_applied = view.is_success() && view.status().observed_generation() == Some(meta::generation(description));
+    let was_applied =
+        view.is_success() && view.status().observed_generation() == Some(meta::generation(description));
     match before {
         Some(before) if desired.was_applied_to(before) => Action::Repaired,
         Some(_) => Action::Changed,

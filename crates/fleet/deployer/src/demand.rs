@@ -10,10 +10,10 @@ mod reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::rollouts::{Rollout, RolloutPhase};
 use api::annotations::{KEEP, VERSION};
 use api::feed::Feed;
 use api::labels;
+use api::rollouts::{Rollout, RolloutPhase};
 use api::teams::{Owner, Tenancy};
 use distribution::base::base_name;
 use futures::future::BoxFuture;
@@ -156,7 +156,10 @@ impl Snapshot {
             let parsed = Subscription::from_value_interned(object, &mut interner);
             let subscribers = parsed.iter().flat_map(|it| it.subscribers.clone()).collect();
             let parsed = parsed.and_then(|it| it.confine(&tenancy)).ok();
-            let bound = api::apps::Subscription::view(object).status().bound_namespaces().map(str::to_owned);
+            let bound = api::apps::Subscription::view(object)
+                .status()
+                .bound_namespaces()
+                .map(str::to_owned);
             SubscriptionInfo {
                 uid: meta::uid(object).to_owned(),
                 entry: Entry {
@@ -191,7 +194,10 @@ impl Snapshot {
 
     pub(crate) fn with_rollouts(mut self, all: Vec<Value>) -> Self {
         for rollout in all {
-            let key = ObjectKey::new(meta::namespace(&rollout), Rollout::view(&rollout).spec().subscription());
+            let key = ObjectKey::new(
+                meta::namespace(&rollout),
+                Rollout::view(&rollout).spec().subscription(),
+            );
             let candidates =
                 Vec::from_iter(self.rollouts.remove(&key).into_iter().chain([Arc::new(rollout)]));
             self.rollouts

@@ -186,7 +186,10 @@ impl Deployer {
             self.requeue_waiting(&change.key);
         }
         // A Team's Descriptions fail until its namespaces and RoleBindings exist.
-        if let Some(team) = new.filter(|it| Description::view(it).is_success()).and_then(teams::set_up_by) {
+        if let Some(team) = new
+            .filter(|it| Description::view(it).is_success())
+            .and_then(teams::set_up_by)
+        {
             for description in self
                 .descriptions
                 .list()
@@ -243,7 +246,9 @@ impl Deployer {
         self.orphans.begin(&key);
         let result = match self.descriptions.get_key(&key) {
             None => self.prune(&key, mode).await,
-            Some(description) if Description::view(&description).spec().deployer() != api::apps::Deployer::Generic => {
+            Some(description)
+                if Description::view(&description).spec().deployer() != api::apps::Deployer::Generic =>
+            {
                 self.prune_releases(&key, &description, mode).await
             }
             Some(description) => match (mode, meta::is_deleting(&description)) {

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use api::apps::Description;
 use api::annotations;
+use api::apps::Description;
 use api::entry::Entry;
 use api::feed::Feed;
 use kubeio::ObjectKey;
@@ -200,7 +200,11 @@ pub fn managed_ids(description: &Value, owned: impl IntoIterator<Item = ObjectId
 
 /// Returns the objects in a Description's status.
 pub fn recorded(description: &Value) -> Vec<ObjectId> {
-    Description::view(description).status().manifest_statuses().as_slice().iter()
+    Description::view(description)
+        .status()
+        .manifest_statuses()
+        .as_slice()
+        .iter()
         .filter_map(ObjectId::from_json)
         .filter(|_| !Description::view(description).is_helm())
         .collect()

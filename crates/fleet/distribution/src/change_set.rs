@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use api::apps::Subscription;
 use api::annotations::{COMPLETED_CHANGE_SETS, FROZEN_BY};
+use api::apps::Subscription;
 use api::change_set::{UNFINISHED, command_of, completed, count, from_object};
 use api::{apps, reasons};
 use machinery::meta;
@@ -81,7 +81,12 @@ pub fn state(
 ) -> ChangeSetState {
     let mut state = ChangeSetState::default();
     // A Localization affects only the Subscriptions that are bound to its cluster.
-    let is_bound = |namespace: &str| Subscription::view(subscription).status().bound_namespaces().any(|it| it == namespace);
+    let is_bound = |namespace: &str| {
+        Subscription::view(subscription)
+            .status()
+            .bound_namespaces()
+            .any(|it| it == namespace)
+    };
     let is_related =
         |it: &&Value| meta::kind(it) != apps::LOCALIZATIONS.kind || is_bound(meta::namespace(it));
     let related = related.iter().map(|it| &**it).filter(is_related);

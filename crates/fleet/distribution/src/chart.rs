@@ -41,7 +41,8 @@ pub fn pin_ranges(policy: &Value, chart: &Value) -> Value {
         .and_then(Value::as_array_mut);
     for item in all.into_iter().flatten() {
         // Ranges are resolved in the chart's own repository only.
-        if let Some((range, mut changes)) = range_of(OverrideConfig::view(item)) && let Some(version) = override_version(&frozen, &range)
+        if let Some((range, mut changes)) = range_of(OverrideConfig::view(item))
+            && let Some(version) = override_version(&frozen, &range)
             && ["", repository(chart)].contains(&repository(&changes))
         {
             changes["spec"]["version"] = json!(version);
@@ -93,7 +94,10 @@ pub(crate) fn is_override_pending(chart: &Value, range: &str) -> bool {
 
 /// Returns the version that an override's range resolved to in a [`frozen`] chart.
 pub(crate) fn override_version<'a>(frozen: &'a Value, range: &str) -> Option<&'a str> {
-    HelmChart::view(frozen).status().override_versions().at(range)
+    HelmChart::view(frozen)
+        .status()
+        .override_versions()
+        .at(range)
         .filter(|it| !it.is_empty())
 }
 
@@ -120,7 +124,7 @@ mod tests {
     use crate::version::Version;
 
     fn web() -> Feed {
-        feed::from_chart(&json!({"namespace": "team", "name": "web"}))
+        api::apps::ChartReference::view(&json!({"namespace": "team", "name": "web"})).feed()
     }
 
     fn chart(version: &str, status: &Value) -> Value {

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::apps::{Globalization, OverridePolicy};
 use api::annotations::{OVERRIDES_IN_FORCE, OVERRIDES_REVISION, WAITING_OVERRIDES};
+use api::apps::{Globalization, OverridePolicy};
 use api::{annotations, apps, kubernetes, labels};
 use machinery::meta;
 use serde::{Deserialize, Serialize};
@@ -205,7 +205,8 @@ struct Resolver<'a> {
 
 impl Resolver<'_> {
     fn is_immediate(&self, policy: &Value) -> bool {
-        Globalization::view(policy).spec().override_policy() == OverridePolicy::ApplyNow || self.cannot_wait(policy)
+        Globalization::view(policy).spec().override_policy() == OverridePolicy::ApplyNow
+            || self.cannot_wait(policy)
     }
 
     fn cannot_wait(&self, policy: &Value) -> bool {

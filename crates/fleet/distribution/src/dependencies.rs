@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::apps::Subscription;
 use api::annotations::{BLOCKED, DEPENDS_ON};
+use api::apps::Subscription;
 use api::teams::Tenancy;
 use machinery::{meta, names};
 use serde_json::Value;
@@ -114,8 +114,15 @@ impl Graph<'_> {
         };
         let mut causes = Causes::default();
         for dependency in &dependencies {
-            let bound: BTreeSet<&str> = Subscription::view(dependency).status().bound_namespaces().collect();
-            for (_, cluster) in Subscription::view(subscription).status().bound_clusters().filter(|it| !bound.contains(it.0)) {
+            let bound: BTreeSet<&str> = Subscription::view(dependency)
+                .status()
+                .bound_namespaces()
+                .collect();
+            for (_, cluster) in Subscription::view(subscription)
+                .status()
+                .bound_clusters()
+                .filter(|it| !bound.contains(it.0))
+            {
                 causes.add(
                     &format!(
                         "Subscription {} is not bound to the cluster",
@@ -125,7 +132,8 @@ impl Graph<'_> {
                 );
             }
         }
-        Some(causes.to_text(Subscription::view(subscription).status().binding_clusters().len())).filter(|it| !it.is_empty())
+        Some(causes.to_text(Subscription::view(subscription).status().binding_clusters().len()))
+            .filter(|it| !it.is_empty())
     }
 
     /// Returns whether a direct dependent must leave a cluster before its dependency. In a cycle neither ever could.
@@ -160,8 +168,10 @@ pub struct InCluster<'a> {
 impl InCluster<'_> {
     /// Returns why dependents must wait. It gives no details, which change often and may be another Team's.
     pub fn unmet(&self) -> Option<String> {
-        let is_bound =
-            Subscription::view(self.subscription).status().bound_namespaces().any(|it| it == meta::namespace(self.cluster));
+        let is_bound = Subscription::view(self.subscription)
+            .status()
+            .bound_namespaces()
+            .any(|it| it == meta::namespace(self.cluster));
         let cause = match self.base.filter(|it| !meta::is_deleting(it)) {
             _ if meta::is_deleting(self.subscription) => "is being deleted",
             _ if !is_bound => "is not bound to the cluster",

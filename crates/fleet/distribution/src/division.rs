@@ -68,15 +68,11 @@ pub fn for_cluster(subscription: Option<&Value>, inventory: Option<&Value>, name
     }
     let status = Subscription::view(subscription).status();
     let mut bound = status.binding_clusters().iter();
-    let is_cluster = |key: &str| { key.split_once('/')
-            .is_some_and(|(it, _)| it == namespace)
-    };
+    let is_cluster = |key: &str| key.split_once('/').is_some_and(|(it, _)| it == namespace);
     let Some(index) = bound.position(is_cluster) else {
         return Division::unknown(None, "the cluster is no longer bound");
     };
-    let Some(replicas) = Some(status.replicas())
-        .filter(|replicas| !replicas.is_empty())
-    else {
+    let Some(replicas) = Some(status.replicas()).filter(|replicas| !replicas.is_empty()) else {
         return Division::Undivided;
     };
     let Some(inventory) = inventory else {
@@ -87,8 +83,9 @@ pub fn for_cluster(subscription: Option<&Value>, inventory: Option<&Value>, name
         let feed = entry.feed();
         let list = replicas.at(&feed.key());
         if !entry.is_divided() || list.is_empty() {
-            continue; }
-let Some(count) = api::view::unsigned(list.at(index)) else {
+            continue;
+        }
+        let Some(count) = api::view::unsigned(list.at(index)) else {
             let message = format!("status.replicas of {feed} has no entry for cluster {index}");
             return Division::unknown(Some(reasons::BAD_SCHEDULING_RESULT), message);
         };

@@ -49,8 +49,6 @@ pub(crate) fn blocker(feed: &Feed, template: Option<&Value>) -> Option<Blocker> 
     })
 }
 
-
-
 /// An index of Manifests and HelmCharts by feed. The caller updates it from the events of both informers.
 #[derive(Debug, Default)]
 pub struct FeedIndex {

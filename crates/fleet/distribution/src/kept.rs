@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::apps::{Deployer, Description, DescriptionSpec, DescriptionSpecView};
 use api::annotations::{HELM_RESOURCE_POLICY, KEEP};
+use api::apps::{Deployer, Description, DescriptionSpec, DescriptionSpecView};
 use api::entry::Entry;
 use machinery::json::items;
 use machinery::meta;
@@ -63,10 +63,16 @@ pub(crate) fn annotation(
 }
 
 /// Returns the entries of `spec` that `other` lacks, each with whether it is annotated (`None` if it is not inline).
-fn removed_entries(spec: DescriptionSpecView<'_>, other: DescriptionSpecView<'_>) -> Vec<(Feed, Option<bool>)> {
+fn removed_entries(
+    spec: DescriptionSpecView<'_>,
+    other: DescriptionSpecView<'_>,
+) -> Vec<(Feed, Option<bool>)> {
     let is_helm = spec.deployer() == Deployer::Helm;
     let [entries, others] = [spec, other].map(|it| if is_helm { it.chart_raw() } else { it.raw() });
-    let changed = entries.iter().enumerate().filter(|(_, raw)| !others.as_slice().contains(raw));
+    let changed = entries
+        .iter()
+        .enumerate()
+        .filter(|(_, raw)| !others.as_slice().contains(raw));
     let read = |(index, raw): (usize, &Value)| {
         let entry = Entry::read(raw).ok()?;
         let feed = if is_helm {

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use api::apps::{FeedInventory, Subscription};
 use api::annotations::{MIN_AVAILABLE, VERSION};
+use api::apps::{FeedInventory, Subscription};
 use api::stateful;
 use machinery::{meta, resource};
 use serde_json::Value;
@@ -135,10 +135,14 @@ pub fn holds_for_unbound(
     let Some(min_available) = MinAvailable::from_subscription(context.subscription) else {
         return Vec::new();
     };
-    let entries = context.inventory.into_iter().flat_map(|it| FeedInventory::view(it).spec().feeds());
+    let entries = context
+        .inventory
+        .into_iter()
+        .flat_map(|it| FeedInventory::view(it).spec().feeds());
     let divided = entries.filter(|entry| entry.is_divided());
     let divided = divided.filter_map(|entry| {
-        let feed = entry.feed(); let path = entry.replica_json_path()?;
+        let feed = entry.feed();
+        let path = entry.replica_json_path()?;
         let current = delivered(context.descriptions, &feed, path)?;
         let held = divided_hold(context, &feed, (0, current), min_available)?;
         // While the Base stays, so do all of its replicas.

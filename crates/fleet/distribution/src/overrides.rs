@@ -242,8 +242,13 @@ fn apply_scoped(
     if !is_override(policy) {
         return Ok(());
     }
-    scoped::apply(document, policy, overrides.clusters)
-        .map_err(|problem| error(policy, api::apps::OverrideConfig::view(&Value::Null), Problem::Patch(problem)))
+    scoped::apply(document, policy, overrides.clusters).map_err(|problem| {
+        error(
+            policy,
+            api::apps::OverrideConfig::view(&Value::Null),
+            Problem::Patch(problem),
+        )
+    })
 }
 
 /// Returns a message for each field of a HelmChart override that has no effect.
@@ -332,7 +337,10 @@ pub(crate) fn sorted<'a>(policies: &'a [Arc<Value>], feed: &Feed) -> Vec<&'a Arc
     };
     let mut policies: Vec<_> = policies.iter().filter(targets_feed).collect();
     policies.sort_by_key(|policy| {
-        let priority = Globalization::view(policy).spec().priority().unwrap_or(DEFAULT_PRIORITY);
+        let priority = Globalization::view(policy)
+            .spec()
+            .priority()
+            .unwrap_or(DEFAULT_PRIORITY);
         (
             is_override(policy),
             priority,
@@ -350,14 +358,21 @@ pub(crate) fn matches_cluster(policy: &Value, clusters: &[Arc<Value>]) -> Result
     if affinity.is_null() {
         return Ok(true);
     }
-    let selector = LabelSelector::from_value(affinity)
-        .map_err(|problem| error(policy, api::apps::OverrideConfig::view(&Value::Null), Problem::Affinity(problem.to_string())))?;
+    let selector = LabelSelector::from_value(affinity).map_err(|problem| {
+        error(
+            policy,
+            api::apps::OverrideConfig::view(&Value::Null),
+            Problem::Affinity(problem.to_string()),
+        )
+    })?;
     Ok(clusters
         .iter()
         .any(|cluster| selector.matches(|key| clusters::label(cluster, key))))
 }
 
-fn items(policy: &Value) -> impl Iterator<Item = OverrideConfigView<'_>> { Globalization::view(policy).spec().overrides().iter() }
+fn items(policy: &Value) -> impl Iterator<Item = OverrideConfigView<'_>> {
+    Globalization::view(policy).spec().overrides().iter()
+}
 
 /// Returns a policy's kind and name for messages.
 pub(crate) fn display_name(policy: &Value) -> String {
@@ -369,7 +384,8 @@ pub(crate) fn display_name(policy: &Value) -> String {
 fn error(policy: &Value, item: OverrideConfigView<'_>, problem: Problem) -> OverrideError {
     OverrideError {
         policy: display_name(policy),
-        name: item.is_present()
+        name: item
+            .is_present()
             .then(|| item.name().unwrap_or_default().to_owned()),
         problem,
     }
@@ -405,11 +421,15 @@ pub(crate) fn apply_override(
 ) -> Result<Option<String>, Problem> {
     let mut dropped = None;
     let kind = item.r#type();
-    match kind.known().ok_or_else(|| Problem::Type(kind.as_str().to_owned()))? {
+    match kind
+        .known()
+        .ok_or_else(|| Problem::Type(kind.as_str().to_owned()))?
+    {
         OverrideType::Helm => merge_tables(document, value),
         OverrideType::MergePatch if document.is_null() => *document = value.clone(),
         OverrideType::MergePatch => patch::merge_patch(document, value),
-        OverrideType::JsonPatch | OverrideType::FieldJsonPatch | OverrideType::FieldMergePatch if document.is_null() => {}
+        OverrideType::JsonPatch | OverrideType::FieldJsonPatch | OverrideType::FieldMergePatch
+            if document.is_null() => {}
         OverrideType::JsonPatch => dropped = json_patch(document, value)?,
         OverrideType::FieldJsonPatch => field::patch_embedded(document, item, |inner| {
             dropped = json_patch(inner, value)?;

@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use api::apps::Description;
-use api::clusters::ManagedCluster;
 use api::chart_values::{self, SealedValues};
+use api::clusters::ManagedCluster;
 use api::entry::{self, Digest, Entry, Reference, Sealed};
 use api::{apps, payloads, secret};
 use machinery::{meta, resource};
@@ -72,7 +72,8 @@ pub fn oversize_candidate(plan: &Plan) -> Option<usize> {
         Action::Delete { .. } | Action::Event { .. } => None,
     });
     let descriptions = written.filter(|(resource, _)| **resource == apps::DESCRIPTIONS);
-    let sizes = descriptions.map(|(_, object)| Description::view(object).spec().raw().iter().map(length).sum());
+    let sizes =
+        descriptions.map(|(_, object)| Description::view(object).spec().raw().iter().map(length).sum());
     sizes.max().filter(|size| *size > ALWAYS_STORABLE_BYTES)
 }
 
@@ -125,7 +126,8 @@ fn is_secret(object: &Value) -> bool {
 /// `None` if the agent publishes no key. Until the agent has reported, the cluster gets no Secrets.
 fn recipient(cluster: Option<&Value>, seal: &dyn Seal) -> Result<Option<String>, &'static str> {
     let cluster = cluster.ok_or("the cluster is not known yet")?;
-    let status = ManagedCluster::view(cluster).status(); if let Some(key) = status.encryption_key().filter(|key| !key.is_empty()) {
+    let status = ManagedCluster::view(cluster).status();
+    if let Some(key) = status.encryption_key().filter(|key| !key.is_empty()) {
         return Ok(Some(match sync::deployer_of(cluster) {
             sync::Deployer::Hub => seal.hub_key(),
             sync::Deployer::Agent | sync::Deployer::Blocked(_) => key.to_owned(),

@@ -187,7 +187,12 @@ fn users<'a>(view: &View<'a>) -> Vec<&'a Arc<Value>> {
 /// Returns the patch that removes a template from a Subscription's feeds.
 fn remove_feed(subscription: &Value, template: &Value) -> Action {
     let target = Feed::from_template(template);
-    let others: Vec<&Value> = Subscription::view(subscription).spec().feeds().as_slice().iter().filter(|feed| !target.as_ref().is_some_and(|target| target.is_same_as_json(feed)))
+    let others: Vec<&Value> = Subscription::view(subscription)
+        .spec()
+        .feeds()
+        .as_slice()
+        .iter()
+        .filter(|feed| !target.as_ref().is_some_and(|target| target.is_same_as_json(feed)))
         .collect();
     let patch = json!({
         "metadata": {"resourceVersion": meta::resource_version(subscription)}, "spec": {"feeds": others},

@@ -202,7 +202,11 @@ fn release(description: &Value, chart: ChartReferenceView<'_>, values: &[u8], ob
         chart.namespace(),
         chart.name()
     );
-    if HelmChart::view(object).spec().options().chart_pull_secret().name()
+    if HelmChart::view(object)
+        .spec()
+        .options()
+        .chart_pull_secret()
+        .name()
         .is_some_and(|it| !it.is_empty())
     {
         spec["chartPullSecret"] =

@@ -60,7 +60,8 @@ fn wait_reason(view: &View<'_>) -> Option<WaitReason> {
     }
     let is_dynamic = subscription.spec().dividing_scheduling().r#type() == api::apps::DividingType::Dynamic;
     for entry in FeedInventory::view(view.inventory?).spec().feeds() {
-        let feed = entry.feed(); let Some(desired) = entry.desired() else {
+        let feed = entry.feed();
+        let Some(desired) = entry.desired() else {
             continue;
         };
         if let Some(template) = view.template.and_then(|template| template(&feed)) {
@@ -144,7 +145,7 @@ impl SchedulerWaits {
     ) -> Option<(WaitReason, Duration)> {
         let status = Subscription::view(view.subscription).status();
         let hash = json!(status.spec_hash());
-let result = || [status.binding_clusters().json(), status.replicas().json(), &hash];
+        let result = || [status.binding_clusters().json(), status.replicas().json(), &hash];
         let (spec, reported) = (
             spec_hash::compute(&view.subscription["spec"]),
             api::view::unsigned(status.spec_hash()),
@@ -200,11 +201,12 @@ let result = || [status.binding_clusters().json(), status.replicas().json(), &ha
 
 /// Returns the inputs of the scheduler's decision: the spec's hash and the replica counts.
 fn scheduling_inputs(spec: u64, view: &View<'_>) -> Value {
-    let entries = view.inventory.into_iter().flat_map(|it| FeedInventory::view(it).spec().feeds());
+    let entries = view
+        .inventory
+        .into_iter()
+        .flat_map(|it| FeedInventory::view(it).spec().feeds());
     let replicas = entries.map(|entry| {
-        let template = view
-            .template
-            .and_then(|template| template(&entry.feed()));
+        let template = view.template.and_then(|template| template(&entry.feed()));
         let path = entry.replica_json_path();
         let in_template = template.and_then(|it| it["template"].pointer(path?).cloned());
         json!([entry.desired_replicas(), in_template])

@@ -122,7 +122,7 @@ fn delay_for_unbound(
 /// long as the Description exists.
 pub fn possibly_running(inventory: Option<&Value>, description: &Arc<Value>) -> Option<Feed> {
     let counts = ReplicaCounts::new(description);
-    
+
     moves::objects(description).find_map(|object| {
         let feed = Feed::from_object(&object);
         let entry = inventory.and_then(|it| api::apps::FeedInventory::view(it).entry(&feed));

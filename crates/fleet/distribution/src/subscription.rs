@@ -242,7 +242,10 @@ fn base_patch(view: &View<'_>, base: &Value, cluster_namespace: &Value) -> Optio
     if meta::annotation(base, key) != default_init(view) {
         patch["metadata"]["annotations"] = json!({key: default_init(view)});
     }
-    let (current, desired) = (apps::Base::view(base).spec().feeds(), Subscription::view(subscription).spec().feeds().as_slice());
+    let (current, desired) = (
+        apps::Base::view(base).spec().feeds(),
+        Subscription::view(subscription).spec().feeds().as_slice(),
+    );
     if !current.is_present() || current.as_slice() != desired {
         patch["spec"] = json!({"feeds": desired});
     }
@@ -251,8 +254,14 @@ fn base_patch(view: &View<'_>, base: &Value, cluster_namespace: &Value) -> Optio
 
 /// Returns the namespaces in `status.bindingClusters`, or `None` if the Subscription is not scheduled yet.
 fn bound_namespaces(subscription: &Value) -> Option<BTreeSet<String>> {
-    let bound = Subscription::view(subscription).status().bound_namespaces().map(str::to_owned);
-    Subscription::view(subscription).status().is_scheduled().then(|| bound.collect())
+    let bound = Subscription::view(subscription)
+        .status()
+        .bound_namespaces()
+        .map(str::to_owned);
+    Subscription::view(subscription)
+        .status()
+        .is_scheduled()
+        .then(|| bound.collect())
 }
 
 #[cfg(test)]

@@ -53,7 +53,10 @@ pub fn deployer(mode: SyncMode, app_pusher: Option<bool>) -> Deployer {
 
 /// Returns a ManagedCluster's sync mode, if it is valid.
 pub fn mode(cluster: &Value) -> Option<SyncMode> {
-    api::clusters::ManagedCluster::view(cluster).spec().sync_mode().known()
+    api::clusters::ManagedCluster::view(cluster)
+        .spec()
+        .sync_mode()
+        .known()
 }
 
 /// Returns the deployer of a ManagedCluster, as the hub sees it.
@@ -65,7 +68,10 @@ pub fn deployer_of(cluster: &Value) -> Deployer {
 /// Returns whether the hub must prune obsolete objects although the agent applies. Clusternet's agent never prunes, and
 /// Tombolo's identifies itself in `status.agentVersion`.
 pub fn hub_prunes(cluster: &Value) -> bool {
-    let agent = ManagedCluster::view(cluster).status().agent_version().unwrap_or_default();
+    let agent = ManagedCluster::view(cluster)
+        .status()
+        .agent_version()
+        .unwrap_or_default();
     deployer_of(cluster) == Deployer::Agent
         && !agent.is_empty()
         && !agent.starts_with(names::AGENT_VERSION_PREFIX)

@@ -22,10 +22,14 @@ pub fn fill_missing_shares(
     custom_kinds: &CustomKinds,
     division: Division,
 ) -> Division {
-    let inventory = context.inventory.map(FeedInventory::view).filter(|it| it.spec().feeds().is_present()); let Some(inventory) = inventory.filter(|_| Subscription::view(context.subscription).is_dividing()) else {
+    let inventory = context
+        .inventory
+        .map(FeedInventory::view)
+        .filter(|it| it.spec().feeds().is_present());
+    let Some(inventory) = inventory.filter(|_| Subscription::view(context.subscription).is_dividing()) else {
         return division;
     };
-    
+
     let mut shares = match division {
         Division::Shares(shares) => shares,
         // The division is empty because no feed is divisible, rather than because no cluster has a weight.
@@ -37,7 +41,8 @@ pub fn fill_missing_shares(
             continue;
         }
         let object = &template["template"];
-        let path = match inventory.entry(feed) { Some(entry) if entry.is_divided() => entry.replica_json_path().map(str::to_owned),
+        let path = match inventory.entry(feed) {
+            Some(entry) if entry.is_divided() => entry.replica_json_path().map(str::to_owned),
             Some(_) => None,
             None => custom_kinds.paths(feed, object).map(|it| it.replicas),
         };

@@ -248,7 +248,7 @@ impl Index {
             let pieces = value[field].as_array().into_iter().flatten();
             pieces.filter_map(Value::as_str).map(str::to_owned).collect()
         };
-        
+
         Ok(Self {
             feeds: api::apps::BaseSpec::view(&value).feeds().iter().collect(),
             templates: pieces("templates"),

@@ -10,8 +10,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::apps::Description;
 use api::apps;
+use api::apps::Description;
 use charts::spec::Target;
 use charts::status::State;
 use charts::workload::Workload;

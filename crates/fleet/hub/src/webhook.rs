@@ -34,7 +34,7 @@ pub fn validate(old: &Value, new: &Value) -> Result<(), String> {
         "Override" => scoped::validate(new),
         "Source" => api::sources::Spec::parse(new).and_then(|_| {
             let rules = api::sources::Source::view(new).spec().health_check_exprs();
-distribution::status::validate_health_checks(&rules.json().to_string())
+            distribution::status::validate_health_checks(&rules.json().to_string())
         }),
         "Rollout" => distribution::rollout::validate_windows(new).map_err(|error| error.to_string()),
         _ => Ok(()),

@@ -39,7 +39,11 @@ impl CachedSubscription {
                 .all(|(field, _)| field == "observedGeneration")
                 .then(|| meta::resource_version(object).to_owned()),
             deleting: meta::is_deleting(object),
-            scheduler_name: api::apps::Subscription::view(object).spec().scheduler_name().unwrap_or_default().to_owned(),
+            scheduler_name: api::apps::Subscription::view(object)
+                .spec()
+                .scheduler_name()
+                .unwrap_or_default()
+                .to_owned(),
             is_frozen: change_set::is_frozen(object),
             settle: settle::requested(object),
             conditions: conditions::owned(object),

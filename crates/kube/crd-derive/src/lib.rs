@@ -97,7 +97,11 @@ fn for_enum(ident: &Ident, data: &DataEnum) -> syn::Result<TokenStream> {
         let rename = Serde::parse(&variant.attrs)?.rename;
         Ok(rename.unwrap_or_else(|| variant.ident.to_string()))
     };
-    let texts = data.variants.iter().map(spelling).collect::<syn::Result<Vec<_>>>()?;
+    let texts = data
+        .variants
+        .iter()
+        .map(spelling)
+        .collect::<syn::Result<Vec<_>>>()?;
     Ok(quote! {
         impl #ident {
             /// Returns the value as the API spells it.
@@ -117,15 +121,15 @@ fn for_enum(ident: &Ident, data: &DataEnum) -> syn::Result<TokenStream> {
         }
 
         impl crd::view::Field for #ident {
-            type View<'a> = Option<Self>;
-            type Optional<'a> = Option<Self>;
+            type View<'a> = crd::view::Enum<'a, Self>;
+            type Optional<'a> = crd::view::Enum<'a, Self>;
 
-            fn read(json: &serde_json::Value) -> Option<Self> {
-                Self::parse(json.as_str()?)
+            fn read(json: &serde_json::Value) -> Self::View<'_> {
+                crd::view::Enum::new(json, Self::parse)
             }
 
-            fn read_optional(json: &serde_json::Value) -> Option<Self> {
-                Self::parse(json.as_str()?)
+            fn read_optional(json: &serde_json::Value) -> Self::View<'_> {
+                crd::view::Enum::new(json, Self::parse)
             }
         }
     })
@@ -142,7 +146,10 @@ struct Serde {
 impl Serde {
     fn parse(attributes: &[Attribute]) -> syn::Result<Self> {
         let mut serde = Self::default();
-        for attribute in attributes.iter().filter(|attribute| attribute.path().is_ident("serde")) {
+        for attribute in attributes
+            .iter()
+            .filter(|attribute| attribute.path().is_ident("serde"))
+        {
             attribute.parse_nested_meta(|meta| {
                 serde.is_flattened |= meta.path.is_ident("flatten");
                 if meta.input.peek(syn::Token![=]) {

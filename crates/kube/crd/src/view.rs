@@ -7,7 +7,7 @@
 //! | the field's type | reads as | if absent |
 //! |---|---|---|
 //! | `String`, `bool`, an integer | `&str`, `bool`, `i64` | `""`, `false`, 0; `None` if it is an `Option` |
-//! | an enum | `Option` of it | `None`, as does an unknown value |
+//! | an enum | [`Enum`], which compares with the variants | equal to no variant |
 //! | a struct | its view | a view whose fields are all absent |
 //! | `Vec`, `BTreeMap` | [`List`], [`Map`] | empty |
 //! | a type of Kubernetes, bytes, or free-form JSON | `&Value` | `null` |
@@ -99,6 +99,47 @@ impl<T: Field> Field for Option<T> {
     fn read_optional(json: &Value) -> Self::Optional<'_> {
         T::read_optional(json)
     }
+}
+
+/// The view of an enum. A newer version or another implementation may have written a value that `T` lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Enum<'a, T> {
+    text: &'a str,
+    known: Option<T>,
+}
+
+impl<'a, T> Enum<'a, T> {
+    pub fn new(json: &'a Value, parse: fn(&str) -> Option<T>) -> Self {
+        let text = json.as_str().unwrap_or_default();
+        let known = parse(text);
+        Self { text, known }
+    }
+
+    /// Returns the variant, or `None` if the value is absent or unknown.
+    pub fn known(self) -> Option<T> {
+        self.known
+    }
+
+    /// Returns the value if it is set and is no variant.
+    pub fn unknown(self) -> Option<&'a str> {
+        (self.known.is_none() && !self.text.is_empty()).then_some(self.text)
+    }
+
+    /// Returns the value as it is written, which is empty if it is absent.
+    pub fn as_str(self) -> &'a str {
+        self.text
+    }
+}
+
+impl<T: PartialEq> PartialEq<T> for Enum<'_, T> {
+    fn eq(&self, variant: &T) -> bool {
+        self.known.as_ref() == Some(variant)
+    }
+}
+
+/// Converts an integer field to an unsigned type. A value outside that type's range reads as absent.
+pub fn unsigned<T: TryFrom<i64>>(number: impl Into<Option<i64>>) -> Option<T> {
+    T::try_from(number.into()?).ok()
 }
 
 /// Declares the view of a collection of `T`.

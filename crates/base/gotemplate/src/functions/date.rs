@@ -3,9 +3,9 @@
 use std::fmt;
 use std::rc::Rc;
 
+use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
-use jiff::Timestamp;
 
 use super::{Call, Row, boolean, layout, or_default, string};
 use crate::runtime::Result;

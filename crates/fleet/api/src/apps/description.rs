@@ -1,8 +1,8 @@
 //! Base, Description and Manifest: templates and what is rendered from them for each cluster.
 
-use machinery::meta;
-use k8s_openapi::ByteString;
 use crd_derive::View;
+use k8s_openapi::ByteString;
+use machinery::meta;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Localization and Globalization: per-cluster overrides of feeds.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use crd_derive::View;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use machinery::ApiResource;
+use crd_derive::View;
 use k8s_openapi::api::core::v1::{PreferredSchedulingTerm, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use crd_derive::View;
+use machinery::ApiResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -200,7 +200,9 @@ impl<'a> SubscriptionStatusView<'a> {
 
     /// Returns the namespace and name of each bound cluster. Malformed keys are skipped.
     pub fn bound_clusters(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.binding_clusters().iter().filter_map(|key| key.split_once('/'))
+        self.binding_clusters()
+            .iter()
+            .filter_map(|key| key.split_once('/'))
     }
 
     /// Returns the namespaces of the bound clusters, in binding order.

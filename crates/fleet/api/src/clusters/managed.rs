@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use crd_derive::View;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use crd_derive::View;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! ServiceExport and ServiceImport.
 
-use k8s_openapi::api::core::v1::SessionAffinityConfig;
 use crd_derive::View;
+use k8s_openapi::api::core::v1::SessionAffinityConfig;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-
 use machinery::meta;
 use machinery::names::is_dns1123_label;
 use machinery::selector::LabelSelector;
@@ -34,7 +33,7 @@ impl Bounds {
     pub fn new(team: &Value, owns: impl Fn(&str) -> bool) -> Result<Self, String> {
         is_dns1123_label(meta::name(team)).map_err(|problem| format!("metadata.name: {problem}"))?;
         let spec = Team::view(team).spec();
-let selector = LabelSelector::from_value(spec.cluster_selector())
+        let selector = LabelSelector::from_value(spec.cluster_selector())
             .map_err(|problem| format!("spec.clusterSelector: {problem}"))?;
         let mut keys = selector.requirements().iter().map(|it| it.key());
         if let Some(key) = keys.find(|it| it.starts_with(labels::NODE_PREFIX)) {
@@ -44,7 +43,11 @@ let selector = LabelSelector::from_value(spec.cluster_selector())
         }
         Ok(Self {
             team: meta::name(team).to_owned(),
-            namespaces: spec.namespaces().iter().filter(|it| owns(it)).map(str::to_owned)
+            namespaces: spec
+                .namespaces()
+                .iter()
+                .filter(|it| owns(it))
+                .map(str::to_owned)
                 .collect(),
             selector,
             is_enforced: meta::annotation(team, SKIP_HUB_CHECKS) != Some("true"),
@@ -130,7 +133,7 @@ impl Tenancy {
             .filter_map(|it| Some((meta::name(it), super::of(it)?)));
         let labelled: BTreeMap<&str, &str> = labelled.collect();
         let mut admin_namespaces = teams.iter().map(|it| Team::view(it).status().admin_namespaces());
-let admin_namespaces = admin_namespaces.find(|it| it.is_present());
+        let admin_namespaces = admin_namespaces.find(|it| it.is_present());
         let mut tenancy = Self {
             admin_namespaces: admin_namespaces.map(|it| it.iter().map(str::to_owned).collect()),
             ..Self::default()
@@ -231,8 +234,6 @@ let admin_namespaces = admin_namespaces.find(|it| it.is_present());
         team(namespace).is_none_or(|own| team(target) == Some(own))
     }
 }
-
-
 
 #[cfg(test)]
 mod tests {

@@ -1,8 +1,8 @@
 //! The schema of a Team.
 
 use crd::Column;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use crd_derive::View;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -61,7 +61,8 @@ impl Deployer {
             meta::namespace(subscription),
             meta::name(subscription),
         ));
-        rollout::active(&all).is_some_and(|it| Rollout::view(it).status().phase() == RolloutPhase::RollingBack)
+        rollout::active(&all)
+            .is_some_and(|it| Rollout::view(it).status().phase() == RolloutPhase::RollingBack)
             && !self.descriptions_of(base).is_empty()
     }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use api::apps::{Globalization, OverridePolicy, Subscription};
 use api::clusters::ManagedCluster;
+use api::entry::{self, Digest};
 use api::overrides::Override;
 use api::rollouts::Rollout;
-use api::entry::{self, Digest};
 use api::{annotations, apps, clusters, kubernetes, labels, payloads, rollouts};
 use clock::MutexExt as _;
 use distribution::Feed;
@@ -458,7 +458,8 @@ impl Deployer {
             }
         }
         let states = [&change.old, &change.new].into_iter().flatten();
-        let immediate = states.filter(|it| Globalization::view(it).spec().override_policy() == OverridePolicy::ApplyNow);
+        let immediate =
+            states.filter(|it| Globalization::view(it).spec().override_policy() == OverridePolicy::ApplyNow);
         let feeds: Vec<IndexKey> = immediate
             .map(|it| feed_key(&Globalization::view(it).target()))
             .collect();
@@ -479,7 +480,10 @@ impl Deployer {
             return;
         }
         for state in change.states() {
-            let key = ObjectKey::new(&*change.key.namespace, Override::view(state).spec().subscription());
+            let key = ObjectKey::new(
+                &*change.key.namespace,
+                Override::view(state).spec().subscription(),
+            );
             let Some(subscription) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key) else {
                 continue;
             };
@@ -508,8 +512,15 @@ impl Deployer {
     fn on_cluster(&self, change: &Change) {
         // Globalizations select clusters by label, and rendering depends on the features that the agent reports.
         let render_inputs = |it: &Value| {
-            let (labels, status) = (it["metadata"]["labels"].clone(), ManagedCluster::view(it).status());
-            let capabilities = serde_json::json!([status.features().json(), status.encryption_key(), status.k8s_version()]);
+            let (labels, status) = (
+                it["metadata"]["labels"].clone(),
+                ManagedCluster::view(it).status(),
+            );
+            let capabilities = serde_json::json!([
+                status.features().json(),
+                status.encryption_key(),
+                status.k8s_version()
+            ]);
             let has_reported = status.last_observed_time().is_some();
             (
                 labels,

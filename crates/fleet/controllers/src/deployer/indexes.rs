@@ -89,7 +89,10 @@ impl Indexes {
             ]
             .map(|kind| Index::new(shared.cache(kind), change_set_keys)),
             overrides: Index::new(shared.cache(&OVERRIDES), |it| {
-                vec![subscription_key(meta::namespace(it), Override::view(it).spec().subscription())]
+                vec![subscription_key(
+                    meta::namespace(it),
+                    Override::view(it).spec().subscription(),
+                )]
             }),
             rollouts: Index::new(shared.cache(&rollouts::ROLLOUTS), rollout_keys),
             revisions: Index::new(shared.cache(&kubernetes::SECRETS), revision_keys),
@@ -233,7 +236,12 @@ fn subscription_keys(object: &Value) -> Vec<IndexKey> {
     keys.extend(
         distribution::dependencies::direct(object).map(|(namespace, name)| subscription_key(namespace, name)),
     );
-    keys.extend(Subscription::view(object).status().bound_namespaces().map(|it| IndexKey::Namespace(it.to_owned())));
+    keys.extend(
+        Subscription::view(object)
+            .status()
+            .bound_namespaces()
+            .map(|it| IndexKey::Namespace(it.to_owned())),
+    );
     keys.extend(feed_keys(object));
     keys
 }

@@ -532,7 +532,8 @@ pub(super) fn lookup(templates: &[(Feed, Option<Arc<Value>>)], feed: &Feed) -> O
 
 /// Returns how long a cluster's `Ready` condition has been `False`.
 fn unready_for(cluster: &Value, now: Timestamp) -> Duration {
-    let ready = machinery::conditions::condition(cluster, reasons::READY).filter(|it| it["status"] == "False");
+    let ready =
+        machinery::conditions::condition(cluster, reasons::READY).filter(|it| it["status"] == "False");
     ready.map_or(Duration::ZERO, |it| age(&it["lastTransitionTime"], now))
 }
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use api::apps::Subscription;
-use api::overrides::Override;
 use api::change_set::{completed, count};
+use api::overrides::Override;
 use api::{apps, overrides};
 use clock::MutexExt as _;
 use clock::settle::{Settling, Window};
@@ -118,7 +118,10 @@ impl Deployer {
         // Old feeds with new templates would be half of an edit. The Base of an unbound cluster keeps its old feeds.
         if apps::Base::view(inputs.base).spec().feeds() != Subscription::view(subscription).spec().feeds()
             && Feed::all_from_spec(inputs.base) != Feed::all_from_spec(subscription)
-            && Subscription::view(subscription).status().bound_namespaces().any(|it| it == meta::namespace(inputs.base))
+            && Subscription::view(subscription)
+                .status()
+                .bound_namespaces()
+                .any(|it| it == meta::namespace(inputs.base))
         {
             return hold("the Base does not have the new feeds yet", Outcome::Done);
         }

@@ -32,7 +32,8 @@ impl Summaries {
             return *due - now;
         }
         let bound = Subscription::view(subscription).status().binding_clusters().len();
-        let objects = u32::try_from(bound * Subscription::view(subscription).spec().feeds().len()).unwrap_or(u32::MAX);
+        let objects =
+            u32::try_from(bound * Subscription::view(subscription).spec().feeds().len()).unwrap_or(u32::MAX);
         let turn = TURN_PER_OBJECT * objects;
         let alone = turn.clamp(
             Duration::from_micros(100 * bound.min(100).pow(2) as u64),

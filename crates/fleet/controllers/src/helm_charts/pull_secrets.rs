@@ -78,7 +78,13 @@ async fn reconcile(shared: &Shared, watches: &SecretWatches, key: ObjectKey) -> 
         watches.retain(&key, &[]);
         return Outcome::Done;
     };
-    let (copy, outcome) = if apps::HelmRelease::view(&release).spec().options().chart_pull_secret().name().is_some() {
+    let (copy, outcome) = if apps::HelmRelease::view(&release)
+        .spec()
+        .options()
+        .chart_pull_secret()
+        .name()
+        .is_some()
+    {
         let Some(chart) = super::rendered_from(shared, &release) else {
             return Outcome::Retry;
         };

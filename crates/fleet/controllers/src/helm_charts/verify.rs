@@ -62,7 +62,11 @@ impl Verifier<'_> {
         };
         let (old, generation) = (apps::HelmChart::view(&object).status(), meta::generation(&object));
         let is_current = old.observed_generation() == Some(generation);
-        let cached = |version: Option<&str>| version.filter(|it| is_current && !it.is_empty()).map(str::to_owned);
+        let cached = |version: Option<&str>| {
+            version
+                .filter(|it| is_current && !it.is_empty())
+                .map(str::to_owned)
+        };
         let resolved = match cached(old.version()) {
             Some(version) => Ok(version),
             None => self.resolve(&key, &object).await,

@@ -136,7 +136,12 @@ async fn plan_namespace(shared: &Shared, namespace: &str, cluster_id: &str) -> R
     let request = client
         .get_opt(&clusters::REGISTRATION_REQUESTS, None, &name)
         .await?;
-    let request = request.filter(|it| clusters::ClusterRegistrationRequest::view(it).status().dedicated_namespace() == Some(namespace));
+    let request = request.filter(|it| {
+        clusters::ClusterRegistrationRequest::view(it)
+            .status()
+            .dedicated_namespace()
+            == Some(namespace)
+    });
     revoke([&request, &role, &binding], &mut plan);
     Ok(plan)
 }

@@ -77,7 +77,9 @@ pub(super) fn init_state(cluster: &Value, init: Init<'_>) -> InitState {
 /// Returns the Base of a cluster's init workload: the one in its spec, else the one in its annotation, else the newest
 /// default.
 fn init_base(cluster: &Value, bases: &[Arc<Value>]) -> Option<String> {
-    let from_spec = ManagedCluster::view(cluster).spec().cluster_init_base_name()
+    let from_spec = ManagedCluster::view(cluster)
+        .spec()
+        .cluster_init_base_name()
         .filter(|name| !name.is_empty());
     let annotated = || meta::annotation(cluster, annotations::CLUSTER_INIT_BASE);
     let newest = || {

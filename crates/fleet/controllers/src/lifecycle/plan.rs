@@ -75,7 +75,11 @@ enum Liveness {
 }
 
 fn check_liveness(cluster: &Value, now: Timestamp, heartbeat_age: Duration) -> Liveness {
-    let heartbeat = match api::view::unsigned::<u64>(ManagedCluster::view(cluster).status().heartbeat_frequency_seconds()) {
+    let heartbeat = match api::view::unsigned::<u64>(
+        ManagedCluster::view(cluster)
+            .status()
+            .heartbeat_frequency_seconds(),
+    ) {
         Some(seconds) if seconds > 0 => Duration::from_secs(seconds.min(MAX_HEARTBEAT_SECS)),
         Some(_) | None => DEFAULT_HEARTBEAT,
     };
@@ -113,7 +117,11 @@ fn check_liveness(cluster: &Value, now: Timestamp, heartbeat_age: Duration) -> L
 
 /// Returns the desired conditions. An unchanged condition keeps its timestamps.
 fn conditions(cluster: &Value, liveness: &Liveness, init_state: &InitState, now: Timestamp) -> Vec<Value> {
-    let mut conditions = ManagedCluster::view(cluster).status().conditions().as_slice().to_vec();
+    let mut conditions = ManagedCluster::view(cluster)
+        .status()
+        .conditions()
+        .as_slice()
+        .to_vec();
     let mut set = |kind: &str, status: &str, reason: &str, message: &str| {
         let new = json!({
             "type": kind, "status": status, "reason": reason, "message": message,
@@ -139,11 +147,18 @@ fn conditions(cluster: &Value, liveness: &Liveness, init_state: &InitState, now:
 }
 
 fn status_patch(cluster: &Value, liveness: &Liveness, conditions: &[Value]) -> Option<Value> {
-    let status = ManagedCluster::view(cluster).status(); let mut patch = json!({}); if !status.conditions().is_present() || status.conditions().as_slice() != conditions {
+    let status = ManagedCluster::view(cluster).status();
+    let mut patch = json!({});
+    if !status.conditions().is_present() || status.conditions().as_slice() != conditions {
         patch["conditions"] = json!(conditions);
     }
     if matches!(liveness, Liveness::TimedOut { .. }) {
-        for (field, value) in [("healthz", status.healthz()), ("livez", status.livez()), ("readyz", status.readyz())] { if value == Some(true) {
+        for (field, value) in [
+            ("healthz", status.healthz()),
+            ("livez", status.livez()),
+            ("readyz", status.readyz()),
+        ] {
+            if value == Some(true) {
                 patch[field] = json!(false);
             }
         }
@@ -160,7 +175,7 @@ fn spec_patch(
 ) -> Option<Value> {
     let mut patch = json!({});
     let spec = ManagedCluster::view(cluster).spec();
-let current = spec.taints().as_slice();
+    let current = spec.taints().as_slice();
     let desired = taints(current, conditions);
     if desired != current {
         patch["spec"] = json!({"taints": desired});

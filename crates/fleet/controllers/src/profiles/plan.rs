@@ -72,7 +72,10 @@ impl Inventory<'_> {
         });
         let standard = [
             ("x-k8s.io/cluster-manager", MANAGER),
-            ("multicluster.x-k8s.io/inventory-member-id", ManagedCluster::view(cluster).spec().cluster_id()),
+            (
+                "multicluster.x-k8s.io/inventory-member-id",
+                ManagedCluster::view(cluster).spec().cluster_id(),
+            ),
         ];
         for (key, value) in clusters::identity_labels(cluster).chain(standard) {
             meta::set_label(&mut profile, key, value);
@@ -89,7 +92,9 @@ impl Inventory<'_> {
             provider["cluster"]["certificate-authority-data"] = json!(api::secret::encode(ca));
         }
         upsert(&mut status["accessProviders"], "name", provider);
-        if let Some(version) = ManagedCluster::view(cluster).status().k8s_version()
+        if let Some(version) = ManagedCluster::view(cluster)
+            .status()
+            .k8s_version()
             .filter(|it| !it.is_empty())
         {
             status["version"]["kubernetes"] = json!(version.trim_start_matches('v'));

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::apps::Description;
 use ::deployer::outcome::{self, Problem, Progress};
+use api::apps::Description;
 use api::{apps, clusters, finalizers, reasons};
 use clock::MutexExt as _;
 use distribution::sync::{self, PushBlocked};
@@ -134,7 +134,11 @@ fn plan(description: &Value, message: String, now: Timestamp) -> Plan {
     } else {
         (Progress::Done(&problems), reasons::UNSUCCESSFULLY_DEPLOYED)
     };
-    let manifests = Description::view(description).status().manifest_statuses().as_slice().to_vec();
+    let manifests = Description::view(description)
+        .status()
+        .manifest_statuses()
+        .as_slice()
+        .to_vec();
     let status = outcome::status(description, progress, manifests, now);
     let Some(mut patch) = outcome::status_patch(description, status) else {
         return plan;

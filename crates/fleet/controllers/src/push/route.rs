@@ -55,7 +55,7 @@ fn forward_impersonation(headers: &mut HeaderMap) -> Result<(), kubeio::BoxError
 
 fn rate(status: &Value) -> Option<Rate> {
     let status = api::clusters::ManagedClusterStatus::view(status);
-let per_second = status.kube_qps().filter(|rate| *rate > 0.0)?;
+    let per_second = status.kube_qps().filter(|rate| *rate > 0.0)?;
     let burst = status.kube_burst().filter(|burst| *burst > 0);
     // The cast saturates for absurdly large values.
     let per_second = per_second.ceil() as u32;

@@ -90,8 +90,12 @@ async fn reconcile_request(shared: &Shared, request: &Value, name: &str, retries
         Ok(Next::Done) => {
             let requests = shared.cache(&clusters::REGISTRATION_REQUESTS);
             let latest = requests.get_key(&ObjectKey::from_object(request));
-            if let Some(approved) = latest.filter(|it| ClusterRegistrationRequest::view(it).status().result() == Some("Approved")) {
-                let namespace = ClusterRegistrationRequest::view(&approved).status().dedicated_namespace();
+            if let Some(approved) =
+                latest.filter(|it| ClusterRegistrationRequest::view(it).status().result() == Some("Approved"))
+            {
+                let namespace = ClusterRegistrationRequest::view(&approved)
+                    .status()
+                    .dedicated_namespace();
                 tracing::info!(target: "joined::hub", name, namespace, "member cluster joined");
             }
             true
@@ -118,7 +122,9 @@ async fn converge(
     is_applicable: impl Fn(&Value) -> bool,
 ) -> Result<Next, Error> {
     let key = ObjectKey::from_object(request);
-    let mut cluster_namespace = ClusterRegistrationRequest::view(request).status().dedicated_namespace()
+    let mut cluster_namespace = ClusterRegistrationRequest::view(request)
+        .status()
+        .dedicated_namespace()
         .map(str::to_owned);
     for _ in 0..MAX_PASSES {
         // Reread the request to see the previous pass's writes.

@@ -50,11 +50,17 @@ pub struct View {
 
 /// Returns whether a request is still undecided.
 pub fn is_open(request: &Value) -> bool {
-    !meta::is_deleting(request) && ClusterRegistrationRequest::view(request).status().result().unwrap_or_default().is_empty()
+    !meta::is_deleting(request)
+        && ClusterRegistrationRequest::view(request)
+            .status()
+            .result()
+            .unwrap_or_default()
+            .is_empty()
 }
 
 pub fn is_approved(request: &Value) -> bool {
-    !meta::is_deleting(request) && ClusterRegistrationRequest::view(request).status().result() == Some("Approved")
+    !meta::is_deleting(request)
+        && ClusterRegistrationRequest::view(request).status().result() == Some("Approved")
 }
 
 /// Whether a request has the name that belongs to a cluster id.
@@ -64,7 +70,10 @@ pub fn is_named_after(request: &Value, id: &str) -> bool {
 
 /// Returns the cluster name that a request asks for.
 pub fn cluster_name(request: &Value) -> &str {
-    ClusterRegistrationRequest::view(request).spec().cluster_name().unwrap_or_default()
+    ClusterRegistrationRequest::view(request)
+        .spec()
+        .cluster_name()
+        .unwrap_or_default()
 }
 
 /// Returns a sort key that orders objects by creation time, then name.
@@ -195,7 +204,11 @@ fn revoke_token(view: &View, account: &Value, plan: &mut Plan) {
     if let Some(token) = long_lived.filter(|token| !meta::is_deleting(token)) {
         plan.push(Action::delete(&kubernetes::SECRETS, token));
     }
-    let (status, mut changes) = (ClusterRegistrationRequest::view(&view.request).status(), Map::new()); if !status.token().is_null() {
+    let (status, mut changes) = (
+        ClusterRegistrationRequest::view(&view.request).status(),
+        Map::new(),
+    );
+    if !status.token().is_null() {
         changes.insert("token".to_owned(), Value::Null);
     }
     if let Some(ca) = view.ca.as_deref().filter(|it| status.ca_certificate() != *it) {
@@ -218,7 +231,8 @@ fn publish_token(request: &Value, secret: &Value, plan: &mut Plan) {
         plan.next = Next::RequeueAfter(TOKEN_POLL);
         return;
     };
-    let status = ClusterRegistrationRequest::view(request).status(); if *status.token() != token || *status.ca_certificate() != ca {
+    let status = ClusterRegistrationRequest::view(request).status();
+    if *status.token() != token || *status.ca_certificate() != ca {
         plan.push(status_patch(
             request,
             json!({"token": token, "caCertificate": ca}),
@@ -308,7 +322,9 @@ fn new_name(view: &View) -> String {
 }
 
 fn new_namespace(view: &View) -> Value {
-    let requested = ClusterRegistrationRequest::view(&view.request).spec().cluster_namespace();
+    let requested = ClusterRegistrationRequest::view(&view.request)
+        .spec()
+        .cluster_namespace();
     let name = requested
         .filter(|name| !name.is_empty())
         .map_or_else(|| new_name(view), str::to_owned);
@@ -319,7 +335,12 @@ fn new_cluster(view: &View, namespace: &Value) -> Value {
     let request = &view.request;
     let spec = ClusterRegistrationRequest::view(request).spec();
     // A member chooses its labels, but cannot override those that identify it.
-    let mut all = spec.cluster_labels().json().as_object().cloned().unwrap_or_default();
+    let mut all = spec
+        .cluster_labels()
+        .json()
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
     all.extend(member_labels(request));
     let mut cluster = json!({
         "apiVersion": clusters::MANAGED_CLUSTERS.api_version(), "kind": clusters::MANAGED_CLUSTERS.kind,
@@ -330,7 +351,8 @@ fn new_cluster(view: &View, namespace: &Value) -> Value {
         "spec": {"clusterId": spec.cluster_id()},
     });
     for field in ["clusterType", "syncMode"] {
-        if let Some(value) = spec.json().get(field).filter(|it| !it.is_null()) { cluster["spec"][field] = value.clone();
+        if let Some(value) = spec.json().get(field).filter(|it| !it.is_null()) {
+            cluster["spec"][field] = value.clone();
         }
     }
     if let Some(message) = meta::annotation(request, annotations::HOLD_ORPHANS) {

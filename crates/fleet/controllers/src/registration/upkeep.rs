@@ -40,7 +40,14 @@ pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &Cancellatio
     Controller::for_queue(&queue, workers)
         .reconciles(requests)
         .watches_changes(shared.cache(&clusters::MANAGED_CLUSTERS), |change| {
-            request_of(Some(clusters::ManagedCluster::view(change.object()).spec().cluster_id()).filter(|id| !id.is_empty()))
+            request_of(
+                Some(
+                    clusters::ManagedCluster::view(change.object())
+                        .spec()
+                        .cluster_id(),
+                )
+                .filter(|id| !id.is_empty()),
+            )
         })
         .on_change(&grants.ca, |_| {
             for request in requests.list() {
@@ -112,7 +119,7 @@ impl Grants {
     fn is_up_to_date(&self, shared: &Shared, request: &Value) -> bool {
         let name = meta::name(request);
         let status = ClusterRegistrationRequest::view(request).status();
-let cluster_namespace = status.dedicated_namespace();
+        let cluster_namespace = status.dedicated_namespace();
         let (Some(cluster_role), Some(cluster_role_binding), Some(role), Some(role_binding)) = (
             self.cluster_roles.get(None, name),
             self.cluster_role_bindings.get(None, name),

@@ -8,7 +8,7 @@ mod setup;
 
 use std::sync::Arc;
 
-use api::teams::{Bounds, Team, self};
+use api::teams::{self, Bounds, Team};
 use api::{apps, clusters, kubernetes, reasons};
 use kubeio::controller::{Controller, Index, Plan};
 use kubeio::{CacheOptions, Change, Error};
@@ -44,7 +44,12 @@ pub(crate) async fn run(shared: &Shared, config: &Config) {
     let mut controller = Controller::new("team", context)
         .watches_changes(all, |change| vec![change.key.name.clone()])
         .watches(&shared.team_namespaces, |namespace| {
-            matching(&|team| Team::view(team).spec().namespaces().contains(meta::name(namespace)))
+            matching(&|team| {
+                Team::view(team)
+                    .spec()
+                    .namespaces()
+                    .contains(meta::name(namespace))
+            })
         })
         .watches_changes(members, |change| {
             if !affects_teams(change) {

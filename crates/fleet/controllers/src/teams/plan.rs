@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::apps::Subscription;
-use api::teams::{Bounds, Team, self};
+use api::teams::{self, Bounds, Team};
 use api::{apps, kubernetes, reasons};
 use distribution::status::Causes;
 use distribution::{Action, Next, Plan};
@@ -90,7 +90,9 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
             }
             let (ready, pending) = set_up(view, &setup::description(team, &bounds), &clusters, &mut desired);
             if ready < clusters.len() {
-                let role = Team::view(team).spec().member_role()
+                let role = Team::view(team)
+                    .spec()
+                    .member_role()
                     .filter(|it| !["edit", "view"].contains(it));
                 let hint = role.map(|it| format!("spec.memberRole: a cluster needs the ClusterRole {it:?} and `tombolo join --teams --team-role {it}`"));
                 problems.extend(hint.map(|it| ("ClustersNotSetUp", it)));
@@ -109,7 +111,10 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
         "observedGeneration": meta::generation(team),
         "lastTransitionTime": conditions::time(view.now),
     });
-    status["conditions"] = json!(conditions::merge(Team::view(team).status().conditions().as_slice(), ready));
+    status["conditions"] = json!(conditions::merge(
+        Team::view(team).status().conditions().as_slice(),
+        ready
+    ));
     if !has_fields(&team["status"], &status) {
         plan.push(Action::patch_status(&teams::TEAMS, team, status));
     }

@@ -3,9 +3,9 @@
 //! Rendering checks Subscriptions and HelmCharts again. Only admission knows who wrote an override. Values enter CEL as
 //! JSON, whose literals CEL reads alike.
 
-use api::teams::{Bounds, Team, self};
 use api::apps;
 pub(super) use api::install::admission::{BINDINGS, POLICIES};
+use api::teams::{self, Bounds, Team};
 use serde_json::{Value, json};
 
 use super::rbac::{PREFIX, identity, object};

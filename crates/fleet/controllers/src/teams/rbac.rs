@@ -3,8 +3,8 @@
 use api::clusters::ManagedCluster;
 use api::install::people::{PROXY_VERBS, TEAM_MEMBER, TEAM_SEARCH, TEAM_VIEWER};
 use api::kubernetes::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
-use api::teams::{self, Bounds};
 use api::proxies;
+use api::teams::{self, Bounds};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -15,7 +15,8 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 pub(super) fn objects(team: &Value, bounds: &Bounds, clusters: &[&Value]) -> Vec<Value> {
     let name = bounds.team.as_str();
     let spec = teams::Team::view(team).spec();
-let [mut members, viewers] = [spec.members(), spec.viewers()].map(|people| Vec::from_iter(people.iter().map(normalized)));
+    let [mut members, viewers] =
+        [spec.members(), spec.viewers()].map(|people| Vec::from_iter(people.iter().map(normalized)));
     if !bounds.namespaces.is_empty() {
         members.push(subject("User", &api::sources::account_user(Some(bounds))));
     }
@@ -29,7 +30,11 @@ let [mut members, viewers] = [spec.members(), spec.viewers()].map(|people| Vec::
         ),
         rule(proxies::GROUP, teams::VIEW, &[name], &["get"]),
     ];
-    let ids = Vec::from_iter(clusters.iter().map(|it| ManagedCluster::view(it).spec().cluster_id()));
+    let ids = Vec::from_iter(
+        clusters
+            .iter()
+            .map(|it| ManagedCluster::view(it).spec().cluster_id()),
+    );
     if !ids.is_empty() {
         rules.push(rule(proxies::GROUP, teams::AS_CALLER, &ids, PROXY_VERBS));
     }
@@ -91,7 +96,10 @@ pub(super) fn identity(subject: api::teams::SubjectView<'_>) -> (&str, String) {
     match subject.kind() {
         "ServiceAccount" => (
             "User",
-            format!("system:serviceaccount:{}:{name}", subject.namespace().unwrap_or_default()),
+            format!(
+                "system:serviceaccount:{}:{name}",
+                subject.namespace().unwrap_or_default()
+            ),
         ),
         kind => (kind, name.to_owned()),
     }

@@ -29,7 +29,8 @@ fn objects(spec: teams::TeamSpecView<'_>, bounds: &Bounds) -> Vec<Value> {
     let team = bounds.team.as_str();
     let role = spec.member_role().unwrap_or("edit");
     let level = spec.pod_security().unwrap_or("baseline");
-    let [mut members, viewers] = [spec.members(), spec.viewers()].map(|people| { let people = people.iter().map(identity);
+    let [mut members, viewers] = [spec.members(), spec.viewers()].map(|people| {
+        let people = people.iter().map(identity);
         Vec::from_iter(people.map(|(kind, name)| subject(kind, &format!("{}{name}", teams::IDENTITY_PREFIX))))
     });
     // The ServiceAccount is in none of the Team's namespaces, whose next owner could otherwise get its tokens.

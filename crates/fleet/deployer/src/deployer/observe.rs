@@ -63,7 +63,12 @@ impl Deployer {
             state: ObjectState::Unknown,
         }));
         let manifests = json!(outcome::manifest_statuses(&observed, description));
-        if *api::apps::Description::view(description).status().manifest_statuses().json() == manifests {
+        if *api::apps::Description::view(description)
+            .status()
+            .manifest_statuses()
+            .json()
+            == manifests
+        {
             self.record_reported(key, description);
         } else {
             self.patch_status(key, &json!({"status": {"manifestStatuses": manifests}}))

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
-use api::apps::Description;
 use api::annotations::HOLD_ORPHANS;
+use api::apps::Description;
 use api::{apps, clusters, reasons, teams};
 use clock::{Backoff, MutexExt as _};
 use kubeio::{Change, EventType, ListOptions, ObjectKey, Outcome};
@@ -89,7 +89,10 @@ impl Orphans {
             return;
         };
         let dropped = plan::dropped(old, new);
-        if meta::uid(old) == meta::uid(new) && Description::view(old).spec().deployer() == api::apps::Deployer::Generic && !dropped.is_empty() {
+        if meta::uid(old) == meta::uid(new)
+            && Description::view(old).spec().deployer() == api::apps::Deployer::Generic
+            && !dropped.is_empty()
+        {
             self.remember(&change.key, &dropped);
         }
     }

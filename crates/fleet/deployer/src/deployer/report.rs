@@ -54,12 +54,18 @@ impl Deployer {
 
     /// Hashes the fields of a status that this deployer decides. A deployer that only observes decides `manifestStatuses`.
     fn status_hash(&self, description: &Value) -> u64 {
-        let status = api::apps::Description::view(description).status(); let mut hash = hash_of(status.manifest_statuses().json());
+        let status = api::apps::Description::view(description).status();
+        let mut hash = hash_of(status.manifest_statuses().json());
         if self.mode() == Some(Mode::Deploy) {
-            let applied = status.conditions().iter().find(|it| it["type"] == reasons::APPLIED);
+            let applied = status
+                .conditions()
+                .iter()
+                .find(|it| it["type"] == reasons::APPLIED);
             let applied = applied.map(|it| &it["status"]);
             hash ^= hash_of(&json!([
-                status.phase().as_str(), status.reason(), status.observed_generation(),
+                status.phase().as_str(),
+                status.reason(),
+                status.observed_generation(),
                 applied
             ]));
         }

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::overrides::{OVERRIDES, Override, OverrideSpecView, belongs_to};
-use api::clusters::ManagedCluster;
 use api::clusters;
+use api::clusters::ManagedCluster;
+use api::overrides::{OVERRIDES, Override, OverrideSpecView, belongs_to};
 use gotemplate::Template;
 use machinery::json::text;
 use machinery::resource::split_api_version;
@@ -34,7 +34,8 @@ pub fn resolve(
             Err(problem) => json!({"feed": feeds.first()?.to_value(), "problem": problem}),
         };
         resolved["priority"] = json!(spec.priority());
-        if LabelSelector::from_value(spec.cluster_selector()).is_ok() { resolved["clusterAffinity"] = spec.cluster_selector().clone();
+        if LabelSelector::from_value(spec.cluster_selector()).is_ok() {
+            resolved["clusterAffinity"] = spec.cluster_selector().clone();
         }
         let (api_version, metadata) = (OVERRIDES.api_version(), json!({"name": meta::name(object)}));
         Some(Arc::new(
@@ -48,7 +49,9 @@ pub fn resolve(
 }
 
 fn content(object: &Value, feeds: &[Feed], lookup: &dyn Fn(&Source<'_>) -> Lookup) -> Result<Value, String> {
-    let (spec, feed, sources) = (Override::view(object).spec(), check(object, feeds)?,
+    let (spec, feed, sources) = (
+        Override::view(object).spec(),
+        check(object, feeds)?,
         values_from::sources(object)?,
     );
     let mut content = json!({"feed": feed.to_value(), "patch": spec.patch(), "values": spec.values(), "template": spec.template() == Some(true)});
@@ -66,7 +69,8 @@ fn content(object: &Value, feeds: &[Feed], lookup: &dyn Fn(&Source<'_>) -> Looku
 /// # Errors
 /// A message that starts with the invalid field.
 pub fn validate(object: &Value) -> Result<(), String> {
-    let spec = Override::view(object).spec(); LabelSelector::from_value(spec.cluster_selector())
+    let spec = Override::view(object).spec();
+    LabelSelector::from_value(spec.cluster_selector())
         .map_err(|problem| format!("spec.clusterSelector: {problem}"))?;
     let has_sources = !values_from::sources(object)?.is_empty();
     match (spec.patch(), spec.values()) {
@@ -153,7 +157,8 @@ pub fn check<'a>(object: &Value, feeds: &'a [Feed]) -> Result<&'a Feed, String> 
 
 /// Applies a resolved Override to an object, or to a chart's values.
 pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Value>]) -> Result<(), String> {
-    let spec = Override::view(resolved).spec(); if let Some(problem) = spec.json()["problem"].as_str() {
+    let spec = Override::view(resolved).spec();
+    if let Some(problem) = spec.json()["problem"].as_str() {
         return Err(problem.to_owned());
     }
     let data = clusters.first().map_or(json!({}), |it| template_data(it));
@@ -205,7 +210,9 @@ fn template_data(cluster: &Value) -> Value {
         labels.insert(key, value);
     }
     let mut data = json!({"name": meta::name(cluster), "id": ManagedCluster::view(cluster).spec().cluster_id(), "labels": labels});
-    if let Some(version) = ManagedCluster::view(cluster).status().k8s_version()
+    if let Some(version) = ManagedCluster::view(cluster)
+        .status()
+        .k8s_version()
         .filter(|it| !it.is_empty())
     {
         data["kubernetesVersion"] = json!(version);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use api::overrides::Override;
 use api::kubernetes::{CONFIG_MAPS, SECRETS};
+use api::overrides::Override;
 use api::secret;
 use codec::yaml::{self, Duplicates};
 use machinery::{ApiResource, meta, names};
@@ -47,10 +47,7 @@ pub fn sources(object: &Value) -> Result<Vec<Source<'_>>, String> {
                 ));
             }
         };
-        let (namespace, name, key) = (
-            meta::namespace(object),
-            reference.name(), reference.key(),
-        );
+        let (namespace, name, key) = (meta::namespace(object), reference.name(), reference.key());
         names::is_dns1123_subdomain(name).map_err(|_| {
             format!(
                 "spec.valuesFrom[{index}]: {name:?} is not the name of a {}",
@@ -124,13 +121,23 @@ impl Source<'_> {
 
 /// Names the Secrets that a resolved Override has values from.
 pub(crate) fn secret_sources(resolved: &Value) -> impl Iterator<Item = String> {
-    Override::view(resolved).spec().values_from().as_slice().iter().filter_map(|it| it["secret"].as_str().map(str::to_owned))
+    Override::view(resolved)
+        .spec()
+        .values_from()
+        .as_slice()
+        .iter()
+        .filter_map(|it| it["secret"].as_str().map(str::to_owned))
 }
 
 pub(crate) fn without_secrets(resolved: &Arc<Value>) -> Arc<Value> {
     let mut public = Arc::clone(resolved);
     if secret_sources(resolved).next().is_some() {
-        let others = Override::view(resolved).spec().values_from().as_slice().iter().filter(|it| it["secret"].is_null());
+        let others = Override::view(resolved)
+            .spec()
+            .values_from()
+            .as_slice()
+            .iter()
+            .filter(|it| it["secret"].is_null());
         Arc::make_mut(&mut public)["spec"]["valuesFrom"] = others.cloned().collect();
     }
     public

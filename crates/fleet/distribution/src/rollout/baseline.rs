@@ -55,7 +55,9 @@ fn reconstruct(
     };
     let mut templates = Vec::new();
     for description in descriptions {
-        let spec = Description::view(description).spec(); for (index, chart) in spec.charts().iter().enumerate() { let feed = chart.feed();
+        let spec = Description::view(description).spec();
+        for (index, chart) in spec.charts().iter().enumerate() {
+            let feed = chart.feed();
             let template = if is_changed(&feed) {
                 serde_json::from_slice(&secret::decode(spec.chart_raw().at(index))?).ok()?
             } else {

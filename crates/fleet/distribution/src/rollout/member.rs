@@ -65,7 +65,9 @@ impl Member {
                 *newest = base;
             }
         }
-        let status = Subscription::view(subscription).status(); let mut members: Vec<Self> = status.binding_clusters()
+        let status = Subscription::view(subscription).status();
+        let mut members: Vec<Self> = status
+            .binding_clusters()
             .iter()
             .enumerate()
             .filter_map(|(index, key)| {
@@ -80,7 +82,11 @@ impl Member {
                     last_heartbeat: annotation(annotations::LAST_HEARTBEAT).map(str::to_owned),
                     gate: None,
                     is_reachable: clusters::is_ready(&cluster),
-                    idle_feeds: status.replicas().iter().filter(|(_, shares)| shares.at(index) == Some(0)).count(),
+                    idle_feeds: status
+                        .replicas()
+                        .iter()
+                        .filter(|(_, shares)| shares.at(index) == Some(0))
+                        .count(),
                     base,
                     cluster,
                 })
@@ -111,7 +117,11 @@ impl Member {
 
     /// Returns whether the cluster has observed its current Descriptions.
     pub(super) fn has_observed(&self) -> bool {
-        !self.descriptions.is_empty() && self.descriptions.iter().all(|it| Description::view(it).is_observed())
+        !self.descriptions.is_empty()
+            && self
+                .descriptions
+                .iter()
+                .all(|it| Description::view(it).is_observed())
     }
 
     /// Returns whether the cluster has sent a heartbeat since the first call. The timestamps come from the cluster's
@@ -145,7 +155,9 @@ impl Member {
             let description = Description::view(description);
             let is_current = description.is_observed();
             if !description.is_success() || !is_current {
-                let reason = description.status().reason()
+                let reason = description
+                    .status()
+                    .reason()
                     .filter(|it| is_current && !it.is_empty());
                 return Stage::Pending(reason.unwrap_or("the cluster has not applied it").to_owned());
             }
@@ -179,5 +191,3 @@ impl Member {
         Some(Action::patch(&apps::BASES, base, patch))
     }
 }
-
-

@@ -400,7 +400,8 @@ impl Reconciler<'_> {
             .state
             .failures
             .iter()
-            .map(api::rollouts::ClusterFailure::view).map(|it| format!("{}: {}", it.cluster(), it.reason()))
+            .map(api::rollouts::ClusterFailure::view)
+            .map(|it| format!("{}: {}", it.cluster(), it.reason()))
             .collect();
         let cause = format!(
             "{failed} cluster(s) failed (threshold {allowed}): {}",

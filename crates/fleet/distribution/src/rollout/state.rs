@@ -128,7 +128,11 @@ impl State {
         if *current == desired {
             return None;
         }
-        Some(Action::patch_status(&ROLLOUTS, rollout, replacing(current, &desired)))
+        Some(Action::patch_status(
+            &ROLLOUTS,
+            rollout,
+            replacing(current, &desired),
+        ))
     }
 
     fn to_value(&self, rollout: &Value) -> Value {
@@ -223,8 +227,6 @@ impl WaveState {
     }
 }
 
-
-
 fn present_fields<const N: usize>(fields: [(&str, Option<Value>); N]) -> Map<String, Value> {
     let present = fields
         .into_iter()
@@ -232,5 +234,6 @@ fn present_fields<const N: usize>(fields: [(&str, Option<Value>); N]) -> Map<Str
     present.collect()
 }
 
-fn time(text: Option<&str>) -> Option<Timestamp> { text?.parse().ok()
+fn time(text: Option<&str>) -> Option<Timestamp> {
+    text?.parse().ok()
 }

@@ -81,7 +81,8 @@ pub(super) fn closed_until(windows: &[Window], now: Timestamp) -> Option<Timesta
 /// The first invalid field.
 pub fn validate_windows(rollout: &Value) -> Result<(), SpecError> {
     let spec = Rollout::view(rollout).spec();
-for (index, wave) in spec.waves().iter().enumerate() { Window::parse_all(wave.windows(), &format!("waves[{index}]."))?;
+    for (index, wave) in spec.waves().iter().enumerate() {
+        Window::parse_all(wave.windows(), &format!("waves[{index}]."))?;
     }
     Window::parse_all(spec.windows(), "").map(drop)
 }

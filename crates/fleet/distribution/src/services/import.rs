@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::mcs::{ServiceImport, ServiceImportType};
 use api::clusters::ManagedCluster;
+use api::mcs::{ServiceImport, ServiceImportType};
 use api::{annotations, kubernetes, labels, mcs, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -306,7 +306,8 @@ fn create(view: &View<'_>, import: &Value) -> Action {
 /// Returns an import's session affinity and its configuration, which may be null.
 fn affinity(import: &Value) -> (&str, &Value) {
     let spec = ServiceImport::view(import).spec();
-match spec.session_affinity() { Some("ClientIP") => ("ClientIP", spec.session_affinity_config()),
+    match spec.session_affinity() {
+        Some("ClientIP") => ("ClientIP", spec.session_affinity_config()),
         Some(_) | None => ("None", &Value::Null),
     }
 }
@@ -338,7 +339,11 @@ fn service_patch(view: &View<'_>, import: &Value, service: &Value) -> Option<Val
 
 /// Returns the patch that lists the exporting clusters in the import's status, if they differ.
 fn status_patch(import: &Value, clusters: &BTreeSet<String>) -> Option<Action> {
-    let current = ServiceImport::view(import).status().clusters().iter().map(|it| it.cluster());
+    let current = ServiceImport::view(import)
+        .status()
+        .clusters()
+        .iter()
+        .map(|it| it.cluster());
     if current.eq(clusters.iter()) {
         return None;
     }

@@ -473,7 +473,10 @@ impl Pass<'_> {
         before: Option<&StoredRevision>,
     ) -> Result<StoredRevision, PassError> {
         let target = &desired.target;
-        let options = apps::HelmRelease::view(&self.release).spec().options(); if let Some(chart) = chart.filter(|_| options.replace_crds() == Some(true) && options.skip_crds() != Some(true)) {
+        let options = apps::HelmRelease::view(&self.release).spec().options();
+        if let Some(chart) =
+            chart.filter(|_| options.replace_crds() == Some(true) && options.skip_crds() != Some(true))
+        {
             self.replace_crds(chart, target).await?;
         }
         // Set the origin label first: Helm copies it to the new revision, even if this process dies.

@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Duration;
 
-use api::apps::{Description, DescriptionPhase, HelmRelease};
 use api::apps;
+use api::apps::{Description, DescriptionPhase, HelmRelease};
 use charts::status::{self, Entry, State};
 use charts::workload::{self, Workload};
 use clock::MutexExt as _;
@@ -113,8 +113,9 @@ impl Controller<'_> {
 
     async fn write_report(&self, name: &str) -> Result<Outcome, kubeio::Error> {
         let (config, namespace) = (self.config, Some(self.config.namespace.as_str()));
-        let should_report =
-            |it: &Value| Description::view(it).is_helm() && (self.mode == Mode::Deploy || meta::is_deleting(it));
+        let should_report = |it: &Value| {
+            Description::view(it).is_helm() && (self.mode == Mode::Deploy || meta::is_deleting(it))
+        };
         let Some(description) = config
             .descriptions
             .get(namespace, name)
@@ -177,7 +178,10 @@ impl Controller<'_> {
         let records = self.records();
         let status = Description::view(description).status();
         let is_reported = status.observed_generation() == Some(meta::generation(description))
-            && matches!(status.phase().known(), Some(DescriptionPhase::Success | DescriptionPhase::Failure));
+            && matches!(
+                status.phase().known(),
+                Some(DescriptionPhase::Success | DescriptionPhase::Failure)
+            );
         if is_reported && owned.iter().any(|it| !records.contains_key(meta::name(it))) {
             return None;
         }
@@ -219,7 +223,9 @@ impl Controller<'_> {
                 chart: Value::Null,
                 title: format!(
                     "release {}",
-                    HelmRelease::view(release).spec().release_name()
+                    HelmRelease::view(release)
+                        .spec()
+                        .release_name()
                         .unwrap_or(meta::name(release))
                 ),
                 state: state.unwrap_or(State::Running(charts::command::Operation::Uninstall)),

@@ -141,7 +141,7 @@ fn project_namespace(namespace: Value) -> Value {
 }
 
 fn project(cluster: Value) -> Value {
-let view = api::clusters::ManagedCluster::view(&cluster);
+    let view = api::clusters::ManagedCluster::view(&cluster);
     json!({
         "metadata": {
             "name": cluster["metadata"]["name"], "namespace": cluster["metadata"]["namespace"],

@@ -96,7 +96,10 @@ impl Target {
             Self::Direct { path_and_query } => {
                 let cluster = cluster
                     .ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))?;
-                let url = ManagedCluster::view(cluster).status().apiserver_url().unwrap_or_default();
+                let url = ManagedCluster::view(cluster)
+                    .status()
+                    .apiserver_url()
+                    .unwrap_or_default();
                 let invalid = || {
                     let text = format!("cluster {id:?} reports an invalid API server URL: {url:?}");
                     ApiError::new(machinery::Reason::ServiceUnavailable, text)

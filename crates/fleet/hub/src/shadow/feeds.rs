@@ -6,8 +6,8 @@
 //! another Subscription delivers. It labels its Manifests so that lists and watches can select them. Feeds are written
 //! as the caller.
 
-use api::apps::{SUBSCRIPTIONS, Subscription};
 use api::annotations::KUBECTL_LAST_APPLIED;
+use api::apps::{SUBSCRIPTIONS, Subscription};
 use api::feed::Feed;
 use clock::fnv1a;
 use machinery::{ApiError, ApiResource, Reason, meta};
@@ -252,7 +252,8 @@ impl Shadow {
             let Some(live) = self.client.get_subscription(namespace, name).await? else {
                 return Ok(());
             };
-            let before = Subscription::view(&live).spec().feeds().as_slice(); let mut feeds = before.to_vec();
+            let before = Subscription::view(&live).spec().feeds().as_slice();
+            let mut feeds = before.to_vec();
             edit(&mut feeds);
             if feeds == before {
                 return Ok(());

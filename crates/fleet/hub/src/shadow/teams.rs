@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::teams::{Team, Tenancy, self};
 use api::feed::Feed;
+use api::teams::{self, Team, Tenancy};
 use machinery::json::text;
 use machinery::{ApiError, Reason, meta};
 use rest::authz::Attributes;

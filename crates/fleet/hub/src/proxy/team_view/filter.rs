@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::apps::{BASES, DESCRIPTIONS, FEED_INVENTORIES, GLOBALIZATIONS, Globalization, HELM_CHARTS, HELM_RELEASES, HelmRelease, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
+use api::apps::{
+    BASES, DESCRIPTIONS, FEED_INVENTORIES, GLOBALIZATIONS, Globalization, HELM_CHARTS, HELM_RELEASES,
+    HelmRelease, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS,
+};
 use api::clusters::MANAGED_CLUSTERS;
 use api::feed::Feed;
 use api::kubernetes::NAMESPACES;

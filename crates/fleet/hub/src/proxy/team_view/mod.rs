@@ -57,7 +57,7 @@ impl ClusterLabels {
             project: |mut it| {
                 meta::ensure_metadata(&mut it).remove("managedFields");
                 let id = api::clusters::ManagedCluster::view(&it).spec().cluster_id();
-json!({"metadata": it["metadata"], "spec": {"clusterId": id}})
+                json!({"metadata": it["metadata"], "spec": {"clusterId": id}})
             },
             ..CacheOptions::default()
         };
@@ -209,8 +209,12 @@ impl Reader {
             if let Some(bounds) = team.and_then(|it| Bounds::from_status(&it).ok()) {
                 if filter::depends_on_clusters(self.resource) {
                     let selected = self.clusters.list().into_iter().filter(|it| bounds.selects(it));
-                    let entry =
-                        |it: &Value| (meta::namespace(it).to_owned(), ManagedCluster::view(it).spec().cluster_id().to_owned());
+                    let entry = |it: &Value| {
+                        (
+                            meta::namespace(it).to_owned(),
+                            ManagedCluster::view(it).spec().cluster_id().to_owned(),
+                        )
+                    };
                     scope.clusters = selected.map(|it| entry(&it)).collect();
                 }
                 scope.reads_secrets =
