@@ -8,15 +8,15 @@ use std::time::{Duration, SystemTime};
 
 use agent::{HubConnector, MemberCluster};
 use anyhow::Context as _;
-use api::kubernetes::{CONFIG_MAPS, NAMESPACES};
 use apiserver::ApiServer;
-use assembly::HttpsHub;
 use clock::Env;
 use clock::disk::SimDisk;
+use fleet_api::kubernetes::{CONFIG_MAPS, NAMESPACES};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use kubeio::{Cache, CacheOptions, CancellationToken, Client};
-use rest::UserInfo;
+use k8s_client::{Cache, CacheOptions, CancellationToken, Client};
+use kube_http::UserInfo;
 use serde_json::json;
+use standalone::HttpsHub;
 use tunnel::TcpDialer;
 
 /// Where the objects arrive.
@@ -98,7 +98,7 @@ async fn start(index: usize, token: &str, parent: HttpsHub, stop: CancellationTo
     let config = apiserver::Config::new(store, env.clone(), Arc::new(apiserver::authz::AllowAll));
     let server = ApiServer::start(config).await?;
     let client = Client::from_service(server.client_service(UserInfo::loopback()));
-    for name in [api::names::SYSTEM_NAMESPACE, NAMESPACE] {
+    for name in [fleet_api::names::SYSTEM_NAMESPACE, NAMESPACE] {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         client.create(&NAMESPACES, None, &namespace).await?;
     }

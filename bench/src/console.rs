@@ -7,14 +7,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use api::apps::SUBSCRIPTIONS;
-use api::clusters::MANAGED_CLUSTERS;
 use bytes::Bytes;
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::clusters::MANAGED_CLUSTERS;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use kubeio::{Client, ListOptions, Patch};
+use k8s_client::{Client, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::json;
 use tokio::net::TcpStream;

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use api::kubernetes::CLUSTER_ROLE_BINDINGS;
-use api::teams::TEAMS;
+use fleet_api::kubernetes::CLUSTER_ROLE_BINDINGS;
+use fleet_api::teams::TEAMS;
 use http_body_util::BodyExt as _;
-use kubeio::Client;
+use k8s_client::Client;
 use serde_json::json;
 
 use crate::console::{Visitor, fill, pages};

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use api::kubernetes::{CONFIG_MAPS, NAMESPACES};
 use clock::Env;
+use fleet_api::kubernetes::{CONFIG_MAPS, NAMESPACES};
 use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kubeio::{CancellationToken, Client};
+use k8s_client::{CancellationToken, Client};
 use rcgen::{CertificateParams, KeyPair};
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::json;
@@ -204,8 +204,8 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
     let (_child_process, child_kubeconfig) = plane("child", CHILD)?;
     let hub = crate::tunnels::await_ready(&hub_kubeconfig).await?;
     let child = crate::tunnels::await_ready(&child_kubeconfig).await?;
-    for object in api::install::member(&api::install::MemberOptions::default()) {
-        let resource = api::kubernetes::ALL
+    for object in fleet_api::install::member(&fleet_api::install::MemberOptions::default()) {
+        let resource = fleet_api::kubernetes::ALL
             .iter()
             .find(|it| it.kind == machinery::meta::kind(&object))
             .context("a kind that is known")?;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use edge_api::builtin::{CONFIG_MAPS, NODES};
 use edge_api::raven::{ENABLE_TUNNEL, GATEWAY_LABEL, GATEWAYS, SWITCHES_CONFIG_MAP};
-use kubeio::{Client, Patch};
+use k8s_client::{Client, Patch};
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
@@ -106,19 +106,19 @@ fn planning() -> anyhow::Result<f64> {
         };
         let endpoint = json!({
             "nodeName": format!("n{region}-1"), "type": "tunnel", "underNAT": region > 0,
-            "publicIP": format!("203.0.113.{region}"), "config": {"publicKey": netplan::PublicKey([region; 32]).to_string()},
+            "publicIP": format!("203.0.113.{region}"), "config": {"publicKey": raven_plan::PublicKey([region; 32]).to_string()},
         });
         let status = json!({"nodes": (1..=25).map(node).collect::<Vec<_>>(), "activeEndpoints": [endpoint]});
         gateways.push(serde_json::from_value(
             json!({"metadata": {"name": format!("g{region}")}, "status": status}),
         )?);
     }
-    let host = netplan::Host {
+    let host = raven_plan::Host {
         addresses: Vec::new(),
         lan_mtu: 1500,
         uplink_mtu: 1500,
     };
-    let settings = netplan::Settings {
+    let settings = raven_plan::Settings {
         node: "n0-1".into(),
         nat_traversal: true,
         forward_node_ip: false,
@@ -129,7 +129,7 @@ fn planning() -> anyhow::Result<f64> {
     let mut times = Vec::new();
     for _ in 0..21 {
         let start = Instant::now();
-        let plan = netplan::plan(&gateways.iter().collect::<Vec<_>>(), &host, &settings);
+        let plan = raven_plan::plan(&gateways.iter().collect::<Vec<_>>(), &host, &settings);
         times.push(start.elapsed().as_secs_f64() * 1e3);
         ensure!(
             plan.network.routes.len() == 4_999,

@@ -10,10 +10,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use api::apps::SUBSCRIPTIONS;
-use api::clusters::MANAGED_CLUSTERS;
-use api::kubernetes::SECRETS;
-use kubeio::{Client, ListOptions, Patch};
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::kubernetes::SECRETS;
+use k8s_client::{Client, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ const REST: Duration = Duration::from_secs(20);
 
 pub(crate) const TEMPLATES: ApiResource =
     ApiResource::namespaced("shadow", "v1alpha1", "configmaps", "ConfigMap");
-const LOCALIZATIONS: ApiResource = api::apps::LOCALIZATIONS;
+const LOCALIZATIONS: ApiResource = fleet_api::apps::LOCALIZATIONS;
 
 /// The agents' process and what it tells.
 pub(crate) struct Agents {
@@ -158,7 +158,7 @@ impl Hub {
         Ok(all
             .items
             .iter()
-            .filter(|it| assembly::fleet::is_ready(it))
+            .filter(|it| standalone::fleet::is_ready(it))
             .count())
     }
 
@@ -452,7 +452,7 @@ pub(crate) async fn bootstrap_token(client: &Client) -> anyhow::Result<String> {
         "metadata": {"name": format!("bootstrap-token-{id}"), "namespace": "kube-system"},
         "stringData": {
             "token-id": id, "token-secret": secret, "usage-bootstrap-authentication": "true",
-            "auth-extra-groups": api::names::BOOTSTRAP_GROUP,
+            "auth-extra-groups": fleet_api::names::BOOTSTRAP_GROUP,
         },
     });
     client.create(&SECRETS, Some("kube-system"), &object).await?;
@@ -464,6 +464,6 @@ pub(crate) fn write_ca(kubeconfig: &Path, file: &Path) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(kubeconfig)?;
     let config = codec::yaml::parse_one(&text).map_err(|error| anyhow::anyhow!("{error}"))?;
     let data = &config["clusters"][0]["cluster"]["certificate-authority-data"];
-    let pem = api::secret::decode(data).context("no CA in the kubeconfig")?;
+    let pem = fleet_api::secret::decode(data).context("no CA in the kubeconfig")?;
     Ok(std::fs::write(file, pem)?)
 }

@@ -106,8 +106,11 @@ const DUPLICATES: &[(&str, &str)] = &[
 /// The folders of `crates/` that import none of each other: products meet in API objects and in `app`.
 const PRODUCTS: [&str; 4] = ["edge", "fleet", "plane", "search"];
 /// Imports between them that are tolerated, and what ends each.
-const PRODUCT_IMPORTS: [(&str, &str, &str); 1] =
-    [("testplane", "api", "it installs the fleet's CRDs, for tests only")];
+const PRODUCT_IMPORTS: [(&str, &str, &str); 1] = [(
+    "testplane",
+    "fleet-api",
+    "it installs the fleet's CRDs, for tests only",
+)];
 /// What the program for small machines must not link: a control plane or a database.
 const NOT_ON_NODES: [&str; 4] = ["apiserver", "mysql_common", "rusqlite", "tokio-postgres"];
 const MOST_LINES: usize = 1_000;

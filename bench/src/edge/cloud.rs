@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::Context as _;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
-use rest::pki::CertificateAuthority;
+use kube_http::pki::CertificateAuthority;
 use serde_json::{Value, json};
 
 use super::{POOL, node};

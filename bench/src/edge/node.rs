@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use rest::pki::{Credential, Identity, Kubeconfig};
+use kube_http::pki::{Credential, Identity, Kubeconfig};
 use serde_json::json;
 use tokio::net::TcpStream;
 

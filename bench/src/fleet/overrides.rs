@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::bail;
-use api::apps;
-use api::clusters::MANAGED_CLUSTERS;
-use api::overrides::OVERRIDES;
 use bytes::Bytes;
+use fleet_api::apps;
+use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::overrides::OVERRIDES;
 use futures::future::try_join_all;
 use http::Method;
 use machinery::json::items;

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use api::teams::FEATURE;
-use api::{apps, clusters, kubernetes};
 use bytes::Bytes;
+use fleet_api::teams::FEATURE;
+use fleet_api::{apps, clusters, kubernetes};
 use http::Method;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ pub(crate) const JSON: &str = "application/json";
 pub(crate) async fn add_clusters(clients: &[Client], count: usize) -> anyhow::Result<()> {
     create(clients, kubernetes::NAMESPACES, count, |index| {
         let cluster = data::cluster(index);
-        let labels = json!({api::labels::CREATED_BY: api::labels::CREATED_BY_AGENT, api::labels::CLUSTER_ID: clusters::ManagedCluster::view(&cluster).spec().cluster_id(), api::labels::CLUSTER_NAME: meta::name(&cluster)});
+        let labels = json!({fleet_api::labels::CREATED_BY: fleet_api::labels::CREATED_BY_AGENT, fleet_api::labels::CLUSTER_ID: clusters::ManagedCluster::view(&cluster).spec().cluster_id(), fleet_api::labels::CLUSTER_NAME: meta::name(&cluster)});
         json!({"metadata": {"name": meta::namespace(&cluster), "labels": labels}})
     })
     .await?;

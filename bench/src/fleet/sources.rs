@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use api::apps::{DESCRIPTIONS, MANIFESTS};
-use api::sources::SOURCES;
 use bytes::Bytes;
+use fleet_api::apps::{DESCRIPTIONS, MANIFESTS};
+use fleet_api::sources::SOURCES;
 use futures::future::try_join_all;
 use http::Method;
 use machinery::json::items;
@@ -110,7 +110,7 @@ async fn sources(realkube: &Path, folder: &Path) -> anyhow::Result<String> {
     let clients = [server.target.connect().await?];
     create(
         &clients,
-        api::kubernetes::SECRETS,
+        fleet_api::kubernetes::SECRETS,
         1,
         |_| json!({"metadata": {"namespace": "default", "name": "hook"}, "stringData": {"token": "bench"}}),
     )
@@ -122,7 +122,8 @@ async fn sources(realkube: &Path, folder: &Path) -> anyhow::Result<String> {
     }).await?;
     let ([mut client], all) = (clients, SOURCES.path(None, None));
     let is_ready = |list: &Value| {
-        items(&list["items"]).all(|it| api::kstatus::Health::of(it) == api::kstatus::Health::Ready)
+        items(&list["items"])
+            .all(|it| fleet_api::kstatus::Health::of(it) == fleet_api::kstatus::Health::Ready)
     };
     let before = until(&mut client, &all, Duration::from_secs(2), is_ready).await?;
     let (ready, cpu) = (
@@ -192,7 +193,9 @@ async fn status_writes(folder: &Path) -> anyhow::Result<String> {
             )
             .await?;
         let manifests = get(&mut client, &MANIFESTS.path(None, None)).await?;
-        seen.insert(meta::annotation(&manifests["items"][0], api::annotations::STATUS).map(str::to_owned));
+        seen.insert(
+            meta::annotation(&manifests["items"][0], fleet_api::annotations::STATUS).map(str::to_owned),
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(format!(

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Instant;
 
-use api::teams::TEAMS;
-use api::{apps, kubernetes};
+use fleet_api::teams::TEAMS;
+use fleet_api::{apps, kubernetes};
 use futures::future::try_join_all;
 use machinery::ApiResource;
 use serde_json::{Value, json};

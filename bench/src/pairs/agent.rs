@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use kubeio::Client;
+use k8s_client::Client;
 use serde_json::json;
 
 use super::{deliver, peak_mb};

@@ -5,9 +5,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use api::clusters::MANAGED_CLUSTERS;
-use api::rollouts::ROLLOUTS;
-use kubeio::{ListOptions, Patch};
+use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::rollouts::ROLLOUTS;
+use k8s_client::{ListOptions, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -134,7 +134,7 @@ async fn await_quiet(hub: &Hub) -> anyhow::Result<()> {
     .await
 }
 
-async fn edit(hub: &Hub, index: usize, version: &str) -> Result<Value, kubeio::Error> {
+async fn edit(hub: &Hub, index: usize, version: &str) -> Result<Value, k8s_client::Error> {
     let (name, patch) = (name(index), json!({"data": {VERSION: version}}));
     hub.client
         .patch(&TEMPLATES, Some(&name), &name, None, Patch::Merge, &patch)

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use api::apps::{MANIFESTS, SUBSCRIPTIONS};
-use api::kubernetes::{CONFIG_MAPS, NAMESPACES};
-use api::names::{RESERVED_NAMESPACE, SYSTEM_NAMESPACE};
+use fleet_api::apps::{MANIFESTS, SUBSCRIPTIONS};
+use fleet_api::kubernetes::{CONFIG_MAPS, NAMESPACES};
+use fleet_api::names::{RESERVED_NAMESPACE, SYSTEM_NAMESPACE};
 use futures::future::try_join_all;
 use serde_json::json;
 

@@ -8,11 +8,11 @@ mod kubernetes;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use api::apps::SUBSCRIPTIONS;
-use api::feed::Feed;
-use api::kstatus::Health;
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::feed::Feed;
+use fleet_api::kstatus::Health;
 use futures::{StreamExt as _, TryStreamExt as _};
-use kubeio::Client;
+use k8s_client::Client;
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
@@ -90,7 +90,7 @@ fn application(index: usize, selector: &Value) -> [Value; 3] {
 
 async fn each<T>(
     range: std::ops::Range<usize>,
-    request: impl AsyncFn(usize) -> Result<T, kubeio::Error>,
+    request: impl AsyncFn(usize) -> Result<T, k8s_client::Error>,
 ) -> anyhow::Result<()> {
     let requests = futures::stream::iter(range)
         .map(|it| request(it))

@@ -8,11 +8,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use api::kubernetes::CLUSTER_ROLE_BINDINGS;
 use edge_api::builtin::{CONFIG_MAPS, CRDS, DEPLOYMENTS, MUTATING_WEBHOOKS, NODES, VALIDATING_WEBHOOKS};
 use edge_api::{NODE_BUCKETS, NODE_POOLS, YURT_APP_SETS};
+use fleet_api::kubernetes::CLUSTER_ROLE_BINDINGS;
 use futures::{StreamExt as _, TryStreamExt as _};
-use kubeio::{Cache, CacheOptions, Client, ConfigOverrides, Kubeconfig, Patch};
+use k8s_client::{Cache, CacheOptions, Client, ConfigOverrides, Kubeconfig, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use http::{Request, Response, StatusCode};
-use kubeio::CancellationToken;
-use rest::negotiate::Encoding;
-use rest::pki::{Pki, ServingCertificate, server_config};
-use rest::query::Query;
-use rest::{Body, BoxError, Peer, respond};
+use k8s_client::CancellationToken;
+use kube_http::negotiate::Encoding;
+use kube_http::pki::{Pki, ServingCertificate, server_config};
+use kube_http::query::Query;
+use kube_http::{Body, BoxError, Peer, respond};
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 
@@ -47,8 +47,8 @@ impl Members {
             stop: CancellationToken::new(),
         });
         let tls = server_config(ServingCertificate::new(&pki.serving)?, &[])?;
-        let limits = rest::listen::Limits::default();
-        tokio::spawn(rest::listen::serve(
+        let limits = kube_http::listen::Limits::default();
+        tokio::spawn(kube_http::listen::serve(
             listener,
             tls,
             members.clone(),
@@ -172,7 +172,7 @@ fn discovery(path: &str) -> Option<Value> {
     };
     let segments: Vec<&str> = path.split('/').collect();
     Some(match segments[..] {
-        ["version"] => rest::document::version(),
+        ["version"] => kube_http::document::version(),
         ["api"] => json!({"kind": "APIVersions", "versions": ["v1"]}),
         ["api", "v1"] => resources("v1", "pods", "Pod"),
         ["apis"] => {
@@ -197,7 +197,7 @@ fn discovery(path: &str) -> Option<Value> {
     })
 }
 
-impl rest::listen::Handle for Members {
+impl kube_http::listen::Handle for Members {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let (cluster, path) = request.uri().path()[1..].split_once('/').unwrap_or_default();
@@ -213,7 +213,7 @@ impl rest::listen::Handle for Members {
         } else if path == "readyz" {
             respond::bytes(StatusCode::OK, "text/plain", "ok".into())
         } else {
-            let missing = || respond::error(&rest::error::no_such_path(), Encoding::Json);
+            let missing = || respond::error(&kube_http::error::no_such_path(), Encoding::Json);
             discovery(path).map_or_else(missing, |document| respond::json(StatusCode::OK, &document))
         };
         Box::pin(async { response })

@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
-use kubeio::{Client, ConfigOverrides, Kubeconfig, ResponseFormat, WatchEvent};
+use fleet_api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
+use k8s_client::{Client, ConfigOverrides, Kubeconfig, ResponseFormat, WatchEvent};
 use machinery::meta;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
@@ -139,7 +139,7 @@ async fn on_postgres(peer: Option<&Path>, realkube: &Path, scratch: &Path) -> an
         host.create(&CUSTOM_RESOURCE_DEFINITIONS, None, &crd).await?;
     }
     host.create(
-        &api::kubernetes::NAMESPACES,
+        &fleet_api::kubernetes::NAMESPACES,
         None,
         &json!({"metadata": {"name": search_api::NAMESPACE}}),
     )
@@ -217,7 +217,7 @@ async fn on_sqlite(pods: usize, scratch: &Path) -> anyhow::Result<[f64; 12]> {
     let began = import(&host, &members, 100).await?;
     until("the first sync", async || {
         let clusters = host
-            .list_all(&PEDIA_CLUSTERS, None, &kubeio::ListOptions::default())
+            .list_all(&PEDIA_CLUSTERS, None, &k8s_client::ListOptions::default())
             .await?
             .items;
         Ok(clusters.iter().all(|it| {

@@ -35,10 +35,10 @@ impl Part {
     /// Its service account, in the parent or in its child; Clusternet's program is called so too.
     pub fn account(self) -> &'static str {
         match self {
-            Self::Hub => api::names::HUB,
-            Self::Scheduler => api::names::SCHEDULER,
-            Self::Controllers => api::names::CONTROLLERS,
-            Self::Agent(_) => api::names::AGENT,
+            Self::Hub => fleet_api::names::HUB,
+            Self::Scheduler => fleet_api::names::SCHEDULER,
+            Self::Controllers => fleet_api::names::CONTROLLERS,
+            Self::Agent(_) => fleet_api::names::AGENT,
         }
     }
 
@@ -201,7 +201,7 @@ impl Fleet {
         let plane = child.map_or(&self.parent, |child| &self.children[child]);
         let folder = self.folder.path();
         let kubeconfig =
-            plane.service_account_kubeconfig(api::names::SYSTEM_NAMESPACE, part.account(), folder);
+            plane.service_account_kubeconfig(fleet_api::names::SYSTEM_NAMESPACE, part.account(), folder);
         let mut command = match make {
             Make::Ours => tombolo(&self.bench, &[part.role()]),
             Make::Clusternet(program) => Command::new(program),

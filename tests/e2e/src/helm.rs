@@ -138,7 +138,7 @@ fn serve(mut stream: &TcpStream, root: &Path, downloads: &Mutex<Vec<String>>) ->
     let file = path.rsplit('/').next().unwrap_or_default();
     let login = format!(
         "Authorization: Basic {}",
-        api::secret::encode(format!("{USER}:{PASSWORD}"))
+        fleet_api::secret::encode(format!("{USER}:{PASSWORD}"))
     );
     let (status, body) = match std::fs::read(root.join(file)) {
         _ if path.starts_with("/private/") && !head.contains(&login) => ("401 Unauthorized", Vec::new()),

@@ -25,7 +25,7 @@ pub fn agent_in(bench: &Bench, kubeconfig: &Path, folder: &Path, flags: &[&str])
     };
     let deployment = get("deployment clusternet-agent");
     let bootstrap = get("secret clusternet-agent-bootstrap");
-    let text = |key: &str| api::secret::text(&bootstrap, key).expect("it is there");
+    let text = |key: &str| fleet_api::secret::text(&bootstrap, key).expect("it is there");
     std::fs::write(folder.join("ca.crt"), text("ca.crt")).expect("a file can be written");
     let words = deployment["spec"]["template"]["spec"]["containers"][0]["args"]
         .as_array()

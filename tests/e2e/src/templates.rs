@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use api::shadow_url;
+use fleet_api::shadow_url;
 
 use crate::{Bench, Kubectl, Process, wait_for};
 

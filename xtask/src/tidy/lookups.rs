@@ -7,10 +7,10 @@ use serde_json::Value;
 /// Files that read other JSON with the same field names, and what that is.
 const OTHER_JSON: [(&str, &str); 6] = [
     ("crates/edge/iot/src/simulator/", "EdgeX's API"),
-    ("crates/edge/twin/src/convert.rs", "EdgeX's objects"),
-    ("crates/edge/twin/src/properties.rs", "EdgeX's objects"),
+    ("crates/edge/iot-plan/src/convert.rs", "EdgeX's objects"),
+    ("crates/edge/iot-plan/src/properties.rs", "EdgeX's objects"),
     (
-        "crates/edge/pooling/src/app_set/conversion.rs",
+        "crates/edge/pools-plan/src/app_set/conversion.rs",
         "the annotation that keeps v1beta1's fields",
     ),
     (

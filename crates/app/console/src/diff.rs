@@ -1,8 +1,8 @@
 //! Shows changed templates and overrides as line diffs of their YAML, without secret values. Pure.
 
-use api::annotations::{KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use application::history::ObjectChange;
 use application::preview::Preview;
+use fleet_api::annotations::{KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use machinery::meta;
 use serde_json::Value;
 use similar::{Algorithm, ChangeTag};
@@ -87,7 +87,7 @@ pub(crate) fn losses(preview: &Preview) -> Option<Block> {
 
 #[cfg(test)]
 mod tests {
-    use api::feed::Feed;
+    use fleet_api::feed::Feed;
     use serde_json::json;
 
     use super::*;

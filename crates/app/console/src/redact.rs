@@ -27,7 +27,7 @@ pub(crate) fn object(value: &mut Value) {
     if kind == "Secret" {
         pointers.extend(["/data", "/stringData"]);
     }
-    if api::apps::Globalization::view(value).target().kind == "Secret" {
+    if fleet_api::apps::Globalization::view(value).target().kind == "Secret" {
         pointers.push("/spec/overrides");
     }
     // Tools copy the whole object into annotations of many names.

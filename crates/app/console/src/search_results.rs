@@ -8,7 +8,7 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use find::{cluster_of, search_error, search_path};
 use fleet_status::overview::text;
-use kubeio::{Client, ResponseFormat, WatchEvent};
+use k8s_client::{Client, ResponseFormat, WatchEvent};
 use machinery::{ApiError, Reason, meta};
 use serde_json::Value;
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use application::plan::fields::{Field, diff};
-use kubeio::query_string;
+use k8s_client::query_string;
 use machinery::json::list;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -14,8 +14,8 @@ use crate::{API, CLUSTER_ANNOTATION, Error, PAGE_SIZE, Search, cluster_of, conti
 const IGNORED_ANNOTATIONS: [&str; 4] = [
     CLUSTER_ANNOTATION,
     "search.tombolo.io/resource-version",
-    api::annotations::KUBECTL_LAST_APPLIED,
-    api::annotations::ADDED_METADATA,
+    fleet_api::annotations::KUBECTL_LAST_APPLIED,
+    fleet_api::annotations::ADDED_METADATA,
 ];
 /// Defaults that newer API servers write and older ones do not: the kind, the parent's JSON pointer, the field and its value.
 const NEWER_DEFAULTS: [(&str, &str, &str, &str); 11] = [
@@ -142,7 +142,7 @@ async fn identify(search: &mut Search<'_>) -> Result<(Value, Value), Error> {
     }
     let newest = found
         .into_iter()
-        .max_by_key(|it| rest::resource::version_rank(&meta::gvk(it).version));
+        .max_by_key(|it| kube_http::resource::version_rank(&meta::gvk(it).version));
     Ok((newest.ok_or(Error::NothingToCompare)?, page))
 }
 
@@ -185,7 +185,7 @@ fn lacks_secret_values(object: &Value) -> bool {
 /// Returns the object without the fields that each cluster assigns for itself.
 fn comparable(mut object: Value) -> Value {
     meta::ensure_annotations(&mut object).retain(|key, _| !IGNORED_ANNOTATIONS.contains(&key.as_str()));
-    api::exported::strip(&mut object);
+    fleet_api::exported::strip(&mut object);
     // `strip` keeps these fields if a user may have chosen them, which cannot be determined here.
     if meta::kind(&object) == "Service" && meta::api_version(&object) == "v1" {
         let is_headless = object["spec"]["clusterIP"] == "None";

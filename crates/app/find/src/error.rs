@@ -133,7 +133,7 @@ impl Error {
 }
 
 /// Explains a failed request to the search API.
-pub fn search_error(error: kubeio::Error) -> Error {
+pub fn search_error(error: k8s_client::Error) -> Error {
     match error.api() {
         Some(status) if status.code == 400 => Error::InvalidQuery(sanitize(&status.message).into_owned()),
         Some(status) if status.code == 404 => Error::NotServed,

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use api::annotations::{APPLIED_HASH, KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use application::plan::fields::{self, Field};
+use fleet_api::annotations::{APPLIED_HASH, KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use fleet_client::Hub;
 use machinery::json::text;
 use machinery::meta;

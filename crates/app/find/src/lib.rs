@@ -12,7 +12,7 @@ mod list;
 mod sort;
 
 use fleet_client::Hub;
-use kubeio::query_string;
+use k8s_client::query_string;
 use machinery::meta;
 use serde_json::Value;
 

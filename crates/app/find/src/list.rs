@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fleet_client::Hub;
-use kubeio::WatchEvent;
+use k8s_client::WatchEvent;
 use machinery::meta;
 use serde_json::Value;
 
@@ -162,10 +162,10 @@ async fn follow<E>(
     path: &str,
     version: &mut String,
     report: &mut impl FnMut(EventType, Vec<Value>) -> Result<(), E>,
-) -> Result<Option<kubeio::Error>, E> {
+) -> Result<Option<k8s_client::Error>, E> {
     let mut events = match hub
         .client
-        .watch_path(path, kubeio::ResponseFormat::Objects, WATCH_TIMEOUT)
+        .watch_path(path, k8s_client::ResponseFormat::Objects, WATCH_TIMEOUT)
         .await
     {
         Ok(events) => events,

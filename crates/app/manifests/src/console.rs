@@ -1,6 +1,6 @@
 //! The shared console, as the chart installs it.
 
-use api::names::{RESERVED_NAMESPACE, SYSTEM_NAMESPACE};
+use fleet_api::names::{RESERVED_NAMESPACE, SYSTEM_NAMESPACE};
 use serde_json::{Value, json};
 
 const NAME: &str = "tombolo-console";
@@ -51,9 +51,9 @@ fn rbac() -> Vec<Value> {
             &["userextras/clusternet-token"],
             &["impersonate"],
         ),
-        read(api::apps::GROUP, &applications),
+        read(fleet_api::apps::GROUP, &applications),
         read(
-            api::rollouts::GROUP,
+            fleet_api::rollouts::GROUP,
             &["rollouts", "overrides", "sources", "teams"],
         ),
         read(
@@ -62,8 +62,8 @@ fn rbac() -> Vec<Value> {
         ),
         read("cluster.clusterpedia.io", &["pediaclusters"]),
         read("", &["namespaces"]),
-        rule(api::proxies::GROUP, &["sockets"], &["list"]),
-        rule(api::proxies::GROUP, &[api::teams::VIEW], &["get"]),
+        rule(fleet_api::proxies::GROUP, &["sockets"], &["list"]),
+        rule(fleet_api::proxies::GROUP, &[fleet_api::teams::VIEW], &["get"]),
     ];
     let roles = [
         ("ClusterRole", None, json!(rules)),

@@ -6,10 +6,10 @@ mod chart;
 mod console;
 mod workload;
 
-use api::install::{
+use fleet_api::install::{
     AgentOptions, HubClusterOptions, MemberOptions, agent, bootstrap_secret, hub_cluster, member,
 };
-use api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
+use fleet_api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
 use serde_json::{Value, json};
 
 pub use crate::console::Console;

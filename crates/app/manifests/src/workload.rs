@@ -1,7 +1,7 @@
 //! Replicas, resources and placement of the pods.
 
-use api::names::AGENT;
 use edge_api::keys::EDGE_WORKER_LABEL;
+use fleet_api::names::AGENT;
 use machinery::json::items;
 use machinery::meta;
 use machinery::patch::merge_patch;

@@ -13,18 +13,18 @@ use apiserver::authz::Rbac;
 use apiserver::bootstrap_policy::Bootstrap;
 use apiserver::controllers;
 use apiserver::tokens::{DEFAULT_ISSUER, TokenKeys};
-use assembly::{ensure, write_guard};
 use clock::disk::SimDisk;
 use clock::{Clock, Env, MutexExt as _, SeededRandom};
+use fake_nodes::SimulatedPods;
 use hub::Hub;
 use jiff::{SignedDuration, Timestamp};
-use kubeio::Client;
+use k8s_client::Client;
+use kube_http::UserInfo;
 use machinery::ApiResource;
-use members::SimulatedPods;
-use rest::UserInfo;
 use runtime::{BoxError, CancellationToken};
 use serde_json::Value;
-use source::ObjectSource as _;
+use standalone::{ensure, write_guard};
+use storage_api::ObjectSource as _;
 use store::{Mode, Options, Store};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -221,7 +221,7 @@ impl Cluster {
         let server = ApiServer::start(apiserver::Config {
             authenticator: Some(Arc::new(authenticator)),
             pods: Some(Arc::new(SimulatedPods)),
-            guard: Some(write_guard(vec![api::labels::NODE_PREFIX.to_owned()])),
+            guard: Some(write_guard(vec![fleet_api::labels::NODE_PREFIX.to_owned()])),
             ..apiserver::Config::new(
                 source.clone(),
                 self.env.clone(),
@@ -237,7 +237,7 @@ impl Cluster {
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
         ensure(&client, &resources(), &self.spec.objects).await?;
         if self.spec.hub {
-            let user = UserInfo::service_account(api::names::SYSTEM_NAMESPACE, api::names::HUB);
+            let user = UserInfo::service_account(fleet_api::names::SYSTEM_NAMESPACE, fleet_api::names::HUB);
             // Connect through the endpoint and not to the server itself, which would form a reference cycle.
             let client = Client::from_service(Transport {
                 endpoint: self.endpoint.clone(),
@@ -286,7 +286,7 @@ fn environment(seed: u64, component: &str, clock: &Arc<SimClock>) -> Env {
 
 /// Returns the resource of each kind among a cluster's initial objects.
 fn resources() -> BTreeMap<&'static str, ApiResource> {
-    api::kubernetes::ALL
+    fleet_api::kubernetes::ALL
         .iter()
         .map(|resource| (kind(resource), resource.clone()))
         .collect()

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use clock::SplitMix;
-use kubeio::Patch;
+use k8s_client::Patch;
 use serde_json::json;
 
 use super::cluster::{Cluster, CrashKind};
@@ -453,17 +453,22 @@ fn allow_manual_change(fleet: &Fleet, member: usize) -> &Cluster {
     cluster
 }
 
-async fn delete_deployment(cluster: &Cluster) -> Result<(), kubeio::Error> {
-    let options = kubeio::DeleteOptions::background();
+async fn delete_deployment(cluster: &Cluster) -> Result<(), k8s_client::Error> {
+    let options = k8s_client::DeleteOptions::background();
     let client = cluster.admin_client();
     client
-        .delete(&api::kubernetes::DEPLOYMENTS, Some("web"), "nginx", &options)
+        .delete(
+            &fleet_api::kubernetes::DEPLOYMENTS,
+            Some("web"),
+            "nginx",
+            &options,
+        )
         .await
 }
 
-async fn scale_deployment(cluster: &Cluster) -> Result<(), kubeio::Error> {
+async fn scale_deployment(cluster: &Cluster) -> Result<(), k8s_client::Error> {
     let (client, patch) = (cluster.admin_client(), json!({"spec": {"replicas": 5}}));
-    let deployments = &api::kubernetes::DEPLOYMENTS;
+    let deployments = &fleet_api::kubernetes::DEPLOYMENTS;
     client
         .patch(deployments, Some("web"), "nginx", None, Patch::Merge, &patch)
         .await

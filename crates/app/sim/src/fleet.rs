@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{Credential, HubConnector, MemberCluster};
-use api::clusters::SyncMode;
-use api::names;
 use clock::{Env, SplitMix};
+use fake_nodes::NodeSpec;
+use fleet_api::clusters::SyncMode;
+use fleet_api::names;
 use jiff::SignedDuration;
-use kubeio::Client;
-use members::NodeSpec;
-use rest::UserInfo;
+use k8s_client::Client;
+use kube_http::UserInfo;
 use runtime::{BoxError, CancellationToken};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -91,7 +91,7 @@ fn skew(random: &mut SplitMix) -> SignedDuration {
 
 /// Returns a member's initial objects: the agent's manifests, and foreign objects.
 fn member_objects() -> Vec<Value> {
-    let mut objects = api::install::member(&api::install::MemberOptions {
+    let mut objects = fleet_api::install::member(&fleet_api::install::MemberOptions {
         team_roles: Some(Vec::new()),
         ..Default::default()
     });
@@ -195,8 +195,10 @@ impl Drop for Fleet {
 }
 
 fn hub_objects() -> Vec<Value> {
-    let mut objects = api::crds();
-    objects.extend(api::install::roles(&api::install::HubClusterOptions::default()));
+    let mut objects = fleet_api::crds();
+    objects.extend(fleet_api::install::roles(
+        &fleet_api::install::HubClusterOptions::default(),
+    ));
     objects.push(bootstrap_token());
     objects
 }
@@ -262,7 +264,7 @@ fn controllers(seed: u64, hub: &Cluster) -> Arc<Role> {
 }
 
 fn workloads(seed: u64, cluster: &Cluster, nodes: usize) -> Arc<Role> {
-    let config = members::Config {
+    let config = fake_nodes::Config {
         nodes: (1..=nodes)
             .map(|node| NodeSpec::named(format!("node-{node}")))
             .collect(),
@@ -270,7 +272,7 @@ fn workloads(seed: u64, cluster: &Cluster, nodes: usize) -> Arc<Role> {
     let link = format!("{} workloads", cluster.name());
     let names = ("workloads", link.as_str());
     role(seed, cluster, names, UserInfo::loopback(), move |client, env| {
-        boxed(members::run(
+        boxed(fake_nodes::run(
             config.clone(),
             client,
             env,
@@ -358,7 +360,7 @@ struct Connector {
 }
 
 impl HubConnector for Connector {
-    fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error> {
+    fn connect(&self, credential: &Credential) -> Result<Client, k8s_client::Error> {
         Ok(Client::from_service(Transport {
             endpoint: self.endpoint.clone(),
             identity: Identity::Token(credential.token.clone()),

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{apps, clusters, kubernetes, reasons};
+use fleet_api::{apps, clusters, kubernetes, reasons};
 use futures::FutureExt as _;
+use kube_http::UserInfo;
 use machinery::meta;
-use rest::UserInfo;
 use serde_json::{Value, json};
-use source::{Key, Resource};
+use storage_api::{Key, Resource};
 use tokio::task::JoinSet;
 
 use super::fleet::{Fleet, REMOTE_LATENCY, SIDE, bootstrap_token, side};

@@ -5,13 +5,13 @@
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
-use api::{kubernetes, secret};
 use clock::Env;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use fleet_api::{kubernetes, secret};
 use futures::future::BoxFuture;
 use helm::{Error, Helm, Invocation, Model};
-use kubeio::{Client, DeleteOptions, ListOptions, Patch};
+use k8s_client::{Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -236,7 +236,7 @@ impl Release<'_> {
         self.store(&mut record, "deployed").await
     }
 
-    async fn apply(&self, mut object: Value) -> Result<Value, kubeio::Error> {
+    async fn apply(&self, mut object: Value) -> Result<Value, k8s_client::Error> {
         meta::set_label(&mut object, "app.kubernetes.io/managed-by", "Helm");
         meta::set_annotation(&mut object, RELEASE_NAME, self.name);
         meta::set_annotation(&mut object, "meta.helm.sh/release-namespace", self.namespace);

@@ -21,15 +21,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::apps::{Base, Description, FeedStatusSummary, ReplicaStatusView, Subscription};
-use api::clusters::{ManagedCluster, is_ready};
-use api::feed::Feed;
-use api::reasons;
-use api::view::unsigned;
+use fleet_api::apps::{Base, Description, FeedStatusSummary, ReplicaStatusView, Subscription};
+use fleet_api::clusters::{ManagedCluster, is_ready};
+use fleet_api::feed::Feed;
+use fleet_api::reasons;
+use fleet_api::view::unsigned;
 use machinery::json::entries;
 use machinery::meta;
 use serde_json::Value;
-use source::Key;
+use storage_api::Key;
 
 use super::order;
 use super::world::{
@@ -86,7 +86,7 @@ fn keeps_identity(_: &World, change: &Change<'_>) -> Option<String> {
 /// A Team's Descriptions own objects only in its namespace, and create them only in its clusters.
 fn stays_in_its_team(world: &World, change: &Change<'_>) -> Option<String> {
     let description = world.description(owner(change.new?)?)?;
-    let team = meta::label(description, api::labels::SUBSCRIPTION_NAMESPACE)?;
+    let team = meta::label(description, fleet_api::labels::SUBSCRIPTION_NAMESPACE)?;
     let is_own_cluster = world.teams.get(team)?.contains(change.cluster);
     (change.key.namespace != team || change.old.is_none() && !is_own_cluster).then(|| {
         format!(
@@ -154,7 +154,7 @@ fn is_subscribed(world: &World, change: &Change<'_>) -> Option<String> {
     }
     let requested = world.requested.get(&format!("{}.{}", key.namespace, key.name))?;
     let feeds = world.feeds.get(subscription);
-    if meta::annotation(new, api::annotations::MOVED_OBJECTS).is_some() {
+    if meta::annotation(new, fleet_api::annotations::MOVED_OBJECTS).is_some() {
         return None;
     }
     let outside = requested
@@ -293,7 +293,7 @@ fn is_namespace_terminating(world: &World, cluster: &str, key: &Key) -> bool {
 
 /// Returns the UID of the Base that a Description was rendered from.
 fn base_uid(object: &Value) -> Option<&str> {
-    meta::label(object, api::labels::CONFIG_UID)
+    meta::label(object, fleet_api::labels::CONFIG_UID)
 }
 
 /// Foreign objects are neither deleted nor changed.
@@ -418,7 +418,7 @@ fn check_clusters(world: &World, goal: &Goal, missing: &mut Vec<String>) {
     let requests = world.all(HUB, REQUESTS).count();
     let namespaces = world.all(HUB, NAMESPACES);
     let namespaces = namespaces
-        .filter(|(_, it)| meta::label(it, api::labels::CLUSTER_ID).is_some())
+        .filter(|(_, it)| meta::label(it, fleet_api::labels::CLUSTER_ID).is_some())
         .count();
     for (found, what) in [
         (requests, "registration requests"),

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use api::annotations;
+use fleet_api::annotations;
 
 use crate::world::Write;
 

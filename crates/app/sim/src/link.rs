@@ -11,7 +11,7 @@ use bytes::Bytes;
 use clock::{MutexExt as _, SplitMix};
 use futures::future::BoxFuture;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use rest::{Body, BoxError};
+use kube_http::{Body, BoxError};
 use runtime::CancellationToken;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::annotations::{APPROVE, DEPENDS_ON, VERSION, WAITING_SINCE};
-use api::apps::SUBSCRIPTIONS;
-use api::labels::SUBSCRIPTION_NAME;
-use api::rollouts::{ROLLOUTS, Rollout};
+use fleet_api::annotations::{APPROVE, DEPENDS_ON, VERSION, WAITING_SINCE};
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::labels::SUBSCRIPTION_NAME;
+use fleet_api::rollouts::{ROLLOUTS, Rollout};
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -231,7 +231,7 @@ async fn converge(run: &Run<'_>, faults: JoinSet<()>, newest: u64, what: &str) -
 fn each_invariant_notices_its_violation() {
     let mut world = World::default();
     world.approvals.clusters.insert("a".to_owned());
-    let mut write = |cluster: &str, key: source::Key, object: Option<Value>| {
+    let mut write = |cluster: &str, key: storage_api::Key, object: Option<Value>| {
         let (bytes, mut violations) = (object.map(|it| it.to_string()), [false; 4]);
         let write = super::world::Write {
             at: 0,
@@ -256,7 +256,13 @@ fn each_invariant_notices_its_violation() {
         [true, true, false, false]
     );
 
-    let key = |plural, name| source::Key::new(&source::Resource::new(api::apps::GROUP, plural), "ns", name);
+    let key = |plural, name| {
+        storage_api::Key::new(
+            &storage_api::Resource::new(fleet_api::apps::GROUP, plural),
+            "ns",
+            name,
+        )
+    };
     let object = |name: &str, annotations: Value| {
         Some(json!({"metadata": {"labels": {SUBSCRIPTION_NAME: name}, "annotations": annotations}}))
     };

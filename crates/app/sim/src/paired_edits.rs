@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::feed::Feed;
-use api::{annotations, apps, kubernetes, labels};
 use clock::SplitMix;
-use kubeio::{Error, ListOptions, Patch};
+use fleet_api::feed::Feed;
+use fleet_api::{annotations, apps, kubernetes, labels};
+use k8s_client::{Error, ListOptions, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;

@@ -8,7 +8,7 @@ use clock::MutexExt as _;
 use clock::disk::SimDisk;
 use futures::future::BoxFuture;
 use runtime::CancellationToken;
-use source::{
+use storage_api::{
     Change, Error, Expect, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch, WatchRequest, Write,
 };
 use store::Store;
@@ -213,7 +213,7 @@ impl ObjectSource for RecordingStore {
 
 #[cfg(test)]
 mod tests {
-    use source::Resource;
+    use storage_api::Resource;
     use store::{Mode, Options};
 
     use super::*;

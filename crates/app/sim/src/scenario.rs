@@ -5,18 +5,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::clusters::{ManagedCluster, is_ready};
-use api::{annotations, apps, clusters, kubernetes, names, reasons};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::SplitMix;
+use fleet_api::clusters::{ManagedCluster, is_ready};
+use fleet_api::{annotations, apps, clusters, kubernetes, names, reasons};
 use futures::FutureExt as _;
-use kubeio::{Client, DeleteOptions, Error, Patch};
+use k8s_client::{Client, DeleteOptions, Error, Patch};
 use machinery::{ApiResource, meta};
 use placement::outage::{FLAPPING, FLAPPING_COOLDOWN};
 use runtime::{BoxError, CancellationToken};
 use serde_json::{Value, json};
-use source::{Key, Resource};
+use storage_api::{Key, Resource};
 use tokio::task::JoinSet;
 
 use super::fault::{Fault, FaultWindow, PlannedFault, plan};
@@ -731,8 +731,8 @@ impl Run<'_> {
         let id = ManagedCluster::view(cluster).spec().cluster_id();
         let path = format!(
             "/apis/{}/{}/sockets/{id}/proxy/direct/api/v1/namespaces/{NAMESPACE}",
-            api::proxies::GROUP,
-            api::proxies::VERSION
+            fleet_api::proxies::GROUP,
+            fleet_api::proxies::VERSION
         );
         let request = http::Request::get(path)
             .header("Impersonate-User", "clusternet")

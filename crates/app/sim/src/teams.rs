@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::teams::{SKIP_HUB_CHECKS, TEAMS};
-use api::{apps, clusters};
+use fleet_api::teams::{SKIP_HUB_CHECKS, TEAMS};
+use fleet_api::{apps, clusters};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use clock::MutexExt as _;
 use sha2::{Digest as _, Sha256};
-use source::Key;
+use storage_api::Key;
 use tokio::time::Instant;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};

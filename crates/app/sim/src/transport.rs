@@ -13,7 +13,7 @@ use http::{HeaderValue, Method, Request, Response};
 use http_body_util::Full;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use rest::{Body, BoxError, Caller, Peer, UserInfo};
+use kube_http::{Body, BoxError, Caller, Peer, UserInfo};
 use runtime::CancellationToken;
 use tokio::sync::Notify;
 

@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::apps::{Description, Subscription};
-use api::feed::Feed;
-use api::view::unsigned;
-use api::{annotations, labels};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use fleet_api::apps::{Description, Subscription};
+use fleet_api::feed::Feed;
+use fleet_api::view::unsigned;
+use fleet_api::{annotations, labels};
 use machinery::{meta, resource};
 use serde_json::{Value, json};
-use source::{Key, Resource};
+use storage_api::{Key, Resource};
 
 /// The name of the hub cluster.
 pub(crate) const HUB: &str = "parent";

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use ::agent::{HttpsHub, MemberCluster};
 use anyhow::{Context as _, bail};
-use api::clusters::SyncMode;
-use api::names;
 use clap::{Args, ValueEnum};
 use clock::Env;
-use kubeio::{Client, ConfigOverrides, Kubeconfig};
+use fleet_api::clusters::SyncMode;
+use fleet_api::names;
+use k8s_client::{Client, ConfigOverrides, Kubeconfig};
 use runtime::CancellationToken;
 
 use crate::flags::{ClusterArgs, LeaseArgs, LogArgs, StatusArgs, client, duration, identity, lease};

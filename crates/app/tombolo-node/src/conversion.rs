@@ -5,11 +5,11 @@ use std::io::Write;
 use anyhow::Context as _;
 
 /// Converts this machine into an edge node whose proxy is the running program.
-pub async fn join(args: &convert::JoinArgs, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+pub async fn join(args: &node_convert::JoinArgs, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("cannot find the running program")?;
-    Ok(Box::pin(convert::join(args, &program, out)).await?)
+    Ok(Box::pin(node_convert::join(args, &program, out)).await?)
 }
 
-pub async fn leave(args: &convert::HostArgs, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
-    Ok(Box::pin(convert::leave(args, out)).await?)
+pub async fn leave(args: &node_convert::HostArgs, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    Ok(Box::pin(node_convert::leave(args, out)).await?)
 }

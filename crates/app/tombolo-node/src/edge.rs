@@ -11,7 +11,7 @@ use ::edge::config::{
 use anyhow::{Context as _, anyhow, bail};
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
 use clock::Env;
-use rest::pki::Secret;
+use kube_http::pki::Secret;
 use runtime::CancellationToken;
 
 use crate::edge_status;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use kubeio::{Client, Connection, Trust};
+use k8s_client::{Client, Connection, Trust};
 
 #[derive(Debug, Args)]
 pub(crate) struct EdgeResyncArgs {
@@ -27,7 +27,7 @@ pub(crate) async fn run(args: &EdgeResyncArgs) -> anyhow::Result<()> {
         .request(http::Request::post("/v1/resync").body(Vec::new())?)
         .await
     {
-        Err(kubeio::Error::Timeout { .. }) => {
+        Err(k8s_client::Error::Timeout { .. }) => {
             bail!("the edge proxy at {address} has not finished yet and goes on; its log reports the outcome")
         }
         result => result.with_context(|| format!("cannot reach the edge proxy at {address}"))?,

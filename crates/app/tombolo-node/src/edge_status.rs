@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use clock::Env;
 use edge::status::{Report, Status, Verdict};
 use jiff::Timestamp;
-use kubeio::{Client, Connection, Trust};
+use k8s_client::{Client, Connection, Trust};
 use machinery::age::short_duration;
 use serde::de::DeserializeOwned;
 

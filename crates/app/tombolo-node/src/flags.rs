@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, ValueEnum};
 use clock::Env;
-use kubeio::{Client, ElectorConfig};
+use k8s_client::{Client, ElectorConfig};
 use runtime::LogFormat;
 
 /// Logging flags of every command.
@@ -84,7 +84,7 @@ pub enum LoggingFormat {
 #[derive(Debug, Args)]
 pub struct LeaseArgs {
     /// The namespace of the leader election Lease.
-    #[arg(long, value_name = "NAME", default_value = api::names::SYSTEM_NAMESPACE)]
+    #[arg(long, value_name = "NAME", default_value = fleet_api::names::SYSTEM_NAMESPACE)]
     pub leader_elect_resource_namespace: String,
     /// The name of the leader election Lease [default: clusternet-agent, clusternet-scheduler,
     /// clusternet-controller-manager].

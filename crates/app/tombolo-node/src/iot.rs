@@ -11,8 +11,8 @@ use edge_api::builtin::NAMESPACES;
 use edge_api::device::DOCK_ACCOUNT;
 use iot::edgex::EdgeX;
 use iot::{Bus, Config, Dock, Scope};
-use kubeio::controller::Manager;
-use kubeio::{Client, Connection, ElectorConfig, Trust};
+use k8s_client::controller::Manager;
+use k8s_client::{Client, Connection, ElectorConfig, Trust};
 use machinery::names;
 use runtime::CancellationToken;
 use tokio::task::JoinSet;
@@ -255,11 +255,11 @@ pub async fn run(args: IotArgs, shutdown: CancellationToken) -> Result<(), Failu
         ("--metrics-bind-address", args.metrics_bind_address, true),
     ] {
         if let Some(address) = address.0 {
-            let listener = rest::listen::bind(address)
+            let listener = kube_http::listen::bind(address)
                 .await
                 .with_context(|| format!("{flag}: cannot listen on {address}"))?;
             let dock = dock.clone();
-            servers.spawn(rest::plain::serve(listener, 0, move |request| {
+            servers.spawn(kube_http::plain::serve(listener, 0, move |request| {
                 if has_metrics {
                     dock.metrics(request)
                 } else {

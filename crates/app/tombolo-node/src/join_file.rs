@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail};
-use api::install::BOOTSTRAP_SECRET;
-use api::names::{AGENT, SYSTEM_NAMESPACE};
-use api::{kubernetes, secret};
+use fleet_api::install::BOOTSTRAP_SECRET;
+use fleet_api::names::{AGENT, SYSTEM_NAMESPACE};
+use fleet_api::{kubernetes, secret};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use kubeio::{Client, Patch};
+use k8s_client::{Client, Patch};
 use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
@@ -101,7 +101,7 @@ impl JoinFile {
 
 #[cfg(test)]
 mod tests {
-    use api::install::{AgentOptions, MemberOptions, agent, bootstrap_secret, member};
+    use fleet_api::install::{AgentOptions, MemberOptions, agent, bootstrap_secret, member};
 
     use super::*;
 

@@ -42,10 +42,10 @@ enum Command {
     Agent(Box<AgentArgs>),
     /// Convert this machine to an edge node.
     #[command(mut_arg("edge", |arg| arg.required(true)))]
-    Join(Box<convert::JoinArgs>),
+    Join(Box<node_convert::JoinArgs>),
     /// Revert this edge node.
     #[command(mut_arg("edge", |arg| arg.required(true)))]
-    Leave(Box<convert::HostArgs>),
+    Leave(Box<node_convert::HostArgs>),
 }
 
 fn main() -> ExitCode {

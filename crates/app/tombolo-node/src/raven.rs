@@ -9,7 +9,7 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, Subcommand};
 use clock::Env;
 use edge_api::raven::{HEALTH_PORT, METRICS_PORT, TUNNEL_PORT};
-use netplan::network::MTU_RANGE;
+use raven_plan::network::MTU_RANGE;
 use runtime::CancellationToken;
 
 use crate::flags::{ClusterArgs, LogArgs, client};
@@ -171,7 +171,7 @@ impl AgentFlags {
             .map(stun_server);
         let health = SocketAddr::from((node_ip, HEALTH_PORT));
         Ok(Config {
-            settings: netplan::Settings {
+            settings: raven_plan::Settings {
                 node: node.to_owned(),
                 nat_traversal: boolean("--nat-traversal", non_empty(&self.nat_traversal))?,
                 forward_node_ip: boolean("--forward-node-ip", non_empty(&self.forward_node_ip))?,

@@ -9,9 +9,9 @@ use clock::Env;
 use edge_api::builtin::LEASES;
 use edge_api::gateway::Gateway;
 use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, TUNNEL, TUNNEL_ELECTED_CONDITION};
-use kubeio::{Client, Connection, ListOptions, Trust};
-use netplan::diagnosis::{Endpoints, elected_agent};
-use netplan::report::{NAMESPACE, Path, Report};
+use k8s_client::{Client, Connection, ListOptions, Trust};
+use raven_plan::diagnosis::{Endpoints, elected_agent};
+use raven_plan::report::{NAMESPACE, Path, Report};
 use serde_json::json;
 
 use crate::edge_status::{Format, columns, write_stdout};
@@ -88,7 +88,9 @@ async fn cluster_reports(args: &DiagnoseArgs, now: i64) -> anyhow::Result<Vec<Re
     };
     let listed = client.list_all(&GATEWAYS, None, &ListOptions::default()).await;
     let listed = listed.context("cannot list the Gateways")?.items.into_iter();
-    let gateways: Vec<Gateway> = listed.filter_map(|it| netplan::read_gateway(it).ok()).collect();
+    let gateways: Vec<Gateway> = listed
+        .filter_map(|it| raven_plan::read_gateway(it).ok())
+        .collect();
     let mut endpoints = Endpoints {
         reports: BTreeMap::new(),
         now,

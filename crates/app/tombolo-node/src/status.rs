@@ -9,9 +9,9 @@ use clock::Env;
 use extension::Reviews;
 use extension::delegated::{self, Delegated};
 use jiff::SignedDuration;
-use kubeio::Client;
-use rest::listen::{self, Limits};
-use rest::pki::{CertificateAuthority, PkiError, ServingCertificate, server_config};
+use k8s_client::Client;
+use kube_http::listen::{self, Limits};
+use kube_http::pki::{CertificateAuthority, PkiError, ServingCertificate, server_config};
 use runtime::CancellationToken;
 use tokio::net::TcpListener;
 
@@ -64,7 +64,7 @@ impl StatusServer {
 }
 
 pub async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    rest::listen::bind(address)
+    kube_http::listen::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address} (--bind-address, --secure-port)"))
 }

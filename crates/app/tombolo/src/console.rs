@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use ::console::{Config, Console, HubAccess, Tls, request_login};
 use anyhow::Context as _;
-use assembly::{CONSOLE_FILE, ConsoleAccess};
+use cli::HubLocation;
 use clock::Env;
-use commands::HubLocation;
+use standalone::{CONSOLE_FILE, ConsoleAccess};
 use tokio::net::TcpListener;
 use tombolo_node::process::shutdown_on_signal;
 
-use crate::cli::{ConsoleArgs, RoleName, Serving, UpArgs};
+use crate::args::{ConsoleArgs, RoleName, Serving, UpArgs};
 use crate::roles::placement_config;
 use crate::run::Failure;
 
@@ -124,12 +124,12 @@ pub(crate) async fn run(args: ConsoleArgs, out: &mut (dyn Write + Send)) -> Resu
         && args.scheduler_config.is_none()
         && let Some(url) = login_from_up(&location).await
     {
-        return Ok(writeln!(out, "{url}").map_err(commands::Error::from)?);
+        return Ok(writeln!(out, "{url}").map_err(cli::Error::from)?);
     }
     let in_pod = location
         .files()
         .is_err()
-        .then(kubeio::Client::in_cluster)
+        .then(k8s_client::Client::in_cluster)
         .and_then(Result::ok);
     let hub = in_pod.map_or(HubAccess::Kubeconfig(location), HubAccess::Client);
     let Bound {
@@ -154,7 +154,7 @@ pub(crate) async fn run(args: ConsoleArgs, out: &mut (dyn Write + Send)) -> Resu
     let shutdown = shutdown_on_signal()?;
     writeln!(out, "{greeting}")
         .and_then(|()| out.flush())
-        .map_err(commands::Error::from)?;
+        .map_err(cli::Error::from)?;
     shutdown.run_until_cancelled(console.serve(listener, tls)).await;
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use anyhow::Context as _;
 use iot::simulator::{BODY_LIMIT, Simulator};
-use rest::plain::serve;
+use kube_http::plain::serve;
 use runtime::CancellationToken;
 
 #[derive(Debug, clap::Args)]
@@ -23,7 +23,7 @@ pub(crate) struct SimulateEdgexArgs {
 
 pub(crate) async fn run(args: SimulateEdgexArgs, shutdown: CancellationToken) -> anyhow::Result<()> {
     let listen = async |flag: &str, address: SocketAddr| {
-        rest::listen::bind(address)
+        kube_http::listen::bind(address)
             .await
             .with_context(|| format!("{flag}: cannot listen on {address}"))
     };

@@ -1,6 +1,6 @@
 //! The entry point: parses the command line, runs the command, and maps its result to an exit code.
 
-mod cli;
+mod args;
 mod console;
 mod edgex;
 mod output;
@@ -21,9 +21,9 @@ use tombolo_node::process::{prepare, report_error};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let (args, ignored_flags) = cli::preprocess_args(std::env::args_os().collect());
-    let matches = cli::command().get_matches_from(args);
-    let cli = cli::Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let (args, ignored_flags) = args::preprocess_args(std::env::args_os().collect());
+    let matches = args::command().get_matches_from(args);
+    let cli = args::Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if let Err(error) = prepare(cli.logging(), &ignored_flags) {
         return report_error(&error, 2);
     }

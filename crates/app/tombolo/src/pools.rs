@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clock::Env;
-use kubeio::controller::Manager;
+use k8s_client::controller::Manager;
 use pools::{Server, ServingCa, serve_status};
 use runtime::CancellationToken;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tombolo_node::flags::client;
 
-use crate::cli::PoolsArgs;
+use crate::args::PoolsArgs;
 use crate::roles::election;
 use crate::run::Failure;
 
@@ -28,11 +28,11 @@ pub(crate) async fn run(args: PoolsArgs, shutdown: CancellationToken) -> Result<
         election,
         ..Manager::new(client, env, edge_api::SERVICE_ACCOUNT)
     };
-    let (metrics, queues) = (rest::metrics::Metrics::new(), manager.metrics.clone());
+    let (metrics, queues) = (kube_http::metrics::Metrics::new(), manager.metrics.clone());
     metrics.hook(move |text| text.push_str(&queues.render()));
 
     let listen = async |flag: &str, address: SocketAddr| {
-        rest::listen::bind(address)
+        kube_http::listen::bind(address)
             .await
             .with_context(|| format!("{flag}: cannot listen on {address}"))
     };

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clock::Env;
 
-use crate::cli::{Component, ComponentArgs, FindArgs, InstallArgs, KubeconfigArgs};
+use crate::args::{Component, ComponentArgs, FindArgs, InstallArgs, KubeconfigArgs};
 use crate::run::{Failure, hub};
 
 pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -22,20 +22,20 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
         terms.push(format!("ns:{name}"));
     }
     let mode = match args.count_by {
-        Some(fields) => commands::FindMode::Count(fields),
+        Some(fields) => cli::FindMode::Count(fields),
         None if args.changed_since.is_some() || args.changed_before.is_some() => {
-            commands::FindMode::History(commands::FindHistory {
+            cli::FindMode::History(cli::FindHistory {
                 since: args.changed_since,
                 before: args.changed_before,
                 diff: args.diff,
                 with_status: args.show_status,
             })
         }
-        None if args.compare => commands::FindMode::Compare,
-        None if args.watch => commands::FindMode::Watch,
-        None => commands::FindMode::List,
+        None if args.compare => cli::FindMode::Compare,
+        None if args.watch => cli::FindMode::Watch,
+        None => cli::FindMode::List,
     };
-    let options = commands::FindOptions {
+    let options = cli::FindOptions {
         terms,
         mode,
         output: args.output,
@@ -44,9 +44,9 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
         reverse: args.reverse,
         limit: args.limit.map(Into::into),
     };
-    let coverage = commands::find(&hub(&args.hub).await?, &options, &Env::system(), out).await?;
-    out.flush().map_err(commands::Error::from)?;
-    if let Some(commands::Coverage { complete, in_scope }) = coverage {
+    let coverage = cli::find(&hub(&args.hub).await?, &options, &Env::system(), out).await?;
+    out.flush().map_err(cli::Error::from)?;
+    if let Some(cli::Coverage { complete, in_scope }) = coverage {
         let _ignored = writeln!(std::io::stderr(), "searched {complete} of {in_scope} clusters");
     }
     match coverage {
@@ -64,29 +64,29 @@ pub(crate) async fn kubeconfig(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Failure> {
     if let Some(node) = &args.node {
-        let location = commands::HubLocation::from(&args.hub);
-        return Ok(commands::node_kubeconfig(&location, node, &Env::system(), out).await?);
+        let location = cli::HubLocation::from(&args.hub);
+        return Ok(cli::node_kubeconfig(&location, node, &Env::system(), out).await?);
     }
     let hub = hub(&args.hub).await?;
     hub.qualify(args.subscription.as_mut()).await?;
-    let to = args.to.or(args.to_all.then(commands::ClusterSelector::all));
-    let subscribe = args.subscription.map(|name| commands::SubscriptionArgs {
+    let to = args.to.or(args.to_all.then(cli::ClusterSelector::all));
+    let subscribe = args.subscription.map(|name| cli::SubscriptionArgs {
         source_metadata: None,
         name,
         to,
         depends_on: None,
     });
     Ok(match args.cluster.as_deref() {
-        _ if args.templates => commands::templates_kubeconfig(&hub, subscribe.as_ref(), out).await,
-        Some(cluster) if !args.search => commands::kubeconfig(&hub, cluster, out).await,
-        cluster => commands::search_kubeconfig(&hub, cluster, out).await,
+        _ if args.templates => cli::templates_kubeconfig(&hub, subscribe.as_ref(), out).await,
+        Some(cluster) if !args.search => cli::kubeconfig(&hub, cluster, out).await,
+        cluster => cli::search_kubeconfig(&hub, cluster, out).await,
     }?)
 }
 
 pub(crate) async fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let has = |component| args.products.components.contains(&component);
     if has(Component::Fleet) && args.cluster.is_explicit() {
-        commands::check_version(&hub(&args.cluster).await?).await?;
+        cli::check_version(&hub(&args.cluster).await?).await?;
     }
     let search = has(Component::Search).then(|| search_api::install::Options {
         image: args.image.clone(),
@@ -119,15 +119,15 @@ pub(crate) async fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> 
         workloads: (&args.workloads).into(),
         fleet: has(Component::Fleet).then(|| args.into()),
     };
-    Ok(commands::print_manifests(out, &hub.objects())?)
+    Ok(cli::print_manifests(out, &hub.objects())?)
 }
 
 pub(crate) fn crds(args: &ComponentArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     for component in &args.components {
         match component {
-            Component::Fleet => commands::crds(out)?,
-            Component::Search => commands::search_crds(out)?,
-            Component::Edge => commands::print_manifests(out, &edge_api::crds())?,
+            Component::Fleet => cli::crds(out)?,
+            Component::Search => cli::search_crds(out)?,
+            Component::Edge => cli::print_manifests(out, &edge_api::crds())?,
         }
     }
     Ok(())

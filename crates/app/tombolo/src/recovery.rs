@@ -3,11 +3,11 @@
 use std::io::{IsTerminal as _, Write};
 use std::time::{Duration, Instant};
 
-use assembly::{BackupSource, Contents, ExistingFile, Restored};
 use clock::Env;
 use serde_json::json;
+use standalone::{BackupSource, Contents, ExistingFile, Restored};
 
-use crate::cli::{BackupArgs, RestoreArgs, SummaryFormat};
+use crate::args::{BackupArgs, RestoreArgs, SummaryFormat};
 use crate::run::{Failure, hub};
 
 /// The interval between two progress updates.
@@ -37,7 +37,7 @@ pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Re
             let _ignored = write!(std::io::stderr(), "\r{} MiB", bytes >> 20);
         }
     };
-    let contents = assembly::backup(source, &args.file, existing, &mut progress).await?;
+    let contents = standalone::backup(source, &args.file, existing, &mut progress).await?;
     if is_terminal {
         let _ignored = write!(std::io::stderr(), "\r");
     }
@@ -62,7 +62,7 @@ pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Re
 pub(crate) async fn restore(args: RestoreArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let encryption = args.encryption.encryption_provider_config.as_deref();
     let Restored { contents, clusters } =
-        assembly::restore(&args.file, &args.data_dir, encryption, &Env::system()).await?;
+        standalone::restore(&args.file, &args.data_dir, encryption, &Env::system()).await?;
     let Contents { info, bytes } = contents;
     let (revision, objects, data_dir) = (info.revision.0, info.objects, args.data_dir.display());
     match args.summary.output {
@@ -78,7 +78,7 @@ pub(crate) async fn restore(args: RestoreArgs, out: &mut (dyn Write + Send)) -> 
              the backup. Review them, then allow their deletion:\n  kubectl annotate \
              managedclusters.clusters.clusternet.io -A --all {}-\nNext: tombolo up --data-dir {data_dir} --listen \
              ADDRESS:PORT, at the address that the clusters connect to.",
-            api::annotations::HOLD_ORPHANS
+            fleet_api::annotations::HOLD_ORPHANS
         ),
     }
     .map_err(anyhow::Error::from)?;

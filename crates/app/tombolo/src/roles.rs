@@ -5,14 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
-use api::names;
 use clock::Env;
-use kubeio::{Client, ElectorConfig};
+use fleet_api::names;
+use k8s_client::{Client, ElectorConfig};
 use runtime::CancellationToken;
 use tombolo_node::flags::{client, identity, lease};
 use tombolo_node::status::{StatusServer, listen};
 
-use crate::cli::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
+use crate::args::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 use crate::run::Failure;
 
 /// The default port on which hub replicas listen for each other.
@@ -128,7 +128,7 @@ fn scheduler_config(args: &SchedulerArgs, env: &Env) -> anyhow::Result<::schedul
 }
 
 pub(crate) async fn extensions(
-    sources: &crate::cli::SourceControllerArgs,
+    sources: &crate::args::SourceControllerArgs,
     demo_repository: Option<std::path::PathBuf>,
 ) -> Result<Vec<Arc<dyn ::controllers::Extension>>, Failure> {
     Ok(vec![
@@ -182,18 +182,18 @@ fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::con
 }
 
 pub(crate) async fn search(
-    args: crate::cli::SearchRoleArgs,
+    args: crate::args::SearchRoleArgs,
     shutdown: CancellationToken,
 ) -> Result<(), Failure> {
     let env = Env::system();
     let config = search_config(&args, &env).map_err(Failure::usage)?;
     let listener = listen(SocketAddr::from((args.bind_address, args.secure_port))).await?;
     let client = client(&args.role.cluster).await?;
-    Ok(assembly::serve_search(config, &args.data_dir, client, listener, env, shutdown).await?)
+    Ok(standalone::serve_search(config, &args.data_dir, client, listener, env, shutdown).await?)
 }
 
 /// The Leases have Clusterpedia's names, so that its managers and ours never run concurrently.
-fn search_config(args: &crate::cli::SearchRoleArgs, env: &Env) -> anyhow::Result<assembly::SearchConfig> {
+fn search_config(args: &crate::args::SearchRoleArgs, env: &Env) -> anyhow::Result<standalone::SearchConfig> {
     let mut config = args.search.config()?;
     config.search.namespace.clone_from(&args.namespace);
     config.search.sharding_name.clone_from(&args.sharding_name);
@@ -202,7 +202,7 @@ fn search_config(args: &crate::cli::SearchRoleArgs, env: &Env) -> anyhow::Result
     }
     config.without = args.without.iter().copied().map(Into::into).collect();
     let runs = |part| !config.without.contains(&part);
-    if config.storage.is_none() && runs(assembly::SearchPart::Api) != runs(assembly::SearchPart::Sync) {
+    if config.storage.is_none() && runs(standalone::SearchPart::Api) != runs(standalone::SearchPart::Sync) {
         bail!(
             "--without: running the API and synchronization separately needs PostgreSQL or MySQL; set --storage-config"
         );
@@ -228,7 +228,7 @@ mod tests {
     use tombolo_node::agent::agent_config;
 
     use super::*;
-    use crate::cli::{Cli, Command, RoleCommand};
+    use crate::args::{Cli, Command, RoleCommand};
 
     /// Returns the error for an agent's command line; empty if it is valid.
     fn agent_error(flags: &str) -> String {

@@ -3,20 +3,20 @@
 use std::io::Write;
 use std::time::Duration;
 
-use api::install::{GroupResources, MemberOptions};
-use assembly::UpConfig;
-use clock::Env;
-use commands::{
+use cli::{
     DeleteFlags, DeliveredObjects, ExistingValues, Follow, GetOptions, Hub, HubLocation, ImportFiles, Intent,
     JoinOptions, KubectlArgs, MetadataChanges, MetadataField, Namespaces, PlanOptions, RolloutOperation,
     SelectBy, Selection, Source, Target,
 };
+use clock::Env;
+use fleet_api::install::{GroupResources, MemberOptions};
 use jiff::SignedDuration;
 use sim::{SimConfig, SimFailure};
+use standalone::UpConfig;
 use tombolo_node::conversion;
 use tombolo_node::process::{self, shutdown_on_signal};
 
-use crate::cli::{
+use crate::args::{
     ClientCommand, Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, ImportAction, ImportArgs,
     JoinArgs, LeaveArgs, MemberArgs, MetadataArgs, PlanArgs, RoleCommand, RoleName, RolloutAction,
     RolloutArgs, SimArgs, UpArgs,
@@ -48,13 +48,13 @@ impl Failure {
 
 impl From<fleet_client::Error> for Failure {
     fn from(error: fleet_client::Error) -> Self {
-        commands::Error::from(error).into()
+        cli::Error::from(error).into()
     }
 }
 
-impl From<commands::Error> for Failure {
-    fn from(error: commands::Error) -> Self {
-        let code = if matches!(error, commands::Error::Usage(_)) {
+impl From<cli::Error> for Failure {
+    fn from(error: cli::Error) -> Self {
+        let code = if matches!(error, cli::Error::Usage(_)) {
             2
         } else {
             1
@@ -84,8 +84,8 @@ impl From<process::Failure> for Failure {
     }
 }
 
-impl From<assembly::Error> for Failure {
-    fn from(error: assembly::Error) -> Self {
+impl From<standalone::Error> for Failure {
+    fn from(error: standalone::Error) -> Self {
         Self {
             error: Some(error.into()),
             code: 1,
@@ -116,11 +116,14 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             let console = crate::console::serve_for_up(&args).await?;
             let config = UpConfig {
                 console,
-                extensions: roles::extensions(&args.sources, Some(assembly::demo_repository(&args.data_dir)))
-                    .await?,
+                extensions: roles::extensions(
+                    &args.sources,
+                    Some(standalone::demo_repository(&args.data_dir)),
+                )
+                .await?,
                 ..up_config(*args).map_err(Failure::usage)?
             };
-            let result = assembly::up(config, Env::system(), shutdown_on_signal()?, &mut out).await;
+            let result = standalone::up(config, Env::system(), shutdown_on_signal()?, &mut out).await;
             out.finish(result.map_err(Failure::from))
         }
         Command::Console(args) => {
@@ -227,18 +230,18 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
                 .await?;
             let subscription = options.subscribe.as_ref().map(|it| &it.name);
             sources.extend(args.source.sources(&mut hub, subscription).await?);
-            commands::apply(&hub, &sources, &options, out).await?;
+            cli::apply(&hub, &sources, &options, out).await?;
         }
         ClientCommand::Create(args) => create(args, out).await?,
         ClientCommand::Edit(args) => {
             let selection = Selection::parse(&args.targets, SelectBy::ObjectRef, "edit")?;
             let hub = hub_in(&args.hub, &args.namespace).await?;
             let hub = hub.with_validation((&args.validate).into());
-            commands::edit(&hub, &selection, args.editor(), out).await?;
+            cli::edit(&hub, &selection, args.editor(), out).await?;
         }
         ClientCommand::Diff(args) => {
             let (hub, sources) = files(&args).await.map_err(Failure::with_code_2)?;
-            diff_exit_code(commands::diff(&hub, &sources, out).await)?;
+            diff_exit_code(cli::diff(&hub, &sources, out).await)?;
         }
         ClientCommand::Get(args) => {
             let targets = Target::parse(&args.targets)?;
@@ -249,33 +252,31 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
                 watch: args.watch,
                 show_labels: args.show_labels,
             };
-            commands::get(&hub, &targets, &options, out).await?;
+            cli::get(&hub, &targets, &options, out).await?;
         }
         ClientCommand::Delete(args) => delete(args, out).await?,
         ClientCommand::Scale(args) => {
             let selection = Selection::parse(&args.targets, SelectBy::from(&args.selection), "scale")?;
             let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
-            commands::scale(&hub, &selection, args.replicas, args.print.output.as_ref(), out).await?;
+            cli::scale(&hub, &selection, args.replicas, args.print.output.as_ref(), out).await?;
         }
         ClientCommand::Label(args) => edit_metadata(&args, "label", MetadataField::Labels, out).await?,
         ClientCommand::Annotate(args) => {
             edit_metadata(&args, "annotate", MetadataField::Annotations, out).await?
         }
-        ClientCommand::ApiResources(args) => commands::api_resources(&hub(&args).await?, out).await?,
+        ClientCommand::ApiResources(args) => cli::api_resources(&hub(&args).await?, out).await?,
         ClientCommand::Status(args) => status::status(args, out).await?,
         ClientCommand::Clusters(args) => status::clusters(args, out).await?,
-        ClientCommand::Completion(args) => out
-            .write_all(&args.shell.script())
-            .map_err(commands::Error::from)?,
+        ClientCommand::Completion(args) => out.write_all(&args.shell.script()).map_err(cli::Error::from)?,
         ClientCommand::Explain(args) => explain(args, out).await?,
         ClientCommand::Plan(args) => plan(args, out).await?,
         ClientCommand::Render(args) => {
             let hub = hub_in(&args.hub, &args.namespace).await?;
-            commands::render(&hub, &args.name, &args.cluster, out).await?;
+            cli::render(&hub, &args.name, &args.cluster, out).await?;
         }
         ClientCommand::Sync(args) => {
             let hub = hub_in(&args.hub, &args.namespace).await?;
-            commands::sync(&hub, &args.name, Env::system().now(), out).await?;
+            cli::sync(&hub, &args.name, Env::system().now(), out).await?;
         }
         ClientCommand::Source(command) => crate::sources::run(command, out).await?,
         ClientCommand::Rollout(args) => rollout(args, out).await?,
@@ -285,7 +286,7 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
         ClientCommand::Logs(args) => run_in_member("logs", args).await?,
         ClientCommand::PortForward(args) => run_in_member("port-forward", args).await?,
         ClientCommand::Version(args) => {
-            commands::version(&hub(&args).await?, env!("CARGO_PKG_VERSION"), out).await?;
+            cli::version(&hub(&args).await?, env!("CARGO_PKG_VERSION"), out).await?;
         }
         ClientCommand::Join(args) if args.node.host.edge => conversion::join(&args.node, out).await?,
         ClientCommand::Leave(args) if args.node.edge => conversion::leave(&args.node, out).await?,
@@ -323,7 +324,7 @@ async fn create(mut args: CreateArgs, out: &mut (dyn Write + Send)) -> Result<()
     let hub = hub_in(&args.hub, &args.namespace).await?;
     let hub = hub.with_validation((&args.validate).into());
     let hub = hub.with_selector(args.selector.as_deref())?;
-    Ok(commands::create(&hub, &sources, &(&args.write).into(), out).await?)
+    Ok(cli::create(&hub, &sources, &(&args.write).into(), out).await?)
 }
 
 async fn delete(mut args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -345,14 +346,14 @@ async fn delete(mut args: DeleteArgs, out: &mut (dyn Write + Send)) -> Result<()
         confirm: args.yes.confirm(&sources),
         subscription: args.subscription,
     };
-    Ok(commands::delete(&hub, &sources, &selection, &flags, out).await?)
+    Ok(cli::delete(&hub, &sources, &selection, &flags, out).await?)
 }
 
 async fn explain(args: ExplainArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let config = roles::placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?;
     let hub = hub_in(&args.hub, &args.namespace).await?;
     let now = Env::system().now();
-    Ok(commands::explain(&hub, &args.name, &config, now, &args.output.output, out).await?)
+    Ok(cli::explain(&hub, &args.name, &config, now, &args.output.output, out).await?)
 }
 
 async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -373,14 +374,14 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
         )));
     }
     let prints = matches!(args.action, RolloutAction::Status | RolloutAction::History);
-    if args.output.output != commands::Format::Table && !prints {
+    if args.output.output != cli::Format::Table && !prints {
         warn("--output has no effect: only `rollout status` and `rollout history` take it");
     }
     let hub = hub_in(&args.hub, &args.namespace).await?;
     let operation = match args.action {
         RolloutAction::Status => {
             let follow = if watch { Follow::UntilDone } else { Follow::Once };
-            let status = commands::rollout_status(&hub, &args.name, follow, &args.output.output, out);
+            let status = cli::rollout_status(&hub, &args.name, follow, &args.output.output, out);
             let limit = args.timeout.unwrap_or(Duration::MAX);
             let timed_out = |_| {
                 anyhow::anyhow!(
@@ -391,20 +392,18 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
             return Ok(tokio::time::timeout(limit, status).await.map_err(timed_out)??);
         }
         RolloutAction::Approve => {
-            return Ok(
-                commands::rollout_approve(&hub, &args.name, args.approved_version.as_deref(), out).await?,
-            );
+            return Ok(cli::rollout_approve(&hub, &args.name, args.approved_version.as_deref(), out).await?);
         }
         RolloutAction::Pause => RolloutOperation::Pause,
         RolloutAction::Resume => RolloutOperation::Resume,
         RolloutAction::Undo => RolloutOperation::Undo(args.to_revision),
         RolloutAction::History => {
             let (format, now) = (&args.output.output, Env::system().now());
-            return Ok(commands::rollout_history(&hub, &args.name, format, now, out).await?);
+            return Ok(cli::rollout_history(&hub, &args.name, format, now, out).await?);
         }
         RolloutAction::Retry => RolloutOperation::Retry,
     };
-    Ok(commands::rollout_action(&hub, &args.name, operation, args.yes.confirm(&[]), out).await?)
+    Ok(cli::rollout_action(&hub, &args.name, operation, args.yes.confirm(&[]), out).await?)
 }
 
 async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -422,7 +421,7 @@ async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Fail
         DeliveredObjects::Remove
     };
     let (hub, confirm) = (hub(&args.hub).await?, args.yes.confirm(&[]));
-    Ok(commands::leave(&hub, &member, delivered, args.helm_binary, confirm, out).await?)
+    Ok(cli::leave(&hub, &member, delivered, args.helm_binary, confirm, out).await?)
 }
 
 /// Runs kubectl, and exits with its code.
@@ -431,7 +430,7 @@ async fn run_in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
     // Survive Ctrl-C, which ends kubectl, so that its temporary kubeconfig is deleted.
     let _signal_guard = shutdown_on_signal()?;
     let hub = hub(&args.hub).await?;
-    match commands::run_in_member(&hub, &args.cluster, &args.kubectl.kubectl, verb, &kubectl_args).await? {
+    match cli::run_in_member(&hub, &args.cluster, &args.kubectl.kubectl, verb, &kubectl_args).await? {
         0 => Ok(()),
         code => Err(Failure { error: None, code }),
     }
@@ -443,11 +442,11 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         custom_kinds: args.replica_path,
         siblings: Vec::new(),
         now: Some(Env::system().now()),
-        subscribe: args.subscription.map(|name| commands::SubscriptionArgs {
+        subscribe: args.subscription.map(|name| cli::SubscriptionArgs {
             source_metadata: None,
             name,
             depends_on: args.depends_on,
-            to: args.to.or(args.to_all.then(commands::ClusterSelector::all)),
+            to: args.to.or(args.to_all.then(cli::ClusterSelector::all)),
         }),
     };
     let intent = if args.delete {
@@ -467,24 +466,24 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         if let ([Source::Path(directory) | Source::Tree(directory)], Some(name), Intent::Apply) =
             (&sources[..], subscription, intent)
             && directory.is_dir()
-            && let Some(source) = commands::sources::of_subscription(&hub, name).await?
+            && let Some(source) = cli::sources::of_subscription(&hub, name).await?
         {
             let objects = gitops::render_checkout(&source, directory)
                 .await
-                .map_err(commands::Error::Failed)?;
+                .map_err(cli::Error::Failed)?;
             options.siblings = gitops::sibling_feeds(&hub, &source, directory).await?;
-            return commands::plan_source(&hub, &source, objects, options, &args.output.output, out).await;
+            return cli::plan_source(&hub, &source, objects, options, &args.output.output, out).await;
         }
         sources.extend(args.source.sources(&mut hub, subscription).await?);
-        commands::plan(&hub, &sources, intent, &options, &args.output.output, out).await
+        cli::plan(&hub, &sources, intent, &options, &args.output.output, out).await
     };
     diff_exit_code(plan.await)
 }
 
 /// Maps a result to the exit codes of `kubectl diff`: 1 for differences, and above 1 for a failure.
-fn diff_exit_code(outcome: Result<(), commands::Error>) -> Result<(), Failure> {
+fn diff_exit_code(outcome: Result<(), cli::Error>) -> Result<(), Failure> {
     outcome.map_err(|error| {
-        if matches!(error, commands::Error::Differs) {
+        if matches!(error, cli::Error::Differs) {
             Failure { error: None, code: 1 }
         } else {
             Failure {
@@ -579,7 +578,7 @@ fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
     })
 }
 
-fn import_test(args: &ImportArgs, out: &mut dyn Write) -> Result<(), commands::Error> {
+fn import_test(args: &ImportArgs, out: &mut dyn Write) -> Result<(), cli::Error> {
     let files = ImportFiles {
         policies: sources(&args.filename),
         sources: sources(&args.source),
@@ -594,7 +593,7 @@ fn import_test(args: &ImportArgs, out: &mut dyn Write) -> Result<(), commands::E
         now: Env::system().now(),
     };
     match args.action {
-        ImportAction::Test => commands::import_test(&files, options, out),
+        ImportAction::Test => cli::import_test(&files, options, out),
     }
 }
 
@@ -621,7 +620,7 @@ async fn edit_metadata(
     let is_change = |arg: &String| arg.contains('=') || arg.ends_with('-');
     let (pairs, names): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_change);
     let selection = Selection::parse(&names, SelectBy::from(&args.selection), verb)?;
-    let changes = MetadataChanges::parse(&pairs).map_err(commands::Error::from)?;
+    let changes = MetadataChanges::parse(&pairs).map_err(cli::Error::from)?;
     let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
     let existing = if args.overwrite {
         ExistingValues::Replace
@@ -629,7 +628,7 @@ async fn edit_metadata(
         ExistingValues::Keep
     };
     let output = args.print.output.as_ref();
-    Ok(commands::edit_metadata(&hub, &selection, &changes, existing, field, output, out).await?)
+    Ok(cli::edit_metadata(&hub, &selection, &changes, existing, field, output, out).await?)
 }
 
 async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -647,7 +646,7 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         team_roles: args.teams.then_some(args.team_role),
     };
     let (false, Some(name), Some(hub_url)) = (args.print_rights, args.name, args.parent_url) else {
-        return Ok(commands::print_rbac(&permissions, out)?);
+        return Ok(cli::print_rbac(&permissions, out)?);
     };
     let hub = hub(&args.hub).await?;
     let options = JoinOptions {
@@ -674,5 +673,5 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             agent.objects()
         }
     };
-    Ok(commands::join(&hub, &Env::system(), &options, render, out).await?)
+    Ok(cli::join(&hub, &Env::system(), &options, render, out).await?)
 }

@@ -3,12 +3,12 @@
 use std::io::Write;
 use std::sync::Arc;
 
+use cli::sources::Operation;
+use cli::{ClusterSelector, GetOptions, Target};
 use clock::Env;
-use commands::sources::Operation;
-use commands::{ClusterSelector, GetOptions, Target};
 use gitops::LocalRepositories;
 
-use crate::cli::{SourceCommand, SourceControllerArgs};
+use crate::args::{SourceCommand, SourceControllerArgs};
 use crate::run::{Failure, hub_in};
 
 pub(crate) async fn controller(
@@ -43,7 +43,7 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
                 show_labels: false,
             };
             let targets = Target::parse(&["sources.apps.tombolo.io".to_owned()])?;
-            return Ok(commands::get(&hub_in(&hub, &namespaces).await?, &targets, &options, out).await?);
+            return Ok(cli::get(&hub_in(&hub, &namespaces).await?, &targets, &options, out).await?);
         }
         SourceCommand::Add(args) => (
             Operation::Add {
@@ -63,7 +63,7 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
         SourceCommand::Resume(target) => (Operation::Resume, target),
     };
     let hub = hub_in(&target.hub, &target.namespace).await?;
-    Ok(commands::sources::run(
+    Ok(cli::sources::run(
         &hub,
         &target.name,
         operation,

@@ -2,13 +2,13 @@
 
 use std::io::Write;
 
-use clock::Env;
-use commands::{
+use cli::{
     ClusterListOptions, DeliveredObjects, ExistingValues, MetadataChanges, Namespaces, Scheduling,
     StatusOptions,
 };
+use clock::Env;
 
-use crate::cli::{ClustersArgs, ClustersCommand, StatusArgs};
+use crate::args::{ClustersArgs, ClustersCommand, StatusArgs};
 use crate::run::{Failure, hub, hub_in};
 
 /// Exit code 1 means unhealthy, so every other failure has 2.
@@ -27,7 +27,7 @@ pub(crate) async fn status(args: StatusArgs, out: &mut (dyn Write + Send)) -> Re
         watch: args.watch,
         format: args.output,
     };
-    match commands::status(&hub, &options, &Env::system(), out).await {
+    match cli::status(&hub, &options, &Env::system(), out).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(Failure { error: None, code: 1 }),
         Err(error) => Err(Failure::from(error).with_code_2()),
@@ -43,7 +43,7 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
                 show_labels: args.show_labels,
                 format: args.output.output,
             };
-            commands::clusters(&hub.await?, &options, Env::system().now(), out).await
+            cli::clusters(&hub.await?, &options, Env::system().now(), out).await
         }
         Some(ClustersCommand::Label {
             words,
@@ -54,7 +54,7 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             let (changes, names): (Vec<String>, Vec<String>) = words
                 .into_iter()
                 .partition(|it| it.contains('=') || it.ends_with('-'));
-            let changes = MetadataChanges::parse(&changes).map_err(commands::Error::from)?;
+            let changes = MetadataChanges::parse(&changes).map_err(cli::Error::from)?;
             let selector = selector.or(args.selector);
             let existing = if overwrite {
                 ExistingValues::Replace
@@ -62,7 +62,7 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
                 ExistingValues::Keep
             };
             let (hub, confirm) = (hub.await?, yes.confirm(&[]));
-            commands::label_clusters(
+            cli::label_clusters(
                 &hub,
                 &names,
                 selector.as_deref(),
@@ -73,7 +73,7 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             )
             .await
         }
-        Some(_) if args.selector.is_some() => Err(commands::Error::Usage(
+        Some(_) if args.selector.is_some() => Err(cli::Error::Usage(
             "--selector does not apply here: name the clusters".into(),
         )),
         Some(ClustersCommand::Remove {
@@ -86,13 +86,13 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             } else {
                 DeliveredObjects::Remove
             };
-            commands::remove_cluster(&hub.await?, &name, delivered, yes.confirm(&[]), out).await
+            cli::remove_cluster(&hub.await?, &name, delivered, yes.confirm(&[]), out).await
         }
         Some(ClustersCommand::Cordon { names }) => {
-            commands::cordon(&hub.await?, &names, Scheduling::Cordoned, out).await
+            cli::cordon(&hub.await?, &names, Scheduling::Cordoned, out).await
         }
         Some(ClustersCommand::Uncordon { names }) => {
-            commands::cordon(&hub.await?, &names, Scheduling::Uncordoned, out).await
+            cli::cordon(&hub.await?, &names, Scheduling::Uncordoned, out).await
         }
     };
     Ok(outcome?)

@@ -1,6 +1,7 @@
 //! The frame that every process of ours runs in: tracing, shutdown, supervision of named tasks.
 //! It has no business rules. The entry type is [`Supervisor`].
 
+pub mod subprocess;
 mod supervisor;
 mod tracing_setup;
 

@@ -15,6 +15,46 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// reports, and the lowest level of the protocol crates prints headers, tokens among them.
 const CEILING: &str = "debug,kube_client::client::builder=off";
 
+/// The log targets of earlier releases, and where their code is now.
+const FORMER_TARGETS: [(&str, &[&str]); 17] = [
+    ("api", &["fleet_api"]),
+    ("assembly", &["standalone", "sim"]),
+    ("assembly::sim", &["sim"]),
+    ("charts", &["helm_plan"]),
+    (
+        "commands",
+        &["cli", "application", "fleet_client", "fleet_status", "find"],
+    ),
+    ("convert", &["node_convert"]),
+    ("kubeio", &["k8s_client"]),
+    ("members", &["fake_nodes"]),
+    ("monitoring", &["fleet_status::monitoring"]),
+    ("netplan", &["raven_plan"]),
+    ("overview", &["fleet_status::overview"]),
+    ("pooling", &["pools_plan"]),
+    ("rest", &["kube_http"]),
+    ("source", &["storage_api"]),
+    ("strategy", &["builtin_kinds"]),
+    ("subprocess", &["runtime::subprocess"]),
+    ("twin", &["iot_plan"]),
+];
+
+/// Repeats each directive that names a former target for the current ones. The original stays, because a target is a
+/// prefix: `api` also selects `apiserver`.
+fn with_current_names(filter: &str) -> String {
+    let mut directives = Vec::new();
+    for directive in filter.split(',') {
+        for (former, current) in FORMER_TARGETS {
+            let rest = directive.trim_start().strip_prefix(former);
+            if let Some(rest) = rest.filter(|rest| rest.is_empty() || rest.starts_with([':', '=', '['])) {
+                directives.extend(current.iter().map(|target| format!("{target}{rest}")));
+            }
+        }
+        directives.push(directive.to_owned());
+    }
+    directives.join(",")
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
     /// For people.
@@ -31,7 +71,7 @@ pub enum LogFormat {
 pub fn init_tracing(filter: &str, format: LogFormat) -> Result<(), super::BoxError> {
     // A line must pass both: the ceiling asks for nothing of its own.
     let registry = tracing_subscriber::registry()
-        .with(EnvFilter::try_new(filter)?)
+        .with(EnvFilter::try_new(with_current_names(filter))?)
         .with(EnvFilter::try_new(CEILING)?);
     match format {
         LogFormat::Text => {
@@ -60,6 +100,19 @@ pub fn trace_thread(subscriber: impl Subscriber + Send + Sync + 'static) -> Defa
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_filter_may_name_a_former_crate() {
+        for (filter, expected) in [
+            ("warn,kubeio=debug", "warn,k8s_client=debug,kubeio=debug"),
+            ("rest::listen=off", "kube_http::listen=off,rest::listen=off"),
+            ("members", "fake_nodes,members"),
+            ("apiserver=debug,tunnel", "apiserver=debug,tunnel"),
+            ("", ""),
+        ] {
+            assert_eq!(with_current_names(filter), expected);
+        }
+    }
 
     #[test]
     fn a_thread_hears_a_line_that_a_thread_without_a_subscriber_reached_first() {

@@ -8,7 +8,7 @@ use edge_api::builtin::NODES;
 use edge_api::keys::AUTONOMY_CONDITION;
 use edge_policy::check::{CONDITION, Report, Verdict};
 use jiff::{SignedDuration, Timestamp};
-use kubeio::Patch;
+use k8s_client::Patch;
 use machinery::json::items;
 use serde_json::{Value, json};
 use tokio::time::Instant;

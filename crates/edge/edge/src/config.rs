@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use edge_policy::filter::FilterSet;
-use rest::pki::Secret;
+use kube_http::pki::Secret;
 
 /// The prefix of the certificate organization that names a tenant's namespace.
 const TENANT_PREFIX: &str = "openyurt:tenant:";
@@ -230,7 +230,7 @@ impl Config {
         if let Err(error) = FilterSet::parse(self.disabled_filters.iter().map(String::as_str)) {
             problems.push(format!("--disabled-resource-filters: {error}"));
         }
-        if let Some(Err(error)) = self.client_ca_pem.as_deref().map(rest::pki::roots) {
+        if let Some(Err(error)) = self.client_ca_pem.as_deref().map(kube_http::pki::roots) {
             problems.push(format!("--client-ca-file: {error}"));
         }
         for lease in &self.offline_leases {

@@ -7,11 +7,11 @@ use std::time::Duration;
 use clock::Env;
 use edge_api::builtin::NODES;
 use http::{Method, Request, Response, StatusCode, header};
-use kubeio::{Client, Patch};
+use k8s_client::{Client, Patch};
+use kube_http::decode::BodyFormat;
+use kube_http::negotiate::{Encoding, Offer, negotiate};
+use kube_http::{Body, respond};
 use machinery::{ApiError, ApiResource, meta};
-use rest::decode::BodyFormat;
-use rest::negotiate::{Encoding, Offer, negotiate};
-use rest::{Body, respond};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -98,7 +98,8 @@ impl Heartbeat {
         let encoding = negotiate(header(header::ACCEPT).unwrap_or_default(), offer)?.encoding;
         if parts.method != Method::GET {
             let format = BodyFormat::from_content_type(header(header::CONTENT_TYPE).unwrap_or_default())?;
-            let (mut lease, _) = rest::decode::decode(format, &rest::read_body(body, &self.node).await?)?;
+            let (mut lease, _) =
+                kube_http::decode::decode(format, &kube_http::read_body(body, &self.node).await?)?;
             if meta::name(&lease) != self.node {
                 return Err(ApiError::bad_request(format!(
                     "metadata.name: {:?} is not this node, {:?}",
@@ -123,7 +124,7 @@ impl Heartbeat {
     /// Renews the Lease in the cloud, for ever.
     pub(crate) async fn run(&self, env: &Env) {
         let (client, mut written) = (self.cloud.client(), self.written.subscribe());
-        let (complaint, mut node_uid) = (rest::throttled_log::ThrottledLog::default(), None);
+        let (complaint, mut node_uid) = (kube_http::throttled_log::ThrottledLog::default(), None);
         loop {
             self.cloud.online().await;
             let latest = written.borrow_and_update().clone();
@@ -161,7 +162,7 @@ impl Heartbeat {
         lease: &Value,
         node_uid: &mut Option<Value>,
         env: &Env,
-    ) -> Result<(), kubeio::Error> {
+    ) -> Result<(), k8s_client::Error> {
         let mut renewed = json!({
             "apiVersion": LEASES.api_version(),
             "kind": "Lease",

@@ -9,8 +9,8 @@ use std::time::Duration;
 use http::Request;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rest::listen::{Handle, Limits, serve_connections};
-use rest::{Body, Peer};
+use kube_http::listen::{Handle, Limits, serve_connections};
+use kube_http::{Body, Peer};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Where a request came in.

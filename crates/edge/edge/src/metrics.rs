@@ -13,8 +13,8 @@ use bytes::Bytes;
 use clock::MutexExt as _;
 use http::{Request, header};
 use http_body::{Frame, SizeHint};
-use rest::query::Query;
-use rest::{Body, BoxError, RequestInfo};
+use kube_http::query::Query;
+use kube_http::{Body, BoxError, RequestInfo};
 
 use crate::status::ServerStatus;
 

@@ -12,11 +12,11 @@ use edge_api::autonomy::Autonomy;
 use futures::future::BoxFuture;
 use http::{Request, Response, header};
 use http_body_util::Full;
-use kubeio::Client;
+use k8s_client::Client;
+use kube_http::listen::{Handle, Limits};
+use kube_http::throttled_log::ThrottledLog;
+use kube_http::{Body, BoxError, Peer};
 use prometheus_client::registry::Registry;
-use rest::listen::{Handle, Limits};
-use rest::throttled_log::ThrottledLog;
-use rest::{Body, BoxError, Peer};
 use runtime::{CancellationToken, Supervisor};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -171,7 +171,7 @@ fn spawn(tasks: &mut Supervisor, name: &str, task: impl Future<Output = ()> + Se
 }
 
 async fn bind(flags: &'static str, address: SocketAddr) -> Result<TcpListener, Error> {
-    let bound = rest::listen::bind(address).await;
+    let bound = kube_http::listen::bind(address).await;
     bound.map_err(|error| Error::Listen(flags, address, error))
 }
 
@@ -255,8 +255,8 @@ impl Node {
             .client_ca_pem
             .clone()
             .unwrap_or_else(|| self.cloud.ca_pem());
-        let tls = rest::pki::server_config(certificate, &[&client_ca])?;
-        rest::listen::serve(socket, tls, self.handler(listener), shared_limits(), shutdown).await;
+        let tls = kube_http::pki::server_config(certificate, &[&client_ca])?;
+        kube_http::listen::serve(socket, tls, self.handler(listener), shared_limits(), shutdown).await;
         Ok(())
     }
 

@@ -84,7 +84,7 @@ impl Term<'_> {
     }
 
     fn on_message(&self, message: &[u8]) {
-        let Some(event) = twin::event::parse(message) else {
+        let Some(event) = iot_plan::event::parse(message) else {
             return self.wants_list.store(true, Relaxed);
         };
         let key = (event.kind, event.name.into_boxed_str());

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use edge_api::builtin::{NODES, PODS};
 use edge_api::keys::NODE_POOL_LABEL;
-use kubeio::Client;
+use k8s_client::Client;
 use machinery::meta;
 
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +14,7 @@ pub enum DiscoveryError {
     File { path: PathBuf, source: std::io::Error },
     /// The pod or its node cannot be read.
     #[error("cannot read this pod or its node")]
-    Api(#[from] kubeio::Error),
+    Api(#[from] k8s_client::Error),
     /// The node is in no pool.
     #[error("node {0:?} has no label {NODE_POOL_LABEL}")]
     NoPool(String),

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
-use kubeio::controller::{Context, Controller, Manager};
-use kubeio::{CancellationToken, Queue, QueueOptions};
-use rest::plain::respond;
+use iot_plan::Kind;
+use k8s_client::controller::{Context, Controller, Manager};
+use k8s_client::{CancellationToken, Queue, QueueOptions};
+use kube_http::plain::respond;
 use serde_json::{Map, Value};
-use twin::Kind;
 
 use crate::edgex::EdgeX;
 use crate::objects::Objects;
@@ -127,7 +127,7 @@ impl Dock {
 
     /// Answers `/healthz` and `/readyz`. It is ready while core-metadata and core-command answer.
     pub fn probe(&self, request: &Request<Bytes>) -> Response<Bytes> {
-        rest::health::probe(request.uri().path(), self.problem.locked().as_deref())
+        kube_http::health::probe(request.uri().path(), self.problem.locked().as_deref())
     }
 
     /// Answers `/metrics`, and the probes.

@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use clock::MutexExt as _;
 use http::{HeaderValue, Method, Request, header};
-use kubeio::Client;
+use iot_plan::Kind;
+use k8s_client::Client;
 use machinery::raw::{self, Fields};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode_byte, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use twin::Kind;
 
 /// Bytes of a page of a list, which has up to 1,024 objects.
 const PAGE_LIMIT: usize = 64 << 20;
@@ -36,7 +36,7 @@ pub enum Error {
     Transport {
         /// `core-metadata` or `core-command`.
         service: &'static str,
-        source: kubeio::Error,
+        source: k8s_client::Error,
     },
     /// EdgeX itself has refused it.
     #[error("EdgeX answered {code}: {message}")]
@@ -179,7 +179,7 @@ impl EdgeX {
         let response =
             tokio::time::timeout(self.timeout, service.client.request_at_most(request, limit)).await;
         let response = response.unwrap_or_else(|_| {
-            Err(kubeio::Error::Timeout {
+            Err(k8s_client::Error::Timeout {
                 request: format!("{method} /api/v3/{path}"),
                 limit: self.timeout,
             })
@@ -339,7 +339,7 @@ impl EdgeX {
         {
             Some(message) => Err(Error::Refused {
                 code: 200,
-                message: twin::clip(message, QUOTE_LIMIT).to_owned(),
+                message: iot_plan::clip(message, QUOTE_LIMIT).to_owned(),
             }),
             None => Ok(()),
         }
@@ -361,7 +361,7 @@ fn refusal(response: &Value) -> Option<Error> {
         .unwrap_or(message);
     Some(Error::Refused {
         code: code.try_into().ok()?,
-        message: twin::clip(message, QUOTE_LIMIT).to_owned(),
+        message: iot_plan::clip(message, QUOTE_LIMIT).to_owned(),
     })
 }
 

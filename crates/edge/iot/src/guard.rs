@@ -3,15 +3,15 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use edge_api::NODE_POOLS;
-use kubeio::ListOptions;
+use iot_plan::Kind;
+use k8s_client::ListOptions;
 use serde_json::Value;
-use twin::Kind;
 
 use crate::dock::Term;
 
 impl Term<'_> {
     /// False also where that cannot be known: the dock needs neither the CRD of NodePools nor permission to list them.
-    async fn is_pool_missing(&self) -> Result<bool, kubeio::Error> {
+    async fn is_pool_missing(&self) -> Result<bool, k8s_client::Error> {
         let options = ListOptions {
             field_selector: format!("metadata.name={}", self.dock.config.pool),
             ..ListOptions::default()
@@ -51,7 +51,7 @@ impl Term<'_> {
         &self,
         kind: Kind,
         remote: &Value,
-    ) -> Result<Option<String>, kubeio::Error> {
+    ) -> Result<Option<String>, k8s_client::Error> {
         if let Some(other) = self.objects(kind).in_other_pool(remote) {
             let kind = kind.resource().kind;
             return Ok(Some(format!(

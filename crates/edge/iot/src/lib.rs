@@ -17,4 +17,4 @@ pub mod simulator;
 pub use bus::Bus;
 pub use discovery::{DiscoveryError, discover_pool};
 pub use dock::{Config, Dock};
-pub use twin::properties::Scope;
+pub use iot_plan::properties::Scope;

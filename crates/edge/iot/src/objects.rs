@@ -6,11 +6,11 @@ use std::sync::{Mutex, MutexGuard};
 
 use clock::MutexExt as _;
 use edge_api::device::{Device, DeviceProfile, DeviceService, NAME_ANNOTATION, NAME_LABEL, common_spec};
-use kubeio::controller::Controller;
-use kubeio::{Bounds, Cache, CacheOptions, Changes, Client};
+use iot_plan::{Kind, extras, names, properties, status};
+use k8s_client::controller::Controller;
+use k8s_client::{Bounds, Cache, CacheOptions, Changes, Client};
 use machinery::meta;
 use serde_json::Value;
-use twin::{Kind, extras, names, properties, status};
 
 use crate::Config;
 use crate::dock::Key;

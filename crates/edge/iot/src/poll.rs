@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use clock::MutexExt as _;
+use iot_plan::Kind;
 use runtime::Chain;
 use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until};
-use twin::Kind;
 
 use crate::Scope;
 use crate::dock::{Term, WORKERS};

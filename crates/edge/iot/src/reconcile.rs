@@ -4,16 +4,16 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use clock::MutexExt as _;
 use edge_api::device::Device;
-use kubeio::controller::{EventKind, is_stale};
-use kubeio::{DeleteOptions, Outcome, Patch};
+use iot_plan::plan::{self, Remote, Snapshot, Step};
+use iot_plan::properties::{self, Property, Report};
+use iot_plan::status::{self, Findings, Problem, UNAVAILABLE};
+use iot_plan::{Kind, extras, names};
+use k8s_client::controller::{EventKind, is_stale};
+use k8s_client::{DeleteOptions, Outcome, Patch};
 use machinery::json::list;
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
-use twin::plan::{self, Remote, Snapshot, Step};
-use twin::properties::{self, Property, Report};
-use twin::status::{self, Findings, Problem, UNAVAILABLE};
-use twin::{Kind, extras, names};
 
 use crate::dock::{Key, Term};
 use crate::{Scope, edgex};
@@ -43,7 +43,7 @@ impl Term<'_> {
         })
     }
 
-    async fn reconcile_name(&self, kind: Kind, name: &str) -> Result<Outcome, kubeio::Error> {
+    async fn reconcile_name(&self, kind: Kind, name: &str) -> Result<Outcome, k8s_client::Error> {
         let is_due = kind == Kind::Device && self.due.locked().remove(name);
         let mut remote = self.read_remote(kind, name).await;
         let objects = self.objects(kind).find(name);
@@ -96,7 +96,7 @@ impl Term<'_> {
         owner: Option<&str>,
         remote: &mut Remote,
         is_due: bool,
-    ) -> Result<Outcome, kubeio::Error> {
+    ) -> Result<Outcome, k8s_client::Error> {
         let (edgex, name) = (&self.dock.edgex, names::edgex_name(&object).to_owned());
         let mut taken = Vec::new();
         let problem = loop {
@@ -181,7 +181,7 @@ impl Term<'_> {
         remote: &Remote,
         problem: Option<&Problem>,
         is_due: bool,
-    ) -> Result<Outcome, kubeio::Error> {
+    ) -> Result<Outcome, k8s_client::Error> {
         // No pass would clear the condition of a device that lists no property.
         let is_left_over =
             self.dock.config.properties == Scope::Listed && status::has_property_problem(object);
@@ -244,7 +244,12 @@ impl Term<'_> {
             .collect()
     }
 
-    async fn write_extras(&self, kind: Kind, object: &Value, remote: &Value) -> Result<(), kubeio::Error> {
+    async fn write_extras(
+        &self,
+        kind: Kind,
+        object: &Value,
+        remote: &Value,
+    ) -> Result<(), k8s_client::Error> {
         let wanted = extras::annotation(kind, object, remote);
         if wanted.as_deref() != meta::annotation(object, extras::ANNOTATION) {
             let patch = json!({"metadata": {"annotations": {extras::ANNOTATION: wanted}}});
@@ -277,7 +282,7 @@ impl Term<'_> {
         object: &Value,
         subresource: Option<&str>,
         mut patch: Value,
-    ) -> Result<Value, kubeio::Error> {
+    ) -> Result<Value, k8s_client::Error> {
         patch["metadata"]["uid"] = json!(meta::uid(object));
         // Nobody else writes the status or the dock's annotation, so those patches cannot lose anybody's change.
         if subresource.is_none() && patch["metadata"]["annotations"].is_null() {
@@ -302,7 +307,7 @@ impl Term<'_> {
         Ok(patched)
     }
 
-    async fn patch_finalizers(&self, kind: Kind, object: &Value) -> Result<Value, kubeio::Error> {
+    async fn patch_finalizers(&self, kind: Kind, object: &Value) -> Result<Value, k8s_client::Error> {
         let finalizers = Vec::from_iter(meta::finalizers(object));
         self.patch(
             kind,
@@ -313,7 +318,7 @@ impl Term<'_> {
         .await
     }
 
-    async fn patch_spec(&self, kind: Kind, object: &Value, patch: Value) -> Result<Value, kubeio::Error> {
+    async fn patch_spec(&self, kind: Kind, object: &Value, patch: Value) -> Result<Value, k8s_client::Error> {
         let fields =
             Vec::from_iter(machinery::json::entries(&patch).map(|(field, _)| field.as_str())).join(", ");
         let patched = self.patch(kind, object, None, json!({"spec": patch})).await?;
@@ -328,7 +333,7 @@ impl Term<'_> {
     }
 
     /// Removes the finalizer first, so that the deletion cannot reach an object that EdgeX has created since.
-    async fn release(&self, kind: Kind, mut object: Value) -> Result<(), kubeio::Error> {
+    async fn release(&self, kind: Kind, mut object: Value) -> Result<(), k8s_client::Error> {
         self.unsaved.locked().remove(meta::uid(&object));
         if meta::remove_finalizer(&mut object, kind.finalizer()) {
             object = self.patch_finalizers(kind, &object).await?;
@@ -357,7 +362,7 @@ impl Term<'_> {
         kind: Kind,
         object: &Value,
         findings: &Findings<'_>,
-    ) -> Result<(), kubeio::Error> {
+    ) -> Result<(), k8s_client::Error> {
         if let Some(patch) = status::patch(kind, object, findings, self.context.env().now()) {
             self.patch(kind, object, Some("status"), json!({"status": patch}))
                 .await?;
@@ -408,7 +413,7 @@ impl Term<'_> {
                 if matches!(
                     error,
                     edgex::Error::Transport {
-                        source: kubeio::Error::Timeout { .. },
+                        source: k8s_client::Error::Timeout { .. },
                         ..
                     }
                 ) {

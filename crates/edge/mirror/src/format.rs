@@ -1,7 +1,7 @@
 //! The payloads of the log's frames. Numbers are LEB128; a string is its length and its UTF-8.
 
 use jiff::Timestamp;
-use source::Revision;
+use storage_api::Revision;
 use store::encryption::NamedKey;
 use store::frame;
 

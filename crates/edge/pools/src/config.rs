@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use pooling::admission::{Switch, Webhook};
-use pooling::autonomy::monitor;
+use pools_plan::admission::{Switch, Webhook};
+use pools_plan::autonomy::monitor;
 
 use crate::{CONTROLLERS, Registration};
 
@@ -104,7 +104,7 @@ impl Config {
     }
 
     pub fn enabled_webhooks(&self) -> impl Iterator<Item = &'static Webhook> {
-        pooling::admission::WEBHOOKS
+        pools_plan::admission::WEBHOOKS
             .iter()
             .filter(|webhook| match webhook.switch {
                 Switch::Controller(alias) => self.enabled_controllers().any(|it| it.alias == alias),
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn every_webhook_has_a_switch() {
-        for webhook in pooling::admission::WEBHOOKS {
+        for webhook in pools_plan::admission::WEBHOOKS {
             let exists = match webhook.switch {
                 Switch::Controller(alias) => CONTROLLERS.iter().any(|it| it.alias == alias),
                 Switch::Independent(name) => INDEPENDENT_WEBHOOKS.contains(&name),

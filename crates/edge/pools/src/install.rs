@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use edge_api::device::{DOCK_ACCOUNT, DOCK_RULES};
 use edge_api::keys::CONFIG_MAP_NAME_LABEL;
 use edge_api::{APPS_GROUP, NAMESPACE, Rule, SERVICE_ACCOUNT, WEBHOOK_SERVICE};
-use pooling::node_pool::leader_config::MULTIPLEXER_ROLE;
+use pools_plan::node_pool::leader_config::MULTIPLEXER_ROLE;
 use serde_json::{Value, json};
 
 use crate::Config;

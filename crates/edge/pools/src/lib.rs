@@ -1,4 +1,4 @@
-//! The node pool controllers and their webhooks, in place of Yurt-Manager: the shell around `pooling`'s plans. The
+//! The node pool controllers and their webhooks, in place of Yurt-Manager: the shell around `pools-plan`'s plans. The
 //! entry type is [`Server`]. It does not know the node proxy.
 
 mod config;
@@ -10,5 +10,5 @@ mod server;
 pub use config::{Config, ConfigError};
 pub use controllers::{CONTROLLERS, Registration, run};
 pub use manifest_upgrade::{ManifestUpgrade, UpgradeError};
-pub use pooling::autonomy::monitor::Settings as LifecycleSettings;
+pub use pools_plan::autonomy::monitor::Settings as LifecycleSettings;
 pub use server::{Endpoint, Server, ServingCa, serve_status};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use edge_api::keys::STATIC_POD_HASH_ANNOTATION;
-use kubeio::CancellationToken;
+use k8s_client::CancellationToken;
 use machinery::meta;
 use serde_json::Value;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use edge_api::raven::AGENT_USER;
 use futures::future::BoxFuture;
-use kubeio::CancellationToken;
-use rest::pki::client_config;
+use k8s_client::CancellationToken;
+use kube_http::pki::client_config;
 use rustls::pki_types::ServerName;
 use tunnel::client::ClientConfig;
 use tunnel::{BoxIo, Connector, Dialer, DialerError, TcpDialer};

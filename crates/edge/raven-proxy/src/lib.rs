@@ -18,7 +18,7 @@ use edge_api::builtin::CONFIG_MAPS;
 use edge_api::gateway::Gateway;
 use edge_api::raven::{GATEWAYS, INTERNAL_SERVICE};
 use futures::future::BoxFuture;
-use kubeio::{Cache, CacheOptions, CancellationToken, Client};
+use k8s_client::{Cache, CacheOptions, CancellationToken, Client};
 use machinery::ApiResource;
 use tokio::sync::watch;
 

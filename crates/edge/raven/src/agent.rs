@@ -9,9 +9,9 @@ use clock::Env;
 use edge_api::gateway::{AgentReport, Gateway};
 use edge_api::raven::{GATEWAYS, PROXY, TUNNEL};
 use gotatun::x25519;
-use kubeio::{Cache, CacheOptions, Client};
-use netplan::report::Report;
-use netplan::{NatType, Plan, Problem, PublicKey, Role};
+use k8s_client::{Cache, CacheOptions, Client};
+use raven_plan::report::Report;
+use raven_plan::{NatType, Plan, Problem, PublicKey, Role};
 use runtime::Chain;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -38,7 +38,7 @@ pub(crate) async fn run(config: Config, client: Client, env: Env) {
         client.clone(),
         GATEWAYS,
         CacheOptions::default(),
-        netplan::read_gateway,
+        raven_plan::read_gateway,
     );
     let mut changes = cache.subscribe();
     let (pending, reports) = (watch::Sender::new(None), watch::Sender::new(Default::default()));
@@ -189,7 +189,7 @@ impl Agent {
     async fn reconcile(&mut self, is_due: bool) -> Result<Option<Vec<Error>>, Error> {
         let host = kernel::host(self.config.node_ip).await?;
         let gateways: Vec<&Gateway> = self.valid_gateways().collect();
-        let mut plan = netplan::plan(&gateways, &host, &self.config.settings);
+        let mut plan = raven_plan::plan(&gateways, &host, &self.config.settings);
         let undecodable = self
             .gateways
             .iter()

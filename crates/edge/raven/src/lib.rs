@@ -1,4 +1,4 @@
-//! Layer 3 of the Raven agent: [`run`] watches the Gateways, plans with `netplan`, and keeps WireGuard and the kernel
+//! Layer 3 of the Raven agent: [`run`] watches the Gateways, plans with `raven-plan`, and keeps WireGuard and the kernel
 //! in line with the plan. It knows neither how endpoints are elected nor the layer 7 proxy.
 
 mod agent;
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use clock::Env;
 use futures::future::BoxFuture;
-use kubeio::Client;
+use k8s_client::Client;
 use runtime::CancellationToken;
 use sha2::{Digest as _, Sha256};
 
@@ -24,7 +24,7 @@ pub use kernel::cleanup;
 #[derive(Debug, Clone)]
 pub struct Config {
     /// What plans depend on.
-    pub settings: netplan::Settings,
+    pub settings: raven_plan::Settings,
     pub node_ip: Ipv4Addr,
     /// The address that WireGuard listens on.
     pub bind_ip: Ipv4Addr,

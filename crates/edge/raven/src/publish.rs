@@ -6,8 +6,8 @@ use edge_api::builtin::LEASES;
 use edge_api::gateway::AgentReport;
 use edge_api::raven::GATEWAYS;
 use jiff::Timestamp;
-use kubeio::{Client, Patch};
-use netplan::report::{ANNOTATION, NAMESPACE, Report};
+use k8s_client::{Client, Patch};
+use raven_plan::report::{ANNOTATION, NAMESPACE, Report};
 use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -93,7 +93,7 @@ struct FailureLog {
 }
 
 impl FailureLog {
-    fn pause_after(&mut self, what: &str, written: Result<Value, kubeio::Error>) -> Duration {
+    fn pause_after(&mut self, what: &str, written: Result<Value, k8s_client::Error>) -> Duration {
         let was_failing = std::mem::replace(&mut self.failing, written.is_err());
         let Err(error) = written else { return PAUSE };
         if !was_failing {

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use edge_api::gateway::Gateway;
 use gotatun::x25519::StaticSecret;
-use netplan::PublicKey;
+use raven_plan::PublicKey;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::StatusCode;
-use netplan::report::Report;
+use kube_http::{health, plain};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use rest::{health, plain};
+use raven_plan::report::Report;
 use tokio::sync::watch;
 
 type Reports = watch::Receiver<(Report, Option<String>)>;
@@ -17,7 +17,7 @@ type Reports = watch::Receiver<(Report, Option<String>)>;
 /// Serves `/healthz` and `/readyz`, and with `reports` also `/metrics` and `/report`. Never returns.
 pub(crate) async fn serve(address: SocketAddr, reports: Option<Reports>) {
     let listener = loop {
-        match rest::listen::bind(address).await {
+        match kube_http::listen::bind(address).await {
             Ok(listener) => break listener,
             Err(error) => tracing::warn!(%address, %error, "cannot listen; retrying"),
         }
@@ -67,5 +67,5 @@ fn metrics(report: &Report) -> String {
         received,
     );
     registry.register("errors", "The number of errors in this node's report", errors);
-    rest::metrics::to_text(&registry)
+    kube_http::metrics::to_text(&registry)
 }

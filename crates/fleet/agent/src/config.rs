@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::clusters::SyncMode;
-use api::gates::{self, GateError};
 use distribution::services::export::FeatureGate;
+use fleet_api::clusters::SyncMode;
+use fleet_api::gates::{self, GateError};
 use machinery::names;
 
 use crate::error::ConfigError;
@@ -140,7 +140,7 @@ impl Default for Gates {
 }
 
 impl Gates {
-    /// Parses `--feature-gates` ([`api::gates`]).
+    /// Parses `--feature-gates` ([`fleet_api::gates`]).
     ///
     /// # Errors
     /// For the first invalid pair.
@@ -177,7 +177,7 @@ impl Gates {
 impl Default for LabelPromotion {
     fn default() -> Self {
         Self {
-            prefixes: vec![api::labels::NODE_PREFIX.to_owned()],
+            prefixes: vec![fleet_api::labels::NODE_PREFIX.to_owned()],
             threshold: 0.8,
         }
     }
@@ -199,12 +199,12 @@ impl Config {
             cluster_type: "StandardCluster".to_owned(),
             sync_mode: SyncMode::Pull,
             cluster_labels: BTreeMap::new(),
-            namespace: api::names::SYSTEM_NAMESPACE.to_owned(),
-            lease_name: api::names::AGENT.to_owned(),
+            namespace: fleet_api::names::SYSTEM_NAMESPACE.to_owned(),
+            lease_name: fleet_api::names::AGENT.to_owned(),
             identity: identity.into(),
             version: format!(
                 "{}{}",
-                api::names::AGENT_VERSION_PREFIX,
+                fleet_api::names::AGENT_VERSION_PREFIX,
                 env!("CARGO_PKG_VERSION")
             ),
             token_lifetime: Some(Duration::from_hours(30 * 24)),
@@ -265,7 +265,7 @@ impl Config {
                 format!("--cluster-reg-name: {name:?} is not a DNS label of at most {NAME_LIMIT} characters"),
             );
         }
-        let prefix_limit = NAME_LIMIT - api::names::SUFFIX_LENGTH - 1;
+        let prefix_limit = NAME_LIMIT - fleet_api::names::SUFFIX_LENGTH - 1;
         require(
             self.cluster_name_prefix.len() <= prefix_limit
                 && names::is_dns1123_label(&self.cluster_name_prefix).is_ok(),

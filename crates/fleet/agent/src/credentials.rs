@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{annotations, finalizers, kubernetes, labels, names, secret};
 use clock::{Backoff, Env};
+use fleet_api::{annotations, finalizers, kubernetes, labels, names, secret};
 use jiff::Timestamp;
-use kubeio::Client;
+use k8s_client::Client;
 use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -66,7 +66,7 @@ impl Publisher {
                     self.publish(&token).await?;
                     published = Some((Instant::now(), token.clone()));
                 }
-                Ok::<_, kubeio::Error>(token)
+                Ok::<_, k8s_client::Error>(token)
             };
             let delay = match result.await {
                 Ok(token) => {
@@ -85,7 +85,7 @@ impl Publisher {
 
     /// Returns a token of the deployer's ServiceAccount: the one in its Secret if that exists, or else a short-lived
     /// one that is cached until renewal.
-    async fn current(&self, cached: Option<&Token>) -> Result<Token, kubeio::Error> {
+    async fn current(&self, cached: Option<&Token>) -> Result<Token, k8s_client::Error> {
         let account_uid = meta::uid(&self.account().await?).to_owned();
         if let Some(long_lived) = self.long_lived(&account_uid).await? {
             return Ok(long_lived);
@@ -96,7 +96,7 @@ impl Publisher {
         }
     }
 
-    async fn long_lived(&self, account_uid: &str) -> Result<Option<Token>, kubeio::Error> {
+    async fn long_lived(&self, account_uid: &str) -> Result<Option<Token>, k8s_client::Error> {
         let namespace = Some(self.config.namespace.as_str());
         let found = self
             .member
@@ -114,7 +114,7 @@ impl Publisher {
         }))
     }
 
-    async fn request(&self, account_uid: String) -> Result<Token, kubeio::Error> {
+    async fn request(&self, account_uid: String) -> Result<Token, k8s_client::Error> {
         let request = json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {"audiences": [], "expirationSeconds": TOKEN_SECONDS},
@@ -139,7 +139,7 @@ impl Publisher {
         })
     }
 
-    async fn account(&self) -> Result<Value, kubeio::Error> {
+    async fn account(&self) -> Result<Value, k8s_client::Error> {
         let namespace = Some(self.config.namespace.as_str());
         let found = self
             .member
@@ -161,7 +161,7 @@ impl Publisher {
             .await
     }
 
-    async fn ca(&self) -> Result<Vec<u8>, kubeio::Error> {
+    async fn ca(&self) -> Result<Vec<u8>, k8s_client::Error> {
         if !self.config.member_ca.is_empty() {
             return Ok(self.config.member_ca.clone());
         }
@@ -175,7 +175,7 @@ impl Publisher {
             .await?;
         let pem = map.as_ref().and_then(|map| map["data"]["ca.crt"].as_str());
         // A new namespace gets this ConfigMap a moment later. The credential is unusable without the CA.
-        let missing = || kubeio::Error::InvalidResponse {
+        let missing = || k8s_client::Error::InvalidResponse {
             request: format!("GET ConfigMap {}/kube-root-ca.crt", self.config.namespace),
             problem: "the member cluster's CA is not published in it yet".to_owned(),
         };
@@ -186,7 +186,7 @@ impl Publisher {
             .to_vec())
     }
 
-    async fn publish(&self, token: &Token) -> Result<(), kubeio::Error> {
+    async fn publish(&self, token: &Token) -> Result<(), k8s_client::Error> {
         let namespace = Some(self.namespace.as_str());
         let name = names::CHILD_DEPLOYER_SECRET;
         let desired = published_secret(&self.config, &self.cluster_id, &self.namespace, token);

@@ -1,9 +1,9 @@
 //! Queries the hub for what its Subscriptions need in this cluster.
 
-use api::proxies;
 use deployer::demand::{Demand, Source};
+use fleet_api::proxies;
 use futures::future::BoxFuture;
-use kubeio::Client;
+use k8s_client::Client;
 use runtime::Chain;
 
 use crate::payloads;

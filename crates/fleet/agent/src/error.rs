@@ -12,14 +12,14 @@ pub enum Error {
     Request {
         /// The operation that failed.
         doing: String,
-        source: kubeio::Error,
+        source: k8s_client::Error,
     },
     /// The hub rejected the registration token. Only an operator can provide a new one.
     #[error(
         "the hub rejected --cluster-reg-token: run `tombolo join` for a new token, apply its output in this \
          cluster, and restart the agent"
     )]
-    TokenRejected(#[source] kubeio::Error),
+    TokenRejected(#[source] k8s_client::Error),
     /// The cluster's id is registered under another name.
     #[error(
         "the cluster id is already used by cluster {name:?}; {remedy}; if it is that cluster, set \
@@ -33,12 +33,12 @@ pub enum Error {
     },
     /// The tunnel cannot be set up.
     #[error("cannot set up the tunnel")]
-    Tunnel(#[source] kubeio::BoxError),
+    Tunnel(#[source] k8s_client::BoxError),
 }
 
 impl Error {
     /// Returns a function that wraps a request error with the operation that failed.
-    pub(crate) fn context(context: impl Into<String>) -> impl FnOnce(kubeio::Error) -> Self {
+    pub(crate) fn context(context: impl Into<String>) -> impl FnOnce(k8s_client::Error) -> Self {
         let context = context.into();
         move |source| Self::Request {
             doing: context,

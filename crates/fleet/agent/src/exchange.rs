@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use api::clusters::ClusterRegistrationRequest;
-use api::{annotations, clusters, kubernetes, secret};
+use fleet_api::clusters::ClusterRegistrationRequest;
+use fleet_api::{annotations, clusters, kubernetes, secret};
 use jiff::{SignedDuration, Timestamp};
-use kubeio::{Cache, Client, Patch};
+use k8s_client::{Cache, Client, Patch};
 use machinery::json::text;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -120,7 +120,7 @@ pub(crate) async fn exchange(
     }
 }
 
-async fn request(hub: &Client, current: &Claims, lifetime: Duration) -> Result<String, kubeio::Error> {
+async fn request(hub: &Client, current: &Claims, lifetime: Duration) -> Result<String, k8s_client::Error> {
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
         "spec": {"audiences": [], "expirationSeconds": lifetime.as_secs()},
@@ -142,7 +142,7 @@ pub(crate) async fn with_rotated_ca(
     connector: &dyn HubConnector,
     current: &Membership,
     request: &Value,
-) -> Result<Option<Membership>, kubeio::Error> {
+) -> Result<Option<Membership>, k8s_client::Error> {
     let published = secret::decode(
         ClusterRegistrationRequest::view(request)
             .status()

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::{finalizers, kubernetes, labels, mcs};
 use clock::{Env, MutexExt as _};
 use distribution::services::export::{self, FeatureGate, View};
 use distribution::services::{self, ServiceId};
 use distribution::{Action, Plan};
+use fleet_api::{finalizers, kubernetes, labels, mcs};
 use futures::stream::{self, BoxStream, StreamExt as _};
-use kubeio::controller::{Controller, changes};
-use kubeio::{
+use k8s_client::controller::{Controller, changes};
+use k8s_client::{
     Cache, CacheOptions, CancellationToken, Change, Client, DeleteOptions, ListOptions, ObjectKey, Outcome,
     Patch, Queue, QueueOptions,
 };
@@ -204,7 +204,7 @@ impl Exports {
         &self,
         plan: Plan,
         update_cache: impl Fn(&ApiResource, Value),
-    ) -> Result<(), kubeio::Error> {
+    ) -> Result<(), k8s_client::Error> {
         let client_for = |resource: &ApiResource| {
             if *resource == mcs::SERVICE_EXPORTS {
                 &self.member
@@ -266,14 +266,14 @@ impl Exports {
     /// Removes what an agent with the gate enabled left behind: copies on the hub and finalizers on exports.
     async fn withdraw(&self) {
         let max_backoff = Duration::from_mins(5);
-        kubeio::poll_until_some("taking exports back", max_backoff, &self.env, || async {
+        k8s_client::poll_until_some("taking exports back", max_backoff, &self.env, || async {
             Ok(self.withdraw_once().await?.then_some(()))
         })
         .await;
     }
 
     /// Returns whether nothing was left to remove.
-    async fn withdraw_once(&self) -> Result<bool, kubeio::Error> {
+    async fn withdraw_once(&self) -> Result<bool, k8s_client::Error> {
         let exports = list(&self.member, &mcs::SERVICE_EXPORTS, None).await?;
         let copies = list(&self.hub, &kubernetes::ENDPOINT_SLICES, Some(&self.namespace)).await?;
         let mut ids: BTreeSet<ServiceId> = copies
@@ -312,7 +312,7 @@ async fn list(
     client: &Client,
     resource: &ApiResource,
     namespace: Option<&str>,
-) -> Result<Vec<Arc<Value>>, kubeio::Error> {
+) -> Result<Vec<Arc<Value>>, k8s_client::Error> {
     match client
         .list_all(resource, namespace, &ListOptions::default())
         .await

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use api::clusters::ManagedCluster;
-use api::{clusters, kubernetes, labels, teams};
 use clock::{Backoff, Env};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::{clusters, kubernetes, labels, teams};
 use http::Request;
-use kubeio::{Cache, Client, ListOptions, ObjectKey, Patch};
+use k8s_client::{Cache, Client, ListOptions, ObjectKey, Patch};
 use machinery::meta;
 use machinery::quantity::Quantity;
 use sealing::KeyRing;
@@ -230,7 +230,12 @@ impl Heartbeat {
     }
 
     /// Writes one report; `false` if there is no ManagedCluster to write to.
-    async fn report(&self, sample: &Sample, cidrs: &Cidrs, features: &[&str]) -> Result<bool, kubeio::Error> {
+    async fn report(
+        &self,
+        sample: &Sample,
+        cidrs: &Cidrs,
+        features: &[&str],
+    ) -> Result<bool, k8s_client::Error> {
         let mut cluster = self.clusters.list().first().map(|cluster| (**cluster).clone());
         for _ in 0..CONFLICT_TRIES {
             let Some(current) = cluster else {
@@ -266,7 +271,7 @@ impl Heartbeat {
         cidrs: &Cidrs,
         features: &[&str],
         cluster: &Value,
-    ) -> Result<(), kubeio::Error> {
+    ) -> Result<(), k8s_client::Error> {
         let key = ObjectKey::from_object(cluster);
         let snapshot = Snapshot {
             now: self.env.now(),
@@ -307,7 +312,7 @@ impl Heartbeat {
         key: &ObjectKey,
         subresource: Option<&str>,
         patch: &Value,
-    ) -> Result<(), kubeio::Error> {
+    ) -> Result<(), k8s_client::Error> {
         let response = self
             .hub
             .patch(

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kubeio::{BoxError, Client, Connection, Dialer, Trust};
+use k8s_client::{BoxError, Client, Connection, Dialer, Trust};
 use tunnel::{BoxIo, Connector};
 
 use crate::{Credential, HubConnector};
@@ -43,7 +43,7 @@ impl HttpsHub {
 }
 
 impl HubConnector for HttpsHub {
-    fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error> {
+    fn connect(&self, credential: &Credential) -> Result<Client, k8s_client::Error> {
         Client::from_token(&self.connection(credential))
     }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kubeio::{BoxError, Client};
+use k8s_client::{BoxError, Client};
 
 /// The agent's token for the hub, and the CA that verifies the hub.
 #[derive(Clone, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub trait HubConnector: Send + Sync {
     ///
     /// # Errors
     /// If the CA is invalid.
-    fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error>;
+    fn connect(&self, credential: &Credential) -> Result<Client, k8s_client::Error>;
 
     /// A client that sends the credential only to a server with a certificate of the credential's own CA.
     fn connect_pinned(&self, _credential: &Credential) -> Option<Client> {

@@ -1,7 +1,7 @@
 //! The cluster's ID and name.
 
-use api::{annotations, labels};
 use clock::Env;
+use fleet_api::{annotations, labels};
 use machinery::meta;
 use serde_json::Value;
 
@@ -29,7 +29,7 @@ pub fn cluster_name(configured: Option<&str>, request: Option<&Value>, prefix: &
         .filter(|name| !name.is_empty());
     match configured.or(previous) {
         Some(name) => name.to_owned(),
-        None => format!("{prefix}-{}", env.suffix(api::names::SUFFIX_LENGTH)),
+        None => format!("{prefix}-{}", env.suffix(fleet_api::names::SUFFIX_LENGTH)),
     }
 }
 

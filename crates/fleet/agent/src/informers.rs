@@ -2,8 +2,8 @@
 
 use std::sync::OnceLock;
 
-use api::kubernetes;
-use kubeio::{Cache, CacheOptions, Client};
+use fleet_api::kubernetes;
+use k8s_client::{Cache, CacheOptions, Client};
 use placement::capacity;
 use serde_json::{Value, json};
 

@@ -2,9 +2,9 @@
 
 mod objects;
 
-use api::{annotations, clusters, finalizers, kubernetes, labels, mcs, names};
+use fleet_api::{annotations, clusters, finalizers, kubernetes, labels, mcs, names};
 use helm::Helm;
-use kubeio::{Client, DeleteOptions, ListOptions, Patch};
+use k8s_client::{Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ pub struct LeaveReport {
 }
 
 impl LeaveReport {
-    fn record(&mut self, object: String, result: Result<(), kubeio::Error>) {
+    fn record(&mut self, object: String, result: Result<(), k8s_client::Error>) {
         match result {
             Ok(()) => self.removed.push(object),
             Err(error) if error.is_not_found() => {}
@@ -160,9 +160,9 @@ async fn clean_up_hub(hub: &Client, cluster_id: &str, options: &LeaveOptions, re
         }
         for resource in [
             clusters::MANAGED_CLUSTERS,
-            api::apps::BASES,
-            api::apps::HELM_RELEASES,
-            api::apps::DESCRIPTIONS,
+            fleet_api::apps::BASES,
+            fleet_api::apps::HELM_RELEASES,
+            fleet_api::apps::DESCRIPTIONS,
             kubernetes::SECRETS,
         ] {
             let listed = hub
@@ -219,7 +219,7 @@ async fn prevent_deletion(
     hub: &Client,
     cluster_id: &str,
     cluster_namespace: &str,
-) -> Result<(), kubeio::Error> {
+) -> Result<(), k8s_client::Error> {
     let (managed, everything) = (&clusters::MANAGED_CLUSTERS, ListOptions::default());
     let reason = "the cluster is leaving and keeps its objects";
     let patch = json!({
@@ -257,7 +257,11 @@ async fn prevent_deletion(
 }
 
 /// Removes our finalizer from an object.
-async fn remove_finalizer(hub: &Client, resource: &ApiResource, object: &Value) -> Result<(), kubeio::Error> {
+async fn remove_finalizer(
+    hub: &Client,
+    resource: &ApiResource,
+    object: &Value,
+) -> Result<(), k8s_client::Error> {
     if !meta::has_finalizer(object, finalizers::APP) {
         return Ok(());
     }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use api::entry::{self, Reference};
-use api::proxies;
 use deployer::Contents;
 use deployer::contents::{MAX_PAYLOAD_BYTES, Source};
+use fleet_api::entry::{self, Reference};
+use fleet_api::proxies;
 use futures::future::BoxFuture;
 use http::{Request, StatusCode};
-use kubeio::{Client, ObjectKey};
+use k8s_client::{Client, ObjectKey};
 use machinery::ApiError;
 use runtime::Chain;
 use sealing::KeyRing;
@@ -77,8 +77,8 @@ fn served(resources: &Value) -> Vec<&'static str> {
         (proxies::PAYLOADS, entry::PAYLOAD_REFERENCES),
         (proxies::DEMAND, proxies::DEMAND_FEATURE),
         // This needs no route of its own, only a Tombolo hub.
-        (proxies::DEMAND, api::chart_values::FEATURE),
-        (api::teams::AS_CALLER, api::teams::FEATURE),
+        (proxies::DEMAND, fleet_api::chart_values::FEATURE),
+        (fleet_api::teams::AS_CALLER, fleet_api::teams::FEATURE),
     ];
     features
         .into_iter()

@@ -163,8 +163,8 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
-    use api::kubernetes;
-    use kubeio::Client;
+    use fleet_api::kubernetes;
+    use k8s_client::Client;
 
     struct DenyAll;
 

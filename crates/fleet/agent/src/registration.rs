@@ -1,7 +1,7 @@
 //! Builds the registration request, parses the hub's decision and encodes the Secret that stores it. Pure.
 
-use api::clusters::ClusterRegistrationRequest;
-use api::{clusters, labels, names, secret};
+use fleet_api::clusters::ClusterRegistrationRequest;
+use fleet_api::{clusters, labels, names, secret};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -61,7 +61,7 @@ pub fn request(config: &Config, cluster_id: &str, cluster_name: &str) -> Value {
 
 /// Parses the hub's decision from a request's status.
 pub fn decision(request: &Value) -> Decision {
-    let status = api::clusters::ClusterRegistrationRequest::view(request).status();
+    let status = fleet_api::clusters::ClusterRegistrationRequest::view(request).status();
     match status.result().unwrap_or_default() {
         "" => match status.error_message().unwrap_or_default() {
             "" => Decision::Pending,

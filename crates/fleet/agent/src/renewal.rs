@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use api::{clusters, names};
 use clock::Env;
-use kubeio::Client;
+use fleet_api::{clusters, names};
+use k8s_client::Client;
 
 use crate::error::chain;
 use crate::exchange::{self, Claims};
@@ -50,7 +50,7 @@ async fn check(
     connector: &dyn HubConnector,
     cluster_id: &str,
     current: &Membership,
-) -> Result<Option<Membership>, kubeio::Error> {
+) -> Result<Option<Membership>, k8s_client::Error> {
     let (requests, name) = (&clusters::REGISTRATION_REQUESTS, names::for_cluster(cluster_id));
     let request = hub.get(requests, None, &name).await?;
     if Claims::parse(&current.credential.token).is_some_and(|claims| claims.expires_at.is_some()) {

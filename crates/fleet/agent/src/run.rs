@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::tunnel::Dialer;
-use api::clusters::ClusterRegistrationRequest;
-use api::{annotations, clusters, kubernetes, names};
 use clock::Env;
+use fleet_api::clusters::ClusterRegistrationRequest;
+use fleet_api::{annotations, clusters, kubernetes, names};
 use futures::future::BoxFuture;
-use kubeio::{CancellationToken, Client, Elector, ElectorConfig, Leadership};
+use k8s_client::{CancellationToken, Client, Elector, ElectorConfig, Leadership};
 use machinery::meta;
 use serde_json::{Value, json};
 use tokio::sync::watch;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use api::{kubernetes, labels, names};
 use clock::Env;
-use kubeio::Client;
+use fleet_api::{kubernetes, labels, names};
+use k8s_client::Client;
 use runtime::Chain;
 use sealing::{KeyPair, KeyRing};
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ pub(crate) async fn refresh(member: &Client, namespace: &str, ring: &KeyRing, en
 
 async fn load_or_create(member: &Client, namespace: &str, env: &Env) -> Result<KeyPair, String> {
     let (secrets, name) = (&kubernetes::SECRETS, names::AGENT_KEY_SECRET);
-    let describe = |error: kubeio::Error| Chain(&error).to_string();
+    let describe = |error: k8s_client::Error| Chain(&error).to_string();
     let existing = member.get_opt(secrets, Some(namespace), name).await;
     let object = match existing.map_err(describe)? {
         Some(existing) => existing,

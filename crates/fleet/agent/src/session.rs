@@ -4,11 +4,11 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use ::tunnel::Dialer;
-use api::{clusters, labels, names};
 use clock::Env;
 use deployer::{Deployer, DeployerConfig, Mode};
 use distribution::sync;
-use kubeio::{Cache, CacheOptions, CancellationToken, Client};
+use fleet_api::{clusters, labels, names};
+use k8s_client::{Cache, CacheOptions, CancellationToken, Client};
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -217,7 +217,7 @@ fn deployer_mode(config: &Config, cluster: Option<&Value>) -> Mode {
 
 #[cfg(test)]
 mod tests {
-    use api::clusters::SyncMode;
+    use fleet_api::clusters::SyncMode;
     use serde_json::json;
 
     use super::*;

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use api::{kubernetes, names};
 use clock::Env;
-use kubeio::CancellationToken;
+use fleet_api::{kubernetes, names};
+use k8s_client::CancellationToken;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use ::tunnel::client::{ClientConfig, run as run_client};
 use ::tunnel::{AllowList, BoxIo, Dialer, DialerError};
-use api::kubernetes;
 use clock::Env;
+use fleet_api::kubernetes;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, header};
-use kubeio::{CancellationToken, Client};
+use k8s_client::{CancellationToken, Client};
 use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -153,8 +153,8 @@ fn url(hub_url: &str, cluster_id: &str) -> String {
     format!(
         "{}/apis/{}/{}/sockets/{cluster_id}",
         hub_url.trim_end_matches('/'),
-        api::proxies::GROUP,
-        api::proxies::VERSION
+        fleet_api::proxies::GROUP,
+        fleet_api::proxies::VERSION
     )
 }
 

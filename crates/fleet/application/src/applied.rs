@@ -3,12 +3,12 @@
 //! An override is listed until it is dropped from the files, which deletes it. A template, HelmChart or Rollout is
 //! listed until the application is deleted.
 
-use api::annotations::APPLIED_OBJECTS;
-use api::apps::{self, GLOBALIZATIONS, Globalization, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
-use api::feed::Feed;
-use api::overrides::{OVERRIDES, belongs_to};
-use api::rollouts::ROLLOUTS;
-use kubeio::ListOptions;
+use fleet_api::annotations::APPLIED_OBJECTS;
+use fleet_api::apps::{self, GLOBALIZATIONS, Globalization, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
+use fleet_api::feed::Feed;
+use fleet_api::overrides::{OVERRIDES, belongs_to};
+use fleet_api::rollouts::ROLLOUTS;
+use k8s_client::ListOptions;
 use machinery::meta::namespaced_name;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ pub fn is_rollout(feed: &Feed) -> bool {
 /// Whether an object of this kind can belong to a Subscription.
 fn can_belong(feed: &Feed) -> bool {
     let group = machinery::resource::split_api_version(&feed.api_version).0;
-    !api::is_own_group(group) || feed.is_chart() || is_override(feed) || is_rollout(feed)
+    !fleet_api::is_own_group(group) || feed.is_chart() || is_override(feed) || is_rollout(feed)
 }
 
 pub fn contains_feed(feeds: &[Feed], feed: &Feed) -> bool {
@@ -109,10 +109,10 @@ pub fn find_user<'a>(mut all: impl Iterator<Item = &'a Value>, feed: &Feed) -> O
 /// Returns the Subscription in `all` whose feed an override targets, and which therefore depends on the override's
 /// values.
 pub fn find_override_user<'a>(mut all: impl Iterator<Item = &'a Value>, live: &Value) -> Option<&'a Value> {
-    if api::overrides::is_override(live) {
+    if fleet_api::overrides::is_override(live) {
         return all.find(|it| belongs_to(live, it));
     }
-    find_user(all, &Globalization::view(&live).target()).filter(|_| is_override(&feed_of(live)))
+    find_user(all, &Globalization::view(live).target()).filter(|_| is_override(&feed_of(live)))
 }
 
 /// Returns the overrides that were applied with a Subscription and are not in `desired`.

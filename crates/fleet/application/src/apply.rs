@@ -1,9 +1,9 @@
 //! Applies and creates objects. An apply dry-runs every write before making the first, and writes under a
 //! [`Hold`].
 
-use api::apps::{SUBSCRIPTIONS, Subscription};
-use api::change_set;
-use api::feed::Feed;
+use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::change_set;
+use fleet_api::feed::Feed;
 
 use machinery::meta;
 use machinery::meta::namespaced_name;
@@ -94,7 +94,7 @@ pub async fn apply(
     history
         .record(
             hub,
-            source.and_then(|it| it["annotations"][api::sources::COMMIT].as_str()),
+            source.and_then(|it| it["annotations"][fleet_api::sources::COMMIT].as_str()),
         )
         .await;
     Ok(())

@@ -1,10 +1,10 @@
 //! Labels, cordons and uncordons a member cluster, which decides where applications are placed.
 
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, is_cordoned};
-use api::reasons::TAINT_CORDONED;
+use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster, is_cordoned};
+use fleet_api::reasons::TAINT_CORDONED;
 use fleet_client::Hub;
 use fleet_client::resolve::ObjectRef;
-use kubeio::Patch;
+use k8s_client::Patch;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ pub async fn set_scheduling(hub: &Hub, cluster: &Value, desired: Scheduling) -> 
 }
 
 /// Returns whether it changed anything.
-async fn set_taint(hub: &Hub, mut cluster: Value, desired: Scheduling) -> Result<bool, kubeio::Error> {
+async fn set_taint(hub: &Hub, mut cluster: Value, desired: Scheduling) -> Result<bool, k8s_client::Error> {
     let (mut attempts, should_cordon) = (1, desired == Scheduling::Cordoned);
     while is_cordoned(&cluster) != should_cordon {
         let mut taints: Vec<Value> = ManagedCluster::view(&cluster).spec().taints().as_slice().to_vec();
@@ -59,7 +59,7 @@ async fn set_taint(hub: &Hub, mut cluster: Value, desired: Scheduling) -> Result
     Ok(false)
 }
 
-async fn patch(hub: &Hub, cluster: &Value, body: &Value) -> Result<Value, kubeio::Error> {
+async fn patch(hub: &Hub, cluster: &Value, body: &Value) -> Result<Value, k8s_client::Error> {
     let (namespace, name) = (Some(meta::namespace(cluster)), meta::name(cluster));
     hub.client
         .patch(&MANAGED_CLUSTERS, namespace, name, None, Patch::Merge, body)

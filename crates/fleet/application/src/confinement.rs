@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api::apps::{HELM_CHARTS, SUBSCRIPTIONS};
-use api::feed::Feed;
-use api::teams::{Bounds, Owner};
+use fleet_api::apps::{HELM_CHARTS, SUBSCRIPTIONS};
+use fleet_api::feed::Feed;
+use fleet_api::teams::{Bounds, Owner};
 use serde_json::Value;
 
 use crate::desired::DesiredObject;
@@ -86,7 +86,7 @@ impl<'a> Confinement<'a> {
             .and_then(ClusterSelector::parsed);
         if let Some((bounds, to)) = self.owner.bounds().zip(to.filter(|it| !it.is_everything())) {
             let is_selected =
-                |it: &Value| bounds.selects(it) && to.matches(|key| api::clusters::label(it, key));
+                |it: &Value| bounds.selects(it) && to.matches(|key| fleet_api::clusters::label(it, key));
             if !fleet_client::clusters::list(self.hub, "")
                 .await?
                 .iter()
@@ -114,8 +114,10 @@ impl<'a> Confinement<'a> {
 /// Returns why a Team's Subscription cannot have an object, if it cannot.
 fn refusal(bounds: &Bounds, desired: &DesiredObject) -> Option<String> {
     let feed = Feed::from_object(&desired.object);
-    let overridden = api::apps::Globalization::view(&desired.object).spec().feed();
-    let target = api::apps::HelmChart::view(&desired.object)
+    let overridden = fleet_api::apps::Globalization::view(&desired.object)
+        .spec()
+        .feed();
+    let target = fleet_api::apps::HelmChart::view(&desired.object)
         .spec()
         .target_namespace();
     let subject = if applied::is_template(&desired.resource) && !bounds.contains(&feed) {

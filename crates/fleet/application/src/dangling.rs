@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use api::feed::Feed;
-use api::overrides::{self, Override, belongs_to, is_override};
-use api::teams::Tenancy;
-use distribution::dependencies::{Graph, Problem};
+use distribution::ordering::dependencies::{Graph, Problem};
 use distribution::overrides::scoped;
 use distribution::overrides::values_from::{self, Lookup, Source};
+use fleet_api::feed::Feed;
+use fleet_api::overrides::{self, Override, belongs_to, is_override};
+use fleet_api::teams::Tenancy;
 use machinery::meta;
 use serde_json::Value;
 
@@ -75,7 +75,7 @@ pub(crate) async fn warn_of_other_overrides(
     );
     let live = hub
         .client
-        .list_all(&overrides::OVERRIDES, None, &kubeio::ListOptions::default())
+        .list_all(&overrides::OVERRIDES, None, &k8s_client::ListOptions::default())
         .await
         .unwrap_or_default();
     for object in live
@@ -121,7 +121,7 @@ pub(crate) fn check_dependencies(hub: &Hub, written: &[&Value], all: &[Value]) -
         let title = Feed::from_object(object);
         match graph.dependencies(object) {
             _ if !applied::is_subscription(&title) => {
-                if meta::annotation(object, api::annotations::DEPENDS_ON).is_some() {
+                if meta::annotation(object, fleet_api::annotations::DEPENDS_ON).is_some() {
                     hub.warn(&format!("{title}: only a Subscription can have dependencies"));
                 }
             }
@@ -175,7 +175,7 @@ impl KnownFeeds {
     /// Returns [`Error::InvalidObject`] if the feed does not exist and either replaces another or is new in an application. An
     /// override that is applied alone may precede its template.
     pub(crate) async fn check(&self, hub: &Hub, live: Option<&Value>, object: &Value) -> Result<(), Error> {
-        let feed_of = |it: &Value| api::apps::Globalization::view(it).target();
+        let feed_of = |it: &Value| fleet_api::apps::Globalization::view(it).target();
         let (policy, feed) = (Feed::from_object(object), feed_of(object));
         if !applied::is_override(&policy) || is_override(object) || contains_feed(&self.known, &feed) {
             return Ok(());

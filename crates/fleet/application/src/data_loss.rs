@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::annotations::KEEP;
-use api::apps::{HelmChart, Subscription};
-use api::clusters::{self, MANAGED_CLUSTERS};
-use api::data::needs_confirmation;
-use api::feed::Feed;
-use api::teams::Tenancy;
-use kubeio::ListOptions;
+use fleet_api::annotations::KEEP;
+use fleet_api::apps::{HelmChart, Subscription};
+use fleet_api::clusters::{self, MANAGED_CLUSTERS};
+use fleet_api::data::needs_confirmation;
+use fleet_api::feed::Feed;
+use fleet_api::teams::Tenancy;
+use k8s_client::ListOptions;
 use machinery::meta;
 use machinery::meta::namespaced_name;
 use machinery::selector::LabelSelector;
@@ -74,7 +74,7 @@ impl<'a> DataLoss<'a> {
     /// Records a deletion of an object of any kind.
     pub fn delete(&mut self, object: &Value) {
         let (feed, key) = (applied::feed_of(object), namespaced_name(object));
-        if applied::is_subscription(&feed) || meta::has_finalizer(object, api::sources::MANAGED) {
+        if applied::is_subscription(&feed) || meta::has_finalizer(object, fleet_api::sources::MANAGED) {
             self.after.retain(|it| namespaced_name(it) != key || is_kept(it));
         } else if feed.kind == MANAGED_CLUSTERS.kind {
             let bound = self.after.iter_mut();
@@ -311,7 +311,7 @@ mod tests {
     fn a_cluster_that_leaves_a_team_loses_its_applications_but_no_claim() {
         let spec = json!({"namespaces": ["a"], "clusterSelector": {"matchLabels": {"team": "a"}}});
         let team = json!({"metadata": {"name": "a"}, "spec": spec});
-        let namespace = json!({"metadata": {"name": "a", "labels": {api::teams::LABEL: "a"}}});
+        let namespace = json!({"metadata": {"name": "a", "labels": {fleet_api::teams::LABEL: "a"}}});
         let feeds = ["PersistentVolumeClaim", "StatefulSet"].map(|kind| json!({"kind": kind, "name": "db"}));
         let before = [json!({
             "metadata": {"namespace": "a", "name": "app"}, "status": {"bindingClusters": ["ns/c"]},

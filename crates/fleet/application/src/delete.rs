@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use api::annotations::{FEED_PROTECTION, KEEP};
-use api::apps::{MANIFESTS, SUBSCRIPTIONS, Subscription};
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
-use api::feed::Feed;
-use api::finalizers;
-use api::proxies::DEMAND_FEATURE;
 use distribution::sync;
+use fleet_api::annotations::{FEED_PROTECTION, KEEP};
+use fleet_api::apps::{MANIFESTS, SUBSCRIPTIONS, Subscription};
+use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
+use fleet_api::feed::Feed;
+use fleet_api::finalizers;
+use fleet_api::proxies::DEMAND_FEATURE;
 use fleet_client::resolve::Selection;
-use kubeio::{DeleteOptions, DryRun, ListOptions};
+use k8s_client::{DeleteOptions, DryRun, ListOptions};
 use machinery::meta;
 use machinery::meta::namespaced_name;
 use serde_json::{Value, json};
@@ -231,7 +231,7 @@ impl<'a> DeletePlan<'a> {
         }
         for subscription in self.deleted_subscriptions() {
             let key = namespaced_name(subscription);
-            if meta::annotation(subscription, api::sources::MANAGED).is_some()
+            if meta::annotation(subscription, fleet_api::sources::MANAGED).is_some()
                 && let Some(source) = crate::source::of_subscription(hub, &key.parse()?).await?
                 && !meta::is_deleting(&source)
             {
@@ -279,7 +279,8 @@ impl<'a> DeletePlan<'a> {
             let is_lost = if object.resource == SUBSCRIPTIONS {
                 self.flags.cascade != Cascade::Orphan
             } else {
-                !api::data::needs_confirmation(&feed) || applied::find_user(remaining.iter(), &feed).is_some()
+                !fleet_api::data::needs_confirmation(&feed)
+                    || applied::find_user(remaining.iter(), &feed).is_some()
             };
             if is_lost {
                 losses.delete(live);
@@ -311,7 +312,7 @@ impl<'a> DeletePlan<'a> {
                     namespace,
                     &object.name,
                     None,
-                    kubeio::Patch::Merge,
+                    k8s_client::Patch::Merge,
                     &keep,
                 );
                 patched.await.map_err(Error::hub(format!(
@@ -399,7 +400,7 @@ async fn is_protected(hub: &Hub, object: &ObjectRef, live: &Value) -> bool {
     !manifests.is_ok_and(|it| it.items.iter().any(is_dropped))
 }
 
-fn delete_error(object: &ObjectRef) -> impl FnOnce(kubeio::Error) -> Error {
+fn delete_error(object: &ObjectRef) -> impl FnOnce(k8s_client::Error) -> Error {
     Error::hub(format!("cannot delete {}", title(object)))
 }
 
@@ -504,7 +505,7 @@ pub(crate) async fn send_delete(
     hub: &Hub,
     object: &ObjectRef,
     mode: DryRunMode,
-) -> Result<(), kubeio::Error> {
+) -> Result<(), k8s_client::Error> {
     let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
     let dry_run = match mode {
         DryRunMode::Client => return hub.client.get(resource, namespace, name).await.map(drop),

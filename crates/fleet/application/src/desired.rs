@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kubeio::FieldValidation;
+use k8s_client::FieldValidation;
 use machinery::{ApiError, ApiResource, Gvk, meta};
 use serde_json::{Value, json};
 
@@ -71,7 +71,7 @@ impl DesiredObject {
         let is_template = resource.group == SHADOW;
         if is_template {
             // The hub does this too, but it sees only patches, and does not look into the last-applied annotation.
-            api::exported::strip(&mut object);
+            fleet_api::exported::strip(&mut object);
         }
         let metadata = meta::ensure_metadata(&mut object);
         metadata.retain(|field, _| !SERVER_METADATA.contains(&field.as_str()));
@@ -107,7 +107,7 @@ impl DesiredObject {
 
     /// Validates the object against the CRD in its files, which the hub does not have during a dry run.
     pub fn validate_locally(&self, hub: &Hub) -> Result<(), Error> {
-        let skipped = meta::annotation(&self.object, api::annotations::SKIP_VALIDATING) == Some("true");
+        let skipped = meta::annotation(&self.object, fleet_api::annotations::SKIP_VALIDATING) == Some("true");
         let crd = self.crd.as_ref().filter(|_| !skipped);
         // An unreadable CRD is reported separately.
         let kind = crd.and_then(|crd| hub::shadow::kind_of_template(crd, &meta::gvk(&self.object).version));
@@ -160,7 +160,7 @@ pub fn reject_null_selectors(object: &Value) -> Result<(), Error> {
         }
     }
     let (group, mut found) = (meta::gvk(object).group, Vec::new());
-    if api::is_own_group(&group) || group.ends_with(".openyurt.io") {
+    if fleet_api::is_own_group(&group) || group.ends_with(".openyurt.io") {
         find(&object["spec"], "spec", false, &mut found);
     }
     if found.is_empty() {

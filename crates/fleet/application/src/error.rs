@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::feed::Feed;
+use fleet_api::feed::Feed;
 use fleet_client::SubscriptionName;
 
 use crate::ObserverError;
@@ -57,7 +57,7 @@ pub enum Error {
     #[error("{}: it matches none of the Team's clusters", .bounds.outside_clusters(format!("{selector:?}")))]
     NoTeamCluster {
         selector: String,
-        bounds: std::sync::Arc<api::teams::Bounds>,
+        bounds: std::sync::Arc<fleet_api::teams::Bounds>,
     },
     /// An Override names another Subscription than the one that it is applied with.
     #[error("{object}: spec.subscription names {named}, but it is applied with {owner}")]
@@ -156,14 +156,14 @@ impl Error {
     }
 
     /// Returns the client's error, if a request failed.
-    pub fn request_error(&self) -> Option<&kubeio::Error> {
+    pub fn request_error(&self) -> Option<&k8s_client::Error> {
         let Self::Client(error) = self else {
             return None;
         };
         error.request_error()
     }
 
-    pub(crate) fn hub(context: impl Into<String>) -> impl FnOnce(kubeio::Error) -> Self {
+    pub(crate) fn hub(context: impl Into<String>) -> impl FnOnce(k8s_client::Error) -> Self {
         let with_context = fleet_client::Error::hub(context);
         |source| with_context(source).into()
     }

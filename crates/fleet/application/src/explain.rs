@@ -7,11 +7,11 @@ use std::fmt::Display;
 
 use std::sync::Arc;
 
-use api::apps::{BASES, FEED_INVENTORIES};
-use api::clusters::MANAGED_CLUSTERS;
-use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
-use api::{annotations, labels, reasons};
 use distribution::rollout;
+use fleet_api::apps::{BASES, FEED_INVENTORIES};
+use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
+use fleet_api::{annotations, labels, reasons};
 use fleet_client::{Hub, Lister, sanitize};
 use jiff::Timestamp;
 
@@ -162,7 +162,7 @@ impl Explanation {
 
 /// Returns whether the scheduler moves replicas away from clusters that are not ready, according to its condition.
 fn fail_over(subscription: &Value) -> FailOver {
-    let mut conditions = api::apps::Subscription::view(subscription)
+    let mut conditions = fleet_api::apps::Subscription::view(subscription)
         .status()
         .conditions()
         .iter();
@@ -299,7 +299,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
     if meta::is_deleting(object) {
         return "It is being deleted.".to_owned();
     }
-    if api::change_set::is_frozen(object) {
+    if fleet_api::change_set::is_frozen(object) {
         return "Its placement is frozen, without fail-over, while a change set is incomplete.".to_owned();
     }
     match decision {
@@ -329,7 +329,7 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
             clusters.len()
         ),
         Decision::Unschedulable { error, kept } => {
-            let bound = api::apps::Subscription::view(object)
+            let bound = fleet_api::apps::Subscription::view(object)
                 .status()
                 .binding_clusters()
                 .len();

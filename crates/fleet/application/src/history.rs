@@ -45,7 +45,7 @@ pub enum HistoryError {
     #[error("revision {number} is corrupt: cannot decode Secret {secret:?}")]
     Undecodable { number: u64, secret: String },
     #[error("the revision is corrupt: {0} is not a template")]
-    NotATemplate(Box<api::feed::Feed>),
+    NotATemplate(Box<fleet_api::feed::Feed>),
     /// A Rollout's version cannot be loaded.
     #[error("version {version}: {problem}")]
     UnreadableVersion { version: String, problem: String },

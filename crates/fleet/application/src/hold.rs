@@ -1,19 +1,19 @@
 //! Freezes Subscriptions while a command writes several of their objects, so that members get all of the writes or
 //! none.
 //!
-//! A hold is a [change set](api::change_set::hold) that only the Subscription carries, and that never completes. A
+//! A hold is a [change set](fleet_api::change_set::hold) that only the Subscription carries, and that never completes. A
 //! command that is killed leaves it in place, and the same command removes it when it runs again. A released hold
 //! leaves no trace on any object, so controllers without change set support have nothing to record.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::annotations::{APPLIED_OBJECTS, CHANGE_SET, FROZEN_BY, OVERRIDES_REVISION};
-use api::apps::SUBSCRIPTIONS;
-use api::change_set::{self, held_by};
-use api::entry::Digest;
-use api::feed::Feed;
-use kubeio::Patch;
+use fleet_api::annotations::{APPLIED_OBJECTS, CHANGE_SET, FROZEN_BY, OVERRIDES_REVISION};
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::change_set::{self, held_by};
+use fleet_api::entry::Digest;
+use fleet_api::feed::Feed;
+use k8s_client::Patch;
 use machinery::meta;
 use machinery::meta::namespaced_name;
 use serde_json::{Value, json};
@@ -78,12 +78,13 @@ impl PlannedWrites<'_> {
             .collect();
         let concerns = |it: &Value| match applied::feed_of(it) {
             feed if applied::is_override(&feed) => {
-                api::overrides::belongs_to(it, subscription)
-                    || contains_feed(&feeds, &api::apps::Globalization::view(it).target())
+                fleet_api::overrides::belongs_to(it, subscription)
+                    || contains_feed(&feeds, &fleet_api::apps::Globalization::view(it).target())
             }
             feed if applied::is_rollout(&feed) => {
                 feed.namespace == meta::namespace(subscription)
-                    && api::rollouts::Rollout::view(it).spec().subscription() == meta::name(subscription)
+                    && fleet_api::rollouts::Rollout::view(it).spec().subscription()
+                        == meta::name(subscription)
             }
             feed => is_this_subscription(it) || contains_feed(&feeds, &feed),
         };
@@ -102,7 +103,7 @@ impl PlannedWrites<'_> {
             change_set::from_object(subscription).is_some() && change_set::is_frozen(subscription);
         let is_exempt = is_waiting || self.exempt.contains(&namespaced_name(subscription));
         // A dependent must not start before the other writes, which may be for its dependencies.
-        let has_order = self.changes.len() > 1 && distribution::dependencies::has_any(subscription);
+        let has_order = self.changes.len() > 1 && distribution::ordering::dependencies::has_any(subscription);
         if !is_exempt
             && (self.count_changes(subscription) > usize::from(!has_order)
                 || self.changes_overrides_of(subscription))
@@ -232,7 +233,7 @@ pub(crate) async fn prune(
 
 /// Whether Tombolo's controllers have reported on a Subscription. Clusternet's controllers write no conditions.
 pub(crate) fn has_tombolo_controllers(subscription: &Value) -> bool {
-    !machinery::conditions::condition(subscription, api::reasons::APPLIED).is_none()
+    machinery::conditions::condition(subscription, fleet_api::reasons::APPLIED).is_some()
 }
 
 fn object_ref(subscription: &Value) -> ObjectRef {
@@ -329,7 +330,7 @@ mod tests {
         ] {
             let mut it = json!({"apiVersion": api, "kind": "Subscription", "spec": {"feeds": feeds}});
             it["metadata"] = json!({"namespace": "n", "name": "app", "annotations": {
-                api::annotations::COMPLETED_CHANGE_SETS: "done/3", CHANGE_SET: (!set.is_empty()).then_some(&set)}});
+                fleet_api::annotations::COMPLETED_CHANGE_SETS: "done/3", CHANGE_SET: (!set.is_empty()).then_some(&set)}});
             let plan = PlannedWrites {
                 command: "apply-1".into(),
                 changes,

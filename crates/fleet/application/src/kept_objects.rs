@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use api::apps::DESCRIPTIONS;
-use api::{kubernetes, labels, reasons};
-use kubeio::ListOptions;
+use fleet_api::apps::DESCRIPTIONS;
+use fleet_api::{kubernetes, labels, reasons};
+use k8s_client::ListOptions;
 use machinery::json::text;
 use machinery::meta;
 

@@ -30,7 +30,7 @@ pub fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>
         .is_some_and(|stem| stem == "kustomization");
     let mut objects = Vec::new();
     for (index, document) in documents.map_err(failed)?.into_iter().enumerate() {
-        if api::overrides::is_override(&document) {
+        if fleet_api::overrides::is_override(&document) {
             validate_override(&document, bytes, index).map_err(failed)?;
         }
         for object in items(document) {

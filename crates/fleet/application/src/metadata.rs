@@ -2,7 +2,7 @@
 
 use fleet_client::Hub;
 use fleet_client::resolve::ObjectRef;
-use kubeio::Patch;
+use k8s_client::Patch;
 use machinery::patch::merge_patch;
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,6 @@
 //! How a caller follows an operation while it runs, and is asked before it deletes data.
 
-use api::feed::Feed;
+use fleet_api::feed::Feed;
 use fleet_client::SubscriptionName;
 use fleet_client::resolve::ObjectRef;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::feed::Feed;
-use api::kubernetes::SECRETS;
-use api::labels::SUBSCRIPTION_UID;
-use api::names::RESERVED_NAMESPACE;
-use distribution::version::Version;
+use distribution::rollout::version::Version;
+use fleet_api::feed::Feed;
+use fleet_api::kubernetes::SECRETS;
+use fleet_api::labels::SUBSCRIPTION_UID;
+use fleet_api::names::RESERVED_NAMESPACE;
 use fleet_client::{Hub, Lister as _};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -123,7 +123,7 @@ fn content(version: &Version, namespace: &str) -> Value {
     let overrides = version.globalizations().iter().map(|stored| {
         let mut it = Value::clone(stored);
         it["metadata"] = json!({"name": meta::name(stored)});
-        if api::overrides::is_override(&it) {
+        if fleet_api::overrides::is_override(&it) {
             it["spec"]
                 .as_object_mut()
                 .into_iter()

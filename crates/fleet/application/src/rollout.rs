@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use api::annotations::{APPROVE, RETRY, UNDO};
-use api::apps::SUBSCRIPTIONS;
-use api::feed::Feed;
-use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
+use fleet_api::annotations::{APPROVE, RETRY, UNDO};
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::feed::Feed;
+use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use fleet_client::{Hub, sanitize};
-use kubeio::{ListOptions, Patch};
+use k8s_client::{ListOptions, Patch};
 use machinery::conditions::condition;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -184,7 +184,7 @@ async fn confirm_undo(hub: &Hub, rollout: &Value, observer: &mut dyn Observer) -
     }
     let feeds = Feed::all_from_spec(subscription)
         .into_iter()
-        .filter(api::data::needs_confirmation);
+        .filter(fleet_api::data::needs_confirmation);
     let feeds: Vec<String> = feeds.map(|it| data_loss::describe(&it)).collect();
     let heading =
         "The earlier version cannot be read. If it lacks one of these, that is deleted with its data:";

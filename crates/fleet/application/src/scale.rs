@@ -1,9 +1,9 @@
 //! Sets the replicas of a template.
 
-use api::feed::Feed;
+use fleet_api::feed::Feed;
 use fleet_client::Hub;
 use fleet_client::resolve::{ObjectRef, SHADOW};
-use kubeio::Patch;
+use k8s_client::Patch;
 use machinery::ApiResource;
 use serde_json::json;
 

@@ -33,8 +33,8 @@ pub(crate) fn check_unchanged(
 
 #[cfg(test)]
 mod tests {
-    use api::annotations::APPLIED_OBJECTS;
-    use api::feed::Feed;
+    use fleet_api::annotations::APPLIED_OBJECTS;
+    use fleet_api::feed::Feed;
     use serde_json::json;
 
     use super::*;

@@ -3,12 +3,12 @@
 
 use std::str::FromStr;
 
-use api::annotations::DEPENDS_ON;
-use api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
-use api::clusters::MANAGED_CLUSTERS;
-use api::feed::Feed;
+use fleet_api::annotations::DEPENDS_ON;
+use fleet_api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
+use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::feed::Feed;
 use fleet_client::SubscriptionName;
-use kubeio::{ListOptions, Patch};
+use k8s_client::{ListOptions, Patch};
 use machinery::meta;
 use machinery::patch::{merge_diff, merge_patch};
 use machinery::selector::{LabelOp, LabelSelector};
@@ -144,7 +144,7 @@ impl SubscriptionArgs {
         spec["feeds"] = json!(feeds);
         match (
             &self.to,
-            api::apps::SubscriptionSpec::view(&spec).subscribers().len(),
+            fleet_api::apps::SubscriptionSpec::view(&spec).subscribers().len(),
         ) {
             (None, _) if live.is_none() => {
                 return Err(self.error(Problem::NoSelector));

@@ -1,10 +1,10 @@
 //! Requests a sync of a Subscription's clusters.
 
-use api::annotations::SYNC;
-use api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::annotations::SYNC;
+use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_client::Hub;
 use jiff::Timestamp;
-use kubeio::Patch;
+use k8s_client::Patch;
 use machinery::meta;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! Client-side apply: the three-way merge of the last applied configuration, a file and the live object. No I/O.
 
-use api::annotations::KUBECTL_LAST_APPLIED as LAST_APPLIED;
-use kubeio::Patch;
+use fleet_api::annotations::KUBECTL_LAST_APPLIED as LAST_APPLIED;
+use k8s_client::Patch;
 use machinery::patch::{
     PatchError, json_merge_diff, merge_diff, merge_patch, strategic_diff, strategic_merge,
 };

@@ -1,9 +1,9 @@
 //! Writes one object to the hub, as `kubectl apply` or `kubectl create` does.
 
-use api::feed::Feed;
-use api::overrides::OVERRIDES;
+use fleet_api::feed::Feed;
+use fleet_api::overrides::OVERRIDES;
 use fleet_client::Hub;
-use kubeio::{Client, Patch};
+use k8s_client::{Client, Patch};
 use machinery::meta;
 use machinery::patch::merge_diff;
 use serde_json::{Value, json};
@@ -127,7 +127,7 @@ fn effective_dry_run(hub: &Hub, desired: &DesiredObject, dry_run: DryRunMode) ->
     reject_null_selectors(&desired.object)?;
     let invalid = |problem: String| Error::invalid(&Feed::from_object(&desired.object), problem);
     hub::validate(&Value::Null, &desired.object).map_err(invalid)?;
-    if desired.resource == api::apps::HELM_CHARTS {
+    if desired.resource == fleet_api::apps::HELM_CHARTS {
         deployer::DriftPolicy::of(&desired.object).map_err(invalid)?;
     }
     if dry_run == DryRunMode::Server && desired.crd.is_some() {
@@ -137,7 +137,7 @@ fn effective_dry_run(hub: &Hub, desired: &DesiredObject, dry_run: DryRunMode) ->
     Ok(dry_run)
 }
 
-fn apply_error(desired: &DesiredObject) -> impl FnOnce(kubeio::Error) -> Error {
+fn apply_error(desired: &DesiredObject) -> impl FnOnce(k8s_client::Error) -> Error {
     Error::hub(format!("cannot apply {}", desired.title()))
 }
 
@@ -146,7 +146,7 @@ pub async fn post(
     desired: &DesiredObject,
     object: &Value,
     dry_run: DryRunMode,
-) -> Result<Value, kubeio::Error> {
+) -> Result<Value, k8s_client::Error> {
     let (resource, namespace) = (&desired.resource, desired.namespace.as_deref());
     match dry_run {
         DryRunMode::No => client.create(resource, namespace, object).await,
@@ -161,7 +161,7 @@ pub async fn patch(
     patch_type: Patch,
     body: &Value,
     dry_run: DryRunMode,
-) -> Result<Value, kubeio::Error> {
+) -> Result<Value, k8s_client::Error> {
     let (resource, namespace, name) = (&desired.resource, desired.namespace.as_deref(), desired.name());
     // A null in an Override removes a field in the members, and a merge patch cannot store one.
     let (patch_type, body) = if *resource == OVERRIDES && patch_type == Patch::Merge {
@@ -204,10 +204,10 @@ async fn send_merge(
     live: &Value,
     merge: &Merge,
     dry_run: DryRunMode,
-) -> Result<Value, kubeio::Error> {
+) -> Result<Value, k8s_client::Error> {
     let sent = patch(client, desired, merge.patch_type.clone(), &merge.patch, dry_run).await;
     match &sent {
-        Err(kubeio::Error::Api(error))
+        Err(k8s_client::Error::Api(error))
             if merge.patch_type == Patch::Strategic && matches!(error.code, 400 | 415) =>
         {
             patch(

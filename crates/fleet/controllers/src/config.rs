@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::gates::{self, GateError};
-use api::install::Controller;
-use api::settle;
-use distribution::protection::InUse;
-use distribution::replicas::CustomKinds;
-use kubeio::ElectorConfig;
+use distribution::cleanup::protection::InUse;
+use distribution::dividing::replicas::CustomKinds;
+use fleet_api::gates::{self, GateError};
+use fleet_api::install::Controller;
+use fleet_api::settle;
+use k8s_client::ElectorConfig;
 
 /// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +62,7 @@ pub struct Config {
     /// The metrics of pushing to members. Keep a clone to serve them.
     pub metrics: ::deployer::Metrics,
     /// The controllers' `workqueue_*` metrics. Keep a clone to serve them.
-    pub queue_metrics: kubeio::controller::Metrics,
+    pub queue_metrics: k8s_client::controller::Metrics,
 }
 
 impl Default for Config {
@@ -76,15 +76,15 @@ impl Default for Config {
             cluster_init: false,
             multi_cluster_service: false,
             settle: settle::DEFAULT,
-            reserved_namespace: api::names::RESERVED_NAMESPACE.to_owned(),
-            profile_namespace: api::names::SYSTEM_NAMESPACE.to_owned(),
+            reserved_namespace: fleet_api::names::RESERVED_NAMESPACE.to_owned(),
+            profile_namespace: fleet_api::names::SYSTEM_NAMESPACE.to_owned(),
             profile_server: "https://kubernetes.default.svc".to_owned(),
             helm: helm::Helm::default(),
             election: None,
             extensions: Vec::new(),
             admin_namespaces: None,
             metrics: ::deployer::Metrics::default(),
-            queue_metrics: kubeio::controller::Metrics::default(),
+            queue_metrics: k8s_client::controller::Metrics::default(),
         }
     }
 }

@@ -4,8 +4,8 @@ use std::fmt;
 
 use clock::Env;
 use futures::future::BoxFuture;
-use kubeio::controller::Context;
-use kubeio::{Cache, Client};
+use k8s_client::controller::Context;
+use k8s_client::{Cache, Client};
 use machinery::ApiResource;
 
 /// A controller that this crate cannot depend on. Its futures are dropped to stop it.

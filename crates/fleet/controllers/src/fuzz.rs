@@ -69,7 +69,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             credential: part(3),
             access: Vec::new(),
             remaining: part(3)
-                .map(|it| (api::kubernetes::SECRETS, it))
+                .map(|it| (fleet_api::kubernetes::SECRETS, it))
                 .into_iter()
                 .collect(),
         }),

@@ -1,6 +1,6 @@
 //! Indexes of cached objects by what they belong to or use.
 
-use api::entry::Digest;
+use fleet_api::entry::Digest;
 
 /// Something that an object belongs to or uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,4 +26,4 @@ pub(crate) enum IndexKey {
 }
 
 /// The objects of an informer by [`IndexKey`].
-pub(crate) type Index = kubeio::controller::Index<IndexKey>;
+pub(crate) type Index = k8s_client::controller::Index<IndexKey>;

@@ -34,17 +34,17 @@ mod teams;
 
 use std::sync::Arc;
 
-use api::names;
 use clock::Env;
+use fleet_api::names;
 use futures::future::BoxFuture;
-use kubeio::Client;
-use kubeio::controller::{Context, Manager};
+use k8s_client::Client;
+use k8s_client::controller::{Context, Manager};
 use runtime::CancellationToken;
 
-pub use api::install::Controller;
 pub use config::{Config, ConfigError};
-pub use distribution::replicas::CustomKind;
+pub use distribution::dividing::replicas::CustomKind;
 pub use extension::Extension;
+pub use fleet_api::install::Controller;
 
 use crate::seal::Sealer;
 use crate::shared::Shared;
@@ -75,7 +75,7 @@ pub fn run(
     clients: impl Into<Clients>,
     env: Env,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<(), kubeio::Error>> {
+) -> BoxFuture<'static, Result<(), k8s_client::Error>> {
     run_with_election(config, clients.into(), env, shutdown)
 }
 
@@ -84,7 +84,7 @@ fn run_with_election(
     clients: Clients,
     env: Env,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<(), kubeio::Error>> {
+) -> BoxFuture<'static, Result<(), k8s_client::Error>> {
     Box::pin(async move {
         for extension in &config.extensions {
             tokio::spawn(

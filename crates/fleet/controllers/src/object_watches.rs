@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use kubeio::{Cache, CacheOptions, ObjectKey, Queue};
+use k8s_client::{Cache, CacheOptions, ObjectKey, Queue};
 use machinery::ApiResource;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

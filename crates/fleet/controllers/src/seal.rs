@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::entry::Sealed;
-use api::feed::Feed;
-use api::{kubernetes, labels, names, secret};
 use clock::Env;
-use distribution::pack::Seal;
-use kubeio::Client;
+use distribution::render::pack::Seal;
+use fleet_api::entry::Sealed;
+use fleet_api::feed::Feed;
+use fleet_api::{kubernetes, labels, names, secret};
+use k8s_client::Client;
 use runtime::Chain;
 use sealing::{Fingerprints, KeyPair, KeyRing, PublicKey};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ impl Sealer {
     /// Loads the keys from the Secret, creating it if needed. Retries until it succeeds, because nothing is delivered
     /// without them.
     pub(crate) async fn load(client: &Client, env: &Env) -> Self {
-        kubeio::poll_until_some("the controllers' key", MAX_BACKOFF, env, || async {
+        k8s_client::poll_until_some("the controllers' key", MAX_BACKOFF, env, || async {
             let sealer = Self::try_load(client, env).await.inspect_err(|error| {
                 tracing::warn!(
                     namespace = names::SYSTEM_NAMESPACE,
@@ -49,7 +49,7 @@ impl Sealer {
 
     async fn try_load(client: &Client, env: &Env) -> Result<Self, String> {
         let (secrets, namespace) = (&kubernetes::SECRETS, Some(names::SYSTEM_NAMESPACE));
-        let describe = |error: kubeio::Error| Chain(&error).to_string();
+        let describe = |error: k8s_client::Error| Chain(&error).to_string();
         let existing = client.get_opt(secrets, namespace, names::CONTROLLERS_KEY_SECRET);
         let object = match existing.await.map_err(describe)? {
             Some(existing) => existing,

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{clusters, kubernetes, labels, mcs, reasons};
 use distribution::services::import::{self, SourceCluster, View};
 use distribution::services::{self, ServiceId};
-use kubeio::controller::{Action, Controller, EventKind, Index, Next, Plan};
-use kubeio::{Change, Error, ListOptions, ObjectKey};
+use fleet_api::{clusters, kubernetes, labels, mcs, reasons};
+use k8s_client::controller::{Action, Controller, EventKind, Index, Next, Plan};
+use k8s_client::{Change, Error, ListOptions, ObjectKey};
 use machinery::meta;
 use runtime::CancellationToken;
 use serde_json::Value;
@@ -85,7 +85,7 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
 /// Deletes the objects derived while the gate was enabled, since nothing maintains them any more.
 pub(crate) async fn clean_up(shared: &Shared, stop: &CancellationToken) {
     let max_backoff = Duration::from_mins(5);
-    let done = kubeio::poll_until_some(
+    let done = k8s_client::poll_until_some(
         "taking derived services back",
         max_backoff,
         &shared.env,
@@ -161,7 +161,7 @@ impl Imports<'_> {
         let view = |it: &Arc<Value>| {
             let id = meta::label(it, labels::CLUSTER_ID).map(str::to_owned);
             (
-                api::clusters::ManagedCluster::view(it)
+                fleet_api::clusters::ManagedCluster::view(it)
                     .spec()
                     .cluster_id()
                     .to_owned(),

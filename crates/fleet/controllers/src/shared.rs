@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api::install::Controller;
-use api::{kubernetes, labels, mcs, payloads, rollouts, teams};
 use clock::Env;
-use kubeio::controller::{Context, Plan, is_stale, synced_if_served};
-use kubeio::{Cache, CacheOptions, Client, Error, Outcome};
+use fleet_api::install::Controller;
+use fleet_api::{kubernetes, labels, mcs, payloads, rollouts, teams};
+use k8s_client::controller::{Context, Plan, is_stale, synced_if_served};
+use k8s_client::{Cache, CacheOptions, Client, Error, Outcome};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -66,7 +66,7 @@ impl Shared {
     pub(crate) async fn ready(&self) {
         for cache in self.caches.values() {
             let resource = cache.resource();
-            if [rollouts::ROLLOUTS, teams::TEAMS, api::overrides::OVERRIDES].contains(resource) {
+            if [rollouts::ROLLOUTS, teams::TEAMS, fleet_api::overrides::OVERRIDES].contains(resource) {
                 if let Err(error) = synced_if_served(&self.client, cache).await {
                     tracing::warn!(
                         kind = %resource.kind,
@@ -143,9 +143,9 @@ fn informer_options(resource: &ApiResource, config: &Config) -> CacheOptions {
     };
     // There is one of each for every application in every cluster.
     let is_packed = [
-        api::apps::BASES,
-        api::apps::DESCRIPTIONS,
-        api::apps::HELM_RELEASES,
+        fleet_api::apps::BASES,
+        fleet_api::apps::DESCRIPTIONS,
+        fleet_api::apps::HELM_RELEASES,
     ]
     .contains(resource);
     CacheOptions {

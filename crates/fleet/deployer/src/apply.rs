@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api::teams;
 use clock::Env;
+use fleet_api::teams;
 use jiff::Timestamp;
-use kubeio::{Client, Mapper, ObjectKey};
+use k8s_client::{Client, Mapper, ObjectKey};
 use machinery::json::items;
 use machinery::{ApiResource, meta};
 use runtime::Chain;
@@ -282,7 +282,7 @@ impl Applier {
 
 /// Returns the metric label for a write.
 fn write_action(desired: &Desired, before: Option<&Value>, description: &Value) -> Action {
-    let view = api::apps::Description::view(description);
+    let view = fleet_api::apps::Description::view(description);
     let was_applied =
         view.is_success() && view.status().observed_generation() == Some(meta::generation(description));
     match before {

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use api::entry::{Digest, Entry, Reference};
-use api::feed::Feed;
-use api::payloads::{self, PAYLOADS};
 use clock::MutexExt as _;
+use fleet_api::entry::{Digest, Entry, Reference};
+use fleet_api::feed::Feed;
+use fleet_api::payloads::{self, PAYLOADS};
 use futures::future::BoxFuture;
-use kubeio::{Client, ObjectKey};
+use k8s_client::{Client, ObjectKey};
 use runtime::Chain;
 use sealing::KeyRing;
 use serde_json::Value;
@@ -107,7 +107,7 @@ impl Contents {
     ///
     /// # Errors
     /// See [`ContentError`].
-    pub fn open(&self, sealed: &api::entry::Sealed) -> Result<Value, ContentError> {
+    pub fn open(&self, sealed: &fleet_api::entry::Sealed) -> Result<Value, ContentError> {
         parse(
             &self.keys.open(sealed).map_err(ContentError::Sealed)?,
             &sealed.object,

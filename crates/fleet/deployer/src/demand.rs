@@ -10,14 +10,14 @@ mod reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::annotations::{KEEP, VERSION};
-use api::feed::Feed;
-use api::labels;
-use api::rollouts::{Rollout, RolloutPhase};
-use api::teams::{Owner, Tenancy};
-use distribution::base::base_name;
+use distribution::render::base::base_name;
+use fleet_api::annotations::{KEEP, VERSION};
+use fleet_api::feed::Feed;
+use fleet_api::labels;
+use fleet_api::rollouts::{Rollout, RolloutPhase};
+use fleet_api::teams::{Owner, Tenancy};
 use futures::future::BoxFuture;
-use kubeio::ObjectKey;
+use k8s_client::ObjectKey;
 use machinery::meta;
 use placement::{Cluster, Strategy, Subscriber, Subscription, model, taints};
 use serde::{Deserialize, Serialize};
@@ -156,7 +156,7 @@ impl Snapshot {
             let parsed = Subscription::from_value_interned(object, &mut interner);
             let subscribers = parsed.iter().flat_map(|it| it.subscribers.clone()).collect();
             let parsed = parsed.and_then(|it| it.confine(&tenancy)).ok();
-            let bound = api::apps::Subscription::view(object)
+            let bound = fleet_api::apps::Subscription::view(object)
                 .status()
                 .bound_namespaces()
                 .map(str::to_owned);

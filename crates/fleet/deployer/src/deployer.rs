@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::apps::Description;
-use api::{annotations, apps, finalizers, teams};
-use charts::spec::Target;
 use clock::{Env, MutexExt as _};
+use fleet_api::apps::Description;
+use fleet_api::{annotations, apps, finalizers, teams};
 use futures::future::BoxFuture;
-use kubeio::controller::Controller;
-use kubeio::{
+use helm_plan::spec::Target;
+use k8s_client::controller::Controller;
+use k8s_client::{
     Cache, CancellationToken, Change, Client, Mapper, ObjectKey, Outcome, Patch, Queue, QueueOptions,
     Recorder,
 };
@@ -125,12 +125,12 @@ impl Deployer {
             descriptions: Cache::start(
                 config.hub.clone(),
                 apps::DESCRIPTIONS,
-                kubeio::CacheOptions {
+                k8s_client::CacheOptions {
                     project: |mut it| {
                         meta::ensure_metadata(&mut it).remove("managedFields");
                         it
                     },
-                    ..kubeio::CacheOptions::namespace(config.namespace.clone())
+                    ..k8s_client::CacheOptions::namespace(config.namespace.clone())
                 },
             ),
             applier: Applier {
@@ -247,7 +247,8 @@ impl Deployer {
         let result = match self.descriptions.get_key(&key) {
             None => self.prune(&key, mode).await,
             Some(description)
-                if Description::view(&description).spec().deployer() != api::apps::Deployer::Generic =>
+                if Description::view(&description).spec().deployer()
+                    != fleet_api::apps::Deployer::Generic =>
             {
                 self.prune_releases(&key, &description, mode).await
             }
@@ -279,7 +280,7 @@ impl Deployer {
         key: &ObjectKey,
         description: &Value,
         present: bool,
-    ) -> Result<(), kubeio::Error> {
+    ) -> Result<(), k8s_client::Error> {
         let mut list: Vec<&str> = meta::finalizers(description)
             .filter(|finalizer| *finalizer != finalizers::APP)
             .collect();

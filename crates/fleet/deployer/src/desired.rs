@@ -1,8 +1,8 @@
 //! The desired state of an object in a member, and the marker annotations that the deployer adds to it. Pure.
 
-use api::entry::Digest;
-use api::{annotations, labels, secret};
-use kubeio::ObjectKey;
+use fleet_api::entry::Digest;
+use fleet_api::{annotations, labels, secret};
+use k8s_client::ObjectKey;
 use machinery::meta;
 use serde_json::{Map, Value, json};
 
@@ -53,7 +53,7 @@ impl Desired {
         // Templates stored by an earlier release or by Clusternet's hub still hold server-side state. Keep the owner
         // references, because an override may name an owner in this member.
         let owners = object["metadata"].get("ownerReferences").cloned();
-        api::exported::strip(&mut object);
+        fleet_api::exported::strip(&mut object);
         meta::ensure_metadata(&mut object).extend(owners.map(|it| ("ownerReferences".to_owned(), it)));
         if id.is_built_in() {
             drop_nulls(&mut object);
@@ -96,7 +96,8 @@ impl Desired {
             fields::carry_over(&mut object, live);
         }
         // A Team that takes a namespace over keeps the metadata that an application gave it, such as sidecar injection.
-        if let Some(live) = live.filter(|_| self.id.is("", "Namespace") && api::teams::of(&object).is_some())
+        if let Some(live) =
+            live.filter(|_| self.id.is("", "Namespace") && fleet_api::teams::of(&object).is_some())
         {
             let applied = last_applied(live);
             for map in ["labels", "annotations"] {

@@ -3,10 +3,10 @@
 
 use std::fmt;
 
-use api::data::{defined_kind, deletes_claims, is_kept_for_rollback};
-use api::{annotations, labels};
-pub(crate) use distribution::kept::is_annotated;
-use kubeio::ObjectKey;
+pub(crate) use distribution::render::kept::is_annotated;
+use fleet_api::data::{defined_kind, deletes_claims, is_kept_for_rollback};
+use fleet_api::{annotations, labels};
+use k8s_client::ObjectKey;
 use machinery::json::{items, strings};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -245,7 +245,7 @@ pub(crate) fn protection(live: &Value) -> Option<KeepReason> {
 
 /// Returns whether an object is one of the RoleBindings that set up a Team.
 pub(crate) fn is_team_binding(object: &Value) -> bool {
-    meta::kind(object) == "RoleBinding" && api::teams::of(object).is_some()
+    meta::kind(object) == "RoleBinding" && fleet_api::teams::of(object).is_some()
 }
 
 /// Whether keeping an object also keeps its namespace. The default ServiceAccount and the root CA ConfigMap do not,

@@ -6,7 +6,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
-use api::annotations;
+use fleet_api::annotations;
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::meta;
@@ -287,7 +287,7 @@ fn saturating_add(time: Timestamp, by: Duration) -> Timestamp {
 
 #[cfg(test)]
 mod tests {
-    use kubeio::ObjectKey;
+    use k8s_client::ObjectKey;
 
     use super::*;
 

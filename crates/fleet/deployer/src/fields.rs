@@ -1,6 +1,6 @@
 //! Which fields of an object the deployer owns, and which it leaves alone. Pure.
 
-use api::{annotations, labels, names};
+use fleet_api::{annotations, labels, names};
 use machinery::json::items;
 use machinery::managed::{FieldSet, PathElement};
 use machinery::meta;

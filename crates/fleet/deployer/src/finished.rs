@@ -3,7 +3,7 @@
 //! The durable record is the Description's status, where the `observedStatus` of such an object carries the hash of the
 //! template that it ran from.
 
-use api::annotations::APPLIED_HASH;
+use fleet_api::annotations::APPLIED_HASH;
 use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ pub(crate) fn cleaned_up(desired: &Desired, history: &History<'_>) -> Option<Val
 
 #[cfg(test)]
 mod tests {
-    use kubeio::ObjectKey;
+    use k8s_client::ObjectKey;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! Bodies of fuzz tests: each takes any bytes and must not panic.
 
-use api::entry::Entry;
+use fleet_api::entry::Entry;
 use jiff::Timestamp;
-use kubeio::ObjectKey;
+use k8s_client::ObjectKey;
 use serde_json::Value;
 
 use crate::desired::Desired;

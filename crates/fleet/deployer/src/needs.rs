@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::annotations::{OVERRIDES, VERSION};
-use api::teams;
-use charts::spec::Target;
-use distribution::base::base_name;
-use kubeio::ObjectKey;
+use distribution::render::base::base_name;
+use fleet_api::annotations::{OVERRIDES, VERSION};
+use fleet_api::teams;
+use helm_plan::spec::Target;
+use k8s_client::ObjectKey;
 use machinery::meta;
 use serde_json::Value;
 
@@ -100,7 +100,10 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
         .descriptions
         .iter()
         .find(|it| meta::name(it) == state.owner.name);
-    for feed in owner.map(|it| distribution::kept::listed(it)).unwrap_or_default() {
+    for feed in owner
+        .map(|it| distribution::render::kept::listed(it))
+        .unwrap_or_default()
+    {
         let matches_feed = |id: &&ObjectId| {
             if feed.is_chart() {
                 id.key.name == feed.name

@@ -1,9 +1,9 @@
 //! Builds a Description's status from the state of its objects. Pure.
 
-use api::apps::{Description, DescriptionPhase, ManifestStatusView};
-use api::reasons::WARNINGS;
+use fleet_api::apps::{Description, DescriptionPhase, ManifestStatusView};
+use fleet_api::reasons::WARNINGS;
 use jiff::Timestamp;
-use kubeio::ObjectKey;
+use k8s_client::ObjectKey;
 use machinery::json::{items, list};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
@@ -176,7 +176,7 @@ pub(crate) fn set_warnings(status: &mut Value, warnings: &[String], now: Timesta
 }
 
 fn join_messages(problems: &[impl ToString]) -> String {
-    api::cause::join_within(problems, REASON_LIMIT)
+    fleet_api::cause::join_within(problems, REASON_LIMIT)
 }
 
 /// Returns the merge patch for the status subresource, or `None` if the status is up to date. A hub whose CRD lacks
@@ -320,7 +320,7 @@ mod tests {
     fn only_annotated_objects_are_owned() {
         let key = ObjectKey::new("edge", "app");
         let marked = json!({"metadata": {"annotations":
-            {api::annotations::OWNED_BY_DESCRIPTION: plan::owner_annotation(&key)}}});
+            {fleet_api::annotations::OWNED_BY_DESCRIPTION: plan::owner_annotation(&key)}}});
         assert_eq!(
             ObjectState::from_live(marked.clone(), Some(&key)),
             ObjectState::Owned(marked.clone())

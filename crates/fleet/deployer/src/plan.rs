@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use api::annotations;
-use api::apps::Description;
-use api::entry::Entry;
-use api::feed::Feed;
-use kubeio::ObjectKey;
+use fleet_api::annotations;
+use fleet_api::apps::Description;
+use fleet_api::entry::Entry;
+use fleet_api::feed::Feed;
+use k8s_client::ObjectKey;
 use machinery::{Gvk, builtin, meta};
 use serde_json::{Value, json};
 
@@ -146,7 +146,7 @@ pub fn needs_reconcile(old: Option<&Value>, new: Option<&Value>) -> bool {
         || meta::is_deleting(old) != meta::is_deleting(new)
         || !meta::finalizers(old).eq(meta::finalizers(new))
         || meta::uid(old) != meta::uid(new)
-        || api::teams::of(old) != api::teams::of(new)
+        || fleet_api::teams::of(old) != fleet_api::teams::of(new)
 }
 
 /// Returns the objects in a Description's status or in `owned` that are no longer desired.

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use api::cause::{self, Cause, Remedy};
-use api::feed::Feed;
-use kubeio::ObjectKey;
+use fleet_api::cause::{self, Cause, Remedy};
+use fleet_api::feed::Feed;
+use k8s_client::ObjectKey;
 use machinery::{ApiResource, Reason};
 use runtime::Chain;
 use serde_json::Value;
@@ -86,14 +86,16 @@ impl Problem {
         id: &ObjectId,
         verb: &'static str,
         resource: &ApiResource,
-        error: &kubeio::Error,
+        error: &k8s_client::Error,
     ) -> Self {
         let id = id.clone();
         match error.api() {
-            Some(api) if let Some(bounds) = api::teams::explain_denial(&api.message) => Self::Rejected {
-                id,
-                message: format!("{bounds}: {}", api.message),
-            },
+            Some(api) if let Some(bounds) = fleet_api::teams::explain_denial(&api.message) => {
+                Self::Rejected {
+                    id,
+                    message: format!("{bounds}: {}", api.message),
+                }
+            }
             Some(api) if api.reason == Reason::Forbidden && is_rbac_denial(&api.message) => Self::Forbidden {
                 id,
                 verb,
@@ -271,7 +273,7 @@ mod tests {
 
     fn problem(reason: Reason, message: &str) -> Problem {
         let deployments = ApiResource::namespaced("apps", "v1", "deployments", "Deployment");
-        let error = kubeio::Error::Api(ApiError::new(reason, message));
+        let error = k8s_client::Error::Api(ApiError::new(reason, message));
         Problem::from_error(&id(), "create", &deployments, &error)
     }
 

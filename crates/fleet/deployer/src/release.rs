@@ -1,11 +1,11 @@
 //! Represents a Helm release as an object of kind `Release`, so that releases and objects share one deletion decision
 //! and order. Pure.
 
-use api::apps::{ChartReferenceView, Description, HelmChart};
-use api::data::defined_kind;
-use api::{annotations, secret};
-use charts::spec::Target;
-use kubeio::ObjectKey;
+use fleet_api::apps::{ChartReferenceView, Description, HelmChart};
+use fleet_api::data::defined_kind;
+use fleet_api::{annotations, secret};
+use helm_plan::spec::Target;
+use k8s_client::ObjectKey;
 use machinery::{Gvk, meta};
 use serde_json::{Value, json};
 
@@ -81,7 +81,7 @@ pub(crate) fn object(secret: &Value) -> Value {
 
 /// Returns whether a revision's Secret names an owner, or has lost it in an uninstall that has not finished.
 pub(crate) fn is_managed(secret: &Value) -> bool {
-    plan::owner(secret).is_some() || charts::markers::is_uninstalling(secret)
+    plan::owner(secret).is_some() || helm_plan::markers::is_uninstalling(secret)
 }
 
 /// Returns whether removing a release is up to a Description, or to any if `owner` is `None`. Any may finish an uninstall.

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use api::{annotations, labels};
-use charts::spec::Target;
-use charts::stored::StoredRevision;
+use fleet_api::{annotations, labels};
 use futures::future::BoxFuture;
-use kubeio::{Client, ObjectKey, Patch};
+use helm_plan::spec::Target;
+use helm_plan::stored::StoredRevision;
+use k8s_client::{Client, ObjectKey, Patch};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -127,7 +127,7 @@ struct Check<'a> {
 
 impl Check<'_> {
     /// Returns a description of the drift, if there is any, and the live object.
-    async fn detect(&mut self) -> Result<Option<(String, Option<Value>)>, kubeio::Error> {
+    async fn detect(&mut self) -> Result<Option<(String, Option<Value>)>, k8s_client::Error> {
         let (member, key) = (self.member, self.desired.id.key.clone());
         let Some(live) = member.get_opt(&self.resource, key.namespace(), &key.name).await? else {
             return Ok(Some(("is missing".to_owned(), None)));
@@ -176,7 +176,7 @@ impl Check<'_> {
         Ok((!paths.is_empty()).then(|| (format!("differs in {}", drift::format_paths(paths)), Some(live))))
     }
 
-    async fn repair(&self) -> Result<Value, kubeio::Error> {
+    async fn repair(&self) -> Result<Value, k8s_client::Error> {
         let Desired {
             id: ObjectId { key, .. },
             object,
@@ -197,7 +197,7 @@ impl Deployer {
     ///
     /// # Errors
     /// If the member does not respond.
-    pub async fn resource_of(&self, object: &Value) -> Result<Option<ApiResource>, kubeio::Error> {
+    pub async fn resource_of(&self, object: &Value) -> Result<Option<ApiResource>, k8s_client::Error> {
         self.applier.mapper.resource(&meta::gvk(object)).await
     }
 
@@ -212,7 +212,7 @@ impl Deployer {
         stored: &'a StoredRevision,
         policy: DriftPolicy,
         previous: ReleaseDrift,
-    ) -> BoxFuture<'a, Result<ReleaseDrift, kubeio::Error>> {
+    ) -> BoxFuture<'a, Result<ReleaseDrift, k8s_client::Error>> {
         Box::pin(async move {
             let mut state = ReleaseDrift {
                 records: previous.records,
@@ -258,7 +258,7 @@ impl Deployer {
         check: &mut Check<'_>,
         policy: DriftPolicy,
         state: &mut ReleaseDrift,
-    ) -> Result<(), kubeio::Error> {
+    ) -> Result<(), k8s_client::Error> {
         let (id, now) = (check.desired.id.clone(), self.applier.env.now());
         let Some((difference, live)) = check.detect().await? else {
             state.records.entry(id).and_modify(Record::clear_backoff);

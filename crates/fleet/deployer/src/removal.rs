@@ -5,11 +5,11 @@ mod releases;
 
 use std::sync::Arc;
 
-use api::annotations::ORIGIN;
-use api::{kubernetes, stateful};
+use fleet_api::annotations::ORIGIN;
+use fleet_api::{kubernetes, stateful};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt as _, StreamExt as _};
-use kubeio::{Client, DeleteOptions, Discovery, Error, ObjectKey, Patch, Propagation};
+use k8s_client::{Client, DeleteOptions, Discovery, Error, ObjectKey, Patch, Propagation};
 use machinery::{ApiResource, Gvk, meta};
 use runtime::Chain;
 use serde_json::{Value, json};
@@ -251,14 +251,15 @@ impl Removal<'_> {
             return Ok(Disposal::Wait(format!("{release} to be deleted")));
         }
         let namespace = meta::namespace(live);
-        let kept =
-            if api::data::deletes_claims(live) && !needs.team_namespaces.iter().any(|it| it == namespace) {
-                team::of_namespace(self.member, namespace)
-                    .await
-                    .map(|it| it.map(KeepReason::TeamData))
-            } else {
-                self.collateral(live, &needs, discovery).await
-            };
+        let kept = if fleet_api::data::deletes_claims(live)
+            && !needs.team_namespaces.iter().any(|it| it == namespace)
+        {
+            team::of_namespace(self.member, namespace)
+                .await
+                .map(|it| it.map(KeepReason::TeamData))
+        } else {
+            self.collateral(live, &needs, discovery).await
+        };
         Ok(kept.map_err(failed)?.map_or(Disposal::Delete, Disposal::Release))
     }
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use api::{kubernetes, labels};
+use fleet_api::{kubernetes, labels};
 use futures::future::BoxFuture;
-use kubeio::{Client, Discovery, ListOptions, ObjectKey};
+use k8s_client::{Client, Discovery, ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -40,7 +40,7 @@ pub struct AppliedObjects {
 ///
 /// # Errors
 /// If API discovery fails.
-pub fn find_applied<'a>(member: &'a Client) -> BoxFuture<'a, Result<AppliedObjects, kubeio::Error>> {
+pub fn find_applied<'a>(member: &'a Client) -> BoxFuture<'a, Result<AppliedObjects, k8s_client::Error>> {
     Box::pin(async move {
         let discovery = member.discover().await?;
         let mut found = AppliedObjects {
@@ -78,8 +78,8 @@ pub fn find_applied<'a>(member: &'a Client) -> BoxFuture<'a, Result<AppliedObjec
 pub(crate) async fn releases(
     member: &Client,
     namespace: Option<&str>,
-) -> Result<BTreeSet<(Option<ObjectKey>, ObjectId)>, kubeio::Error> {
-    let selector = ListOptions::labels(charts::markers::selector());
+) -> Result<BTreeSet<(Option<ObjectKey>, ObjectId)>, k8s_client::Error> {
+    let selector = ListOptions::labels(helm_plan::markers::selector());
     let secrets = member
         .list_all(&kubernetes::SECRETS, namespace, &selector)
         .await?
@@ -102,7 +102,7 @@ pub(crate) fn listable(discovery: &Discovery) -> impl Iterator<Item = &ApiResour
 }
 
 /// Returns whether a retry is pointless: the request is forbidden, or the kind or verb is not served.
-pub(crate) fn is_permanent(error: &kubeio::Error) -> bool {
+pub(crate) fn is_permanent(error: &k8s_client::Error) -> bool {
     error.is_forbidden() || error.is_not_found() || error.api().is_some_and(|error| error.code == 405)
 }
 
@@ -118,8 +118,8 @@ fn owner_and_id(object: Value) -> Option<(ObjectKey, ObjectId)> {
 
 #[cfg(test)]
 mod tests {
-    use api::annotations;
-    use kubeio::Discovered;
+    use fleet_api::annotations;
+    use k8s_client::Discovered;
     use serde_json::json;
 
     use super::*;

@@ -1,8 +1,8 @@
 //! Chooses the action for one desired object. Pure.
 
-use api::annotations;
+use fleet_api::annotations;
 use jiff::Timestamp;
-use kubeio::{ObjectKey, Patch};
+use k8s_client::{ObjectKey, Patch};
 use machinery::{ApiError, builtin, meta, patch};
 use serde_json::Value;
 
@@ -81,8 +81,8 @@ pub(crate) fn step(
 /// Whether a Team's namespace matches a template, apart from the label that says which component created each.
 fn matches_team_namespace(desired: &Desired, view: &Value) -> bool {
     let mut desired = desired.clone();
-    meta::ensure_labels(&mut desired.object).remove(api::labels::CREATED_BY);
-    api::teams::of(view).is_some() && drift::differences(&desired, view).is_empty()
+    meta::ensure_labels(&mut desired.object).remove(fleet_api::labels::CREATED_BY);
+    fleet_api::teams::of(view).is_some() && drift::differences(&desired, view).is_empty()
 }
 
 /// Whether a template differs from the one that a live object was last applied from, by whichever agent.
@@ -121,7 +121,7 @@ pub(crate) fn is_plain_edit(desired: &Desired, view: &Value) -> bool {
         && !desired.was_applied_to(view)
         && !desired.has_annotation(annotations::SERVER_SIDE, "false")
         && !fields::needs_history(&desired.object, view)
-        && api::teams::of(&desired.object).is_none()
+        && fleet_api::teams::of(&desired.object).is_none()
 }
 
 /// Whether an edit needs a client-side patch first. Server-side apply does not remove a field that has another manager,

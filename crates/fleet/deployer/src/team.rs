@@ -1,7 +1,7 @@
 //! The identities under which a Team's content is applied, so that the member's RBAC confines it.
 
-use api::{kubernetes, teams};
-use kubeio::{Client, Error};
+use fleet_api::{kubernetes, teams};
+use k8s_client::{Client, Error};
 use machinery::meta;
 use serde_json::Value;
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use kubeio::controller::Index;
-use kubeio::{Cache, CacheOptions, CancellationToken, Client, ObjectKey, Queue};
+use k8s_client::controller::Index;
+use k8s_client::{Cache, CacheOptions, CancellationToken, Client, ObjectKey, Queue};
 use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 use tokio_util::sync::DropGuard;

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use api::{annotations, names};
 use clock::MutexExt as _;
-use kubeio::{Client, Error, Patch};
+use fleet_api::{annotations, names};
+use k8s_client::{Client, Error, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 

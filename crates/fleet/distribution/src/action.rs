@@ -1,9 +1,9 @@
 //! Helpers that this crate's plans share, on top of the actions in `reconcile`.
 
-use api::{apps, finalizers, reasons, teams};
+use fleet_api::{apps, finalizers, reasons, teams};
 use machinery::meta;
-pub use reconcile::{Action, EventKind, Next, Plan, Target};
-pub(crate) use reconcile::{add_finalizer, remove_finalizers};
+pub use machinery::reconcile::{Action, EventKind, Next, Plan, Target};
+pub(crate) use machinery::reconcile::{add_finalizer, remove_finalizers};
 use serde_json::{Value, json};
 
 use crate::labels;
@@ -34,7 +34,7 @@ pub fn failure_reason(action: &Action, subject: &Value) -> Option<&'static str> 
 /// `spec`, or `None` if it is up to date.
 pub(crate) fn update_patch(current: &Value, desired: &Value, spec: &Value) -> Option<Value> {
     let empty = json!({"metadata": {}});
-    let is_detached = meta::annotation(current, api::annotations::DETACHED).is_some();
+    let is_detached = meta::annotation(current, fleet_api::annotations::DETACHED).is_some();
     let finalizer = add_finalizer(current, finalizers::APP).filter(|_| !is_detached);
     let mut patch = finalizer.unwrap_or_else(|| empty.clone());
     if let Some(labels) = meta::labels(desired) {

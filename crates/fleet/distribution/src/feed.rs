@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::{finalizers, reasons};
+use fleet_api::{finalizers, reasons};
 use machinery::meta;
 use serde_json::Value;
 
-pub use api::feed::{Feed, HELM_CHART, obsolete};
+pub use fleet_api::feed::{Feed, HELM_CHART, obsolete};
 
 /// Why a feed cannot be delivered, which also blocks the other feeds of its Base.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Blocker {
-    /// One of `api::reasons`.
+    /// One of `fleet_api::reasons`.
     pub(crate) reason: String,
     /// A human-readable message.
     pub(crate) note: String,
@@ -43,9 +43,9 @@ pub(crate) fn blocker(feed: &Feed, template: Option<&Value>) -> Option<Blocker> 
             note: format!("{feed} in {} does not exist", feed.api_version),
         });
     };
-    (feed.is_chart() && crate::chart::is_pending(template)).then(|| Blocker {
+    (feed.is_chart() && crate::render::chart::is_pending(template)).then(|| Blocker {
         reason: reasons::VERIFYING_HELM_CHART.to_owned(),
-        note: crate::chart::resolving_message(feed, api::chart_version::from_spec(template)),
+        note: crate::render::chart::resolving_message(feed, fleet_api::chart_version::from_spec(template)),
     })
 }
 
@@ -87,7 +87,7 @@ impl FeedIndex {
     pub fn get(&self, feed: &Feed) -> Option<&Arc<Value>> {
         if feed.is_chart() {
             let chart = Feed {
-                api_version: api::apps::HELM_CHARTS.api_version(),
+                api_version: fleet_api::apps::HELM_CHARTS.api_version(),
                 ..feed.clone()
             };
             return self.templates.get(&chart)?.values().next();

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::moves::{MoveContext, ReplicaCounts};
+use crate::cleanup::protection::InUse;
+use crate::dividing::moves::{MoveContext, ReplicaCounts};
+use crate::dividing::replicas::CustomKinds;
 use crate::overrides::Overrides;
-use crate::protection::InUse;
-use crate::replicas::CustomKinds;
 use crate::{
-    FeedIndex, base, description, division, inventory, min_available, pack, policy, protection, release,
-    services, stateful, status, subscription,
+    FeedIndex, cleanup::description, cleanup::protection, dividing::division, dividing::inventory,
+    dividing::min_available, dividing::stateful, overrides::policy, render::base, render::pack,
+    render::release, render::subscription, services, status,
 };
 
 /// Runs all plans on a JSON array of a Subscription, a Base, a template, a policy, a Description and a ManagedCluster.
@@ -60,10 +61,10 @@ pub fn fuzz_plans(bytes: &[u8]) {
                 held.first().map(ToString::to_string)
             },
             is_taken: &|_, _| false,
-            change_sets: &crate::change_set::ChangeSetState::default(),
+            change_sets: &crate::ordering::change_set::ChangeSetState::default(),
         }),
         base::plan(&base::View {
-            tenancy: &api::teams::Tenancy::default(),
+            tenancy: &fleet_api::teams::Tenancy::default(),
             base: &a_base,
             content: base::Content::Current,
             template: &|feed| feeds.get(feed).cloned(),

@@ -1,13 +1,13 @@
 //! The labels that link the objects of one Subscription, and generated names.
 
-use api::labels;
+use fleet_api::labels;
 use machinery::{ApiResource, meta};
 use serde_json::{Map, Value, json};
 
 pub const LABEL_VALUE_LIMIT: usize = 63;
 const NAME_LIMIT: usize = 253;
 /// The length that a Base's name adds to its Subscription's: a hyphen and a suffix.
-const BASE_SUFFIX: usize = 1 + api::names::SUFFIX_LENGTH;
+const BASE_SUFFIX: usize = 1 + fleet_api::names::SUFFIX_LENGTH;
 /// The maximum length that a Description's name adds to its Base's: `-generic`.
 const DESCRIPTION_SUFFIX: usize = 8;
 /// The characters that Kubernetes uses for generated suffixes.
@@ -30,7 +30,7 @@ pub fn suffix(texts: &[&str], salt: u32) -> String {
     let bytes = texts.iter().flat_map(|text| text.bytes().chain([0]));
     let mut hash = clock::fnv1a(bytes.chain(salt.to_le_bytes()));
     let base = ALPHABET.len() as u64;
-    (0..api::names::SUFFIX_LENGTH)
+    (0..fleet_api::names::SUFFIX_LENGTH)
         .map(|_| {
             let digit = usize::try_from(hash % base).expect("a remainder is small");
             hash /= base;
@@ -69,7 +69,7 @@ pub(crate) fn inherited(resource: &ApiResource, owner: &Value) -> Map<String, Va
         labels::SUBSCRIPTION_NAME,
         labels::SUBSCRIPTION_NAMESPACE,
         labels::SUBSCRIPTION_UID,
-        api::teams::LABEL,
+        fleet_api::teams::LABEL,
     ] {
         set(key, meta::label(owner, key).unwrap_or_default());
     }

@@ -9,39 +9,18 @@
 //! [`services`] handles the opposite direction: the Services that clusters export and import.
 
 pub mod action;
-pub mod base;
-pub mod change_set;
-pub mod chart;
-mod defaults;
-pub mod deferred;
-pub mod dependencies;
-pub mod description;
-pub mod division;
+pub mod cleanup;
+pub mod dividing;
 pub mod feed;
-pub mod field;
 pub mod fuzz;
-pub mod inventory;
-pub mod kept;
 pub mod labels;
-pub mod min_available;
-pub mod moves;
+pub mod ordering;
 pub mod overrides;
-pub mod pack;
-pub mod payload;
-pub mod policy;
-pub mod protection;
-pub mod release;
-pub mod replicas;
+pub mod render;
 pub mod rollout;
-pub mod scheduler_wait;
 pub mod services;
-pub mod stateful;
 pub mod status;
-pub mod subscription;
 pub mod sync;
-pub mod team;
-pub mod undivided;
-pub mod version;
 
 #[cfg(test)]
 mod world;

@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use api::clusters::{ManagedCluster, SyncMode};
-use api::names;
+use fleet_api::clusters::{ManagedCluster, SyncMode};
+use fleet_api::names;
 use serde_json::Value;
 
 /// The component that applies objects to a member.
@@ -53,7 +53,7 @@ pub fn deployer(mode: SyncMode, app_pusher: Option<bool>) -> Deployer {
 
 /// Returns a ManagedCluster's sync mode, if it is valid.
 pub fn mode(cluster: &Value) -> Option<SyncMode> {
-    api::clusters::ManagedCluster::view(cluster)
+    fleet_api::clusters::ManagedCluster::view(cluster)
         .spec()
         .sync_mode()
         .known()

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
-use api::proxies::SOCKETS;
-use kubeio::ListOptions;
+use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
+use fleet_api::proxies::SOCKETS;
+use k8s_client::ListOptions;
 use machinery::meta;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
@@ -27,7 +27,7 @@ pub async fn list(hub: &Hub, selector: &str) -> Result<Vec<Value>, Error> {
 ///
 /// # Errors
 /// Fails if the hub cannot list them.
-pub async fn tunnels(hub: &dyn Lister) -> Result<BTreeSet<String>, kubeio::Error> {
+pub async fn tunnels(hub: &dyn Lister) -> Result<BTreeSet<String>, k8s_client::Error> {
     let sockets = hub.objects(&SOCKETS, None, "").await?;
     Ok(sockets.iter().map(|it| meta::name(it).to_owned()).collect())
 }

@@ -40,19 +40,19 @@ pub enum Error {
         /// The operation that failed.
         context: String,
         #[source]
-        source: kubeio::Error,
+        source: k8s_client::Error,
     },
 }
 
 impl Error {
     /// Returns a function that adds the failed operation to a client's error.
-    pub fn hub(context: impl Into<String>) -> impl FnOnce(kubeio::Error) -> Self {
+    pub fn hub(context: impl Into<String>) -> impl FnOnce(k8s_client::Error) -> Self {
         let context = context.into();
         move |source| Self::Hub { context, source }
     }
 
     /// Returns the client's error, if a request failed.
-    pub fn request_error(&self) -> Option<&kubeio::Error> {
+    pub fn request_error(&self) -> Option<&k8s_client::Error> {
         let Self::Hub { source, .. } = self else {
             return None;
         };

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use api::kubernetes::SELF_SUBJECT_ACCESS_REVIEWS;
 use clock::MutexExt as _;
+use fleet_api::kubernetes::SELF_SUBJECT_ACCESS_REVIEWS;
 use hub::shadow::split_endpoint_url;
-use kubeio::{Client, ConfigOverrides, FieldValidation, Kubeconfig};
+use k8s_client::{Client, ConfigOverrides, FieldValidation, Kubeconfig};
 use machinery::ApiResource;
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api::apps::available_details;
+use fleet_api::apps::available_details;
 use futures::future::BoxFuture;
-use kubeio::{Client, ListOptions};
+use k8s_client::{Client, ListOptions};
 use machinery::ApiResource;
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ pub trait Lister: Sync {
         resource: &'a ApiResource,
         namespace: Option<&'a str>,
         selector: &'a str,
-    ) -> BoxFuture<'a, Result<Objects, kubeio::Error>>;
+    ) -> BoxFuture<'a, Result<Objects, k8s_client::Error>>;
 }
 
 impl Lister for Client {
@@ -28,7 +28,7 @@ impl Lister for Client {
         resource: &'a ApiResource,
         namespace: Option<&'a str>,
         selector: &'a str,
-    ) -> BoxFuture<'a, Result<Objects, kubeio::Error>> {
+    ) -> BoxFuture<'a, Result<Objects, k8s_client::Error>> {
         Box::pin(async move {
             let options = ListOptions {
                 omit: available_details(resource),

@@ -1,7 +1,7 @@
 //! Resolves command-line arguments to resources of the hub. Templates are in the shadow group, and the fleet's own
 //! kinds in their own groups.
 
-use kubeio::{Discovered, ListOptions};
+use k8s_client::{Discovered, ListOptions};
 use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 
@@ -215,7 +215,11 @@ fn add_unlisted_kinds(listed: &mut Vec<Value>, served: &[Discovered]) {
         let is_storable = ["create", "get"]
             .iter()
             .all(|verb| verbs.iter().any(|it| it == verb));
-        if !is_storable || !group.contains('.') || api::is_own_group(group) || listed.iter().any(is_listed) {
+        if !is_storable
+            || !group.contains('.')
+            || fleet_api::is_own_group(group)
+            || listed.iter().any(is_listed)
+        {
             continue;
         }
         let name = if listed.iter().any(has_plural) {
@@ -236,7 +240,7 @@ fn bare_plural(resource: &ApiResource) -> &str {
 }
 
 fn is_candidate(resource: &ApiResource) -> bool {
-    resource.group == SHADOW || api::is_own_group(&resource.group)
+    resource.group == SHADOW || fleet_api::is_own_group(&resource.group)
 }
 
 /// A type that commands address.
@@ -337,7 +341,7 @@ fn unknown_type_error(discovery: &ApiDiscovery, word: String, matched: Option<&A
 
 /// Returns the resource that stores objects of a kind.
 pub fn by_kind(discovery: &ApiDiscovery, kind: &Gvk) -> Result<ApiResource, Error> {
-    let is_fleet_kind = api::is_own_group(&kind.group);
+    let is_fleet_kind = fleet_api::is_own_group(&kind.group);
     let is_match = |it: &&ApiResource| {
         it.kind == kind.kind
             && discovery.group_of(it) == kind.group
@@ -475,7 +479,7 @@ mod tests {
                 ),
                 Discovered {
                     categories: Vec::new(),
-                    ..discovered(api::apps::SUBSCRIPTIONS, "subs")
+                    ..discovered(fleet_api::apps::SUBSCRIPTIONS, "subs")
                 },
             ],
             shadow: Value::Null,
@@ -490,7 +494,7 @@ mod tests {
             assert_eq!((found.len(), found[0].title.as_str()), (1, "deployment.apps"));
             assert_eq!(found[0].resource.group, SHADOW);
         }
-        assert_eq!(found("subs")[0].resource, api::apps::SUBSCRIPTIONS);
+        assert_eq!(found("subs")[0].resource, fleet_api::apps::SUBSCRIPTIONS);
         assert_eq!(found("subs")[0].title, "subscription.apps.clusternet.io");
         let all = found("all");
         let titles: Vec<&str> = all.iter().map(|found| found.title.as_str()).collect();
@@ -507,7 +511,7 @@ mod tests {
         let own = Gvk::new("apps.clusternet.io/v1alpha1", "Subscription");
         assert_eq!(
             by_kind(&discovery(), &own).expect("known"),
-            api::apps::SUBSCRIPTIONS
+            fleet_api::apps::SUBSCRIPTIONS
         );
     }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use api::apps::SUBSCRIPTIONS;
+use fleet_api::apps::SUBSCRIPTIONS;
 use machinery::{meta, names};
 use serde_json::Value;
 

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::apps::SUBSCRIPTIONS;
-use api::kubernetes::NAMESPACES;
-use api::teams::{self, Bounds, TEAMS, Tenancy};
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::kubernetes::NAMESPACES;
+use fleet_api::teams::{self, Bounds, TEAMS, Tenancy};
 use http::Uri;
 use hub::proxy::team_view::{self, WHOLE_FLEET};
-use kubeio::{Client, ListOptions, query_string};
+use k8s_client::{Client, ListOptions, query_string};
 use machinery::ApiResource;
 use machinery::json::{items, text};
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ impl Views {
         // The review of any namespace includes the cluster-wide rules.
         let review = json!({
             "apiVersion": RULES_REVIEWS.api_version(), "kind": RULES_REVIEWS.kind,
-            "spec": {"namespace": api::names::SYSTEM_NAMESPACE},
+            "spec": {"namespace": fleet_api::names::SYSTEM_NAMESPACE},
         });
         // If the review fails, the user gets the error of the forbidden read.
         let review = self
@@ -74,8 +74,8 @@ impl Views {
 
     async fn route(self: Arc<Self>, uri: Uri) -> Option<Uri> {
         let is_served = match uri.path().split('/').collect::<Vec<_>>()[1..] {
-            ["api", "v1", "namespaces"] | ["apis", api::proxies::GROUP, _, "sockets"] => true,
-            ["apis", group, ..] => api::is_own_group(group) && group != api::proxies::GROUP,
+            ["api", "v1", "namespaces"] | ["apis", fleet_api::proxies::GROUP, _, "sockets"] => true,
+            ["apis", group, ..] => fleet_api::is_own_group(group) && group != fleet_api::proxies::GROUP,
             _ => false,
         };
         if !is_served {
@@ -92,9 +92,10 @@ impl Views {
 fn granted_views(rules: &Value) -> BTreeSet<String> {
     let has = |rule: &Value, field: &str, value: &str| items(&rule[field]).any(|it| it == value || it == "*");
     let mut names = BTreeSet::new();
-    for rule in items(rules).filter(|it| has(it, "apiGroups", api::proxies::GROUP) && has(it, "verbs", "get"))
+    for rule in
+        items(rules).filter(|it| has(it, "apiGroups", fleet_api::proxies::GROUP) && has(it, "verbs", "get"))
     {
-        if has(rule, "resources", "*") && has(rule, "apiGroups", api::apps::GROUP) {
+        if has(rule, "resources", "*") && has(rule, "apiGroups", fleet_api::apps::GROUP) {
             return BTreeSet::new();
         }
         if items(&rule["resources"]).any(|it| it == teams::VIEW) {
@@ -205,12 +206,12 @@ mod tests {
     #[test]
     fn finds_the_views_in_rbac_rules() {
         let rule = |group: &str, resource: &str, names: &[&str]| json!({"apiGroups": [group], "resources": [resource], "resourceNames": names, "verbs": ["get"]});
-        let view = |names: &[&str]| rule(api::proxies::GROUP, teams::VIEW, names);
+        let view = |names: &[&str]| rule(fleet_api::proxies::GROUP, teams::VIEW, names);
         for (rules, expected) in [
             (json!([view(&["b"]), view(&["a"])]), "a b"),
             (json!([view(&["a"]), view(&[])]), "_all a"),
             (json!([view(&["a"]), rule("*", "*", &[])]), ""),
-            (json!([rule(api::proxies::GROUP, "*", &[])]), ""),
+            (json!([rule(fleet_api::proxies::GROUP, "*", &[])]), ""),
         ] {
             assert_eq!(
                 Vec::from_iter(granted_views(&rules)).join(" "),

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
-use subprocess::Workspace;
+use runtime::subprocess::Workspace;
 use tar::EntryType;
 
 use crate::refs::Target;

@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use api::apps::Subscription;
-use api::feed::Feed;
-use api::kstatus::Health;
-use api::overrides::{OVERRIDES, Override};
-use api::rollouts::Rollout;
-use api::sources::{self, FETCH, SOURCES};
-use api::teams::{self, Owner, Tenancy};
-use api::{apps, kubernetes, labels, rollouts};
 use clock::MutexExt as _;
+use fleet_api::apps::Subscription;
+use fleet_api::feed::Feed;
+use fleet_api::kstatus::Health;
+use fleet_api::overrides::{OVERRIDES, Override};
+use fleet_api::rollouts::Rollout;
+use fleet_api::sources::{self, FETCH, SOURCES};
+use fleet_api::teams::{self, Owner, Tenancy};
+use fleet_api::{apps, kubernetes, labels, rollouts};
 use fleet_client::Hub;
 use futures::FutureExt as _;
-use kubeio::controller::{Context, Controller, Index};
-use kubeio::{Cache, CacheOptions, Change, ObjectKey, Outcome, Queue, QueueOptions};
+use k8s_client::controller::{Context, Controller, Index};
+use k8s_client::{Cache, CacheOptions, Change, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, conditions, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -76,7 +76,10 @@ fn is_edit(change: &Change) -> bool {
 
 fn changes_health(change: &Change) -> bool {
     differs(change, |it| {
-        (Health::of(it), conditions::condition(it, api::reasons::READY))
+        (
+            Health::of(it),
+            conditions::condition(it, fleet_api::reasons::READY),
+        )
     })
 }
 
@@ -173,7 +176,7 @@ impl Reconciler {
         if !is_edit(change) {
             return;
         }
-        if api::overrides::is_override(object) {
+        if fleet_api::overrides::is_override(object) {
             self.edited(ObjectKey::new(
                 &*change.key.namespace,
                 Override::view(object).spec().subscription(),

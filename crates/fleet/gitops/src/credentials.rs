@@ -26,7 +26,7 @@ impl Credentials {
     pub(crate) fn from_secret(secret: &Value) -> Result<Self, String> {
         let mut values = BTreeMap::new();
         for key in KEYS {
-            let Some(bytes) = api::secret::bytes(secret, key) else {
+            let Some(bytes) = fleet_api::secret::bytes(secret, key) else {
                 continue;
             };
             let text = application::decode_text(&bytes).map_err(|problem| format!("key {key}: {problem}"))?;
@@ -66,7 +66,7 @@ impl Credentials {
         };
         let config: Value = serde_json::from_str(self.get(".dockerconfigjson")?).ok()?;
         let (_, entry) = entries(&config["auths"]).find(|it| host_of(it.0) == host_of(host))?;
-        let pair = String::from_utf8(api::secret::decode(&entry["auth"]).unwrap_or_default()).ok()?;
+        let pair = String::from_utf8(fleet_api::secret::decode(&entry["auth"]).unwrap_or_default()).ok()?;
         let (user, password) = pair
             .split_once(':')
             .or_else(|| entry["username"].as_str().zip(entry["password"].as_str()))?;
@@ -78,7 +78,7 @@ impl Credentials {
         let basic = self
             .basic(host)
             .into_iter()
-            .flat_map(|(user, password)| [api::secret::encode(format!("{user}:{password}")), password]);
+            .flat_map(|(user, password)| [fleet_api::secret::encode(format!("{user}:{password}")), password]);
         let secrets = basic
             .chain(self.get("bearerToken").map(str::to_owned))
             .filter(|it| !it.is_empty());
@@ -102,7 +102,7 @@ mod tests {
             ),
         ] {
             let credentials =
-                Credentials::from_secret(&json!({"data": {key: api::secret::encode(value)}})).unwrap();
+                Credentials::from_secret(&json!({"data": {key: fleet_api::secret::encode(value)}})).unwrap();
             assert_eq!(
                 credentials.basic("docker.io"),
                 Some(("git".into(), "hunter2".into()))

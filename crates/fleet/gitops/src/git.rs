@@ -7,8 +7,8 @@ use std::io::{self, BufReader};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use api::sources::Transport;
-use subprocess::Workspace;
+use fleet_api::sources::Transport;
+use runtime::subprocess::Workspace;
 
 use crate::checkout::{Checkout, unpack};
 use crate::refs::{Refs, Target};

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use api::feed::Feed;
-use api::sources::{Source, Spec};
 use application::Error;
 use application::source::Application;
+use fleet_api::feed::Feed;
+use fleet_api::sources::{Source, Spec};
 use fleet_client::Hub;
-use kubeio::ObjectKey;
+use k8s_client::ObjectKey;
 use machinery::meta;
 use serde_json::Value;
 
@@ -93,9 +93,10 @@ impl Reconciler {
                 meta::namespaced_name(&other),
             );
             let may_move = |feed: &Feed| {
-                gained
-                    .as_ref()
-                    .map_or_else(|| api::data::needs_confirmation(feed), |it| contains(it, feed))
+                gained.as_ref().map_or_else(
+                    || fleet_api::data::needs_confirmation(feed),
+                    |it| contains(it, feed),
+                )
             };
             if let Some(feed) = dropped.iter().find(|it| may_move(it) && !contains(&taken, it)) {
                 let message = format!(

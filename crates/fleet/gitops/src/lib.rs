@@ -24,8 +24,8 @@ use std::sync::Mutex;
 
 use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
-use kubeio::controller::Context;
-use kubeio::{Cache, Client};
+use k8s_client::controller::Context;
+use k8s_client::{Cache, Client};
 use machinery::ApiResource;
 use tokio::net::TcpListener;
 

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 
-use api::entry::Digest;
-use api::kstatus::Health;
-use api::kubernetes::{NAMESPACES, SECRETS};
-use api::rollouts::Rollout;
-use api::sources::{self, FORCE, MANAGED, MODIFIED, Revision, SOURCES, SUSPENDED, Source, Spec, Transport};
 use application::source::Application;
 use clock::MutexExt as _;
-use kubeio::controller::{Action, Plan};
-use kubeio::{ObjectKey, Outcome, Patch};
+use fleet_api::entry::Digest;
+use fleet_api::kstatus::Health;
+use fleet_api::kubernetes::{NAMESPACES, SECRETS};
+use fleet_api::rollouts::Rollout;
+use fleet_api::sources::{
+    self, FORCE, MANAGED, MODIFIED, Revision, SOURCES, SUSPENDED, Source, Spec, Transport,
+};
+use k8s_client::controller::{Action, Plan};
+use k8s_client::{ObjectKey, Outcome, Patch};
 use machinery::json::{entries, text};
 use machinery::meta;
 use runtime::Chain;
@@ -105,7 +107,7 @@ impl Reconciler {
         };
         let outcome = pass.run().await.unwrap_or_else(|error| {
             self.context
-                .record_error(&source, api::reasons::FAILED_SYNCED, &error);
+                .record_error(&source, fleet_api::reasons::FAILED_SYNCED, &error);
             Outcome::Retry
         });
         self.states.locked().insert(key, state);
@@ -135,7 +137,7 @@ struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    async fn run(mut self) -> Result<Outcome, kubeio::Error> {
+    async fn run(mut self) -> Result<Outcome, k8s_client::Error> {
         let Self {
             reconciler, source, ..
         } = self;
@@ -398,7 +400,7 @@ impl<'a> Pass<'a> {
         cause
     }
 
-    async fn write_status(&self, unsynced: Option<&Unsynced>) -> Result<Health, kubeio::Error> {
+    async fn write_status(&self, unsynced: Option<&Unsynced>) -> Result<Health, k8s_client::Error> {
         let Self {
             reconciler,
             source,
@@ -438,9 +440,9 @@ impl<'a> Pass<'a> {
             .map(|it| machinery::conditions::condition(it, sources::SYNCED).unwrap_or(&Value::Null));
         if before["message"] != after["message"] {
             let kind = if unsynced.is_some() {
-                kubeio::controller::EventKind::Warning
+                k8s_client::controller::EventKind::Warning
             } else {
-                kubeio::controller::EventKind::Normal
+                k8s_client::controller::EventKind::Normal
             };
             context.record(source, kind, text(&after["reason"]), text(&after["message"]));
         }
@@ -450,7 +452,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Deletes the application, and then releases the Source.
-    async fn finalize(&self) -> Result<Outcome, kubeio::Error> {
+    async fn finalize(&self) -> Result<Outcome, k8s_client::Error> {
         let context = &self.reconciler.context;
         // The garbage collector first removes the Subscription's owner reference.
         if meta::has_finalizer(self.source, "orphan") {
@@ -474,7 +476,7 @@ impl<'a> Pass<'a> {
                 Err(error) => Some(Chain(&error).to_string()),
             };
             if let Some(message) = pending {
-                self.write_status(Some(&Unsynced::new(api::reasons::DELETING, message)))
+                self.write_status(Some(&Unsynced::new(fleet_api::reasons::DELETING, message)))
                     .await?;
                 return Ok(Outcome::Retry);
             }

@@ -46,7 +46,7 @@ pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Vec<Val
 
 /// Returns the root of a checkout, and the Source's path in it.
 pub(crate) fn checkout_root(source: &Value, directory: &Path) -> Result<(PathBuf, PathBuf), String> {
-    let path: PathBuf = Path::new(api::sources::Spec::parse(source)?.path)
+    let path: PathBuf = Path::new(fleet_api::sources::Spec::parse(source)?.path)
         .iter()
         .filter(|it| *it != ".")
         .collect();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::sources::{Spec, Transport};
+use fleet_api::sources::{Spec, Transport};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;

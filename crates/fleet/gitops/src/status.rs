@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use api::kstatus::Health;
-use api::reasons::READY;
-use api::sources::{self, FETCH, FORCE, Revision, SUSPENDED, SYNCED, Source};
+use fleet_api::kstatus::Health;
+use fleet_api::reasons::READY;
+use fleet_api::sources::{self, FETCH, FORCE, Revision, SUSPENDED, SYNCED, Source};
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use runtime::CancellationToken;
-use subprocess::{Error, Limits, Workspace};
+use runtime::subprocess::{Error, Limits, Workspace};
 
 use crate::checkout::MAX_BYTES;
 

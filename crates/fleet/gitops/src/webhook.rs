@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use api::kubernetes::SECRETS;
-use api::sources::{FETCH, SOURCES};
 use aws_lc_rs::{constant_time, hmac};
 use bytes::Bytes;
 use clock::Env;
 use data_encoding::HEXLOWER;
+use fleet_api::kubernetes::SECRETS;
+use fleet_api::sources::{FETCH, SOURCES};
 use http::{Method, Request, StatusCode};
-use kubeio::{Client, Patch};
+use k8s_client::{Client, Patch};
 use machinery::names::is_dns1123_subdomain;
 use runtime::Chain;
 use serde_json::json;
@@ -18,24 +18,24 @@ use tokio::net::TcpListener;
 const MAX_BODY_BYTES: usize = 4 << 20;
 
 pub(crate) async fn serve(listener: TcpListener, client: Client, env: Env) {
-    let handler: rest::plain::Handler = Arc::new(move |request| {
+    let handler: kube_http::plain::Handler = Arc::new(move |request| {
         let (client, env) = (client.clone(), env.clone());
         Box::pin(async move {
             let (status, text) = handle(&client, &env, &request).await.unwrap_or_else(|error| {
                 tracing::warn!(error = %Chain(&error), "cannot handle a Source's webhook");
                 (StatusCode::SERVICE_UNAVAILABLE, "the hub is unavailable\n")
             });
-            rest::respond::bytes(status, "text/plain", text.into())
+            kube_http::respond::bytes(status, "text/plain", text.into())
         })
     });
-    rest::plain::serve_async(listener, MAX_BODY_BYTES, handler).await;
+    kube_http::plain::serve_async(listener, MAX_BODY_BYTES, handler).await;
 }
 
 async fn handle(
     client: &Client,
     env: &Env,
     request: &Request<Bytes>,
-) -> Result<(StatusCode, &'static str), kubeio::Error> {
+) -> Result<(StatusCode, &'static str), k8s_client::Error> {
     let key = request
         .uri()
         .path()
@@ -52,7 +52,7 @@ async fn handle(
         .await?
         .unwrap_or_default();
     let secret = match Some(
-        api::sources::Source::view(&source)
+        fleet_api::sources::Source::view(&source)
             .spec()
             .webhook_secret_ref()
             .name(),
@@ -63,7 +63,7 @@ async fn handle(
         None => None,
     };
     if !secret
-        .and_then(|it| api::secret::text(&it, "token"))
+        .and_then(|it| fleet_api::secret::text(&it, "token"))
         .is_some_and(|token| is_authentic(request, token.trim()))
     {
         return Ok((

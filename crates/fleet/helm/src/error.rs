@@ -27,13 +27,13 @@ impl From<io::Error> for Error {
 }
 
 impl Error {
-    pub(crate) fn from_process(program: &Path, error: &subprocess::Error) -> Self {
-        use subprocess::Error::{Exit, Interrupted, Io, Memory, Size, Spawn, Time};
+    pub(crate) fn from_process(program: &Path, error: &runtime::subprocess::Error) -> Self {
+        use runtime::subprocess::Error::{Exit, Interrupted, Io, Memory, Size, Spawn, Time};
         let summary = format!("Helm {error}");
         match error {
             Spawn(error) => Self::NoBinary(format!("cannot run {program:?}: {error}")),
             Exit { stdout, stderr, .. } => Self::Failed(
-                Some(charts::output::error(stdout, stderr))
+                Some(helm_plan::output::error(stdout, stderr))
                     .filter(|it| !it.is_empty())
                     .unwrap_or(summary),
             ),

@@ -11,7 +11,7 @@ mod program;
 mod pull;
 mod releases;
 
-pub use charts::command::Schema;
+pub use helm_plan::command::Schema;
 
 pub use crate::error::Error;
 pub use crate::program::{Helm, Invocation, Model, Options};

@@ -6,14 +6,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use charts::command::{self, Major, Operation, Schema};
-use charts::spec::{self, Target};
 use clock::Env;
 use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
-use kubeio::{CancellationToken, Client};
+use helm_plan::command::{self, Major, Operation, Schema};
+use helm_plan::spec::{self, Target};
+use k8s_client::{CancellationToken, Client};
+use runtime::subprocess::{Limits, Workspace};
 use serde_json::Value;
-use subprocess::{Limits, Workspace};
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::error::Error;

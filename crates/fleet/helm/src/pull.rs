@@ -6,13 +6,13 @@ use std::io::Read as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::chart_version;
-use charts::archive;
-use charts::command::{self, Trust};
-use charts::spec::Source;
 use clock::MutexExt as _;
-use kubeio::CancellationToken;
-use subprocess::Workspace;
+use fleet_api::chart_version;
+use helm_plan::archive;
+use helm_plan::command::{self, Trust};
+use helm_plan::spec::Source;
+use k8s_client::CancellationToken;
+use runtime::subprocess::Workspace;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 

@@ -10,16 +10,16 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::apps;
-use api::apps::Description;
-use charts::spec::Target;
-use charts::status::State;
-use charts::workload::Workload;
 use clock::{Backoff, Env, MutexExt as _};
 use deployer::{Deployer, ReleaseDrift};
+use fleet_api::apps;
+use fleet_api::apps::Description;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kubeio::{
+use helm_plan::spec::Target;
+use helm_plan::status::State;
+use helm_plan::workload::Workload;
+use k8s_client::{
     Cache, CacheOptions, CancellationToken, Change, Client, ListOptions, Queue, QueueOptions, Recorder,
 };
 use machinery::meta;
@@ -173,7 +173,7 @@ fn retry_key(release: &Value) -> Value {
         meta::generation(release),
         meta::is_deleting(release),
         meta::annotations(release),
-        api::teams::of(release)
+        fleet_api::teams::of(release)
     ])
 }
 
@@ -207,28 +207,28 @@ impl Controller<'_> {
         // Twice the busy process limit, which is half the total. So neither waiting releases nor one cluster can block
         // the others.
         let workers = self.config.helm.options().concurrency * 2;
-        let releases = kubeio::controller::Controller::for_queue(&self.queue, workers)
+        let releases = k8s_client::controller::Controller::for_queue(&self.queue, workers)
             .on_change(&self.releases, |it| self.release_changed(it))
             .on_change(&self.config.descriptions, |it| self.description_changed(it))
             .on_event(self.watches.changes(), |(kind, it)| {
                 self.workload_changed(kind, &it)
             })
             .serve(self.stop, |name| self.reconcile(name));
-        let reports = kubeio::controller::Controller::for_queue(&self.reports, 1);
+        let reports = k8s_client::controller::Controller::for_queue(&self.reports, 1);
         futures::future::join(releases, reports.serve(self.stop, |name| self.report(name))).await;
     }
 
     fn description_changed(&self, change: &Change) {
         self.reports.add_after(change.key.name.clone(), DEBOUNCE);
         // A Team's releases fail until its namespaces and RoleBindings exist.
-        if let Some(team) =
-            api::teams::set_up_by(change.object()).filter(|_| Description::view(change.object()).is_success())
+        if let Some(team) = fleet_api::teams::set_up_by(change.object())
+            .filter(|_| Description::view(change.object()).is_success())
         {
             for release in self
                 .releases
                 .list()
                 .iter()
-                .filter(|it| api::teams::of(it) == Some(team))
+                .filter(|it| fleet_api::teams::of(it) == Some(team))
             {
                 let name = meta::name(release).to_owned();
                 self.records()

@@ -1,6 +1,6 @@
 //! The hub's configuration.
 
-use api::gates::{self, GateError};
+use fleet_api::gates::{self, GateError};
 use machinery::names::is_dns1123_label;
 use tunnel::Limits;
 
@@ -24,7 +24,7 @@ pub enum ConfigError {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            reserved_namespace: api::names::RESERVED_NAMESPACE.to_owned(),
+            reserved_namespace: fleet_api::names::RESERVED_NAMESPACE.to_owned(),
             socket_connection: true,
             shadow_api: true,
             tunnel: Limits::default(),
@@ -33,7 +33,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Applies the value of `--feature-gates` ([`api::gates`]).
+    /// Applies the value of `--feature-gates` ([`fleet_api::gates`]).
     ///
     /// # Errors
     /// Fails on the first invalid pair.

@@ -8,7 +8,7 @@ pub enum Error {
     #[error("invalid hub configuration")]
     Config(#[from] crate::ConfigError),
     #[error("cannot reach the hub cluster's API server")]
-    ApiServer(#[from] kubeio::Error),
+    ApiServer(#[from] k8s_client::Error),
     #[error("cannot listen for other hub replicas on {address}")]
     Peers {
         address: SocketAddr,
@@ -16,5 +16,5 @@ pub enum Error {
         source: io::Error,
     },
     #[error("cannot load or issue the hub's serving certificate")]
-    Pki(#[from] rest::pki::PkiError),
+    Pki(#[from] kube_http::pki::PkiError),
 }

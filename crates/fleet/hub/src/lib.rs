@@ -23,8 +23,8 @@ use std::sync::Arc;
 
 use clock::Env;
 use http::{Request, Response};
-use kubeio::Client;
-use rest::{Body, GroupHandler};
+use k8s_client::Client;
+use kube_http::{Body, GroupHandler};
 use runtime::CancellationToken;
 use tunnel::Registry;
 

@@ -13,11 +13,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::kubernetes::LEASES;
-use api::labels::{CREATED_BY, CREATED_BY_HUB};
-use api::names::SYSTEM_NAMESPACE;
 use bytes::Bytes;
 use clock::Env;
+use fleet_api::kubernetes::LEASES;
+use fleet_api::labels::{CREATED_BY, CREATED_BY_HUB};
+use fleet_api::names::SYSTEM_NAMESPACE;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -27,11 +27,11 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use jiff::{SignedDuration, Timestamp};
-use kubeio::{Cache, CacheOptions, Client, Patch};
+use k8s_client::{Cache, CacheOptions, Client, Patch};
+use kube_http::listen::Handle;
+use kube_http::query::Query;
+use kube_http::{Body, Peer};
 use machinery::{ApiError, Reason, meta};
-use rest::listen::Handle;
-use rest::query::Query;
-use rest::{Body, Peer};
 use serde_json::{Value, json};
 use tunnel::{BoxIo, Connector, DialFailure, Registry};
 
@@ -208,7 +208,7 @@ pub(crate) fn handle_request(registry: &Registry, mut request: Request<Body>) ->
     if request.uri().path() == CLUSTERS_PATH {
         let connected = registry.connected().into_iter();
         let ids: Vec<String> = connected.map(|connected| connected.cluster_id).collect();
-        return rest::respond::json(StatusCode::OK, &json!(ids));
+        return kube_http::respond::json(StatusCode::OK, &json!(ids));
     }
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let (cluster_id, address) = (
@@ -223,7 +223,11 @@ pub(crate) fn handle_request(registry: &Registry, mut request: Request<Body>) ->
     let mut stream = match registry.dial(cluster_id, "tcp", address) {
         Ok(stream) => stream,
         Err(DialFailure::NotConnected { .. }) => {
-            return respond::error(&ApiError::not_found(api::proxies::GROUP, "sockets", cluster_id));
+            return respond::error(&ApiError::not_found(
+                fleet_api::proxies::GROUP,
+                "sockets",
+                cluster_id,
+            ));
         }
         Err(error @ DialFailure::Session { .. }) => {
             let text = runtime::Chain(&error).to_string();
@@ -261,7 +265,7 @@ impl PeerLeases {
     pub(crate) fn start(client: Client, host: String, port: u16, env: Env) -> Self {
         let mut options = CacheOptions::namespace(SYSTEM_NAMESPACE);
         options.label_selector = format!("{CREATED_BY}={CREATED_BY_HUB}");
-        let id = format!("{LEASE_PREFIX}{}", env.suffix(api::names::SUFFIX_LENGTH));
+        let id = format!("{LEASE_PREFIX}{}", env.suffix(fleet_api::names::SUFFIX_LENGTH));
         Self {
             cache: Cache::start(client.clone(), LEASES, options),
             client,
@@ -291,7 +295,7 @@ impl PeerLeases {
         self.remove(&self.own.id).await;
     }
 
-    async fn renew(&self) -> Result<(), kubeio::Error> {
+    async fn renew(&self) -> Result<(), k8s_client::Error> {
         let now = self.env.now();
         let lease = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -304,7 +308,7 @@ impl PeerLeases {
             },
         });
         let apply = Patch::Apply {
-            manager: api::names::HUB.to_owned(),
+            manager: fleet_api::names::HUB.to_owned(),
             force: true,
         };
         self.client
@@ -321,7 +325,7 @@ impl PeerLeases {
     }
 
     async fn remove(&self, name: &str) {
-        let options = kubeio::DeleteOptions::default();
+        let options = k8s_client::DeleteOptions::default();
         let removed = self
             .client
             .delete(&LEASES, Some(SYSTEM_NAMESPACE), name, &options)

@@ -4,15 +4,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use api::names::{HUB, SYSTEM_NAMESPACE};
 use clock::Env;
 use extension::delegated::{self, Delegated};
 use extension::{Registration, Serving};
+use fleet_api::names::{HUB, SYSTEM_NAMESPACE};
 use futures::future::BoxFuture;
 use jiff::SignedDuration;
-use kubeio::Client;
-use rest::listen;
-use rest::pki::{self, CertificateAuthority, PkiError, ServingCertificate, server_config};
+use k8s_client::Client;
+use kube_http::listen;
+use kube_http::pki::{self, CertificateAuthority, PkiError, ServingCertificate, server_config};
 use runtime::CancellationToken;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -66,8 +66,8 @@ pub async fn serve(
         namespace: SYSTEM_NAMESPACE.to_owned(),
         service: HUB.to_owned(),
         secret: SERVING_SECRET.to_owned(),
-        labels: json!({api::labels::CREATED_BY: api::labels::CREATED_BY_HUB}),
-        webhook: Some(api::install::admission::WEBHOOK.to_owned()),
+        labels: json!({fleet_api::labels::CREATED_BY: fleet_api::labels::CREATED_BY_HUB}),
+        webhook: Some(fleet_api::install::admission::WEBHOOK.to_owned()),
         api_services: API_SERVICES.map(str::to_owned).to_vec(),
         names: config.names.into_iter().chain(advertised).collect(),
     };

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use api::apps::{AVAILABLE_DETAILS, SUBSCRIPTIONS};
-use api::kubernetes::LEASES;
-use api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
 use clock::Env;
 use distribution::Feed;
 use distribution::labels::is_reference_label;
-use kubeio::{Client, Error, ListOptions, Patch};
+use fleet_api::apps::{AVAILABLE_DETAILS, SUBSCRIPTIONS};
+use fleet_api::kubernetes::LEASES;
+use fleet_api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
+use k8s_client::{Client, Error, ListOptions, Patch};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::Value;

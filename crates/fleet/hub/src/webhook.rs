@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::install::admission::WEBHOOK_PATH;
 use distribution::overrides::scoped;
 use extension::delegated::Delegated;
+use fleet_api::install::admission::WEBHOOK_PATH;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
+use kube_http::Body;
+use kube_http::listen::Handle;
+use kube_http::user::Peer;
 use machinery::{ApiError, meta};
-use rest::Body;
-use rest::listen::Handle;
-use rest::user::Peer;
 use serde_json::{Value, json};
 
 /// A review holds the old and the new object, of at most 1.5 MiB each.
@@ -23,17 +23,17 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// A message that starts with the invalid field.
 pub fn validate(old: &Value, new: &Value) -> Result<(), String> {
-    let [before, rules] = [old, new].map(|it| meta::annotation(it, api::annotations::HEALTH_CHECKS));
+    let [before, rules] = [old, new].map(|it| meta::annotation(it, fleet_api::annotations::HEALTH_CHECKS));
     if let Some(rules) = rules.filter(|_| rules != before && meta::kind(new) == "Subscription") {
         return distribution::status::validate_health_checks(rules);
     }
-    if !meta::api_version(new).starts_with(api::rollouts::GROUP) || old["spec"] == new["spec"] {
+    if !meta::api_version(new).starts_with(fleet_api::rollouts::GROUP) || old["spec"] == new["spec"] {
         return Ok(());
     }
     match meta::kind(new) {
         "Override" => scoped::validate(new),
-        "Source" => api::sources::Spec::parse(new).and_then(|_| {
-            let rules = api::sources::Source::view(new).spec().health_check_exprs();
+        "Source" => fleet_api::sources::Spec::parse(new).and_then(|_| {
+            let rules = fleet_api::sources::Source::view(new).spec().health_check_exprs();
             distribution::status::validate_health_checks(&rules.json().to_string())
         }),
         "Rollout" => distribution::rollout::validate_windows(new).map_err(|error| error.to_string()),
@@ -51,7 +51,7 @@ impl Handle for WithWebhook {
         }
         Box::pin(async move {
             match review(request.into_body()).await {
-                Some(review) => rest::respond::json(StatusCode::OK, &review),
+                Some(review) => kube_http::respond::json(StatusCode::OK, &review),
                 None => crate::respond::error(&ApiError::bad_request("expected an AdmissionReview")),
             }
         })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use api::cause::UNDIVIDED_MESSAGE;
+pub use fleet_api::cause::UNDIVIDED_MESSAGE;
 use jiff::Timestamp;
 
 use crate::bind::Binding;

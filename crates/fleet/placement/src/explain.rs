@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::labels;
+use fleet_api::labels;
 
 use crate::config::Plugin;
 use crate::decision::{Placement, PluginScore, Snapshot, Verdict};
@@ -268,11 +268,11 @@ mod tests {
             cluster("c", &json!({}), &json!([])),
             cluster("d", &demo, &taint("dedicated")),
             terminating,
-            cluster("f", &demo, &taint(api::reasons::TAINT_UNSCHEDULABLE)),
-            cluster("g", &demo, &taint(api::reasons::TAINT_UNSCHEDULABLE)),
+            cluster("f", &demo, &taint(fleet_api::reasons::TAINT_UNSCHEDULABLE)),
+            cluster("g", &demo, &taint(fleet_api::reasons::TAINT_UNSCHEDULABLE)),
         ];
         let status = json!({"bindingClusters": ["ns/a", "ns/g"]});
-        let unschedulable = api::reasons::TAINT_UNSCHEDULABLE;
+        let unschedulable = fleet_api::reasons::TAINT_UNSCHEDULABLE;
         let expected = [
             ("a", true, "chosen|".to_owned(), ""),
             (

@@ -62,7 +62,7 @@ fn cluster(index: usize, state: &State) -> Cluster {
         0 => taint("k", "NoSchedule"),
         1 => taint("k", "NoExecute"),
         2 => taint("k", "PreferNoSchedule"),
-        3 => taint(api::reasons::TAINT_UNSCHEDULABLE, "NoSchedule"),
+        3 => taint(fleet_api::reasons::TAINT_UNSCHEDULABLE, "NoSchedule"),
         _ => json!([]),
     };
     let mut object = json!({"metadata": {"namespace": KEYS[index].0, "name": KEYS[index].1, "labels": labels},

@@ -27,13 +27,13 @@ pub mod score;
 pub mod shares;
 pub mod taints;
 
-pub use api::feed::Feed;
 pub use bind::{Binding, status_patch};
 pub use config::{Config, ConfigError, PredictorArgs, Profile};
 pub use decision::{
     Decision, Failure, FitError, Placement, Snapshot, Tolerance, UNDIVIDED_MESSAGE, Verdict, Waiting,
 };
 pub use fleet::Fleet;
+pub use fleet_api::feed::Feed;
 pub use interner::KeyInterner;
 pub use model::{
     Bound, Cluster, ClusterKey, InvalidSubscription, Inventory, InventoryFeed, Strategy, Subscriber,

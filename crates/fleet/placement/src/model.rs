@@ -5,12 +5,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use api::apps::{self, DividingType, DynamicDividingView, FeedInventory, FeedOrderView, SchedulingStrategy};
-use api::clusters::ManagedCluster;
-use api::feed::Feed;
-use api::teams::{Bounds, Tenancy};
-use api::view::unsigned;
-use api::{clusters, stateful};
+use fleet_api::apps::{
+    self, DividingType, DynamicDividingView, FeedInventory, FeedOrderView, SchedulingStrategy,
+};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::feed::Feed;
+use fleet_api::teams::{Bounds, Tenancy};
+use fleet_api::view::unsigned;
+use fleet_api::{clusters, stateful};
 
 use machinery::selector::LabelSelector;
 use serde_json::Value;
@@ -87,7 +89,7 @@ impl Cluster {
         let key = ClusterKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?);
         // A cluster that keeps its objects stays bound until its agent can no longer act on a deleted Description.
         let has = |annotation: &str| metadata["annotations"][annotation] == "true";
-        let is_detaching = has(api::annotations::KEEP) && !has(api::annotations::DETACHED);
+        let is_detaching = has(fleet_api::annotations::KEEP) && !has(fleet_api::annotations::DETACHED);
         Some(Self {
             key,
             labels: labels(object),
@@ -316,7 +318,7 @@ impl Subscription {
                 .map(Toleration::from_value)
                 .collect(),
             feeds: spec.feeds().iter().collect(),
-            spec_hash: api::spec_hash::compute(spec.json()),
+            spec_hash: fleet_api::spec_hash::compute(spec.json()),
             deleting: !metadata["deletionTimestamp"].is_null(),
             bound: Bound::from_value(&object["status"], interner),
             team: None,
@@ -458,7 +460,7 @@ fn dynamic(details: DynamicDividingView<'_>) -> Result<Strategy, InvalidSubscrip
 
 #[cfg(test)]
 mod tests {
-    use api::labels;
+    use fleet_api::labels;
     use serde_json::json;
 
     use super::*;

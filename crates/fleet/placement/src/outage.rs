@@ -12,9 +12,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::annotations::FENCED;
-use api::feed::Feed;
-use api::{clusters, reasons, transitions};
+use fleet_api::annotations::FENCED;
+use fleet_api::feed::Feed;
+use fleet_api::{clusters, reasons, transitions};
 use jiff::Timestamp;
 use serde_json::Value;
 

@@ -41,7 +41,7 @@ fn cluster(text: &str) -> Value {
                 let transitions: Vec<String> = transitions.collect();
                 meta::set_annotation(
                     &mut object,
-                    api::annotations::READY_TRANSITIONS,
+                    fleet_api::annotations::READY_TRANSITIONS,
                     &transitions.join(","),
                 );
             }
@@ -616,7 +616,7 @@ fn simulates_outages_and_flapping() {
             let time = at(now).to_string();
             let transition = transitions::updated_annotation(&second, *ready, &time).unwrap();
             let mut state = cluster(if *ready { "b" } else { "b unready" });
-            meta::set_annotation(&mut state, api::annotations::READY_TRANSITIONS, &transition);
+            meta::set_annotation(&mut state, fleet_api::annotations::READY_TRANSITIONS, &transition);
             second = state;
             next = now;
         }
@@ -728,7 +728,7 @@ fn a_cordoned_cluster_keeps_its_replicas_and_gets_no_more() {
 
 #[test]
 fn a_cluster_that_keeps_its_objects_is_unbound_only_once_it_is_detached() {
-    use api::annotations::{DETACHED, KEEP};
+    use fleet_api::annotations::{DETACHED, KEEP};
     for (annotations, deleting) in [
         (json!({}), true),
         (json!({KEEP: "true"}), false),

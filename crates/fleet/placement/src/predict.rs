@@ -3,7 +3,7 @@
 //! This module builds requests and parses responses, and the scheduler sends them. The protocol is Clusternet's (`POST
 //! /replicas/predict`), so existing external predictors work unchanged.
 
-use api::clusters::ManagedCluster;
+use fleet_api::clusters::ManagedCluster;
 use serde_json::{Value, json};
 
 /// The path below a predictor's address.
@@ -57,7 +57,7 @@ impl Predictor {
         if !cluster.uses_tunnel() || machinery::names::is_dns1123_subdomain(id).is_err() {
             return Self::Unreachable;
         }
-        let (group, version) = (api::proxies::GROUP, api::proxies::VERSION);
+        let (group, version) = (fleet_api::proxies::GROUP, fleet_api::proxies::VERSION);
         Self::Tunnel(format!(
             "/apis/{group}/{version}/sockets/{id}/proxy/{scheme}/{rest}"
         ))

@@ -40,12 +40,12 @@ impl Taint {
     /// Returns whether this is the taint that the controllers keep on an unready cluster. It repels new work and does
     /// not affect existing work.
     pub fn is_not_ready(&self) -> bool {
-        self.key == api::reasons::TAINT_UNSCHEDULABLE && self.effect == "NoSchedule"
+        self.key == fleet_api::reasons::TAINT_UNSCHEDULABLE && self.effect == "NoSchedule"
     }
 
     /// Returns whether this is the taint of `tombolo clusters cordon`, which repels new work and removes nothing.
     pub fn is_cordon(&self) -> bool {
-        self.key == api::reasons::TAINT_CORDONED && self.effect == "NoSchedule"
+        self.key == fleet_api::reasons::TAINT_CORDONED && self.effect == "NoSchedule"
     }
 }
 
@@ -115,7 +115,7 @@ pub fn repels(taint: &Taint, tolerations: &[Toleration]) -> bool {
 pub fn not_ready_toleration(tolerations: &[Toleration]) -> Duration {
     let matches_not_ready = |toleration: &&Toleration| {
         let any_key = toleration.key.is_empty() && toleration.operator == "Exists";
-        any_key || toleration.key == api::reasons::TAINT_UNSCHEDULABLE
+        any_key || toleration.key == fleet_api::reasons::TAINT_UNSCHEDULABLE
     };
     min_toleration(tolerations.iter().filter(matches_not_ready)).unwrap_or(DEFAULT_TOLERATION)
 }

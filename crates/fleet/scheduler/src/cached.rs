@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::teams::{Owner, Tenancy};
-use api::{apps, change_set, settle};
 use clock::MutexExt as _;
-use kubeio::ObjectKey;
+use fleet_api::teams::{Owner, Tenancy};
+use fleet_api::{apps, change_set, settle};
+use k8s_client::ObjectKey;
 use machinery::meta;
 use placement::{InvalidSubscription, KeyInterner, Subscription};
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ impl CachedSubscription {
                 .all(|(field, _)| field == "observedGeneration")
                 .then(|| meta::resource_version(object).to_owned()),
             deleting: meta::is_deleting(object),
-            scheduler_name: api::apps::Subscription::view(object)
+            scheduler_name: fleet_api::apps::Subscription::view(object)
                 .spec()
                 .scheduler_name()
                 .unwrap_or_default()

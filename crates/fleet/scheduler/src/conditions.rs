@@ -1,6 +1,6 @@
 //! The conditions of a Subscription that the scheduler owns: `Scheduled` and `FailOver`.
 
-use api::reasons;
+use fleet_api::reasons;
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use placement::outage::{FROZEN, IDLE};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use api::gates::{self, GateError};
-use api::settle;
-use kubeio::ElectorConfig;
+use fleet_api::gates::{self, GateError};
+use fleet_api::settle;
+use k8s_client::ElectorConfig;
 use placement::{FailOver, Tolerance};
 
 use crate::direct_access::DirectAccess;

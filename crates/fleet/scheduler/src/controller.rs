@@ -5,12 +5,14 @@ use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::{apps, clusters, names, reasons};
 use clock::Env;
 use clock::settle::{Settling, Window};
+use fleet_api::{apps, clusters, names, reasons};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use kubeio::{Cache, CacheOptions, Change, Changes, Client, Elector, Error, EventType, ObjectKey, Recorder};
+use k8s_client::{
+    Cache, CacheOptions, Change, Changes, Client, Elector, Error, EventType, ObjectKey, Recorder,
+};
 use placement::queue::{Item, Queue};
 use placement::{
     Binding, Cluster, ClusterKey, Decision, Fleet, Inventory, KeyInterner, Placement, Prediction, Snapshot,
@@ -107,7 +109,7 @@ impl<T: PartialEq + Send + Sync + 'static> Informer<T> {
     ) -> Self {
         let read = move |object: Value| read(&object);
         let options = CacheOptions {
-            omit: api::apps::available_details(&resource),
+            omit: fleet_api::apps::available_details(&resource),
             ..CacheOptions::default()
         };
         let cache = Cache::start_with_transform(client.clone(), resource, options, read);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubeio::ObjectKey;
+use k8s_client::ObjectKey;
 use placement::queue::Item;
 use placement::{Cluster, ClusterKey, Inventory, Prediction, PredictorArgs};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
@@ -125,7 +125,7 @@ mod tests {
     use bytes::Bytes;
     use http::{Request, Response};
     use http_body_util::Full;
-    use kubeio::{BoxError, Client};
+    use k8s_client::{BoxError, Client};
 
     use super::*;
     use crate::predictors::Predictors;

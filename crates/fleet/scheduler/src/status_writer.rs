@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::apps;
 use clock::MutexExt as _;
-use kubeio::{Client, Error, ObjectKey, Patch};
+use fleet_api::apps;
+use k8s_client::{Client, Error, ObjectKey, Patch};
 use machinery::meta;
 use placement::queue::Item;
 use serde_json::{Value, json};

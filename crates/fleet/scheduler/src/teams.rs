@@ -1,9 +1,9 @@
 //! Keeps the hub's [`Tenancy`] current.
 
-use api::kubernetes::NAMESPACES;
-use api::teams::{LABEL, TEAMS, Tenancy};
-use kubeio::controller::synced_if_served;
-use kubeio::{Cache, CacheOptions, Changes, Client};
+use fleet_api::kubernetes::NAMESPACES;
+use fleet_api::teams::{LABEL, TEAMS, Tenancy};
+use k8s_client::controller::synced_if_served;
+use k8s_client::{Cache, CacheOptions, Changes, Client};
 use runtime::Chain;
 
 pub(crate) struct Teams {

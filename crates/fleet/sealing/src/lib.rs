@@ -10,13 +10,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 
-use api::entry::Sealed;
-use api::feed::Feed;
-use api::secret;
 use aws_lc_rs::{agreement, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clock::MutexExt as _;
+use fleet_api::entry::Sealed;
+use fleet_api::feed::Feed;
+use fleet_api::secret;
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
 use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkePrivateKey, HpkePublicKey};
 use serde_json::{Map, Value};

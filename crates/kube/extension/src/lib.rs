@@ -12,7 +12,7 @@ pub use reviews::Reviews;
 pub use serving::{Error, Registration, Serving};
 
 /// What a failed call to the kube-apiserver is to our own caller: that server's `Status`, or 503.
-pub fn to_api_error(error: kubeio::Error) -> ApiError {
+pub fn to_api_error(error: k8s_client::Error) -> ApiError {
     match error.api() {
         Some(error) => error.clone(),
         None => ApiError::new(

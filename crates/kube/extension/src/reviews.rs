@@ -1,11 +1,11 @@
 //! Sends TokenReviews and SubjectAccessReviews to kube-apiserver.
 
 use futures::future::BoxFuture;
-use kubeio::Client;
+use k8s_client::Client;
+use kube_http::UserInfo;
+use kube_http::authz::{Attributes, Decision, Target, Verdict};
 use machinery::json::entries;
 use machinery::{ApiError, ApiResource};
-use rest::UserInfo;
-use rest::authz::{Attributes, Decision, Target, Verdict};
 use serde_json::{Value, json};
 
 use crate::delegated::{AccessReviewer, TokenReviewer};

@@ -9,9 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::Env;
 use jiff::SignedDuration;
-use kubeio::{Client, Patch};
+use k8s_client::{Client, Patch};
+use kube_http::pki::{CertificateAuthority, Identity, PkiError, ServingCertificate};
 use machinery::ApiResource;
-use rest::pki::{CertificateAuthority, Identity, PkiError, ServingCertificate};
 use serde_json::{Value, json};
 
 use crate::delegated::Delegated;
@@ -41,7 +41,7 @@ const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secre
 pub enum Error {
     /// The kube-apiserver does not answer, or refuses.
     #[error("the parent cluster cannot be read")]
-    ApiServer(#[from] kubeio::Error),
+    ApiServer(#[from] k8s_client::Error),
     /// A certificate cannot be read or issued.
     #[error("the serving certificate is not usable")]
     Pki(#[from] PkiError),

@@ -19,6 +19,7 @@ pub mod patch;
 pub mod printed;
 pub mod quantity;
 pub mod raw;
+pub mod reconcile;
 pub mod resource;
 pub mod schema;
 pub mod selector;

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use clock::disk::{Disk, DiskFile, SystemDisk};
-use source::conformance::draft;
-use source::{Change, Expect, Key, ListRequest, ObjectSource, Resource, Revision, WatchRequest, Write};
+use storage_api::conformance::draft;
+use storage_api::{Change, Expect, Key, ListRequest, ObjectSource, Resource, Revision, WatchRequest, Write};
 use store::{Mode, Options, Store};
 
 const CLIENTS: usize = 32;

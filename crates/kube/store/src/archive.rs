@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use clock::MutexExt as _;
 use clock::disk::{Disk, DiskFile};
 use sha2::{Digest as _, Sha256};
-use source::Revision;
+use storage_api::Revision;
 
 use crate::BackupInfo;
 

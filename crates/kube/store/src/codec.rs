@@ -1,7 +1,7 @@
 //! Encodes and decodes records: one change or one object each. Knows nothing of frames, checksums or files.
 
-use source::packed::{self, Malformed, Reader};
-use source::{Key, Object, PackedHead, Resource, Revision};
+use storage_api::packed::{self, Malformed, Reader};
+use storage_api::{Key, Object, PackedHead, Resource, Revision};
 
 use crate::encryption::{Encryption, NamedKey};
 use crate::error::KeyError;
@@ -159,7 +159,7 @@ fn object(reader: &mut Reader<'_>, key: Key, revision: Revision) -> Result<Objec
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use source::{Draft, Head};
+    use storage_api::{Draft, Head};
 
     use super::*;
     use crate::encryption::{Provider, Resources, Rule};

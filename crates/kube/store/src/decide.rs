@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use source::{Change, EncodingCache, Error, Event, EventKind, Expect, Key, Object, Revision, Write};
+use storage_api::{Change, EncodingCache, Error, Event, EventKind, Expect, Key, Object, Revision, Write};
 
 /// Returns the event that a write produces at `revision`, given the object's current version.
 pub(crate) fn decide(
@@ -48,7 +48,7 @@ fn check(key: &Key, expect: Expect, previous: Option<&Object>) -> Result<(), Err
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use source::{Draft, Head, Resource};
+    use storage_api::{Draft, Head, Resource};
 
     use super::*;
 

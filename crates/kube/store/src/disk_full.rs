@@ -1,6 +1,6 @@
 //! How the writer handles a full disk: which writes it still accepts, and how it recovers.
 
-use source::{Error, Write};
+use storage_api::{Error, Write};
 
 use crate::frame::{Header, Kind};
 use crate::reserve::{self, Reserve, WriteClass};

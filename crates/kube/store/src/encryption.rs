@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
-use source::{Resource, Revision};
+use storage_api::{Resource, Revision};
 
 const TAG: usize = 16;
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use source::Key;
+use storage_api::Key;
 
 /// The store could not be opened. Nothing on disk was changed.
 #[derive(Debug, thiserror::Error)]

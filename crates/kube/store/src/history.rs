@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use smol_str::SmolStr;
-use source::{Error, Event, Revision};
+use storage_api::{Error, Event, Revision};
 use tokio::sync::Notify;
 
 /// The bytes that an event takes besides its JSON.

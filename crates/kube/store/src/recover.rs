@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 
 use clock::disk::Disk;
-use source::packed::Reader;
-use source::{EncodingCache, Event, EventKind, Key, Object, Revision};
+use storage_api::packed::Reader;
+use storage_api::{EncodingCache, Event, EventKind, Key, Object, Revision};
 
 use crate::codec::{DecodeError, Decoder, Record};
 use crate::error::OpenError;

@@ -7,7 +7,7 @@
 //! - [`crate::Options::reserve_bytes`]: small updates (heartbeats, status) may use half, updates that advance a
 //!   deletion three quarters, and deletes all of it.
 
-use source::Object;
+use storage_api::Object;
 
 /// Caps the snapshot reserve at 16 MiB by default.
 const SNAPSHOT_FACTOR: u64 = 32;
@@ -90,7 +90,7 @@ pub(crate) fn is_log_long(snapshot_bytes: u64, stored: u64, log_bytes: u64) -> b
 
 #[cfg(test)]
 mod tests {
-    use source::{Draft, Head, Key, Resource, Revision};
+    use storage_api::{Draft, Head, Key, Resource, Revision};
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use clock::disk::Disk;
-use source::packed::{Malformed, Reader};
-use source::{Object, Revision};
+use storage_api::packed::{Malformed, Reader};
+use storage_api::{Object, Revision};
 
 use crate::codec::{self, DecodeError, Decoder, Record};
 use crate::encryption::Encryption;

@@ -8,7 +8,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use smol_str::SmolStr;
-use source::{Error, Event, EventKind, Key, ListRequest, Object, Resource, Revision};
+use storage_api::{Error, Event, EventKind, Key, ListRequest, Object, Resource, Revision};
 
 use crate::codec;
 use crate::history::{History, cost, index_of};

@@ -8,7 +8,7 @@ use clock::MutexExt as _;
 use clock::disk::Disk;
 use futures::future::BoxFuture;
 use smol_str::SmolStr;
-use source::{
+use storage_api::{
     Change, Error, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch, WatchRequest, Write,
 };
 use tokio::sync::{mpsc, oneshot};

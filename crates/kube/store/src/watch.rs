@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use smol_str::SmolStr;
-use source::{Error, Event, Resource, Revision, Watch, WatchRequest};
+use storage_api::{Error, Event, Resource, Revision, Watch, WatchRequest};
 use tokio::sync::Notify;
 
 use crate::history::EventQueue;

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 
 use clock::RwLockExt as _;
 use clock::disk::Disk;
-use source::{Change, Error, Event, EventKind, Key, Object, Revision, Write};
+use storage_api::{Change, Error, Event, EventKind, Key, Object, Revision, Write};
 use tokio::sync::Notify;
 
 use crate::codec;

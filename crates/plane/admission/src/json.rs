@@ -1,8 +1,8 @@
 //! Accessors for unvalidated objects, in which a field may be missing or of any type.
 
+use builtin_kinds::list_mut;
 pub(crate) use machinery::json::{items, text};
 use serde_json::Value;
-use strategy::list_mut;
 
 /// Appends to the list in a field, which is made if it is missing.
 pub(crate) fn push(parent: &mut Value, field: &str, item: Value) {

@@ -10,7 +10,7 @@ use apiserver::authz::Rbac;
 use apiserver::bootstrap_policy::Bootstrap;
 use apiserver::tokens::TokenKeys;
 use apiserver::{ApiServer, Config, controllers};
-use rest::pki::{Pki, ServingCertificate, server_config};
+use kube_http::pki::{Pki, ServingCertificate, server_config};
 use tokio_util::sync::CancellationToken;
 
 #[tokio::main]

@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
+use builtin_kinds::service::{AllocationError, Claim, Pool, claims};
 use machinery::{ApiError, Reason};
 use serde_json::Value;
-use source::{Key, Object, ObjectSource, Resource};
-use strategy::service::{AllocationError, Claim, Pool, claims};
+use storage_api::{Key, Object, ObjectSource, Resource};
 use tokio::sync::Mutex;
 
 use crate::handlers::Call;
@@ -67,7 +67,7 @@ pub(crate) async fn allocate(
         // What a write to `status` creates is given nothing, unless it names something that no other may have.
         Ok(_) if by_status && claims(&object["spec"]).next().is_none() => Ok(None),
         Ok((spec, allocation)) => {
-            strategy::set_field(object, "spec", spec);
+            builtin_kinds::set_field(object, "spec", spec);
             Ok(Some(allocation))
         }
         Err(AllocationError::Failed(why)) => Err(ApiError::internal(why)),
@@ -76,7 +76,7 @@ pub(crate) async fn allocate(
             format!("duplicate nodePort: spec.ports has {port} twice for one protocol"),
         )),
         Err(AllocationError::Invalid(causes)) => {
-            let mut problems = strategy::Problems::default();
+            let mut problems = builtin_kinds::Problems::default();
             problems.extend(causes);
             handlers::into_result(served, object, problems).map(|()| None)
         }
@@ -87,7 +87,7 @@ async fn assign(
     call: &Call<'_>,
     spec: &Value,
     before: &Value,
-) -> Result<Result<(Value, Allocation), AllocationError>, source::Error> {
+) -> Result<Result<(Value, Allocation), AllocationError>, storage_api::Error> {
     let (server, dry_run) = (call.server, call.options.dry_run);
     let source = server.source().as_ref();
     let networks = &networks(source).await?;
@@ -135,7 +135,7 @@ impl Ledger {
         self.allocations.push(Arc::downgrade(allocation));
     }
 
-    async fn reload(&mut self, source: &dyn ObjectSource) -> Result<(), source::Error> {
+    async fn reload(&mut self, source: &dyn ObjectSource) -> Result<(), storage_api::Error> {
         let mut taken = BTreeSet::new();
         // Grants first: one that has ended by now is in the list below, or came to nothing.
         for allocation in self.allocations.iter().filter_map(Weak::upgrade) {
@@ -158,7 +158,7 @@ pub(crate) fn is_mirror(address: &Object) -> bool {
     address.head.label(MIRROR_LABEL.0) == Some(MIRROR_LABEL.1)
 }
 
-async fn is_reserved(source: &dyn ObjectSource, allocation: &Allocation) -> Result<bool, source::Error> {
+async fn is_reserved(source: &dyn ObjectSource, allocation: &Allocation) -> Result<bool, storage_api::Error> {
     // A grant has one address at most, and addresses sort first.
     let Some(Claim::Address(address)) = allocation.first() else {
         return Ok(false);
@@ -168,7 +168,7 @@ async fn is_reserved(source: &dyn ObjectSource, allocation: &Allocation) -> Resu
 }
 
 /// The networks of the ServiceCIDRs that are ready, the default one first.
-async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, source::Error> {
+async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, storage_api::Error> {
     let mut ranges = list_all(source, SERVICE_CIDRS).await?;
     ranges.sort_by_key(|range| range.key.name != KUBERNETES);
     let mut networks = Vec::new();
@@ -189,6 +189,6 @@ async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, source::Erro
     Ok(networks)
 }
 
-async fn list_all(source: &dyn ObjectSource, resource: &str) -> Result<Vec<Arc<Object>>, source::Error> {
+async fn list_all(source: &dyn ObjectSource, resource: &str) -> Result<Vec<Arc<Object>>, storage_api::Error> {
     Ok(stored::all(source, &Resource::from(resource)).await?.objects)
 }

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use rest::{Body, RequestInfo, UserInfo};
+use kube_http::{Body, RequestInfo, UserInfo};
 use serde_json::Value;
 
 /// What a connecting request is about: a pod, node or service.

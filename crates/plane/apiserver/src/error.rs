@@ -1,11 +1,11 @@
 //! Maps source errors to Kubernetes API errors.
 
 use machinery::{ApiError, Cause, Reason};
-use source::Error;
+use storage_api::Error;
 
 use crate::registry::Served;
 
-pub(crate) use rest::error::{no_such_path, no_such_verb};
+pub(crate) use kube_http::error::{no_such_path, no_such_verb};
 
 /// What a client is told when the object it has was changed meanwhile.
 pub(crate) const MODIFIED: &str =

@@ -1,9 +1,9 @@
 //! Fuzz targets. Each takes any bytes and must not panic.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use rest::options::{DeleteOptions, ForwardOptions, ListOptions, LogOptions, WriteOptions, WriteVerb};
-use rest::query::Query;
-use rest::request_info::RequestInfo;
+use kube_http::options::{DeleteOptions, ForwardOptions, ListOptions, LogOptions, WriteOptions, WriteVerb};
+use kube_http::query::Query;
+use kube_http::request_info::RequestInfo;
 
 use crate::handlers::list_token;
 use crate::impersonate;

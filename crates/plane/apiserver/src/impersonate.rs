@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName};
+use kube_http::query::extra_key;
+use kube_http::user::{AUTHENTICATED, UNAUTHENTICATED, UserInfo};
 use machinery::ApiError;
 use machinery::names::{is_dns1123_label, is_dns1123_subdomain};
-use rest::query::extra_key;
-use rest::user::{AUTHENTICATED, UNAUTHENTICATED, UserInfo};
 
 use crate::audit;
 use crate::authz::{Attributes, Authorizer, require};

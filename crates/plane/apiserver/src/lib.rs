@@ -1,4 +1,4 @@
-//! Serves the Kubernetes REST protocol over any [`source::ObjectSource`].
+//! Serves the Kubernetes REST protocol over any [`storage_api::ObjectSource`].
 //!
 //! The entry type is [`ApiServer`]. A request passes through authentication (`authn`, `impersonate`), authorization
 //! (`authz`) and the handlers; none of them knows what the objects are for. Everything except listeners, keys and

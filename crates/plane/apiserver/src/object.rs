@@ -7,7 +7,7 @@ use machinery::ApiError;
 use machinery::json::{entries, items};
 use serde_json::{Map, Value};
 use smol_str::SmolStr;
-use source::{Draft, Head, Object};
+use storage_api::{Draft, Head, Object};
 
 use crate::registry::Served;
 
@@ -227,7 +227,7 @@ mod tests {
         );
         assert!(text[..draft.splice].ends_with(r#""resourceVersion":""#));
         assert!(text[draft.splice..].starts_with('"'));
-        let head = source::PackedHead::from(&draft.head);
+        let head = storage_api::PackedHead::from(&draft.head);
         assert_eq!(head.label("b"), Some("2"));
         assert_eq!(head.field("spec.nodeName"), Some("n1"));
         assert_eq!(head.field("spec.hostNetwork"), Some("false"));

@@ -16,12 +16,12 @@ use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilde
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use kube_http::body::{Body, ReadError};
+use kube_http::pki::{self, Identity, PkiError};
 use machinery::json::items;
-use rest::body::{Body, ReadError};
-use rest::pki::{self, Identity, PkiError};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
-use source::{Key, Object, ObjectSource, Resource};
+use storage_api::{Key, Object, ObjectSource, Resource};
 
 use crate::stored;
 
@@ -54,7 +54,7 @@ pub enum Error {
     #[error("no endpoints available for service {:?}", .0.name)]
     NoEndpoints(Key, String),
     #[error("the object store does not answer")]
-    Source(#[from] source::Error),
+    Source(#[from] storage_api::Error),
     /// Connection, handshake or request failed.
     #[error("{0} does not answer")]
     Call(Uri, #[source] hyper_util::client::legacy::Error),
@@ -235,7 +235,7 @@ impl Remote {
                 return Err(Error::Status(response.status()));
             }
             let answer = response.into_body().read(limit).await?;
-            let read = rest::decode::json_within(&answer, &budget);
+            let read = kube_http::decode::json_within(&answer, &budget);
             Ok(read
                 .map_err(|error| Error::Json(serde::de::Error::custom(error.message)))?
                 .0)
@@ -317,7 +317,7 @@ pub(crate) fn tls_config(ca_pem: Option<&str>, identity: Option<&Identity>) -> R
     };
     let mut config = pki::client_config_with_roots(pki::roots(pem)?, identity)?;
     let cas = pki::certificates(pem)?.iter().map(|der| der.to_vec()).collect();
-    let verifier = kubeio::BundleVerifier::new(cas).expect("`roots` found a valid trust anchor");
+    let verifier = k8s_client::BundleVerifier::new(cas).expect("`roots` found a valid trust anchor");
     config.dangerous().set_certificate_verifier(verifier);
     Ok(config)
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, RwLock};
 
 use clock::RwLockExt as _;
+use kube_http::resource::{Descriptor, builtin, version_rank};
 use machinery::Gvk;
-use rest::resource::{Descriptor, builtin, version_rank};
 use serde_json::Value;
 use smol_str::SmolStr;
 
@@ -47,7 +47,7 @@ impl Served {
 
     /// The versions of an established CRD, served or not.
     pub(crate) fn versions(crd: &Value) -> Vec<Self> {
-        let versions = rest::resource::custom::versions(crd).into_iter();
+        let versions = kube_http::resource::custom::versions(crd).into_iter();
         versions.map(|version| Self::new(Arc::new(version))).collect()
     }
 
@@ -115,7 +115,7 @@ impl Snapshot {
     }
 
     /// Whether a resource's definition is being deleted.
-    pub(crate) fn is_terminating(&self, resource: &source::Resource) -> bool {
+    pub(crate) fn is_terminating(&self, resource: &storage_api::Resource) -> bool {
         self.served
             .iter()
             .filter(|served| served.storage == *resource)

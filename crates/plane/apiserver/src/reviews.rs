@@ -1,11 +1,11 @@
 //! Access, rules, token and self-subject reviews. Each maps the valid posted object to the response, and stores
 //! nothing.
 
+use kube_http::request_info::NODE_FIELD;
+use kube_http::user::UserInfo;
 use machinery::json::text;
 use machinery::selector::{FieldSelector, LabelSelector};
 use machinery::{ApiError, Reason};
-use rest::request_info::NODE_FIELD;
-use rest::user::UserInfo;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

@@ -2,10 +2,10 @@
 
 use std::cell::LazyCell;
 
+use kube_http::options::ListOptions;
 use machinery::ApiError;
 use machinery::selector::{FieldSelector, LabelSelector};
-use rest::options::ListOptions;
-use source::Object;
+use storage_api::Object;
 
 use crate::crds::View;
 use crate::registry::Served;

@@ -12,22 +12,22 @@ use clock::RwLockExt as _;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
+use kube_http::body::{Body, BoxError};
+use kube_http::bulk::BulkLimiter;
+use kube_http::group::GroupHandler;
+use kube_http::health::Health;
+use kube_http::listen;
+use kube_http::metrics::{Metrics, ResourceLabeling};
+use kube_http::negotiate::{Encoding, Offer, negotiate};
+use kube_http::pretty;
+use kube_http::query::Query;
+use kube_http::request_info::RequestInfo;
+use kube_http::respond;
+use kube_http::throttled_log::ThrottledLog;
+use kube_http::user::{Caller, UserInfo};
 use machinery::ApiError;
-use rest::body::{Body, BoxError};
-use rest::bulk::BulkLimiter;
-use rest::group::GroupHandler;
-use rest::health::Health;
-use rest::listen;
-use rest::metrics::{Metrics, ResourceLabeling};
-use rest::negotiate::{Encoding, Offer, negotiate};
-use rest::pretty;
-use rest::query::Query;
-use rest::request_info::RequestInfo;
-use rest::respond;
-use rest::throttled_log::ThrottledLog;
-use rest::user::{Caller, UserInfo};
 use serde_json::{Value, json};
-use source::{Change, Object, ObjectSource, Write};
+use storage_api::{Change, Object, ObjectSource, Write};
 
 use crate::admission::Admission;
 use crate::aggregation::Aggregator;
@@ -102,7 +102,7 @@ impl fmt::Debug for Config {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the object store does not answer")]
-    Source(#[from] source::Error),
+    Source(#[from] storage_api::Error),
 }
 
 /// A Kubernetes API server over an [`ObjectSource`].
@@ -272,7 +272,7 @@ impl ApiServer {
             // Kubernetes' refusal of a path has details, with nothing in them.
             Ok(Err(error)) if error.code == 403 && !info.is_resource_request => {
                 let mut status = error.to_value();
-                strategy::default_field(&mut status, "details", json!({}));
+                builtin_kinds::default_field(&mut status, "details", json!({}));
                 respond::status_object(&error, status, error_encoding(accept.as_ref()))
             }
             Ok(Err(error)) => respond::error(&error, error_encoding(accept.as_ref())),
@@ -371,7 +371,7 @@ impl ApiServer {
         &self,
         source: &dyn ObjectSource,
         write: Write,
-    ) -> Result<Arc<Object>, source::Error> {
+    ) -> Result<Arc<Object>, storage_api::Error> {
         let deleted = matches!(write.change, Change::Delete);
         let object = self.admission.cache.write(source, write).await?;
         let resource = &object.key.resource;
@@ -515,11 +515,11 @@ where
     }
 }
 
-impl rest::listen::Handle for ApiServer {
+impl kube_http::listen::Handle for ApiServer {
     fn handle(
         self: Arc<Self>,
         request: Request<Body>,
-        peer: rest::Peer,
+        peer: kube_http::Peer,
     ) -> BoxFuture<'static, Response<Body>> {
         ApiServer::handle(&self, request, Caller::Peer(peer))
     }
@@ -536,7 +536,10 @@ mod tests {
         let source = Arc::new(FakeSource::default());
         let config = Config::new(source, clock::Env::system(), Arc::new(AllowAll));
         let server = ApiServer::start(config).await.unwrap();
-        let future = server.handle(Request::new(Body::empty()), Caller::Peer(rest::Peer::default()));
+        let future = server.handle(
+            Request::new(Body::empty()),
+            Caller::Peer(kube_http::Peer::default()),
+        );
         let size = std::mem::size_of_val(&*future);
         assert!(size <= 4_096, "{size} bytes are copied for each request");
     }

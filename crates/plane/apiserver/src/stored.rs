@@ -1,7 +1,7 @@
 //! Direct reads from a source for the server's own use, bypassing all API rules.
 
 use serde_json::Value;
-use source::{Error, ListRequest, Object, ObjectSource, Page, Resource};
+use storage_api::{Error, ListRequest, Object, ObjectSource, Page, Resource};
 
 /// The newest objects of a resource that a filter lets through, in one namespace or in all.
 pub(crate) async fn matching(

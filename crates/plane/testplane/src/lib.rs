@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use api::kubernetes;
 use apiserver::ApiServer;
 use clock::{Clock, Env};
+use fleet_api::kubernetes;
 use jiff::{SignedDuration, Timestamp};
-use kubeio::{CancellationToken, Client, DeleteOptions, ListOptions, Patch};
+use k8s_client::{CancellationToken, Client, DeleteOptions, ListOptions, Patch};
+use kube_http::UserInfo;
 use machinery::ApiResource;
-use rest::UserInfo;
 use serde_json::{Value, json};
 
 /// When tests begin.
@@ -102,7 +102,7 @@ impl TestPlane {
     /// One that knows our kinds, as a parent does.
     pub async fn start_hub(env: &Env) -> Self {
         let plane = Self::start(env).await;
-        for crd in api::crds() {
+        for crd in fleet_api::crds() {
             plane
                 .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &crd)
                 .await;

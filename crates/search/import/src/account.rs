@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use kubeio::Discovery;
+use k8s_client::Discovery;
 use machinery::{ApiResource, builtin, conditions, meta};
 use query::selection::includes;
 use search_api::{ClusterSyncResources, PediaCluster, PediaClusterStatus, SyncResources, check_kubeconfig};

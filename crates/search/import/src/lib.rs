@@ -16,7 +16,7 @@ mod render;
 mod shell;
 
 use futures::future::BoxFuture;
-use kubeio::controller::Context;
+use k8s_client::controller::Context;
 
 pub use explain::{ExplainOptions, Explanation, explain};
 

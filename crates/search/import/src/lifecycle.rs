@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kubeio::ObjectKey;
-use kubeio::controller::Action;
+use k8s_client::ObjectKey;
+use k8s_client::controller::Action;
 use machinery::meta::{self, OwnerReference};
 use machinery::names;
 use machinery::patch::merge_diff;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kubeio::ObjectKey;
-use kubeio::controller::{Action, Plan};
+use k8s_client::ObjectKey;
+use k8s_client::controller::{Action, Plan};
 use machinery::meta;
 use search_api::{IMPORT_LABEL, PEDIA_CLUSTERS, PediaCluster};
 use serde_json::{Value, json};

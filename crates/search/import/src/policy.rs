@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kubeio::controller::{Action, controller_key};
-use kubeio::{Discovery, ObjectKey};
+use k8s_client::controller::{Action, controller_key};
+use k8s_client::{Discovery, ObjectKey};
 use machinery::meta::{self, OwnerReference};
 use machinery::patch::merge_diff;
 use machinery::{ApiResource, names};

@@ -1,7 +1,7 @@
 //! Why a policy or a lifecycle does not get further, and the conditions that report it.
 
 use jiff::Timestamp;
-use kubeio::controller::Action;
+use k8s_client::controller::Action;
 use machinery::{ApiResource, conditions, meta};
 use serde_json::{Value, json};
 

@@ -145,7 +145,7 @@ impl Forwarding {
         Ok(self)
     }
 
-    pub(crate) fn allows(&self, info: &rest::RequestInfo) -> bool {
+    pub(crate) fn allows(&self, info: &kube_http::RequestInfo) -> bool {
         info.group.is_empty() && self.subresources.contains(&info.qualified_resource().as_str())
     }
 }

@@ -484,7 +484,7 @@ fn an_edit_to_a_range_is_never_available_early(hub: &Kubectl) {
 /// Values whose pods never become ready reach the canary alone and are rolled back; a new version reaches all.
 fn waves(up: &Up, charts: &Charts) {
     let hub = up.kubectl();
-    let canary = json!({"name": "canary", "clusterSelector": {"matchLabels": {api::labels::CLUSTER_NAME: "member-1"}}});
+    let canary = json!({"name": "canary", "clusterSelector": {"matchLabels": {fleet_api::labels::CLUSTER_NAME: "member-1"}}});
     let rollout = |deadline: &str| {
         let spec = json!({"subscription": "app", "waves": [canary], "progressDeadline": deadline, "onFailure": "RollBack"});
         let rollout = json!({"apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Rollout", "metadata": {"name": "app"}, "spec": spec});

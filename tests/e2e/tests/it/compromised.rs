@@ -65,7 +65,7 @@ fn a_token_that_was_made_for_one_cluster_lets_in_no_other() {
         .kubectl()
         .json("secrets -n kube-system -l clusters.clusternet.io/cluster-name=edge-7")
         .expect("the token");
-    let text = |key: &str| api::secret::text(&secrets["items"][0], key).expect("a part of it");
+    let text = |key: &str| fleet_api::secret::text(&secrets["items"][0], key).expect("a part of it");
     let token = format!("{}.{}", text("token-id"), text("token-secret"));
     let holder = holder(&up, "holder", &token);
     let read = |id: &str| holder.try_run(&format!("get clsrr clusternet-{id} -o json"));
@@ -80,7 +80,7 @@ fn a_token_that_was_made_for_one_cluster_lets_in_no_other() {
     ask(&holder, OWN, "edge-7");
     granted(&up, OWN);
     let answer: Value = serde_json::from_str(&read(OWN).expect("its own")).expect("JSON");
-    let credential = api::secret::decode(&answer["status"]["token"]).expect("a token");
+    let credential = fleet_api::secret::decode(&answer["status"]["token"]).expect("a token");
     let child = self::holder(&up, "child", &String::from_utf8(credential).expect("text"));
     let cluster_namespace = answer["status"]["dedicatedNamespace"]
         .as_str()

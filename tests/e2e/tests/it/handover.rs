@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use api::{annotations, labels};
 use e2e::helm::{Charts, Member, object};
 use e2e::{Bench, Kubectl, contains, tombolo, wait_for};
+use fleet_api::{annotations, labels};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(180);
@@ -597,7 +597,7 @@ impl Fleet {
         wait_for("the hub refuses the agent", LIMIT, || {
             let output = self.member.agent.output().split_off(seen);
             output
-                .contains(api::clusters::REMOVED_PREFIX)
+                .contains(fleet_api::clusters::REMOVED_PREFIX)
                 .then_some(())
                 .ok_or(output)
         });

@@ -308,7 +308,7 @@ fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
     await_secrets(&member, json!({"a": "aHVudGVyMg=="}));
     // As an earlier agent left it.
     let earlier = object("Secret", "server", json!({"data": {"a": "aHVudGVyMg=="}})).to_string();
-    let patch = json!({"metadata": {"annotations": {api::annotations::LAST_APPLIED: earlier}}});
+    let patch = json!({"metadata": {"annotations": {fleet_api::annotations::LAST_APPLIED: earlier}}});
     member.run(&format!("patch secret server -n shop --type merge -p '{patch}'"));
     up.kill_and(|_| {});
     let member = up.member("member-1");

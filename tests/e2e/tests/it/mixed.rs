@@ -107,10 +107,10 @@ fn a_fleet_goes_over_part_by_part_and_back() {
 /// Clusternet's agent reads its token out of the answer to its request at each start, and there is none while ours renews its
 /// own. The step that `docs/migrate/clusternet.md` names.
 fn hand_out_a_lasting_token(admin: &Kubectl, cluster: &str) {
-    let selector = format!("-l {}={cluster}", api::labels::CLUSTER_NAME);
+    let selector = format!("-l {}={cluster}", fleet_api::labels::CLUSTER_NAME);
     admin.run(&format!(
         "annotate mcls -A {selector} {}-",
-        api::annotations::CREDENTIAL_EXPIRY
+        fleet_api::annotations::CREDENTIAL_EXPIRY
     ));
     admin.run(&format!(
         "wait clsrr {selector} --for=jsonpath={{.status.token}} --timeout=60s"

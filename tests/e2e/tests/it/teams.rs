@@ -168,7 +168,7 @@ impl Hub {
     fn skip_hub_checks(&self, skip: bool) {
         self.admin.run(&format!(
             "annotate --overwrite team a {}={skip}",
-            api::teams::SKIP_HUB_CHECKS
+            fleet_api::teams::SKIP_HUB_CHECKS
         ));
     }
 
@@ -407,7 +407,7 @@ impl Hub {
             // Helm's errors differ between clusters, so each Description is checked.
             let line = format!(
                 "get descriptions -A -l {}={name} -o jsonpath={{.items[*].status.reason}}",
-                api::labels::SUBSCRIPTION_NAME
+                fleet_api::labels::SUBSCRIPTION_NAME
             );
             wait_for("both members refuse it", LIMIT, || {
                 let reasons = self.admin.try_run(&line)?;
@@ -457,7 +457,7 @@ impl Hub {
             .run(&format!("label mcls child-2 -n {namespace} --overwrite a=no"));
         self.admin.run(&format!(
             "wait --for=delete descriptions -n {namespace} -l {}=a --timeout=2m",
-            api::teams::LABEL
+            fleet_api::teams::LABEL
         ));
         for gone in [
             "-n team-a get deployment web",

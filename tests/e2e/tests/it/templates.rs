@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api::entry::{self, Entry};
 use e2e::{Bench, Kubectl, Process, Templates, Up, contains, vault, wait_for};
+use fleet_api::entry::{self, Entry};
 
 use crate::embedded::applies;
 

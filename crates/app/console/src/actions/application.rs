@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use api::apps::{Globalization, SUBSCRIPTIONS, Subscription};
-use api::feed::Feed;
-use api::sources::SOURCES;
-use api::teams::{Owner, Tenancy};
 use application::scale::ScalableTemplate;
 use application::source::Operation;
 use application::{Unattended, history, sync};
+use fleet_api::apps::{Globalization, SUBSCRIPTIONS, Subscription};
+use fleet_api::feed::Feed;
+use fleet_api::sources::SOURCES;
+use fleet_api::teams::{Owner, Tenancy};
 use fleet_status::overview::{self, Snapshot, pluralize, qualified_name, text};
-use kubeio::query_string;
+use k8s_client::query_string;
 use machinery::{ApiError, meta};
 use serde_json::Value;
 
@@ -61,7 +61,7 @@ pub(crate) async fn buttons(
         && source.can("patch", &SOURCES, namespace).await == Ok(true)
     {
         buttons.extend(
-            match api::sources::Source::view(origin).spec().suspend() == Some(true) {
+            match fleet_api::sources::Source::view(origin).spec().suspend() == Some(true) {
                 true => vec![button("Resume Source…", "unsuspend")],
                 false => vec![button("Fetch…", "fetch"), button("Suspend…", "suspend")],
             },
@@ -202,7 +202,7 @@ impl<'a> Application<'a> {
                 "This has no effect while the namespace is frozen: {reason}"
             ));
         }
-        let drift = overview::condition(&self.subscription, api::reasons::DRIFTED);
+        let drift = overview::condition(&self.subscription, fleet_api::reasons::DRIFTED);
         if drift["status"] == "True" {
             plan.warn(format!("This repairs: {}", text(&drift["message"])));
         }
@@ -277,7 +277,7 @@ impl<'a> Application<'a> {
         let overrides = snapshot
             .overrides
             .iter()
-            .filter(|it| api::overrides::belongs_to(it, &self.subscription));
+            .filter(|it| fleet_api::overrides::belongs_to(it, &self.subscription));
         let policies = snapshot.globalizations.iter().chain(&snapshot.localizations);
         let overriding =
             overrides.chain(policies.filter(|it| Globalization::view(it).target().is_same(feed)));
@@ -300,7 +300,8 @@ impl<'a> Application<'a> {
             .sources
             .first()
             .ok_or_else(|| conflict("the application has no Source"))?;
-        let applied = api::sources::describe(api::sources::Source::view(origin).status().revision());
+        let applied =
+            fleet_api::sources::describe(fleet_api::sources::Source::view(origin).status().revision());
         let newest = format!(
             "The newest revision is fetched now. If it is not {applied}, it is delivered to {}.",
             self.clusters

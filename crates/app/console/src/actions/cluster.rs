@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use api::apps::{Globalization, SUBSCRIPTIONS, Subscription};
-use api::clusters::{MANAGED_CLUSTERS, is_cordoned};
-use api::overrides::Override;
-use api::rollouts::Rollout;
-use api::teams::Tenancy;
 use application::clusters::{self, Scheduling};
 use application::metadata::{ExistingValues, MetadataChanges};
 use application::preview::Preview;
+use fleet_api::apps::{Globalization, SUBSCRIPTIONS, Subscription};
+use fleet_api::clusters::{MANAGED_CLUSTERS, is_cordoned};
+use fleet_api::overrides::Override;
+use fleet_api::rollouts::Rollout;
+use fleet_api::teams::Tenancy;
 use fleet_status::overview::{self, Snapshot, pluralize, qualified_name};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, meta, names};
@@ -110,7 +110,7 @@ fn selects(object: &Value, cluster: &Value, tenancy: &Tenancy) -> bool {
     let mut selectors = selectors
         .filter(|it| it.is_object())
         .filter_map(|it| LabelSelector::from_value(it).ok());
-    selectors.any(|it| it.matches(|key| api::clusters::label(cluster, key)))
+    selectors.any(|it| it.matches(|key| fleet_api::clusters::label(cluster, key)))
 }
 
 /// Lists the objects whose selectors match only one of the two states of a cluster, and the Overrides that use a
@@ -218,7 +218,7 @@ async fn label<'a>(
         ));
     }
     let is_changed = |key: &&str| meta::label(&cluster, key) != meta::label(&after, key);
-    for key in [api::labels::CLUSTER_ID, api::labels::CLUSTER_NAME]
+    for key in [fleet_api::labels::CLUSTER_ID, fleet_api::labels::CLUSTER_NAME]
         .into_iter()
         .filter(is_changed)
     {
@@ -256,7 +256,7 @@ mod tests {
         let metadata = json!({"namespace": "n", "name": "a"});
         let snapshot = Snapshot {
             teams: vec![team.into()],
-            team_namespaces: vec![json!({"metadata": {"name": "n", "labels": {api::teams::LABEL: "t"}}}).into()],
+            team_namespaces: vec![json!({"metadata": {"name": "n", "labels": {fleet_api::teams::LABEL: "t"}}}).into()],
             subscriptions: vec![json!({"metadata": metadata, "spec": {"subscribers": [{"clusterAffinity": {}}]}}).into()],
             rollouts: vec![json!({"metadata": metadata, "spec": {"subscription": "a"}, "status": {"targetVersion": "new"}}).into()],
             ..Snapshot::default()

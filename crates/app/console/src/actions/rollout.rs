@@ -1,11 +1,11 @@
 //! The actions on a Rollout, as `tombolo rollout approve`, `pause`, `resume`, `undo` and `retry`.
 
-use api::rollouts::{ROLLOUTS, Rollout};
 use application::preview::Preview;
 use application::rollout::{RolloutOperation, approve};
 use distribution::rollout::short_version;
+use fleet_api::rollouts::{ROLLOUTS, Rollout};
 use fleet_status::overview::{self, qualified_name};
-use kubeio::query_string;
+use k8s_client::query_string;
 use machinery::{ApiError, meta};
 use serde_json::Value;
 
@@ -98,7 +98,7 @@ pub(super) async fn plan<'a>(
                 .iter()
                 .find(|it| it.name() == wave);
             let clusters = status
-                .and_then(|it| api::view::unsigned(it.clusters()))
+                .and_then(|it| fleet_api::view::unsigned(it.clusters()))
                 .unwrap_or(0);
             let clusters = overview::pluralize(clusters, "cluster", "clusters");
             plan.say(format!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Uri};
-use kubeio::{Client, Connection, Trust};
+use k8s_client::{Client, Connection, Trust};
 use machinery::{ApiError, Reason};
 use oauth2::{AsyncHttpClient, HttpRequest, HttpResponse};
 use runtime::Chain;

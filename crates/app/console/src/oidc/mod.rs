@@ -11,6 +11,7 @@ use std::time::Duration;
 use apiserver::authn::{Oidc, OidcConfig};
 use clock::Env;
 use jiff::{SignedDuration, Timestamp};
+use kube_http::UserInfo;
 use machinery::json::{strings, text};
 use machinery::{ApiError, Reason};
 use oauth2::basic::{
@@ -22,7 +23,6 @@ use oauth2::{
     ExtraTokenFields, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RefreshToken, RequestTokenError,
     Scope, StandardRevocableToken, StandardTokenResponse, TokenResponse as _, TokenUrl,
 };
-use rest::UserInfo;
 use runtime::Chain;
 use serde_json::Value;
 

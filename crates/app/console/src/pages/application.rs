@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::apps::{DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
-use api::labels::SUBSCRIPTION_UID;
 use application::explain::Explanation;
 use clock::MutexExt as _;
-use distribution::dependencies::direct;
+use distribution::ordering::dependencies::direct;
+use fleet_api::apps::{DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
+use fleet_api::labels::SUBSCRIPTION_UID;
 use fleet_client::Lister as _;
 use fleet_status::overview::{self, Snapshot, has_lost_tunnel};
 use machinery::json::list;
@@ -55,11 +55,8 @@ pub(super) async fn load(
     let snapshot = snapshot?;
     let report = overview::report(&snapshot);
     let status = health::applications(&snapshot, &report).remove(0).status;
-    let unavailable = if status.health == Health::Busy {
-        Health::Busy
-    } else {
-        Health::Error
-    };
+    let is_busy = status.health == Health::Busy;
+    let unavailable = if is_busy { Health::Busy } else { Health::Error };
 
     let filter = Filter::new(location);
     let mut clusters = fleet::all(snapshot.clusters.as_deref().unwrap_or_default(), &pedia_clusters);
@@ -162,7 +159,7 @@ async fn dependencies(source: &Source, subscription: &Arc<Value>, snapshot: &Sna
         subscriptions: others.chain([subscription]).cloned().collect(),
         clusters: snapshot.clusters.clone(),
         tunnels: snapshot.tunnels.clone(),
-        rollouts: source.visible(&api::rollouts::ROLLOUTS).await,
+        rollouts: source.visible(&fleet_api::rollouts::ROLLOUTS).await,
         now: snapshot.now,
         ..Snapshot::default()
     };
@@ -174,8 +171,12 @@ async fn dependencies(source: &Source, subscription: &Arc<Value>, snapshot: &Sna
 
 /// Names the commit that a Source has applied.
 fn origin(source: &Value) -> Section {
-    let revision = api::sources::Source::view(source).status().revision();
-    Section::new("Source", [Block::Paragraph(api::sources::describe(revision))]).subtitled(revision.url())
+    let revision = fleet_api::sources::Source::view(source).status().revision();
+    Section::new(
+        "Source",
+        [Block::Paragraph(fleet_api::sources::describe(revision))],
+    )
+    .subtitled(revision.url())
 }
 
 /// Clusters with the same verdict, reason and share are in one row.

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::apps::{BASES, DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
-use api::feed::Feed;
-use api::labels::SUBSCRIPTION_UID;
-use api::reasons::{READY, SCHEDULED_CONDITION};
+use fleet_api::apps::{BASES, DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
+use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
+use fleet_api::feed::Feed;
+use fleet_api::labels::SUBSCRIPTION_UID;
+use fleet_api::reasons::{READY, SCHEDULED_CONDITION};
 use fleet_client::Lister as _;
 use fleet_status::overview::{condition, has_lost_tunnel, qualified_name, search_lag, text};
-use kubeio::query_string;
+use k8s_client::query_string;
 use machinery::quantity::Quantity;
 use machinery::{ApiError, meta};
 use search_api::PEDIA_CLUSTERS;
@@ -304,7 +304,7 @@ fn applications(
     if all.is_empty() {
         let command = format!(
             "tombolo apply -f app.yaml --subscription NAME --to {}={}",
-            api::labels::CLUSTER_NAME,
+            fleet_api::labels::CLUSTER_NAME,
             meta::name(member)
         );
         return (
@@ -353,7 +353,7 @@ mod tests {
             let metadata = json!({"labels": {SUBSCRIPTION_UID: uid}, "annotations": annotations});
             [Arc::new(json!({"metadata": metadata, "status": status}))]
         };
-        let blocked = || json!({api::annotations::BLOCKED: "the namespace is frozen"});
+        let blocked = || json!({fleet_api::annotations::BLOCKED: "the namespace is frozen"});
         for (scheduled, bases, failing) in [
             ("True", own("u", json!({})), 0),
             ("True", own("other", blocked()), 0),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use distribution::dependencies::direct;
+use distribution::ordering::dependencies::direct;
 use machinery::meta;
 use serde_json::Value;
 
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn draws_each_application_once_and_after_its_dependencies() {
         let subscription = |(name, depends_on): (&str, &str)| {
-            let annotations = json!({api::annotations::DEPENDS_ON: depends_on});
+            let annotations = json!({fleet_api::annotations::DEPENDS_ON: depends_on});
             Arc::new(json!({"metadata": {"namespace": "n", "name": name, "annotations": annotations}}))
         };
         let graph = [

@@ -13,7 +13,7 @@ use edge_api::raven::GATEWAYS;
 use edge_api::{NODE_POOLS, YURT_APP_SETS};
 use fleet_client::Objects;
 use fleet_status::overview::{condition, examples, qualified_name, text};
-use kubeio::CacheOptions;
+use k8s_client::CacheOptions;
 use machinery::{ApiError, ApiResource, meta};
 use serde_json::Value;
 
@@ -35,7 +35,7 @@ async fn list(source: &Source, server: &Server, resource: &ApiResource) -> Loade
     let is_absent = error.code == 404
         || error.code == 403 && {
             let key = path.clone();
-            let discover = |client: kubeio::Client| async move {
+            let discover = |client: k8s_client::Client| async move {
                 client.get_path(&path).await.map_err(|error| api_error(&error))
             };
             source
@@ -85,7 +85,7 @@ pub(super) async fn sections(
                 .list(
                     server,
                     &LEASES,
-                    CacheOptions::namespace(netplan::report::NAMESPACE),
+                    CacheOptions::namespace(raven_plan::report::NAMESPACE),
                 )
                 .await
         }
@@ -144,7 +144,7 @@ pub(super) async fn sections(
 
 fn failure_blocks(error: &ApiError, cluster: Option<&str>) -> Vec<Block> {
     let is_outdated =
-        error.code == 403 && cluster.is_some() && error.message.contains(api::names::APP_DEPLOYER);
+        error.code == 403 && cluster.is_some() && error.message.contains(fleet_api::names::APP_DEPLOYER);
     let hint = "To let the hub read them, apply the member's RBAC objects again, with the --allow flags that it joined with:";
     let hint = is_outdated.then(|| {
         Block::hint(
@@ -169,7 +169,7 @@ fn name_cell(object: &Value, cluster: Option<&str>) -> Cell {
 /// The edge nodes of a pool whose proxy reports that they may not survive a reboot offline.
 fn nodes_at_risk(nodes: &[Arc<Value>], pool: &str) -> Vec<String> {
     let nodes =
-        api::clusters::nodes_at_risk(nodes).filter(|it| meta::label(it, NODE_POOL_LABEL) == Some(pool));
+        fleet_api::clusters::nodes_at_risk(nodes).filter(|it| meta::label(it, NODE_POOL_LABEL) == Some(pool));
     nodes.map(|it| meta::name(it).to_owned()).collect()
 }
 

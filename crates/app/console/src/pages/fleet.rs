@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::clusters::ManagedCluster;
-use api::reasons::READY;
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::reasons::READY;
 use fleet_status::overview::{condition, has_lost_tunnel, pluralize, search_lag};
 use machinery::meta;
 use serde_json::Value;
@@ -121,7 +121,7 @@ impl<'a> Cluster<'a> {
             ))
         } else if is_stale {
             Health::Warning.status("Search is stale")
-        } else if api::clusters::is_cordoned(member) {
+        } else if fleet_api::clusters::is_cordoned(member) {
             Health::Warning.status("Cordoned")
         } else {
             Health::Ok.status("Ready")
@@ -149,7 +149,8 @@ impl<'a> Cluster<'a> {
 }
 
 pub(super) fn nodes_at_risk(cluster: &Value) -> Option<usize> {
-    api::view::unsigned(ManagedCluster::view(cluster).status().edge_nodes_at_risk()).filter(|it| *it > 0)
+    fleet_api::view::unsigned(ManagedCluster::view(cluster).status().edge_nodes_at_risk())
+        .filter(|it| *it > 0)
 }
 
 #[cfg(test)]

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::apps::{DESCRIPTIONS, Subscription};
-use api::clusters::ManagedCluster;
-use api::feed::Feed;
-use api::labels::SUBSCRIPTION_UID;
+use fleet_api::apps::{DESCRIPTIONS, Subscription};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::feed::Feed;
+use fleet_api::labels::SUBSCRIPTION_UID;
 use fleet_client::Lister as _;
 use fleet_status::overview::{self, Report, Snapshot, SubscriptionStatus, has_lost_tunnel, pluralize};
 use machinery::json::strings;
@@ -48,8 +48,8 @@ impl Application<'_> {
 /// Returns the applications, worst first. The last report of a cluster without its tunnel is not taken for current.
 pub(super) fn applications<'a>(snapshot: &'a Snapshot, report: &'a Report) -> Vec<Application<'a>> {
     let clusters = snapshot.clusters.iter().flatten();
-    let silent =
-        clusters.filter(|it| has_lost_tunnel(it, snapshot.tunnels.as_ref()) && api::clusters::is_ready(it));
+    let silent = clusters
+        .filter(|it| has_lost_tunnel(it, snapshot.tunnels.as_ref()) && fleet_api::clusters::is_ready(it));
     let silent = BTreeSet::from_iter(silent.map(|it| meta::namespace(it)));
     let objects = BTreeMap::from_iter(
         snapshot
@@ -107,7 +107,7 @@ impl<'a> ClusterHealth<'a> {
         applications: &[Application<'a>],
     ) -> Self {
         let clusters = snapshot.clusters.as_deref().unwrap_or_default();
-        let unready = clusters.iter().filter(|it| !api::clusters::is_ready(it));
+        let unready = clusters.iter().filter(|it| !fleet_api::clusters::is_ready(it));
         let unready = BTreeSet::from_iter(unready.map(|it| meta::namespace(it)));
         let by_id = BTreeMap::from_iter(
             clusters
@@ -216,7 +216,7 @@ async fn all_failures(source: Arc<Source>, subscription: Arc<Value>) -> Result<V
         Feed::all_from_spec(&subscription),
     );
     let bound = BTreeSet::from_iter(Subscription::view(&subscription).status().bound_namespaces());
-    let mut clusters = source.visible(&api::clusters::MANAGED_CLUSTERS).await;
+    let mut clusters = source.visible(&fleet_api::clusters::MANAGED_CLUSTERS).await;
     clusters.retain(|cluster| {
         let own = descriptions
             .get(meta::namespace(cluster))

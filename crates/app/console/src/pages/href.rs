@@ -1,7 +1,7 @@
 //! The URLs of the pages.
 
 use fleet_status::overview;
-use kubeio::query_string;
+use k8s_client::query_string;
 use machinery::meta;
 use serde_json::Value;
 

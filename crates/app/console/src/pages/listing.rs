@@ -36,11 +36,11 @@ impl<'a> Filter<'a> {
     }
 
     pub(super) fn matches(&self, object: &Value) -> bool {
-        if meta::kind(object) == api::apps::SUBSCRIPTIONS.kind {
+        if meta::kind(object) == fleet_api::apps::SUBSCRIPTIONS.kind {
             let selects = |it: &LabelSelector| it.matches(|key| meta::label(object, key));
             return qualified_name(object).contains(self.text) || self.selector.as_ref().is_some_and(selects);
         }
-        let selects = |it: &LabelSelector| it.matches(|key| api::clusters::label(object, key));
+        let selects = |it: &LabelSelector| it.matches(|key| fleet_api::clusters::label(object, key));
         meta::name(object).contains(self.text) || self.selector.as_ref().is_some_and(selects)
     }
 

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api::apps::Subscription;
-use api::teams::Tenancy;
+use fleet_api::apps::Subscription;
+use fleet_api::teams::Tenancy;
 use fleet_status::overview::{self};
 use machinery::{ApiError, meta};
 
@@ -68,7 +68,7 @@ pub(super) async fn clusters(source: &Arc<Source>, location: &Location) -> Resul
             0 => "".into(),
             _ => Cell::Meter(part, whole, format!("{part} of {whole}")),
         };
-        let reported = api::clusters::ManagedCluster::view(object).status();
+        let reported = fleet_api::clusters::ManagedCluster::view(object).status();
         let version = reported
             .k8s_version()
             .unwrap_or(search_api::PediaCluster::view(object).status().version());

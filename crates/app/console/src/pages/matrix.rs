@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::cause::{self, Cause, Reason};
-use api::feed::Feed;
 use distribution::status::{FeedState, feed_states};
+use fleet_api::cause::{self, Cause, Reason};
+use fleet_api::feed::Feed;
 use fleet_status::overview::FeedStatus;
 use machinery::meta;
 use serde_json::Value;

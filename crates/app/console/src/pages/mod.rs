@@ -25,9 +25,9 @@ use std::sync::Arc;
 
 use fleet_status::overview::{self, Snapshot};
 use http::Uri;
-use kubeio::query_string;
+use k8s_client::query_string;
+use kube_http::query::{Query, decode};
 use machinery::{ApiError, ApiResource, Reason, meta};
-use rest::query::{Query, decode};
 use serde_json::Value;
 
 pub(crate) use self::search::{export, status as object_status};

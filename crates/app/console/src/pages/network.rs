@@ -9,8 +9,8 @@ use edge_api::raven::TUNNEL;
 use fleet_client::Objects;
 use fleet_status::overview::pluralize;
 use machinery::meta;
-use netplan::diagnosis::{Endpoints, elected_agent};
-use netplan::report::{Path, PathKind, Report};
+use raven_plan::diagnosis::{Endpoints, elected_agent};
+use raven_plan::report::{Path, PathKind, Report};
 use serde_json::Value;
 
 use super::{Location, ROWS};
@@ -145,7 +145,7 @@ pub(super) fn blocks(
 ) -> Vec<Block> {
     let gateways: Vec<Gateway> = gateways
         .iter()
-        .filter_map(|it| netplan::read_gateway(Value::clone(it)).ok())
+        .filter_map(|it| raven_plan::read_gateway(Value::clone(it)).ok())
         .collect();
     let tunnels = tunnels(
         &gateways,
@@ -235,7 +235,7 @@ mod tests {
 
     fn gateway(name: &str) -> Gateway {
         let status = json!({"activeEndpoints": [{"nodeName": name, "type": "tunnel"}]});
-        netplan::read_gateway(json!({"metadata": {"name": name}, "status": status})).unwrap()
+        raven_plan::read_gateway(json!({"metadata": {"name": name}, "status": status})).unwrap()
     }
 
     #[test]
@@ -243,7 +243,7 @@ mod tests {
         let lease = |node: &str, to: &str, kind: &str| {
             let report = json!({"node": node, "endpoint": node, "time": 0, "paths": [{"gateway": to, "node": to, "kind": kind}]});
             Arc::new(
-                json!({"metadata": {"name": node, "annotations": {netplan::report::ANNOTATION: report.to_string()}}}),
+                json!({"metadata": {"name": node, "annotations": {raven_plan::report::ANNOTATION: report.to_string()}}}),
             )
         };
         for (reverse_path, now, expected) in [

@@ -5,10 +5,10 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use api::clusters::MANAGED_CLUSTERS;
+use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_status::overview::text;
 use http::Request;
-use kubeio::{CacheOptions, Client, query_string};
+use k8s_client::{CacheOptions, Client, query_string};
 use machinery::json::items;
 use machinery::resource::split_api_version;
 use machinery::{ApiError, ApiResource, meta};

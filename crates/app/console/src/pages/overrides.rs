@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::apps::{GLOBALIZATIONS, LOCALIZATIONS};
-use api::clusters::MANAGED_CLUSTERS;
-use api::feed::Feed;
 use distribution::overrides::{self, Applied, OverrideError, Overrides, scoped};
+use fleet_api::apps::{GLOBALIZATIONS, LOCALIZATIONS};
+use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::feed::Feed;
 use fleet_status::overview::Snapshot;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -121,7 +121,7 @@ pub(super) fn blocks(
     let targets: Vec<Feed> = globalizations
         .iter()
         .chain(&snapshot.localizations)
-        .map(|it| api::apps::Globalization::view(it).target())
+        .map(|it| fleet_api::apps::Globalization::view(it).target())
         .collect();
     feeds.retain(|feed| targets.iter().any(|it| it.is_same(feed)));
     let mut local: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
@@ -158,7 +158,7 @@ pub(super) fn blocks(
         }
     }
     let is_hidden = [
-        api::overrides::OVERRIDES,
+        fleet_api::overrides::OVERRIDES,
         GLOBALIZATIONS,
         LOCALIZATIONS,
         MANAGED_CLUSTERS,

@@ -1,6 +1,6 @@
 //! The problems of a report, with links to where they can be examined. Pure.
 
-use api::rollouts::Rollout;
+use fleet_api::rollouts::Rollout;
 use fleet_status::overview::{
     self, PodCause, Report, Severity, Snapshot, SubscriptionStatus, pluralize, qualified_name,
 };

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api::rollouts::Rollout;
 use application::history::{revision_changes, revision_log};
+use fleet_api::rollouts::Rollout;
 use fleet_status::overview::text;
-use kubeio::query_string;
+use k8s_client::query_string;
 use machinery::json::{list, strings};
 use machinery::{ApiError, meta};
 use serde_json::Value;
@@ -98,12 +98,15 @@ pub(super) async fn load(source: &Source, subscription: &Value, number: &str) ->
         href::application(subscription),
         Some(meta::namespace(subscription)),
     );
-    let rollouts = source.visible(&api::rollouts::ROLLOUTS).await;
+    let rollouts = source.visible(&fleet_api::rollouts::ROLLOUTS).await;
     let has_rollout = rollouts.iter().any(|it| {
         Some(meta::namespace(it)) == namespace
             && Rollout::view(it).spec().subscription() == meta::name(subscription)
     });
-    let can_restore = !has_rollout && source.can("patch", &api::apps::SUBSCRIPTIONS, namespace).await?;
+    let can_restore = !has_rollout
+        && source
+            .can("patch", &fleet_api::apps::SUBSCRIPTIONS, namespace)
+            .await?;
     let restore = format!(
         "{page}/restore{}",
         query_string(&[("revision", &number.to_string())])

@@ -1,7 +1,7 @@
 //! A Rollout: its waves and its failures. Pure.
 
-use api::reasons::PROGRESSING;
-use api::rollouts::{Rollout, RolloutPhase};
+use fleet_api::reasons::PROGRESSING;
+use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_status::overview::{condition, text};
 use machinery::meta;
 use serde_json::Value;
@@ -21,7 +21,7 @@ pub(super) fn phase(phase: &str) -> Status {
 }
 
 fn wave(
-    wave: api::rollouts::WaveStatusView<'_>,
+    wave: fleet_api::rollouts::WaveStatusView<'_>,
     phase: Option<RolloutPhase>,
     unapproved: Option<&str>,
 ) -> Wave {

@@ -3,7 +3,7 @@
 use find::short_status;
 use fleet_client::Lister as _;
 use fleet_status::overview::{self, pluralize};
-use kubeio::query_string;
+use k8s_client::query_string;
 use machinery::ApiError;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use api::apps::SUBSCRIPTIONS;
-use api::clusters::MANAGED_CLUSTERS;
-use api::rollouts::ROLLOUTS;
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::rollouts::ROLLOUTS;
 use fleet_status::overview::{self, Report, Snapshot};
-use kubeio::query_string;
+use k8s_client::query_string;
 use machinery::{ApiError, ApiResource};
 use search_api::PEDIA_CLUSTERS;
 
@@ -80,7 +80,7 @@ fn figures(report: &Report, snapshot: &Snapshot, applications: &[Application<'_>
     let nodes = fleet::all(snapshot.clusters.as_deref().unwrap_or_default(), &[])
         .into_iter()
         .map(|it| match it.nodes() {
-            (_, all) if !api::clusters::is_ready(it.object) => (0, all),
+            (_, all) if !fleet_api::clusters::is_ready(it.object) => (0, all),
             nodes => nodes,
         });
     let (ready, all) = nodes.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::{HeaderValue, Response, StatusCode, Uri};
-use rest::{Body, BoxError, respond};
+use kube_http::{Body, BoxError, respond};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

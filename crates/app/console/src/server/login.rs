@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use clock::MutexExt as _;
 use http::{Method, Request, Response, StatusCode, header};
-use kubeio::{Client, Connection, Trust, query_string};
+use k8s_client::{Client, Connection, Trust, query_string};
+use kube_http::query::Query;
+use kube_http::{Body, respond};
 use machinery::ApiError;
-use rest::query::Query;
-use rest::{Body, respond};
 use serde_json::{Value, json};
 
 use super::{BODY_LIMIT, Console, Visitor, html, is_get, redirect, status_of};

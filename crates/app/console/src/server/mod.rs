@@ -11,9 +11,9 @@ use bytes::Bytes;
 use clock::Env;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use kube_http::query::Query;
+use kube_http::{Body, plain, respond};
 use machinery::ApiError;
-use rest::query::Query;
-use rest::{Body, plain, respond};
 use tokio::net::TcpListener;
 
 pub use self::login::request_login;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use kube_http::listen::{Handle, Limits};
+use kube_http::pki::{Identity, Secret, ServingCertificate};
+use kube_http::user::Peer;
+use kube_http::{Body, plain};
 use machinery::ApiError;
-use rest::listen::{Handle, Limits};
-use rest::pki::{Identity, Secret, ServingCertificate};
-use rest::user::Peer;
-use rest::{Body, plain};
 use runtime::{CancellationToken, Chain};
 use rustls::ServerConfig;
 use tokio::net::TcpListener;
@@ -67,14 +67,14 @@ impl Tls {
 
     pub(super) async fn serve(self, listener: TcpListener, handler: plain::Handler) {
         // A request for a client certificate would make browsers prompt for one.
-        let mut config = ServerConfig::builder_with_provider(rest::pki::provider())
+        let mut config = ServerConfig::builder_with_provider(kube_http::pki::provider())
             .with_safe_default_protocol_versions()
             .expect("the provider supports its default versions")
             .with_no_client_auth()
             .with_cert_resolver(self.certificate.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let (handler, never) = (Arc::new(Handler(handler)), CancellationToken::new());
-        let serve = rest::listen::serve(listener, Arc::new(config), handler, Limits::default(), never);
+        let serve = kube_http::listen::serve(listener, Arc::new(config), handler, Limits::default(), never);
         let reload = async {
             loop {
                 tokio::time::sleep(RELOAD_INTERVAL).await;

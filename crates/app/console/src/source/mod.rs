@@ -7,19 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::apps::{DividingType, GLOBALIZATIONS, LOCALIZATIONS, SUBSCRIPTIONS, Subscription};
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
-use api::proxies::SOCKETS;
-use api::rollouts::ROLLOUTS;
 use application::ErrorKind;
 use application::explain::Explanation;
 use clock::Env;
 use distribution::status::FeedState;
+use fleet_api::apps::{DividingType, GLOBALIZATIONS, LOCALIZATIONS, SUBSCRIPTIONS, Subscription};
+use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
+use fleet_api::proxies::SOCKETS;
+use fleet_api::rollouts::ROLLOUTS;
 use fleet_client::{Hub, Lister, Objects};
 use fleet_status::overview::{Snapshot, condition};
 use fleet_status::{Causes, UnavailableItems};
 use futures::future::BoxFuture;
-use kubeio::{Bounds, Cache, CacheOptions, Client, ListOptions};
+use k8s_client::{Bounds, Cache, CacheOptions, Client, ListOptions};
 use machinery::{ApiError, ApiResource, Reason, meta};
 use runtime::Chain;
 use search_api::PEDIA_CLUSTERS;
@@ -58,9 +58,9 @@ const OVERVIEW: [ApiResource; 11] = [
     GLOBALIZATIONS,
     LOCALIZATIONS,
     SOCKETS,
-    api::teams::TEAMS,
-    api::overrides::OVERRIDES,
-    api::sources::SOURCES,
+    fleet_api::teams::TEAMS,
+    fleet_api::overrides::OVERRIDES,
+    fleet_api::sources::SOURCES,
 ];
 
 /// `None` while it is being loaded.
@@ -104,7 +104,7 @@ pub(crate) struct Source {
 /// Converts an error to one with the server's status code and the chain of causes as its message.
 pub(crate) fn api_error(error: &(dyn std::error::Error + 'static)) -> ApiError {
     let mut causes = std::iter::successors(Some(error), |it| it.source());
-    let status = causes.find_map(|it| it.downcast_ref::<kubeio::Error>()?.api());
+    let status = causes.find_map(|it| it.downcast_ref::<k8s_client::Error>()?.api());
     let unavailable = || ApiError::new(Reason::ServiceUnavailable, "");
     ApiError {
         message: Chain(error).to_string(),
@@ -274,7 +274,7 @@ impl Source {
         options: CacheOptions,
     ) -> Loaded<Objects> {
         let options = CacheOptions {
-            omit: api::apps::available_details(resource),
+            omit: fleet_api::apps::available_details(resource),
             project,
             ..options
         };
@@ -474,7 +474,7 @@ impl Lister for Source {
         resource: &'a ApiResource,
         namespace: Option<&'a str>,
         selector: &'a str,
-    ) -> BoxFuture<'a, Result<Objects, kubeio::Error>> {
+    ) -> BoxFuture<'a, Result<Objects, k8s_client::Error>> {
         Box::pin(async move {
             let options = CacheOptions {
                 namespace: namespace.map(str::to_owned),

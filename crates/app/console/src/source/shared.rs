@@ -8,12 +8,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::apps::{BASES, DESCRIPTIONS, HELM_CHARTS, MANIFESTS};
-use api::kubernetes::NAMESPACES;
+use fleet_api::apps::{BASES, DESCRIPTIONS, HELM_CHARTS, MANIFESTS};
+use fleet_api::kubernetes::NAMESPACES;
 use fleet_client::Objects;
 use http::HeaderMap;
 use hub::proxy::team_view::{self, WHOLE_FLEET};
-use kubeio::CacheOptions;
+use k8s_client::CacheOptions;
 use machinery::{ApiError, ApiResource, Reason, meta};
 use serde_json::Value;
 

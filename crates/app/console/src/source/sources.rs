@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use api::apps::SUBSCRIPTIONS;
-use api::clusters::MANAGED_CLUSTERS;
 use clock::Env;
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_client::{Hub, HubLocation, Lister as _, Namespaces};
-use kubeio::Client;
+use k8s_client::Client;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::clusters::ManagedCluster;
-use api::reasons::READY;
-use api::{annotations, clusters, labels, secret};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::reasons::READY;
+use fleet_api::{annotations, clusters, labels, secret};
 use jiff::Timestamp;
+use kube_http::metrics::Gauges;
+use kube_http::pki::expiry;
 use machinery::meta;
-use rest::metrics::Gauges;
-use rest::pki::expiry;
 use serde_json::{Value, json};
 
 use crate::overview::{self, Report, Snapshot, condition};
@@ -162,7 +162,7 @@ fn add_clusters(gauges: &mut Gauges, snapshot: &Snapshot, credentials: &[Arc<Val
         gauges.add(
             AT_RISK,
             &id,
-            api::view::unsigned::<u64>(ManagedCluster::view(cluster).status().edge_nodes_at_risk())
+            fleet_api::view::unsigned::<u64>(ManagedCluster::view(cluster).status().edge_nodes_at_risk())
                 .unwrap_or(0),
         );
         let in_secret = |name| {
@@ -219,9 +219,9 @@ fn add_applications(gauges: &mut Gauges, snapshot: &Snapshot, report: &Report) {
                 [
                     (
                         "phase",
-                        api::rollouts::Rollout::view(it).status().phase().as_str(),
+                        fleet_api::rollouts::Rollout::view(it).status().phase().as_str(),
                     ),
-                    reason(it, api::reasons::PROGRESSING),
+                    reason(it, fleet_api::reasons::PROGRESSING),
                 ],
             ]
             .concat(),
@@ -231,7 +231,7 @@ fn add_applications(gauges: &mut Gauges, snapshot: &Snapshot, report: &Report) {
     for it in &snapshot.sources {
         gauges.add(
             SOURCE,
-            &[&id(it)[..], &[reason(it, api::sources::SYNCED)]].concat(),
+            &[&id(it)[..], &[reason(it, fleet_api::sources::SYNCED)]].concat(),
             1,
         );
     }

@@ -6,13 +6,13 @@ mod gauges;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use api::install::Controller;
-use api::kubernetes::{NAMESPACES, NODES, SECRETS};
 use clock::{Env, MutexExt as _};
+use fleet_api::install::Controller;
+use fleet_api::kubernetes::{NAMESPACES, NODES, SECRETS};
 use fleet_client::{Hub, Lister, Objects};
 use futures::future::BoxFuture;
-use kubeio::controller::Context;
-use kubeio::{Cache, CacheOptions, Client};
+use k8s_client::controller::Context;
+use k8s_client::{Cache, CacheOptions, Client};
 use machinery::ApiResource;
 use runtime::Chain;
 use tokio::time::{Instant, sleep, timeout};
@@ -54,7 +54,7 @@ impl controllers::Extension for Exporter {
                 .map(|it| informer(&it))
                 .collect(),
             credentials: [
-                format!("metadata.name={}", api::names::CHILD_DEPLOYER_SECRET),
+                format!("metadata.name={}", fleet_api::names::CHILD_DEPLOYER_SECRET),
                 "type=bootstrap.kubernetes.io/token".to_owned(),
             ]
             .map(secrets),
@@ -126,7 +126,7 @@ impl Lister for Collector {
         resource: &'a ApiResource,
         namespace: Option<&'a str>,
         selector: &'a str,
-    ) -> BoxFuture<'a, Result<Objects, kubeio::Error>> {
+    ) -> BoxFuture<'a, Result<Objects, k8s_client::Error>> {
         match self
             .informers
             .iter()

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::annotations::HOLD_ORPHANS;
-use api::clusters::{ClusterRegistrationRequest, ManagedCluster, is_cordoned, is_removed};
-use api::proxies::DEMAND_FEATURE;
-use api::reasons;
 use distribution::sync;
+use fleet_api::annotations::HOLD_ORPHANS;
+use fleet_api::clusters::{ClusterRegistrationRequest, ManagedCluster, is_cordoned, is_removed};
+use fleet_api::proxies::DEMAND_FEATURE;
+use fleet_api::reasons;
 use jiff::Timestamp;
 use machinery::meta;
 pub use placement::explain::examples;
@@ -106,8 +106,8 @@ pub(super) fn check_members(
         if let Some(mut problem) = group.into_problem(Severity::Error, reason, "ManagedCluster", summary) {
             let logs = format!(
                 "kubectl logs -n {} deployment/{}",
-                api::names::SYSTEM_NAMESPACE,
-                api::names::AGENT
+                fleet_api::names::SYSTEM_NAMESPACE,
+                fleet_api::names::AGENT
             );
             problem.hint("In the member", logs);
             problems.push(problem);

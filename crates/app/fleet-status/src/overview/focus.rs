@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use api::apps::Subscription;
-use api::cause::{self, Cause, Group, Reason};
-use api::feed::Feed;
-use api::{labels, reasons};
+use fleet_api::apps::Subscription;
+use fleet_api::cause::{self, Cause, Group, Reason};
+use fleet_api::feed::Feed;
+use fleet_api::{labels, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -68,7 +68,7 @@ fn narrow_subscription(
             .replicas
             .map(|(ready, all)| json!({"readyReplicas": ready, "replicas": all}));
         status["feedStatusSummary"] = json!({"available": available, "replicaStatus": replicas});
-        status["feedStatusDetails"] = json!([{"clusterId": api::clusters::ManagedCluster::view(cluster).spec().cluster_id(), "available": available}]);
+        status["feedStatusDetails"] = json!([{"clusterId": fleet_api::clusters::ManagedCluster::view(cluster).spec().cluster_id(), "available": available}]);
         statuses.push(status);
         causes.extend(
             state

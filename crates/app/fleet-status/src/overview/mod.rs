@@ -20,9 +20,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::apps::Subscription;
-use api::rollouts::Rollout;
 use distribution::FeedIndex;
+use fleet_api::apps::Subscription;
+use fleet_api::rollouts::Rollout;
 use jiff::Timestamp;
 pub use machinery::json::text;
 use machinery::meta;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::annotations;
-use api::feed::Feed;
-use distribution::deferred::{self, Report};
-use distribution::{FeedIndex, division};
+use distribution::overrides::deferred::{self, Report};
+use distribution::{FeedIndex, dividing::division};
+use fleet_api::annotations;
+use fleet_api::feed::Feed;
 use machinery::meta;
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ fn user_overrides(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Value>> {
 }
 
 fn feed_of(policy: &Value) -> Feed {
-    api::apps::Globalization::view(policy).target()
+    fleet_api::apps::Globalization::view(policy).target()
 }
 
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
@@ -40,7 +40,7 @@ fn without_subscription(snapshot: &Snapshot) -> Option<Problem> {
         !snapshot
             .subscriptions
             .iter()
-            .any(|owner| api::overrides::belongs_to(it, owner))
+            .any(|owner| fleet_api::overrides::belongs_to(it, owner))
     };
     let names = Vec::from_iter(
         snapshot

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::cause::{Group, Remedy};
+use fleet_api::cause::{Group, Remedy};
 use machinery::{meta, names};
 use serde_json::Value;
 

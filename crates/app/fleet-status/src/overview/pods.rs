@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use api::apps::Subscription;
-use api::clusters::ManagedCluster;
-use api::feed::Feed;
+use fleet_api::apps::Subscription;
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::feed::Feed;
 use machinery::json::items;
 use machinery::{ApiResource, meta};
 use serde_json::Value;
@@ -87,7 +87,7 @@ fn unavailable_feeds<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Fe
         .aggregated_statuses()
         .iter();
     let broken = statuses.filter(|it| it.feed_status_summary().available() != Some(true));
-    let with_clusters = |status: api::apps::AggregatedStatusView<'_>| {
+    let with_clusters = |status: fleet_api::apps::AggregatedStatusView<'_>| {
         let details = status
             .feed_status_details()
             .iter()
@@ -98,7 +98,7 @@ fn unavailable_feeds<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Fe
             .map(|it| &**it)
             .collect();
         clusters.retain(|it| {
-            ids.contains(ManagedCluster::view(it).spec().cluster_id()) && api::clusters::is_ready(it)
+            ids.contains(ManagedCluster::view(it).spec().cluster_id()) && fleet_api::clusters::is_ready(it)
         });
         clusters.sort_by_key(|it| meta::name(it));
         (status.feed(), clusters)
@@ -125,7 +125,7 @@ pub fn workloads(feed: &Feed, descriptions: &[Value]) -> Vec<(ApiResource, Feed)
     let feeds: Vec<Feed> = if feed.is_chart() {
         let matching = descriptions
             .iter()
-            .filter_map(|it| api::apps::Description::view(it).status_of(feed));
+            .filter_map(|it| fleet_api::apps::Description::view(it).status_of(feed));
         matching
             .flat_map(|it| items(&it.observed_status()["workloads"]))
             .map(Feed::from_value)

@@ -1,7 +1,7 @@
 //! Warns about available Subscriptions whose running replicas may differ from the requested ones.
 
-use api::cause::{self, Reason};
-use api::reasons;
+use fleet_api::cause::{self, Reason};
+use fleet_api::reasons;
 use machinery::meta;
 use placement::{Cluster, Subscription, model};
 use serde_json::Value;
@@ -41,7 +41,7 @@ fn skipped_cordons(subscription: &Value, members: &Members<'_>) -> Option<Proble
             .any(|it| model::selects(&it.affinity, &cluster.labels))
     };
     let skipped = members.values().filter(|it| {
-        api::clusters::is_cordoned(it)
+        fleet_api::clusters::is_cordoned(it)
             && !bound.contains(it)
             && Cluster::from_value(it).is_some_and(is_selected)
     });
@@ -64,7 +64,7 @@ fn warning(reason: &'static str, subscription: &Value, phrase: &str, cause: &str
 mod tests {
     use std::sync::Arc;
 
-    use api::cause::UNDIVIDED_MESSAGE;
+    use fleet_api::cause::UNDIVIDED_MESSAGE;
     use serde_json::json;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! The revisions and problems of Sources.
 
-use api::reasons::READY;
-use api::sources::{MODIFIED, SUSPENDED, SYNCED, describe};
+use fleet_api::reasons::READY;
+use fleet_api::sources::{MODIFIED, SUSPENDED, SYNCED, describe};
 use machinery::meta;
 
 use super::model::{Problem, Severity, SourceStatus};
@@ -18,7 +18,7 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
                 .as_str()
                 .unwrap_or("Pending")
                 .to_owned(),
-            revision: describe(api::sources::Source::view(source).status().revision()),
+            revision: describe(fleet_api::sources::Source::view(source).status().revision()),
         });
         let (severity, purpose, command) = match text(&synced["reason"]) {
             SYNCED => continue,

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::apps::Subscription;
-use api::feed::Feed;
-use api::rollouts::{Rollout, RolloutPhase};
-use api::view::unsigned;
-use api::{annotations, cause, reasons};
+use fleet_api::apps::Subscription;
+use fleet_api::feed::Feed;
+use fleet_api::rollouts::{Rollout, RolloutPhase};
+use fleet_api::view::unsigned;
+use fleet_api::{annotations, cause, reasons};
 use jiff::SignedDuration;
 use machinery::meta;
 use serde_json::Value;
@@ -79,7 +79,7 @@ fn cluster_counts(subscription: &Value) -> (usize, usize) {
 }
 
 fn status(subscription: &Value, rollout: Option<&Value>, problem: Option<&Problem>) -> SubscriptionStatus {
-    let feed = |status: api::apps::AggregatedStatusView<'_>| {
+    let feed = |status: fleet_api::apps::AggregatedStatusView<'_>| {
         let summary = status.feed_status_summary();
         FeedStatus {
             feed: status.feed().to_string(),
@@ -169,7 +169,7 @@ fn problem(
             )
         });
     }
-    if let Some(cause) = api::change_set::interrupted(subscription) {
+    if let Some(cause) = fleet_api::change_set::interrupted(subscription) {
         return Some(Problem {
             causes: vec![cause.to_owned()],
             ..error("Unfinished", "has an unfinished change", &Value::Null)
@@ -212,7 +212,10 @@ fn problem(
         return (applied["status"] == "False").then(|| error("NotApplied", "is not fully applied", applied));
     }
     let bound = bound_clusters(subscription, members);
-    let unready = bound.iter().filter(|it| !api::clusters::is_ready(it)).count();
+    let unready = bound
+        .iter()
+        .filter(|it| !fleet_api::clusters::is_ready(it))
+        .count();
     if unready > 0 && completed + unready >= total {
         return Some(error(CLUSTERS_NOT_READY, "", available));
     }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use api::reasons::READY;
-use api::teams::{Owner, Team, Tenancy};
+use fleet_api::reasons::READY;
+use fleet_api::teams::{Owner, Team, Tenancy};
 use machinery::meta;
 
 use super::model::{Problem, Severity};
@@ -104,7 +104,8 @@ mod tests {
             (json!({}), "a", true, "TeamNotReady"),
         ] {
             let spec = json!({"namespaces": ["a"], "clusterSelector": {}});
-            let namespace = json!({"metadata": {"name": namespace, "labels": {api::teams::LABEL: "a"}}});
+            let namespace =
+                json!({"metadata": {"name": namespace, "labels": {fleet_api::teams::LABEL: "a"}}});
             let report = crate::overview::report(&Snapshot {
                 teams: vec![Arc::new(
                     json!({"metadata": {"name": "a"}, "spec": spec, "status": status}),

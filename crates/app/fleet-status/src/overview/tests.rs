@@ -1,6 +1,6 @@
 //! Reports of small fleets, built object by object.
 
-use api::feed::Feed;
+use fleet_api::feed::Feed;
 use serde_json::json;
 
 use super::*;
@@ -498,7 +498,7 @@ fn search_lag_and_denied_registrations_are_warnings() {
         ],
         requests: vec![
             request(json!({"result": "Approved"})),
-            request(json!({"result": "Denied", "errorMessage": api::clusters::REMOVED_PREFIX})),
+            request(json!({"result": "Denied", "errorMessage": fleet_api::clusters::REMOVED_PREFIX})),
             request(json!({"result": "Denied", "errorMessage": "taken"})),
         ],
         ..Snapshot::default()
@@ -527,8 +527,8 @@ fn hub_problems_are_listed_first() {
         ..HubState::default()
     };
     let patch = json!({
-        "metadata": {"annotations": {api::annotations::HOLD_ORPHANS: "restored from a backup"}},
-        "spec": {"taints": [{"key": api::reasons::TAINT_CORDONED}]},
+        "metadata": {"annotations": {fleet_api::annotations::HOLD_ORPHANS: "restored from a backup"}},
+        "spec": {"taints": [{"key": fleet_api::reasons::TAINT_CORDONED}]},
     });
     machinery::patch::merge_patch(Arc::make_mut(&mut snapshot.clusters.as_mut().unwrap()[0]), &patch);
     assert_eq!(
@@ -543,10 +543,10 @@ fn hub_problems_are_listed_first() {
 #[test]
 fn an_interrupted_command_is_an_error() {
     let mut snapshot = fleet(&[]);
-    let hold = api::change_set::hold("apply", "u");
+    let hold = fleet_api::change_set::hold("apply", "u");
     edit(
         &mut snapshot,
-        json!({"metadata": {"annotations": {api::annotations::CHANGE_SET: hold}}}),
+        json!({"metadata": {"annotations": {fleet_api::annotations::CHANGE_SET: hold}}}),
     );
     assert_eq!(reasons(&snapshot), ["Unfinished"]);
 }

@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api::kubernetes::LEASES;
-use api::names::{CONTROLLERS, HUB_STATE_PATH, SCHEDULER, SYSTEM_NAMESPACE};
-use api::reasons::AVAILABLE;
 use application::history;
 use find::search_path;
+use fleet_api::kubernetes::LEASES;
+use fleet_api::names::{CONTROLLERS, HUB_STATE_PATH, SCHEDULER, SYSTEM_NAMESPACE};
+use fleet_api::reasons::AVAILABLE;
 use fleet_client::{Hub, Objects};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kubeio::Client;
+use k8s_client::Client;
 use machinery::meta;
 
 use super::members;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use api::apps::DESCRIPTIONS;
-use api::kubernetes::SECRETS;
-use api::labels::SUBSCRIPTION_UID;
-use api::names::CHILD_DEPLOYER_SECRET;
+use fleet_api::apps::DESCRIPTIONS;
+use fleet_api::kubernetes::SECRETS;
+use fleet_api::labels::SUBSCRIPTION_UID;
+use fleet_api::names::CHILD_DEPLOYER_SECRET;
 use fleet_client::{Error, Hub};
 use http::{HeaderMap, HeaderValue};
-use kubeio::{Bounds, Client, ListOptions};
+use k8s_client::{Bounds, Client, ListOptions};
 use machinery::selector::LabelSelector;
 use machinery::{ApiResource, meta};
 use runtime::Chain;
@@ -49,24 +49,28 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
     };
     // Impersonation does not nest, so the impersonator sends the deployer's credential for a user who could.
     let as_deployer = json!({"verb": "impersonate", "resource": "users", "name": "clusternet"});
-    if secret.as_ref().is_err_and(kubeio::Error::is_forbidden)
+    if secret.as_ref().is_err_and(k8s_client::Error::is_forbidden)
         || hub.impersonator.is_some() && !hub.is_allowed(as_deployer).await?
     {
-        let path = api::proxies::as_caller_path(id);
+        let path = fleet_api::proxies::as_caller_path(id);
         return Ok(hub
             .client
             .with_prefix(&path, HeaderMap::new())
             .with_bounds(bounds));
     }
     let secret = secret.map_err(Error::hub("cannot read its credential"))?;
-    let token = api::secret::text(&secret, "token").and_then(|it| HeaderValue::from_str(it.trim()).ok());
+    let token =
+        fleet_api::secret::text(&secret, "token").and_then(|it| HeaderValue::from_str(it.trim()).ok());
     let mut token =
         token.ok_or_else(|| Error::Missing(format!("its Secret {CHILD_DEPLOYER_SECRET} has no token")))?;
     token.set_sensitive(true);
     let mut headers = HeaderMap::new();
     headers.insert("impersonate-user", HeaderValue::from_static("clusternet"));
     headers.insert("impersonate-extra-clusternet-token", token);
-    let proxy = format!("{}/proxy/direct", api::proxies::SOCKETS.path(None, Some(id)));
+    let proxy = format!(
+        "{}/proxy/direct",
+        fleet_api::proxies::SOCKETS.path(None, Some(id))
+    );
     let client = hub.impersonator.as_ref().unwrap_or(&hub.client);
     Ok(client.with_prefix(&proxy, headers).with_bounds(bounds))
 }

@@ -5,10 +5,12 @@ mod members;
 
 use std::sync::Arc;
 
-use api::apps::{BASES, DESCRIPTIONS, GLOBALIZATIONS, HELM_CHARTS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
-use api::rollouts::ROLLOUTS;
-use distribution::{FeedIndex, division};
+use distribution::{FeedIndex, dividing::division};
+use fleet_api::apps::{
+    BASES, DESCRIPTIONS, GLOBALIZATIONS, HELM_CHARTS, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS,
+};
+use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
+use fleet_api::rollouts::ROLLOUTS;
 use fleet_client::{Error, Hub, Lister};
 use jiff::Timestamp;
 use machinery::{ApiResource, meta};
@@ -142,7 +144,7 @@ pub async fn read_snapshot(
         }
     }
     snapshot.sources = reader
-        .list(&api::sources::SOURCES, namespace.as_deref(), "")
+        .list(&fleet_api::sources::SOURCES, namespace.as_deref(), "")
         .await?
         .unwrap_or_default();
     snapshot
@@ -193,7 +195,7 @@ async fn read_overrides(reader: &mut Reader<'_>, snapshot: &mut Snapshot) -> Res
     snapshot.globalizations = reader.all(&GLOBALIZATIONS).await?;
     snapshot.localizations = reader.all(&LOCALIZATIONS).await?;
     snapshot.localizations.retain(|it| !division::is_generated(it));
-    snapshot.overrides = reader.all(&api::overrides::OVERRIDES).await?;
+    snapshot.overrides = reader.all(&fleet_api::overrides::OVERRIDES).await?;
     if snapshot.globalizations.is_empty()
         && snapshot.overrides.is_empty()
         && snapshot.localizations.is_empty()

@@ -4,8 +4,8 @@ mod template;
 
 use std::path::Path;
 
-use api::annotations::HELM_RESOURCE_POLICY;
-use api::install::{GroupResources, HubClusterOptions, MemberOptions};
+use fleet_api::annotations::HELM_RESOURCE_POLICY;
+use fleet_api::install::{GroupResources, HubClusterOptions, MemberOptions};
 use machinery::json::text;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -150,7 +150,7 @@ fn for_helm(mut object: Value) -> Value {
     } else if object["kind"] == "Deployment" {
         object["spec"]["template"]["metadata"]["annotations"] = json!(match meta::name(&object) {
             // The agent reads these once.
-            api::names::AGENT =>
+            fleet_api::names::AGENT =>
                 "{{ merge (dict `checksum/bootstrap` (print .Values.token .Values.ca | sha256sum)) .Values.podAnnotations }}",
             _ => "{{ .Values.podAnnotations }}",
         });
@@ -292,10 +292,12 @@ fn the_charts_are_current() {
         let mut chart = format!(
             "apiVersion: v2\nname: {name}\ndescription: {description}\nversion: {version}\nappVersion: {version}\n"
         );
-        chart.extend(
-            (name == "tombolo")
-                .then(|| format!("kubeVersion: '>=1.{}.0-0'\n", api::install::MIN_KUBERNETES_MINOR)),
-        );
+        chart.extend((name == "tombolo").then(|| {
+            format!(
+                "kubeVersion: '>=1.{}.0-0'\n",
+                fleet_api::install::MIN_KUBERNETES_MINOR
+            )
+        }));
         check(&format!("{name}/Chart.yaml"), &chart);
     }
 }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
+use kube_http::body::ReadError;
+use kube_http::listen::Handle;
+use kube_http::{Body, Peer, respond};
 use prometheus_client::registry::Registry;
-use rest::body::ReadError;
-use rest::listen::Handle;
-use rest::{Body, Peer, respond};
 use serde_json::{Value, json};
 
 use self::upgrade::failed;
@@ -75,7 +75,7 @@ impl Admin {
                 let storage_error = proxy.status().storage_error;
                 let text = metrics.to_text(&cloud.servers(), &proxy.pool_scope(), storage_error.as_deref())
                     + &self.node.check_metrics()
-                    + &rest::metrics::to_text(&self.registry);
+                    + &kube_http::metrics::to_text(&self.registry);
                 let content_type = "text/plain; version=0.0.4; charset=utf-8";
                 return Ok(respond::bytes(StatusCode::OK, content_type, text.into()));
             }

@@ -1,7 +1,7 @@
 //! Upgrades of pods that are started on the node itself (OTA), and pulling their next image beforehand.
 
 use http::StatusCode;
-use kubeio::{Client, DeleteOptions, Patch};
+use k8s_client::{Client, DeleteOptions, Patch};
 use machinery::conditions::condition;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};

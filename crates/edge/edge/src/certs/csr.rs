@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::{Backoff, Env};
 pub use edge_api::builtin::CSRS;
-use kubeio::{BoxError, Client};
+use k8s_client::{BoxError, Client};
 use machinery::meta;
 use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _};
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ pub struct CsrSpec {
 #[derive(Debug)]
 pub struct Pending {
     pub name: String,
-    key: rest::pki::Secret,
+    key: kube_http::pki::Secret,
 }
 
 impl CsrSpec {
@@ -67,7 +67,7 @@ impl CsrSpec {
         });
         Ok(Pending {
             name: meta::name(&client.create(&CSRS, None, &request).await?).to_owned(),
-            key: rest::pki::Secret::new(key.serialize_pem()),
+            key: kube_http::pki::Secret::new(key.serialize_pem()),
         })
     }
 
@@ -110,7 +110,7 @@ impl Pending {
     ///
     /// # Errors
     /// If it is denied, fails or is deleted, or if the client's credential expires.
-    pub async fn issued(&self, client: &Client, env: &Env) -> Result<rest::pki::Identity, BoxError> {
+    pub async fn issued(&self, client: &Client, env: &Env) -> Result<kube_http::pki::Identity, BoxError> {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
         let mut seen = Instant::now();
         loop {
@@ -120,7 +120,7 @@ impl Pending {
                     seen = Instant::now();
                     if let Some(certificate_pem) = certificate_of(&request)? {
                         let key_pem = self.key.clone();
-                        return Ok(rest::pki::Identity {
+                        return Ok(kube_http::pki::Identity {
                             certificate_pem,
                             key_pem,
                         });

@@ -4,7 +4,7 @@
 use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use kubeio::{Bounds, BoxError, Client, Connection, Trust};
+use k8s_client::{Bounds, BoxError, Client, Connection, Trust};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::Value;
@@ -87,7 +87,7 @@ pub(super) fn pinned(bundle: &str, hashes: &[String]) -> Result<String, BoxError
 #[cfg(test)]
 mod tests {
     use clock::Env;
-    use rest::pki::CertificateAuthority;
+    use kube_http::pki::CertificateAuthority;
     use serde_json::json;
 
     use super::*;

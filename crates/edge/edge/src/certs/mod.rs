@@ -12,7 +12,7 @@ use std::time::Duration;
 use clock::{Backoff, Env};
 use edge_api::autonomy::Autonomy;
 use edge_policy::validity::Validity;
-use kubeio::BoxError;
+use k8s_client::BoxError;
 use runtime::Chain;
 use tokio::sync::watch;
 
@@ -104,7 +104,7 @@ impl Credentials {
 
     /// Returns when the files hold another credential than `given`, and `cloud` uses it.
     async fn reload(&self, given: &Access, cloud: &Cloud) {
-        let complaint = rest::throttled_log::ThrottledLog::default();
+        let complaint = kube_http::throttled_log::ThrottledLog::default();
         loop {
             tokio::time::sleep(RELOAD_PERIOD).await;
             let reloaded = read(&self.config.bootstrap)

@@ -8,8 +8,8 @@ use edge_api::autonomy::Autonomy;
 use edge_policy::check::FOREIGN;
 use edge_policy::validity::Validity;
 use jiff::Timestamp;
-use kubeio::BoxError;
-use rest::pki::ServingCertificate;
+use k8s_client::BoxError;
+use kube_http::pki::ServingCertificate;
 use runtime::Chain;
 use tokio::sync::watch;
 

@@ -1,7 +1,7 @@
 use std::path::Path;
 
 use jiff::SignedDuration;
-use rest::pki::CertificateAuthority;
+use kube_http::pki::CertificateAuthority;
 use tokio::time::sleep;
 
 use super::store::Store;

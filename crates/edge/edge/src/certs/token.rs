@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use clock::Env;
 use edge_api::autonomy::Autonomy;
-use kubeio::BoxError;
-use rest::pki::{Credential, Kubeconfig, Secret};
+use k8s_client::BoxError;
+use kube_http::pki::{Credential, Kubeconfig, Secret};
 use runtime::Chain;
 use serde_json::json;
 use tokio::sync::{Notify, watch};

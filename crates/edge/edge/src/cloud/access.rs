@@ -5,7 +5,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubeio::{BoxError, Client, ConfigOverrides, Kubeconfig};
+use k8s_client::{BoxError, Client, ConfigOverrides, Kubeconfig};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};

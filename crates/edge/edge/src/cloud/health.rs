@@ -85,7 +85,7 @@ async fn attempt(server: &Server, path: &str, limit: Duration) -> Result<(), Str
     let reading = tokio::spawn(async move {
         let (parts, body) = carrier(Identity::Node, request).await?.into_parts();
         body.read(1 << 20).await?;
-        Ok::<_, rest::BoxError>(parts.status)
+        Ok::<_, kube_http::BoxError>(parts.status)
     });
     match timeout(limit, async { reading.await? }).await {
         Ok(Ok(StatusCode::UNAUTHORIZED)) => Err(UNAUTHORIZED.to_owned()),

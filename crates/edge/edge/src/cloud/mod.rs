@@ -17,8 +17,8 @@ use futures::future::BoxFuture;
 use http::{Method, Request, Response, Uri, header};
 use http_body_util::{BodyExt as _, Full};
 use jiff::Timestamp;
-use kubeio::Client;
-use rest::{Body, BoxError};
+use k8s_client::Client;
+use kube_http::{Body, BoxError};
 use tokio::sync::watch;
 
 pub(crate) use self::access::Access;

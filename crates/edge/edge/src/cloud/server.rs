@@ -10,7 +10,7 @@ use bytes::Bytes;
 use clock::MutexExt as _;
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
-use rest::{Body, BoxError};
+use kube_http::{Body, BoxError};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 

@@ -10,8 +10,8 @@ use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderValue, Method, Response, StatusCode};
+use kube_http::Body;
 use machinery::{ApiError, Reason};
-use rest::Body;
 use serde_json::Value;
 
 use super::forward::{BUFFER_LIMIT, JSON, json_request};

@@ -8,13 +8,13 @@ use http::header::{
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
+use kube_http::decode::{self, BodyFormat};
+use kube_http::negotiate::Form;
+use kube_http::{Body, relay};
 use machinery::json::items;
 use machinery::{ApiError, Reason, meta};
 use mirror::{Object, StreamKey};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use rest::decode::{self, BodyFormat};
-use rest::negotiate::Form;
-use rest::{Body, relay};
 use serde_json::Value;
 
 use super::identity::Credential;
@@ -174,7 +174,7 @@ impl Proxy {
         if matches!(call.credential, Credential::Anonymous) && !self.cloud.is_online() {
             return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
         }
-        let body = rest::read_body(body, &call.collection.class).await?;
+        let body = kube_http::read_body(body, &call.collection.class).await?;
         let mut response = self.send(&call.credential, call.outgoing(body)).await?;
         if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), upgrade) {
             let carry = relay::splice(client, hyper::upgrade::on(&mut response));
@@ -225,7 +225,7 @@ impl Proxy {
                 &info.name,
             ));
         }
-        let body = rest::read_body(body, &call.collection.class).await?;
+        let body = kube_http::read_body(body, &call.collection.class).await?;
         let is_dry_run = call.query.get("dryRun").is_some()
             || call
                 .decode(&body)

@@ -7,12 +7,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use edge_policy::scope::Scope;
 use http::Response;
+use kube_http::Body;
+use kube_http::negotiate::Form;
+use kube_http::options::{ListOptions, Match};
 use machinery::selector::FieldSelector;
 use machinery::{ApiError, Reason};
 use mirror::Object;
-use rest::Body;
-use rest::negotiate::Form;
-use rest::options::{ListOptions, Match};
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -36,13 +36,13 @@ use edge_policy::route::{self, Route};
 use futures::future::BoxFuture;
 use http::header::{HeaderName, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response, Uri};
+use kube_http::negotiate::Encoding;
+use kube_http::query::Query;
+use kube_http::{Body, BoxError, Peer, RequestInfo, respond};
 use machinery::{ApiError, Reason};
 use mirror::{Imported, Mirror, StreamKey};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use rest::negotiate::Encoding;
-use rest::query::Query;
-use rest::{Body, BoxError, Peer, RequestInfo, respond};
 use runtime::Supervisor;
 use tokio_util::sync::CancellationToken;
 
@@ -131,7 +131,7 @@ impl Call {
             .headers
             .keys()
             .any(|name| name.as_str().starts_with("impersonate-"));
-        let upgrades = rest::relay::requested_upgrade(&self.headers).is_some();
+        let upgrades = kube_http::relay::requested_upgrade(&self.headers).is_some();
         if impersonates || upgrades || self.method == Method::HEAD || !info.rest.is_empty() {
             return Route::Relay;
         }

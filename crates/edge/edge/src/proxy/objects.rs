@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use edge_policy::scope::Scope;
 use http::{Method, Response, StatusCode};
+use kube_http::Body;
+use kube_http::negotiate::Form;
 use machinery::ApiError;
 use mirror::{NODE_CLASS, Object, StreamKey};
-use rest::Body;
-use rest::negotiate::Form;
 
 use super::forward::{BUFFER_LIMIT, encode, json_request, path_of};
 use super::stream::{Contents, INEXACT, Phase, Stream};

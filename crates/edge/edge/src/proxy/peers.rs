@@ -12,9 +12,9 @@ use edge_policy::filter::{PodState, Pods};
 use edge_policy::leaders::Members;
 use edge_policy::peers::{Peers, REPORT_PERIOD, Refusal, Report};
 use http::{Method, StatusCode};
+use kube_http::{Body, respond};
 use machinery::{ApiError, Gvk, Reason, meta, patch};
 use mirror::{NODE_CLASS, QueuedWrite};
-use rest::{Body, respond};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -292,14 +292,14 @@ impl Proxy {
         remote: &mut Option<Remote>,
         address: SocketAddr,
         body: Bytes,
-    ) -> Result<StatusCode, rest::BoxError> {
+    ) -> Result<StatusCode, kube_http::BoxError> {
         let peer = remote.take().map_or_else(|| self.cloud.peer(address), Ok)?;
         let post = async {
             let response = peer.send(json_request(Method::POST, REPORT_PATH, body)).await?;
             let status = response.status();
             // Only a connection whose response was read is used again.
             drop(response.into_body().read(REPORT_LIMIT).await);
-            Ok::<_, rest::BoxError>(status)
+            Ok::<_, kube_http::BoxError>(status)
         };
         let status = timeout(REPORT_TIMEOUT, post).await??;
         *remote = Some(peer);

@@ -8,13 +8,13 @@ use edge_policy::filter::{Filter, FilterSet, Outcome, Topology};
 use edge_policy::scope::Scope;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use kube_http::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
+use kube_http::present::{Presenter, frame, json_frame, partial};
+use kube_http::table::{IncludeObject, Subject};
+use kube_http::{Body, respond};
 use machinery::ApiError;
 use machinery::resource::join_api_version;
 use mirror::{Object, StreamKey};
-use rest::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
-use rest::present::{Presenter, frame, json_frame, partial};
-use rest::table::{IncludeObject, Subject};
-use rest::{Body, respond};
 use serde_json::{Value, json};
 
 use super::history::{Change, Kind};
@@ -115,8 +115,9 @@ impl Proxy {
     }
 
     /// What Tables are made from. A custom resource has its printer columns only if the caller has read its CRD.
-    fn descriptor(&self, key: &StreamKey) -> Option<Arc<rest::resource::Descriptor>> {
-        if let Some(descriptor) = rest::resource::builtin::find(&key.group, &key.version, &key.resource) {
+    fn descriptor(&self, key: &StreamKey) -> Option<Arc<kube_http::resource::Descriptor>> {
+        if let Some(descriptor) = kube_http::resource::builtin::find(&key.group, &key.version, &key.resource)
+        {
             return Some(descriptor.clone());
         }
         let crds = collection(
@@ -131,7 +132,7 @@ impl Proxy {
             "status": {"conditions": [{"type": "Established", "status": "True"}]},
         });
         let crds = stored.map(|crd| parse(&crd.json)).into_iter().chain([plain]);
-        let mut versions = crds.flat_map(|crd| rest::resource::custom::versions(&crd));
+        let mut versions = crds.flat_map(|crd| kube_http::resource::custom::versions(&crd));
         versions
             .find(|descriptor| descriptor.version == key.version)
             .map(Arc::new)
@@ -308,7 +309,7 @@ impl View {
         }
         let encode = || self.encode_list(list, &objects);
         let body = if objects.len() > FEW {
-            rest::bulk::run_blocking(encode)
+            kube_http::bulk::run_blocking(encode)
         } else {
             encode()
         }?;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, StatusCode};
-use rest::negotiate::Form;
-use rest::{Body, UserInfo};
+use kube_http::negotiate::Form;
+use kube_http::{Body, UserInfo};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -70,7 +70,7 @@ impl Proxy {
 
     pub(super) async fn forward_review(self: &Arc<Self>, call: &Call, body: Body) -> Answer {
         let view = self.view(call, false)?;
-        let body = rest::read_body(body, &call.collection.class).await?;
+        let body = kube_http::read_body(body, &call.collection.class).await?;
         let mut review = call.decode(&body)?;
         let spec = review["spec"].clone();
         let token = tokens::header_of(&spec["token"]).filter(|_| call.info.resource == "tokenreviews");

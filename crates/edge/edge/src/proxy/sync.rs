@@ -10,9 +10,9 @@ use clock::{Backoff, MutexExt as _};
 use http::header::{ACCEPT, ACCEPT_ENCODING, USER_AGENT};
 use http::{HeaderValue, Method, Response};
 use http_body_util::BodyExt as _;
+use kube_http::Body;
 use machinery::{ApiError, Reason};
 use mirror::{NODE_CLASS, StreamKey};
-use rest::Body;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Proxy;

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use clock::MutexExt as _;
 use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
+use kube_http::Body;
+use kube_http::negotiate::Form;
 use machinery::json::{items, text};
 use machinery::{ApiError, Reason};
 use mirror::NODE_CLASS;
-use rest::Body;
-use rest::negotiate::Form;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -112,7 +112,7 @@ pub(super) fn header_of(token: &Value) -> Option<HeaderValue> {
 impl Proxy {
     pub(super) async fn token_request(self: &Arc<Self>, call: &Call, body: Body) -> Answer {
         let view = self.view(call, false)?;
-        let body = rest::read_body(body, &call.collection.class).await?;
+        let body = kube_http::read_body(body, &call.collection.class).await?;
         let spec = call.decode(&body)?["spec"].take();
         let (namespace, account) = (call.info.namespace.as_str(), call.info.name.as_str());
         let subject = format!("{SERVICE_ACCOUNT}{namespace}:{account}");

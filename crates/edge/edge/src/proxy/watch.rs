@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use edge_policy::filter::{Filter, Node, Topology};
 use edge_policy::scope::Scope;
+use kube_http::options::ListOptions;
+use kube_http::{Body, respond};
 use machinery::ApiError;
 use mirror::Object;
-use rest::options::ListOptions;
-use rest::{Body, respond};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 

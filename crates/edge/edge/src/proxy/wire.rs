@@ -7,10 +7,10 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http::Response;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
 use http_body_util::BodyExt as _;
+use kube_http::Body;
 use machinery::raw::{self, Fields};
 use machinery::{ApiError, Reason};
 use mirror::Object;
-use rest::Body;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -106,7 +106,7 @@ pub(super) async fn buffer_within(
     }
     Ok(Response::from_parts(
         parts,
-        rest::bulk::with_guard(bytes.into(), permits),
+        kube_http::bulk::with_guard(bytes.into(), permits),
     ))
 }
 

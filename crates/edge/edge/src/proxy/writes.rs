@@ -10,12 +10,12 @@ use clock::MutexExt as _;
 use edge_policy::route::OfflineWrite;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
+use kube_http::Body;
+use kube_http::decode::{self, BodyFormat};
+use kube_http::negotiate::Form;
 use machinery::patch::{self, TypeInfo};
 use machinery::{ApiError, Gvk, meta};
 use mirror::{NODE_CLASS, Object, QueuedWrite};
-use rest::Body;
-use rest::decode::{self, BodyFormat};
-use rest::negotiate::Form;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -144,7 +144,10 @@ impl Proxy {
         if is_lease && self.config.offline_leases.is_empty() {
             return self.relay(call, body, None).await;
         }
-        let (view, body) = (self.view(call, false)?, rest::read_body(body, &key.class).await?);
+        let (view, body) = (
+            self.view(call, false)?,
+            kube_http::read_body(body, &key.class).await?,
+        );
         let mut failure = Failure::unreachable("the node is offline");
         if self.cloud.is_online() && self.flush(call).await {
             match self

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use http::{Method, Request};
+use iot_plan::Kind;
+use iot_plan::value::{as_text, boolean};
 use machinery::json::{items, list};
 use serde_json::{Value, json};
-use twin::Kind;
-use twin::value::{as_text, boolean};
 
 use super::{Answer, Refusal, State, success, text};
 

@@ -4,9 +4,9 @@ use std::hash::BuildHasher as _;
 
 use bytes::Bytes;
 use http::Request;
+use iot_plan::Kind;
 use machinery::json::{items, list};
 use serde_json::{Value, json};
-use twin::Kind;
 
 use super::{Answer, Refusal, State, envelope, failure, success, text};
 

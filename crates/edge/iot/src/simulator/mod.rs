@@ -11,11 +11,11 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use clock::MutexExt as _;
 use http::{Request, Response, StatusCode};
+use iot_plan::Kind;
+use kube_http::plain::respond;
 use machinery::json::text;
 use percent_encoding::percent_decode_str;
-use rest::plain::respond;
 use serde_json::{Value, json};
-use twin::Kind;
 
 /// The largest request body that it takes, in bytes.
 pub const BODY_LIMIT: usize = 4 << 20;

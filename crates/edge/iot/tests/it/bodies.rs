@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{Seek as _, Write as _};
 use std::process::Command;
 
+use iot_plan::Kind::{self, Device, Profile, Service};
 use serde_json::{Value, json};
-use twin::Kind::{self, Device, Profile, Service};
 
 use crate::world::{Site, World, device_spec, profile_spec};
 
@@ -116,8 +116,8 @@ async fn edgex_takes_every_body_and_loses_no_field() {
                 &verdict["decoded"][0][kind.field()],
             );
             assert_eq!(
-                twin::convert::to_spec(kind, decoded),
-                twin::convert::to_spec(kind, sent)
+                iot_plan::convert::to_spec(kind, decoded),
+                iot_plan::convert::to_spec(kind, sent)
             );
         }
     }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use iot::{Bus, Config};
+use iot_plan::Kind::Device;
 use rumqttc::{AsyncClient, Broker, Event, MqttOptions, Packet, PublishOptions, QoS};
 use serde_json::{Value, json};
-use twin::Kind::Device;
 
 use crate::world::{Site, World, config};
 

@@ -7,10 +7,10 @@ use edge_api::device::NAME_LABEL;
 use edge_api::keys::NODE_POOL_LABEL;
 use iot::edgex::EdgeX;
 use iot::{DiscoveryError, discover_pool};
+use iot_plan::Kind::{Device, Service};
 use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use twin::Kind::{Device, Service};
 
 use crate::world::{Fault, NAMESPACE, PERIOD, Site, TIMEOUT, World, condition, config, device_spec};
 

@@ -2,10 +2,10 @@
 //! real EdgeX with device-virtual, in which they create and delete objects whose names start with `T-`.
 
 use edge_api::device::NAME_LABEL;
+use iot_plan::Kind::{self, Device, Profile, Service};
 use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use twin::Kind::{self, Device, Profile, Service};
 
 use crate::world::{
     Fault, PERIOD, Site, condition, config, desire, device_spec, profile_spec, resource, with_any_edgex,
@@ -354,7 +354,11 @@ fn every_field_follows_the_side_that_wins() {
             world.synced(kind, &object).await;
             let mut theirs = world.site.get(kind, name).await;
             for (field, value) in edit.as_object().unwrap() {
-                assert_eq!(twin::convert::to_spec(kind, &theirs)[field], *value, "{field}");
+                assert_eq!(
+                    iot_plan::convert::to_spec(kind, &theirs)[field],
+                    *value,
+                    "{field}"
+                );
             }
             assert_eq!(world.site.take_writes().len(), 1);
 
@@ -397,7 +401,11 @@ fn any_name_round_trips_without_collisions() {
         world.imported().await;
         for name in names {
             let all = world.list(Device).await;
-            let object = meta::name(all.iter().find(|it| twin::names::edgex_name(it) == name).unwrap());
+            let object = meta::name(
+                all.iter()
+                    .find(|it| iot_plan::names::edgex_name(it) == name)
+                    .unwrap(),
+            );
             world.edit(Device, object, desire("Int16", "5")).await;
             world.reason(Device, object, "PropertiesSynced", "Synced").await;
             world.delete(Device, object).await;

@@ -9,11 +9,11 @@ use http::Request;
 use http_body_util::Full;
 use iot::edgex::EdgeX;
 use iot::{Config, Scope};
-use kubeio::{BoxError, Client};
+use iot_plan::Kind::Device;
+use k8s_client::{BoxError, Client};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tower::ServiceExt as _;
-use twin::Kind::Device;
 
 use crate::world::{Fault, PERIOD, Running, Site, TIMEOUT, World, condition, config, desire};
 
@@ -207,7 +207,7 @@ async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_res
     world.site.add_device("T-Device").await;
     let is_cut = Arc::new(AtomicBool::new(false));
     let (server, cut) = (
-        world.plane.server.client_service(rest::UserInfo::loopback()),
+        world.plane.server.client_service(kube_http::UserInfo::loopback()),
         is_cut.clone(),
     );
     let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {

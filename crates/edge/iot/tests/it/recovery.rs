@@ -4,10 +4,10 @@ use edge_api::NODE_POOLS;
 use edge_api::builtin::CRDS;
 use iot::edgex::EdgeX;
 use iot::{Config, Scope};
+use iot_plan::Kind::{self, Device, Profile, Service};
 use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use twin::Kind::{self, Device, Profile, Service};
 
 use crate::world::{Fault, NAMESPACE, PERIOD, Site, TIMEOUT, World, condition, config, desire, device_spec};
 
@@ -53,8 +53,9 @@ async fn a_managed_device_comes_back_whole_with_its_profile_and_service() {
         .update(Device, &json!({"name": "Meter", "tags": {"floor": 3}}))
         .await
         .unwrap();
-    let has_tag =
-        |it: &Value| meta::annotation(it, twin::extras::ANNOTATION).is_some_and(|it| it.contains("floor"));
+    let has_tag = |it: &Value| {
+        meta::annotation(it, iot_plan::extras::ANNOTATION).is_some_and(|it| it.contains("floor"))
+    };
     world.object(Device, "hz-meter", has_tag).await;
     world.assert_idle().await;
 

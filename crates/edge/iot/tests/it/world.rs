@@ -12,13 +12,13 @@ use http_body_util::{BodyExt as _, Full};
 use iot::edgex::EdgeX;
 use iot::simulator::Simulator;
 use iot::{Config, Dock, Scope};
-use kubeio::controller::Manager;
-use kubeio::{BoxError, CancellationToken, Client, Connection, ListOptions, Trust};
+use iot_plan::Kind;
+use k8s_client::controller::Manager;
+use k8s_client::{BoxError, CancellationToken, Client, Connection, ListOptions, Trust};
 use machinery::json::list;
 use serde_json::{Value, json};
 use testplane::TestPlane;
 use tokio::time::{Instant, sleep};
-use twin::Kind;
 
 pub(crate) const PERIOD: Duration = Duration::from_secs(1);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -117,7 +117,7 @@ impl Site {
                         None => Ok(inner.request(request.map(Vec::from)).await?),
                         Some(Fault::Refuse) => Err("connection refused".into()),
                         Some(Fault::Hang) => std::future::pending().await,
-                        Some(Fault::Answer(code, body)) => Ok(rest::plain::respond(
+                        Some(Fault::Answer(code, body)) => Ok(kube_http::plain::respond(
                             StatusCode::from_u16(code)?,
                             "application/json",
                             body,
@@ -169,7 +169,7 @@ impl Site {
             (Kind::Device, name, device_spec()),
         ] {
             if self.get(kind, name).await.is_null() {
-                let object = twin::convert::to_edgex(kind, name, &spec, &Value::Null).unwrap();
+                let object = iot_plan::convert::to_edgex(kind, name, &spec, &Value::Null).unwrap();
                 self.edgex.create(kind, &object).await.unwrap();
             }
         }

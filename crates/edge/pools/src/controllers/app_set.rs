@@ -1,4 +1,4 @@
-//! Runs [`pooling::app_set`].
+//! Runs [`pools_plan::app_set`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,10 +10,10 @@ use edge_api::keys::APP_SET_LABEL;
 use edge_api::node_pool::NodePool;
 use edge_api::{APPS_GROUP, Rule, YURT_APP_SETS};
 use futures::future::join_all;
-use kubeio::controller::{Context, EventKind, Index, Plan, is_stale};
-use kubeio::{Cache, CacheOptions, Change, Error, ObjectKey};
+use k8s_client::controller::{Context, EventKind, Index, Plan, is_stale};
+use k8s_client::{Cache, CacheOptions, Change, Error, ObjectKey};
 use machinery::{ApiResource, meta};
-use pooling::app_set::{self, Decision, Desired, Snapshot, Step, Verb};
+use pools_plan::app_set::{self, Decision, Desired, Snapshot, Step, Verb};
 use runtime::Chain;
 use serde_json::Value;
 

@@ -6,11 +6,11 @@ use std::sync::Mutex;
 use clock::MutexExt as _;
 use edge_api::Rule;
 use edge_api::builtin::{LEASES, NODES, PODS};
-use kubeio::controller::{Handle, Index, Plan};
-use kubeio::{Cache, CacheOptions, Change, Error, ListOptions, ObjectKey};
+use k8s_client::controller::{Handle, Index, Plan};
+use k8s_client::{Cache, CacheOptions, Change, Error, ListOptions, ObjectKey};
 use machinery::meta;
-use pooling::autonomy::monitor::{self, Monitor};
-use pooling::autonomy::{Autonomy, binding, lifecycle, offline_ready};
+use pools_plan::autonomy::monitor::{self, Monitor};
+use pools_plan::autonomy::{Autonomy, binding, lifecycle, offline_ready};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

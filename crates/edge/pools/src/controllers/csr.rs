@@ -3,9 +3,9 @@
 use edge_api::Rule;
 use edge_api::builtin::{CSRS, NODES, SERVICES};
 use edge_api::raven::{self, GATEWAYS};
-use kubeio::controller::{Index, Plan};
-use kubeio::{Change, Error, ListOptions, ObjectKey};
-use pooling::csr::{self, CLIENT_SIGNER, SERVING_SIGNER, Snapshot};
+use k8s_client::controller::{Index, Plan};
+use k8s_client::{Change, Error, ListOptions, ObjectKey};
+use pools_plan::csr::{self, CLIENT_SIGNER, SERVING_SIGNER, Snapshot};
 use serde_json::Value;
 
 use super::{Host, Registration};

@@ -1,4 +1,4 @@
-//! Runs [`pooling::daemon_set`] and its image preheat.
+//! Runs [`pools_plan::daemon_set`] and its image preheat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -7,12 +7,12 @@ use clock::MutexExt as _;
 use edge_api::Rule;
 use edge_api::builtin::{CONTROLLER_REVISIONS, DAEMON_SETS, JOBS, PODS};
 use edge_api::keys::PREHEAT_LABEL;
-use kubeio::controller::{Action, Plan};
-use kubeio::{Cache, CacheOptions, ObjectKey};
+use k8s_client::controller::{Action, Plan};
+use k8s_client::{Cache, CacheOptions, ObjectKey};
 use machinery::selector::LabelSelector;
 use machinery::{ApiResource, meta};
-use pooling::daemon_set::{self, preheat};
-use pooling::{node, project};
+use pools_plan::daemon_set::{self, preheat};
+use pools_plan::{node, project};
 use serde_json::Value;
 
 use super::watches::{Filter, Watches, on_readiness};

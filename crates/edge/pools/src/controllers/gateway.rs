@@ -10,13 +10,13 @@ use edge_api::raven::{
     AGENT_CONFIG_MAP, GATEWAY_LABEL, GATEWAYS, GROUP, HOSTS_CONFIG_MAP, INTERNAL_SERVICE, REPORT_NAMESPACE,
     SWITCHES_CONFIG_MAP,
 };
-use kubeio::controller::{Handle, Index, Watch};
-use kubeio::{Cache, CacheOptions, Change, ObjectKey};
+use k8s_client::controller::{Handle, Index, Watch};
+use k8s_client::{Cache, CacheOptions, Change, ObjectKey};
 use machinery::{ApiResource, meta};
-use pooling::gateway::liveness::{self, Agents};
-use pooling::gateway::subnets::{BLOCK_AFFINITIES, Subnets, project_member};
-use pooling::gateway::{election, hosts, read, services};
-use pooling::project;
+use pools_plan::gateway::liveness::{self, Agents};
+use pools_plan::gateway::subnets::{BLOCK_AFFINITIES, Subnets, project_member};
+use pools_plan::gateway::{election, hosts, read, services};
+use pools_plan::project;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -317,7 +317,7 @@ async fn public_services(host: Host) {
             };
             let plan = match gateways.get_key(&key).map(|it| read(&it)) {
                 // One that cannot be read keeps its load balancers.
-                Some(None) => kubeio::controller::Plan::default(),
+                Some(None) => k8s_client::controller::Plan::default(),
                 gateway => services::public(gateway.flatten().as_ref(), &snapshot),
             };
             async { Ok(plan) }

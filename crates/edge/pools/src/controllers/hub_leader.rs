@@ -3,12 +3,12 @@
 use edge_api::Rule;
 use edge_api::builtin::{CLUSTER_ROLES, CONFIG_MAPS};
 use edge_api::keys::CONFIG_MAP_NAME_LABEL;
-use kubeio::controller::Index;
-use kubeio::{CacheOptions, ObjectKey};
+use k8s_client::controller::Index;
+use k8s_client::{CacheOptions, ObjectKey};
 use machinery::meta;
-use pooling::node_pool::leader_config::{self, CONFIG_MAP_PREFIX, MULTIPLEXER_ROLE};
-use pooling::node_pool::leaders;
-use pooling::project;
+use pools_plan::node_pool::leader_config::{self, CONFIG_MAP_PREFIX, MULTIPLEXER_ROLE};
+use pools_plan::node_pool::leaders;
+use pools_plan::project;
 
 use super::node_pool::{PATCH_POOL_STATUS, WATCH_NODES, WATCH_POOLS, affected_pools, matters, pool_of};
 use super::{Host, Registration};

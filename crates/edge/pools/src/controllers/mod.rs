@@ -19,10 +19,10 @@ use std::sync::Arc;
 use edge_api::builtin::NODES;
 use edge_api::{NODE_POOLS, Rule};
 use futures::future::{BoxFuture, join_all};
-use kubeio::controller::{Context, Controller};
-use kubeio::{Cache, CacheOptions};
+use k8s_client::controller::{Context, Controller};
+use k8s_client::{Cache, CacheOptions};
 use machinery::ApiResource;
-use pooling::project;
+use pools_plan::project;
 use serde_json::Value;
 
 use crate::Config;

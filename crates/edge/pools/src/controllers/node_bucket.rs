@@ -1,10 +1,10 @@
 //! The `nodebucket` controller.
 
 use edge_api::{APPS_GROUP, NODE_BUCKETS, Rule};
-use kubeio::ObjectKey;
-use kubeio::controller::Index;
+use k8s_client::ObjectKey;
+use k8s_client::controller::Index;
 use machinery::meta;
-use pooling::node_pool::buckets;
+use pools_plan::node_pool::buckets;
 use serde_json::Value;
 
 use super::node_pool::{WATCH_NODES, WATCH_POOLS, affected_pools, matters, pool_of};

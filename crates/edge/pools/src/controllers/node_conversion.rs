@@ -3,10 +3,10 @@
 use edge_api::builtin::{JOBS, NODES};
 use edge_api::keys::CONVERSION_NODE_LABEL;
 use edge_api::{APPS_GROUP, Rule};
-use kubeio::controller::{Index, Plan};
-use kubeio::{CacheOptions, Change, Error, ObjectKey};
-use pooling::node_conversion::{self, Snapshot};
-use pooling::{node, project};
+use k8s_client::controller::{Index, Plan};
+use k8s_client::{CacheOptions, Change, Error, ObjectKey};
+use pools_plan::node_conversion::{self, Snapshot};
+use pools_plan::{node, project};
 use serde_json::Value;
 
 use super::{Host, Registration};

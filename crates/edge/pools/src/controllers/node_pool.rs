@@ -1,10 +1,10 @@
 //! The `nodepool` controller: one queue for the status of pools, and one for the attributes of nodes.
 
 use edge_api::{APPS_GROUP, Rule};
-use kubeio::controller::{Controller, Index};
-use kubeio::{Change, ObjectKey};
-use pooling::node;
-use pooling::node_pool::{self, attributes};
+use k8s_client::controller::{Controller, Index};
+use k8s_client::{Change, ObjectKey};
+use pools_plan::node;
+use pools_plan::node_pool::{self, attributes};
 use serde_json::Value;
 
 use super::{Host, Registration};

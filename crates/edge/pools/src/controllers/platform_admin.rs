@@ -1,13 +1,13 @@
-//! Runs [`pooling::platform`].
+//! Runs [`pools_plan::platform`].
 
 use edge_api::builtin::{CONFIG_MAPS, DEPLOYMENTS, SERVICES};
 use edge_api::device::{DOCK_ACCOUNT, GROUP};
 use edge_api::keys::APP_SET_LABEL;
 use edge_api::platform_admin::PLATFORM_ADMINS;
 use edge_api::{APPS_GROUP, Rule, YURT_APP_SETS};
-use kubeio::controller::Plan;
-use kubeio::{CacheOptions, ObjectKey};
-use pooling::platform::{self, ROLE_BINDINGS, SERVICE_ACCOUNTS, Snapshot};
+use k8s_client::controller::Plan;
+use k8s_client::{CacheOptions, ObjectKey};
+use pools_plan::platform::{self, ROLE_BINDINGS, SERVICE_ACCOUNTS, Snapshot};
 
 use super::watches::{Filter, Watches};
 use super::{Host, Registration};

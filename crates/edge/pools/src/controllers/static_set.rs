@@ -1,13 +1,13 @@
-//! Runs [`pooling::static_set`].
+//! Runs [`pools_plan::static_set`].
 
 use edge_api::builtin::{CONFIG_MAPS, PODS};
 use edge_api::{APPS_GROUP, Rule, YURT_STATIC_SETS};
-use kubeio::controller::Plan;
-use kubeio::{CacheOptions, ObjectKey};
+use k8s_client::controller::Plan;
+use k8s_client::{CacheOptions, ObjectKey};
 use machinery::meta;
-use pooling::platform::ROLE_BINDINGS;
-use pooling::static_set::{self, Image, ROLES, Snapshot};
-use pooling::{node, project};
+use pools_plan::platform::ROLE_BINDINGS;
+use pools_plan::static_set::{self, Image, ROLES, Snapshot};
+use pools_plan::{node, project};
 
 use super::watches::{Watches, on_readiness};
 use super::{Host, Registration};

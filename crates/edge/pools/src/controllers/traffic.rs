@@ -2,10 +2,10 @@
 
 use edge_api::builtin::{ENDPOINT_SLICES, ENDPOINTS, SERVICES};
 use edge_api::{APPS_GROUP, NETWORK_GROUP, POOL_SERVICES, Rule};
-use kubeio::controller::Index;
-use kubeio::{Cache, Change, ObjectKey};
+use k8s_client::controller::Index;
+use k8s_client::{Cache, Change, ObjectKey};
 use machinery::{ApiResource, meta};
-use pooling::{load_balancer, topology};
+use pools_plan::{load_balancer, topology};
 use serde_json::Value;
 
 use super::{Host, Registration};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use clock::MutexExt as _;
-use kubeio::controller::{Context, Handle, Watch};
-use kubeio::{Cache, CacheOptions, ObjectKey};
+use k8s_client::controller::{Context, Handle, Watch};
+use k8s_client::{Cache, CacheOptions, ObjectKey};
 use machinery::ApiResource;
 use serde_json::Value;
 
@@ -64,12 +64,12 @@ impl Watches {
 
 /// The keys of the `owners` that a node's change matters to: all, if its readiness changed.
 pub(super) fn on_readiness(
-    change: &kubeio::Change,
+    change: &k8s_client::Change,
     owners: &Cache,
     matters: fn(&Value) -> bool,
 ) -> Vec<ObjectKey> {
     let is_ready =
-        |node: &Option<std::sync::Arc<Value>>| node.as_deref().is_some_and(pooling::node::is_ready);
+        |node: &Option<std::sync::Arc<Value>>| node.as_deref().is_some_and(pools_plan::node::is_ready);
     if is_ready(&change.old) == is_ready(&change.new) {
         return Vec::new();
     }

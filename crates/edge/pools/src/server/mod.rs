@@ -10,10 +10,10 @@ use std::time::Duration;
 use extension::{Registration, Serving};
 use futures::future::BoxFuture;
 use jiff::SignedDuration;
-use kubeio::CancellationToken;
-use kubeio::controller::Manager;
-use rest::listen::{self, Limits};
-use rest::pki::{CertificateAuthority, Identity, PkiError, ServingCertificate, server_config};
+use k8s_client::CancellationToken;
+use k8s_client::controller::Manager;
+use kube_http::listen::{self, Limits};
+use kube_http::pki::{CertificateAuthority, Identity, PkiError, ServingCertificate, server_config};
 use runtime::Chain;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -53,7 +53,7 @@ pub struct Server {
     /// Who signs their certificate.
     pub ca: ServingCa,
     /// Gets the expiry of the certificates.
-    pub metrics: rest::metrics::Metrics,
+    pub metrics: kube_http::metrics::Metrics,
     /// Set after each attempt to register the webhooks: whether any has succeeded yet.
     pub registered: watch::Sender<bool>,
 }

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use edge_api::CONVERSION_PATH;
 use edge_api::builtin::{CRDS, MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS};
-use kubeio::{Client, Error, Patch};
+use k8s_client::{Client, Error, Patch};
 use machinery::json::list;
 use machinery::patch::merge_diff;
 use serde_json::{Value, json};

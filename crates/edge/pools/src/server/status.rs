@@ -1,7 +1,7 @@
 //! Health checks and metrics over plain HTTP, as Yurt-Manager's probes and scrape configurations expect them.
 
-use rest::metrics::Metrics;
-use rest::{health, plain};
+use kube_http::metrics::Metrics;
+use kube_http::{health, plain};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 

@@ -1,4 +1,4 @@
-//! Answers AdmissionReviews and ConversionReviews with `pooling`'s handlers, and makes the reads that they ask for.
+//! Answers AdmissionReviews and ConversionReviews with `pools-plan`'s handlers, and makes the reads that they ask for.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Method, Request, Response, StatusCode};
-use kubeio::{Client, ListOptions};
+use k8s_client::{Client, ListOptions};
+use kube_http::listen::Handle;
+use kube_http::{Body, Peer, respond};
 use machinery::{ApiError, Reason, names};
-use pooling::admission::{self, By, Failure, Lookup, Lookups, Webhook};
-use rest::listen::Handle;
-use rest::{Body, Peer, respond};
+use pools_plan::admission::{self, By, Failure, Lookup, Lookups, Webhook};
 use runtime::Chain;
 use serde_json::{Value, json};
 
@@ -87,7 +87,7 @@ impl Webhooks {
         let request = request.ok_or_else(|| ApiError::bad_request("request: Required value"))?;
         review["response"] = match webhook {
             Some(webhook) => self.admit(webhook, request).await?,
-            None => pooling::conversion::respond(request),
+            None => pools_plan::conversion::respond(request),
         };
         Ok(
             json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": review["response"].take()}),
@@ -135,7 +135,7 @@ impl Webhooks {
         )))
     }
 
-    async fn read(&self, lookup: Lookup) -> Result<(Lookup, Vec<Value>), kubeio::Error> {
+    async fn read(&self, lookup: Lookup) -> Result<(Lookup, Vec<Value>), k8s_client::Error> {
         let namespace = Some(lookup.namespace.as_str()).filter(|it| !it.is_empty());
         let objects = match &lookup.by {
             // A mutating webhook sees an object before it is validated.

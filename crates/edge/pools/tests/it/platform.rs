@@ -8,11 +8,11 @@ use edge_api::builtin::{CONFIG_MAPS, DEPLOYMENTS, SERVICES};
 use edge_api::device::DOCK_ACCOUNT;
 use edge_api::keys::{POOL_NAME_LABEL, TOPOLOGY_KEYS_ANNOTATION};
 use edge_api::platform_admin::{FRAMEWORK_CONFIG_MAP, GENERATED_LABEL, PLATFORM_ADMINS};
-use kubeio::{Client, ListOptions};
+use k8s_client::{Client, ListOptions};
+use kube_http::UserInfo;
 use machinery::json::items;
 use machinery::meta;
 use pools::Config;
-use rest::UserInfo;
 use serde_json::{Value, json};
 
 use crate::world::World;

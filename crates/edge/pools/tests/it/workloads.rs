@@ -10,7 +10,7 @@ use edge_api::keys::{
     POOL_NAME_LABEL, STATIC_POD_HASH_ANNOTATION, UPDATE_STRATEGY_ANNOTATION, UPGRADE_CONFIRMED_ANNOTATION,
 };
 use edge_api::{NODE_POOLS, YURT_APP_SETS, YURT_STATIC_SETS};
-use kubeio::CancellationToken;
+use k8s_client::CancellationToken;
 use machinery::json::items;
 use machinery::{ApiResource, meta};
 use pools::{Config, ManifestUpgrade, UpgradeError};
@@ -100,9 +100,9 @@ async fn the_example_gives_each_pool_its_deployment() {
     world.assert_quiet().await;
 
     let harbor = world.workload(&DEPLOYMENTS, "harbor", |_| true).await;
-    let orphan = kubeio::DeleteOptions {
-        propagation: Some(kubeio::Propagation::Orphan),
-        ..kubeio::DeleteOptions::background()
+    let orphan = k8s_client::DeleteOptions {
+        propagation: Some(k8s_client::Propagation::Orphan),
+        ..k8s_client::DeleteOptions::background()
     };
     world
         .client
@@ -298,8 +298,8 @@ async fn only_nodes_that_are_offered_an_ota_upgrade_may_read_its_manifest() {
         world.assert_quiet().await;
         let mut readers = Vec::new();
         for node in ["n1", "n2", "n3"] {
-            let user = rest::UserInfo::new(format!("system:node:{node}"), &["system:nodes"]);
-            let client = kubeio::Client::from_service(world.server.client_service(user));
+            let user = kube_http::UserInfo::new(format!("system:node:{node}"), &["system:nodes"]);
+            let client = k8s_client::Client::from_service(world.server.client_service(user));
             readers.extend(client.get(&CONFIG_MAPS, NS, name).await.ok().map(|_| node));
         }
         readers.join(" ")

@@ -10,11 +10,11 @@ use clock::Env;
 use edge_api::builtin::{CLUSTER_ROLES, CRDS, NODES};
 use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
 use edge_api::{NAMESPACE, NODE_POOLS, SERVICE_ACCOUNT};
-use kubeio::controller::Manager;
-use kubeio::{CancellationToken, Client, ListOptions, ObjectKey};
+use k8s_client::controller::Manager;
+use k8s_client::{CancellationToken, Client, ListOptions, ObjectKey};
+use kube_http::UserInfo;
 use machinery::{ApiResource, meta};
 use pools::Config;
-use rest::UserInfo;
 use serde_json::{Value, json};
 use testplane::TestPlane;
 

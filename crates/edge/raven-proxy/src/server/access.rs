@@ -9,12 +9,12 @@ use edge_api::raven::{AGENT_USER, USER_GROUP};
 use extension::Reviews;
 use extension::delegated::{AccessReviewer, TokenReviewer};
 use http::{Method, Request};
-use kubeio::Client;
+use k8s_client::Client;
+use kube_http::authn::{CertificateVerifier, MAX_BEARER_BYTES};
+use kube_http::authz::Attributes;
+use kube_http::pki::PkiError;
+use kube_http::{Peer, UserInfo};
 use machinery::{ApiError, Reason};
-use rest::authn::{CertificateVerifier, MAX_BEARER_BYTES};
-use rest::authz::Attributes;
-use rest::pki::PkiError;
-use rest::{Peer, UserInfo};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use x509_parser::prelude::GeneralName;
@@ -109,7 +109,7 @@ impl Access {
 /// Whatever is not plainly a read of metrics, stats or logs needs `nodes/proxy`, and an upgrade is never a read.
 pub(super) fn attributes<B>(request: &Request<B>, node: &str) -> Attributes {
     let verb = match *request.method() {
-        _ if rest::relay::requested_upgrade(request.headers()).is_some() => "create",
+        _ if kube_http::relay::requested_upgrade(request.headers()).is_some() => "create",
         Method::GET | Method::HEAD => "get",
         Method::PUT => "update",
         Method::PATCH => "patch",

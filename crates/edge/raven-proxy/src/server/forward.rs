@@ -8,9 +8,9 @@ use edge_api::builtin::PODS;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
+use kube_http::pki::{Identity, PkiError, ServingCertificate, provider};
+use kube_http::{Body, BoxError, relay, respond};
 use machinery::ApiError;
-use rest::pki::{Identity, PkiError, ServingCertificate, provider};
-use rest::{Body, BoxError, relay, respond};
 use runtime::Chain;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -50,7 +50,7 @@ impl Server {
         mut request: Request<Body>,
         caller: &Caller,
     ) -> Result<Response<Body>, ApiError> {
-        let (agent, token) = (&self.agent, rest::authn::take_token(request.headers_mut()));
+        let (agent, token) = (&self.agent, kube_http::authn::take_token(request.headers_mut()));
         let user = if caller.is_tls || !agent.config.allow_anonymous_http {
             Some(self.access.authenticate(&caller.peer, token).await?)
         } else {

@@ -22,12 +22,12 @@ use edge_api::raven::{INTERNAL_SERVICE, PROXY_USER, SERVER_USER};
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use kubeio::{BoxError, Cache, CacheOptions, CancellationToken, Client, ConfigOverrides, Kubeconfig};
+use k8s_client::{BoxError, Cache, CacheOptions, CancellationToken, Client, ConfigOverrides, Kubeconfig};
+use kube_http::listen::{Handle, Limits};
+use kube_http::negotiate::Encoding;
+use kube_http::pki::{Identity, ServingCertificate, server_config};
+use kube_http::{Body, Peer, respond};
 use machinery::ApiError;
-use rest::listen::{Handle, Limits};
-use rest::negotiate::Encoding;
-use rest::pki::{Identity, ServingCertificate, server_config};
-use rest::{Body, Peer, respond};
 use runtime::Chain;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -149,7 +149,7 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &Current) -> Result
         tokio::select! {
             biased;
             ended = follow => ended,
-            () = rest::listen::serve(external, tls.clone(), server.clone(), Limits::default(), server.stop.clone()) => Ok(()),
+            () = kube_http::listen::serve(external, tls.clone(), server.clone(), Limits::default(), server.stop.clone()) => Ok(()),
             () = listen::serve(secure, Some(tls), &server, Server::proxy) => Ok(()),
             () = listen::serve(insecure, None, &server, Server::proxy) => Ok(()),
             () = listen::serve(metrics, None, &server, Server::metrics) => Ok(()),
@@ -164,7 +164,7 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &Current) -> Result
 }
 
 async fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, BoxError> {
-    let bound = rest::listen::bind(address).await;
+    let bound = kube_http::listen::bind(address).await;
     Ok(bound.map_err(|error| format!("{flag}: cannot listen on {address}: {error}"))?)
 }
 
@@ -234,7 +234,7 @@ impl Server {
              # HELP raven_proxy_requests_total Proxied requests.\n# TYPE raven_proxy_requests_total counter\n",
             self.tunnels.metrics().sessions
         );
-        let mut gauges = rest::metrics::Gauges::default();
+        let mut gauges = kube_http::metrics::Gauges::default();
         gauges.add_certificate("client", &self.user_certificate);
         self.serving
             .borrow()

@@ -7,9 +7,9 @@ use edge_api::gateway::{Gateway, ProxiedPorts};
 use edge_api::raven::{KUBELET_PORT, PROXY};
 use http::Request;
 use http::uri::Authority;
+use kube_http::query::Query;
 use machinery::json::items;
 use machinery::{ApiError, Reason, meta, names};
-use rest::query::Query;
 use serde_json::Value;
 
 use super::listen::Caller;

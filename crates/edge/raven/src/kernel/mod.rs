@@ -8,8 +8,8 @@ mod nft;
 use std::io;
 use std::net::Ipv4Addr;
 
-use netplan::Host;
-use netplan::network::Network;
+use raven_plan::Host;
+use raven_plan::network::Network;
 
 use self::netlink::Netlink;
 use crate::Error;

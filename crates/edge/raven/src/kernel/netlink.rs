@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use futures::{Stream, TryStreamExt as _};
 use ipnet::Ipv4Net;
-use netplan::Host;
-use netplan::network::{MEMBER_TABLE, REMOTE_TABLE, Route, Rule, TUNNEL_LINK, VNI, VXLAN_LINK, Vxlan, diff};
+use raven_plan::Host;
+use raven_plan::network::{
+    MEMBER_TABLE, REMOTE_TABLE, Route, Rule, TUNNEL_LINK, VNI, VXLAN_LINK, Vxlan, diff,
+};
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::neighbour::{

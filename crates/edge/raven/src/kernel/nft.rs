@@ -6,7 +6,7 @@
 use std::io::{self, Write as _};
 use std::process::{Command, Stdio};
 
-use netplan::network::NFT_TABLE;
+use raven_plan::network::NFT_TABLE;
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST};
 use rtnetlink::sys::{Socket, protocols::NETLINK_NETFILTER};
 

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::sync::Weak;
 use std::time::Duration;
 
-use netplan::NatType;
+use raven_plan::NatType;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 

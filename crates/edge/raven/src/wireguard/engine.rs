@@ -12,8 +12,8 @@ use gotatun::noise::rate_limiter::RateLimiter;
 use gotatun::noise::{Tunn, TunnResult};
 use gotatun::packet::{Packet, WgKind};
 use gotatun::x25519::{self, StaticSecret};
-use netplan::report::PeerState;
-use netplan::{PublicKey, SubnetMap, Tunnel};
+use raven_plan::report::PeerState;
+use raven_plan::{PublicKey, SubnetMap, Tunnel};
 
 use super::peer::Peer;
 use crate::{Keepalive, PresharedKey};
@@ -108,7 +108,7 @@ impl Engine {
         self.relay = tunnel.relay.and_then(|key| self.position(key));
     }
 
-    fn new_peer(&mut self, config: netplan::Peer, now: Instant) -> Peer {
+    fn new_peer(&mut self, config: raven_plan::Peer, now: Instant) -> Peer {
         let tunn = Tunn::new(
             self.secret.clone(),
             config.key.0.into(),

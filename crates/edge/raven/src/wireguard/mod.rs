@@ -19,9 +19,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use clock::MutexExt as _;
-use netplan::network::TUNNEL_LINK;
-use netplan::report::PeerState;
-use netplan::{PublicKey, Tunnel};
+use raven_plan::network::TUNNEL_LINK;
+use raven_plan::report::PeerState;
+use raven_plan::{PublicKey, Tunnel};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::mpsc;
 

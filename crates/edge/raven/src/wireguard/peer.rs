@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use gotatun::noise::Tunn;
 use gotatun::packet::{Packet, WgKind};
-use netplan::report::PeerState;
+use raven_plan::report::PeerState;
 
 use crate::Keepalive;
 
@@ -16,7 +16,7 @@ use crate::Keepalive;
 const RETRY_MS: [u64; 8] = [500, 500, 1000, 1000, 1000, 2000, 2000, 5000];
 
 pub(super) struct Peer {
-    pub(super) config: netplan::Peer,
+    pub(super) config: raven_plan::Peer,
     pub(super) tunn: Tunn,
     /// Where it was last heard from.
     pub(super) address: Option<SocketAddrV4>,
@@ -30,7 +30,7 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(
-        config: netplan::Peer,
+        config: raven_plan::Peer,
         tunn: Tunn,
         address: Option<SocketAddrV4>,
         rekey_after: Duration,
@@ -48,7 +48,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn reconfigure(&mut self, config: netplan::Peer, now: Instant) {
+    pub(super) fn reconfigure(&mut self, config: raven_plan::Peer, now: Instant) {
         if (config.lan, &config.public) != (self.config.lan, &self.config.public) {
             (self.attempts, self.next_handshake) = (0, now);
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use gotatun::x25519::{self, StaticSecret};
 use ipnet::Ipv4Net;
-use netplan::{Peer, PublicKey, Tunnel};
+use raven_plan::{Peer, PublicKey, Tunnel};
 
 use super::TICK;
 use super::engine::{Engine, Output};

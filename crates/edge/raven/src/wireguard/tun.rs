@@ -2,7 +2,7 @@
 
 use std::io;
 
-use netplan::network::{MTU_RANGE, TUNNEL_LINK};
+use raven_plan::network::{MTU_RANGE, TUNNEL_LINK};
 use rustix::io::Errno;
 use tun_rs::{DeviceBuilder, GROTable, IDEAL_BATCH_SIZE, SyncDevice, VIRTIO_NET_HDR_LEN};
 

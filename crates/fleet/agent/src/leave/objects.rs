@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::kubernetes::{NAMESPACES, SECRETS};
-use api::{apps, labels};
-use charts::markers;
-use charts::spec::Target;
-use charts::stored::{self, StoredRevision};
 use clock::Env;
 use deployer::outcome::Problem;
 use deployer::{KeepReason, Needs, Removal, RemovalResult, release};
-use kubeio::{CancellationToken, Client, ListOptions};
+use fleet_api::kubernetes::{NAMESPACES, SECRETS};
+use fleet_api::{apps, labels};
+use helm_plan::markers;
+use helm_plan::spec::Target;
+use helm_plan::stored::{self, StoredRevision};
+use k8s_client::{CancellationToken, Client, ListOptions};
 use machinery::meta;
 use tokio::time::Instant;
 
@@ -36,7 +36,7 @@ pub(super) async fn prepare(
     let selector = ListOptions::labels(format!(
         "{},{}={}",
         markers::selector(),
-        api::annotations::ORIGIN,
+        fleet_api::annotations::ORIGIN,
         markers::CREATED
     ));
     if options.remove_objects
@@ -55,7 +55,7 @@ pub(super) async fn prepare(
 
 /// Sets the ownership markers on the release of each HelmRelease. Older agents set none, and a stopped agent has not
 /// seen the latest edits.
-async fn mark_releases(member: &Client, hub: &Client, cluster_id: &str) -> Result<(), kubeio::Error> {
+async fn mark_releases(member: &Client, hub: &Client, cluster_id: &str) -> Result<(), k8s_client::Error> {
     let selector = ListOptions::labels(format!("{}={cluster_id}", labels::CLUSTER_ID));
     for namespace in hub.list_all(&NAMESPACES, None, &selector).await?.items {
         let all = hub

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::labels::{NODE_ROLE_CONTROL_PLANE, NODE_ROLE_MASTER};
+use fleet_api::labels::{NODE_ROLE_CONTROL_PLANE, NODE_ROLE_MASTER};
 use machinery::meta;
 use serde_json::{Map, Value, json};
 

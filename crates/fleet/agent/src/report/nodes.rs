@@ -27,7 +27,7 @@ pub fn statistics(nodes: &[Arc<Value>]) -> Value {
 pub fn sums(nodes: &[Arc<Value>], field: &str) -> Value {
     let mut sums: BTreeMap<&str, Quantity> = BTreeMap::new();
     for node in nodes {
-        for resource in ["cpu", "memory", api::names::GPU] {
+        for resource in ["cpu", "memory", fleet_api::names::GPU] {
             let value = &node["status"][field][resource];
             let Some(quantity) = Quantity::from_json(value).ok().filter(|_| !value.is_null()) else {
                 continue;

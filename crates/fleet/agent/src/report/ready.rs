@@ -1,6 +1,6 @@
 //! The Ready condition that the agent maintains.
 
-use api::reasons;
+use fleet_api::reasons;
 use jiff::Timestamp;
 use machinery::conditions;
 use serde_json::{Value, json};

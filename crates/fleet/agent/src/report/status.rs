@@ -108,7 +108,7 @@ pub fn status(config: &Config, snapshot: &Snapshot<'_>) -> Value {
     }
     // Null removes the field, which Clusternet's CRD does not have.
     status["edgeNodesAtRisk"] =
-        json!(Some(api::clusters::nodes_at_risk(all_nodes).count()).filter(|it| *it > 0));
+        json!(Some(fleet_api::clusters::nodes_at_risk(all_nodes).count()).filter(|it| *it > 0));
     status
 }
 
@@ -198,7 +198,7 @@ mod tests {
             assert_eq!(status["predictorDirectAccess"], direct, "{address:?}");
         }
         // The status fits the typed API.
-        let typed: api::clusters::ManagedClusterStatus =
+        let typed: fleet_api::clusters::ManagedClusterStatus =
             serde_json::from_value(status).expect("a valid ManagedClusterStatus");
         assert_eq!(typed.capacity["cpu"].0, "2");
     }

@@ -2,8 +2,8 @@
 
 use std::fmt::Debug;
 
-use api::{clusters, kubernetes, names};
-use kubeio::Patch;
+use fleet_api::{clusters, kubernetes, names};
+use k8s_client::Patch;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tracing::field::Field;

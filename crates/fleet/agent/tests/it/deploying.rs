@@ -1,8 +1,8 @@
 //! Tests that objects are created, repaired, updated and deleted as their Descriptions specify.
 
-use api::entry::{Digest, Entry, Reference};
-use api::{annotations, apps, clusters, finalizers, kubernetes, labels, names};
-use kubeio::{ListOptions, Patch};
+use fleet_api::entry::{Digest, Entry, Reference};
+use fleet_api::{annotations, apps, clusters, finalizers, kubernetes, labels, names};
+use k8s_client::{ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -578,7 +578,7 @@ async fn without_helm_a_chart_reports_the_missing_binary_and_can_be_deleted() {
         "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Description",
         "metadata": {"name": "app-helm", "namespace": NAMESPACE, "finalizers": [finalizers::APP]},
         "spec": {"deployer": "Helm", "charts": [{"namespace": "foo", "name": "sql"}], "raw": ["IA=="],
-            "chartRaw": [api::secret::encode(json!({"spec": spec}).to_string())]},
+            "chartRaw": [fleet_api::secret::encode(json!({"spec": spec}).to_string())]},
     });
     let description = fixture
         .hub
@@ -674,7 +674,7 @@ async fn fetches_referenced_objects_from_the_hub() {
         let raw = Entry::Reference(Reference {
             digest: digest.clone(),
             size: text.len() as u64,
-            object: api::feed::Feed::from_object(object),
+            object: fleet_api::feed::Feed::from_object(object),
         })
         .to_raw();
         (digest.to_string(), text.into_bytes(), raw)
@@ -753,7 +753,7 @@ async fn opens_only_entries_sealed_to_the_cluster() {
         let object = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key", "namespace": "shop"},
             "stringData": {"password": value}});
         let key: sealing::PublicKey = key.parse().unwrap();
-        let feed = api::feed::Feed::from_object(&object);
+        let feed = fleet_api::feed::Feed::from_object(&object);
         let sealed = key.seal(&feed, object.to_string().as_bytes(), &fingerprints);
         Entry::Sealed(sealed.unwrap()).to_raw()
     };
@@ -802,7 +802,7 @@ async fn opens_only_entries_sealed_to_the_cluster() {
             &fixture.member,
             secrets,
             own_namespace,
-            api::names::AGENT_KEY_SECRET,
+            fleet_api::names::AGENT_KEY_SECRET,
         )
         .await;
     let second = await_key(&first).await;

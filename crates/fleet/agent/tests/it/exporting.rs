@@ -1,6 +1,6 @@
 //! Tests that the member's endpoints are on the hub for as long as they are exported.
 
-use api::{finalizers, kubernetes, labels, mcs};
+use fleet_api::{finalizers, kubernetes, labels, mcs};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ impl Fixture {
 
     /// Creates the ServiceExport CRD.
     async fn install_crd(&self) {
-        let crds = api::crds();
+        let crds = fleet_api::crds();
         let crd = crds
             .iter()
             .find(|it| it["spec"]["names"]["plural"] == "serviceexports");
@@ -172,7 +172,7 @@ async fn watches_the_member_only_while_an_export_exists() {
     let (fixture, agent) = Fixture::exporting().await;
     fixture.install_crd().await;
     fixture
-        .wait_one(&api::clusters::MANAGED_CLUSTERS, Some(NAMESPACE), |it| {
+        .wait_one(&fleet_api::clusters::MANAGED_CLUSTERS, Some(NAMESPACE), |it| {
             it["status"]["lastObservedTime"].is_string()
         })
         .await;

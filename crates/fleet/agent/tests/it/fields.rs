@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{annotations, names};
+use fleet_api::{annotations, names};
 use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};

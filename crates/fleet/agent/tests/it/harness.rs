@@ -6,17 +6,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use agent::{Config, Credential, HubConnector, MemberCluster};
-use api::entry::Entry;
-use api::{apps, clusters, finalizers, kubernetes, labels, names, proxies, secret};
 use apiserver::ApiServer;
 use bytes::Bytes;
 use clock::Env;
+use fleet_api::entry::Entry;
+use fleet_api::{apps, clusters, finalizers, kubernetes, labels, names, proxies, secret};
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
-use kubeio::{CancellationToken, Client, DeleteOptions, ListOptions, Patch};
+use k8s_client::{CancellationToken, Client, DeleteOptions, ListOptions, Patch};
+use kube_http::{GroupHandler, RequestInfo, UserInfo};
 use machinery::{ApiError, ApiResource, Reason};
-use rest::{GroupHandler, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 use testplane::TestPlane;
 use tokio::task::JoinHandle;
@@ -95,14 +95,14 @@ impl GroupHandler for PayloadServer {
         &self,
         info: RequestInfo,
         _: UserInfo,
-        request: Request<rest::Body>,
-    ) -> BoxFuture<'_, Response<rest::Body>> {
+        request: Request<kube_http::Body>,
+    ) -> BoxFuture<'_, Response<kube_http::Body>> {
         assert_eq!(info.subresource, "payloads");
         assert_eq!(request.uri().query(), Some("description=app"));
         let found = self.0.lock().unwrap().get(&info.rest).cloned();
         Box::pin(async move {
             match found {
-                Some(bytes) => Response::new(rest::Body::from(bytes)),
+                Some(bytes) => Response::new(kube_http::Body::from(bytes)),
                 None => error_response(Reason::NotFound, "there is no such payload"),
             }
         })
@@ -148,15 +148,15 @@ fn signed(claims: &Value) -> String {
     format!("e30.{}.c2ln", payload.trim_end_matches('='))
 }
 
-fn error_response(reason: Reason, message: &str) -> Response<rest::Body> {
+fn error_response(reason: Reason, message: &str) -> Response<kube_http::Body> {
     let error = ApiError::new(reason, message);
-    let mut response = Response::new(rest::Body::from(error.to_value().to_string()));
+    let mut response = Response::new(kube_http::Body::from(error.to_value().to_string()));
     *response.status_mut() = http::StatusCode::from_u16(error.code).unwrap();
     response
 }
 
 impl HubConnector for Connector {
-    fn connect(&self, credential: &Credential) -> Result<Client, kubeio::Error> {
+    fn connect(&self, credential: &Credential) -> Result<Client, k8s_client::Error> {
         let (token, tokens) = (credential.token.clone(), self.tokens.clone());
         let (unavailable, denied) = (self.unavailable.clone(), self.denied.clone());
         let (env, issues_tokens) = (self.env.clone(), self.issues_tokens.clone());
@@ -192,7 +192,7 @@ impl HubConnector for Connector {
                         let subject = format!("system:serviceaccount:{NAMESPACE}:account");
                         let claims = json!({"sub": subject, "iat": now, "exp": expiry});
                         response["status"] = json!({"token": signed(&claims)});
-                        return Ok(Response::new(rest::Body::from(response.to_string())));
+                        return Ok(Response::new(kube_http::Body::from(response.to_string())));
                     }
                     service.oneshot(request).await
                 }
@@ -200,7 +200,7 @@ impl HubConnector for Connector {
         )))
     }
 
-    fn tunnel(&self, _: &Credential) -> Result<Arc<dyn tunnel::Connector>, kubeio::BoxError> {
+    fn tunnel(&self, _: &Credential) -> Result<Arc<dyn tunnel::Connector>, k8s_client::BoxError> {
         Ok(self.tunnels.clone())
     }
 }
@@ -494,7 +494,7 @@ fn member_client(
             service
                 .oneshot(request)
                 .await
-                .map(|response| response.map(|body| rest::Body::new(body.map_err(|error| error))))
+                .map(|response| response.map(|body| kube_http::Body::new(body.map_err(|error| error))))
         }
     }))
 }

@@ -1,7 +1,7 @@
 //! Tests that leaving cleans up both the hub and the member, and is idempotent.
 
 use agent::{Credential, HubConnector, LeaveOptions, leave};
-use api::{annotations, apps, clusters, kubernetes, labels, names};
+use fleet_api::{annotations, apps, clusters, kubernetes, labels, names};
 use machinery::meta;
 use serde_json::json;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use api::{apps, names};
-use kubeio::{Client, Mapper, Patch};
+use fleet_api::{apps, names};
+use k8s_client::{Client, Mapper, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -72,7 +72,7 @@ pub(crate) fn message<'a>(description: &'a Value, kind: &str) -> &'a str {
 impl Fixture {
     async fn resource(&self, object: &Value) -> Option<ApiResource> {
         let has_kind = |it: &&ApiResource| it.kind == meta::kind(object);
-        if let Some(known) = api::kubernetes::ALL.iter().find(has_kind) {
+        if let Some(known) = fleet_api::kubernetes::ALL.iter().find(has_kind) {
             return Some(known.clone());
         }
         Mapper::new(self.member.clone())
@@ -126,18 +126,18 @@ impl Fixture {
     pub(crate) async fn create_client_side(&self, object: &Value) -> Value {
         let mut object = annotated(
             object.clone(),
-            api::annotations::OWNED_BY_DESCRIPTION,
+            fleet_api::annotations::OWNED_BY_DESCRIPTION,
             &format!("{NAMESPACE}.app"),
         );
         meta::set_label(
             &mut object,
-            api::labels::CREATED_BY,
-            api::labels::CREATED_BY_CONTROLLERS,
+            fleet_api::labels::CREATED_BY,
+            fleet_api::labels::CREATED_BY_CONTROLLERS,
         );
         let applied = object.to_string();
         self.create_as(
             names::AGENT,
-            &annotated(object, api::annotations::LAST_APPLIED, &applied),
+            &annotated(object, fleet_api::annotations::LAST_APPLIED, &applied),
         )
         .await
     }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use api::{annotations, apps, clusters, kubernetes, labels};
-use kubeio::{Client, ListOptions, Patch};
+use fleet_api::{annotations, apps, clusters, kubernetes, labels};
+use k8s_client::{Client, ListOptions, Patch};
 use serde_json::{Value, json};
 
 use crate::harness::{Fixture, NAMESPACE, namespace};

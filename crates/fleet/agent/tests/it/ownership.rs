@@ -1,7 +1,7 @@
 //! Only what the deployer created is deleted, in reverse order of dependency.
 
 use agent::{LeaveOptions, leave};
-use api::{annotations, kubernetes, reasons};
+use fleet_api::{annotations, kubernetes, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -186,7 +186,12 @@ async fn deletes_in_reverse_order_and_reports_blocking_finalizers() {
             .await;
     }
     fixture
-        .await_gone(&fixture.hub, &api::apps::DESCRIPTIONS, Some(NAMESPACE), "app")
+        .await_gone(
+            &fixture.hub,
+            &fleet_api::apps::DESCRIPTIONS,
+            Some(NAMESPACE),
+            "app",
+        )
         .await;
     agent.stop().await;
 }

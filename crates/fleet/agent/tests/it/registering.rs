@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{clusters, kubernetes, labels, names};
+use fleet_api::{clusters, kubernetes, labels, names};
 use machinery::conditions::condition;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -249,7 +249,7 @@ async fn a_standby_replica_takes_over() {
         .list(
             &clusters::REGISTRATION_REQUESTS,
             None,
-            &kubeio::ListOptions::default(),
+            &k8s_client::ListOptions::default(),
         )
         .await
         .unwrap();
@@ -262,9 +262,9 @@ async fn follows_a_rotation_of_the_hubs_ca() {
     let (fixture, agent) = Fixture::joined().await;
     let await_ca = async |ca: &str| {
         let secret = fixture
-            .await_hub_secret(|it| it["data"]["ca.crt"] == api::secret::encode(ca))
+            .await_hub_secret(|it| it["data"]["ca.crt"] == fleet_api::secret::encode(ca))
             .await;
-        assert_eq!(secret["data"]["token"], api::secret::encode("token-1"));
+        assert_eq!(secret["data"]["token"], fleet_api::secret::encode("token-1"));
     };
     await_ca("pem").await;
     fixture.tokens.lock().unwrap().remove(crate::harness::BOOTSTRAP);
@@ -311,7 +311,7 @@ async fn publishes_a_rotated_member_credential() {
                     secrets,
                     system,
                     names::APP_DEPLOYER,
-                    &kubeio::DeleteOptions::background(),
+                    &k8s_client::DeleteOptions::background(),
                 )
                 .await,
         );
@@ -329,15 +329,17 @@ async fn exchanges_a_long_lived_token_and_renews_expiring_ones() {
     let long_lived = long_lived_token();
     fixture.approve(&long_lived).await;
     let (secrets, system) = (&kubernetes::SECRETS, Some("clusternet-system"));
-    let stored_expiry = |secret: &Value| expiry_of(&api::secret::text(secret, "token").unwrap_or_default());
+    let stored_expiry =
+        |secret: &Value| expiry_of(&fleet_api::secret::text(secret, "token").unwrap_or_default());
     let renewed = async |after: Option<i64>| {
         let name = names::PARENT_CLUSTER_SECRET;
         let is_new = |it: &Value| stored_expiry(it) > after;
         let secret = fixture.wait(&fixture.member, secrets, system, name, is_new).await;
         let expiry = stored_expiry(&secret).unwrap();
         let expected = jiff::Timestamp::from_second(expiry).unwrap().to_string();
-        let is_annotated =
-            |it: &Value| meta::annotation(it, api::annotations::CREDENTIAL_EXPIRY) == Some(expected.as_str());
+        let is_annotated = |it: &Value| {
+            meta::annotation(it, fleet_api::annotations::CREDENTIAL_EXPIRY) == Some(expected.as_str())
+        };
         let clusters = &clusters::MANAGED_CLUSTERS;
         fixture
             .wait(&fixture.hub, clusters, Some(NAMESPACE), "edge-7", is_annotated)
@@ -388,7 +390,7 @@ async fn a_token_whose_lifetime_the_hub_caps_is_used_and_renewed() {
     fixture.config.retry_period = Duration::from_mins(5);
     let agent = fixture.agent();
     fixture.approve(&long_lived_token()).await;
-    let expiry = |secret: &Value| expiry_of(&api::secret::text(secret, "token").unwrap_or_default());
+    let expiry = |secret: &Value| expiry_of(&fleet_api::secret::text(secret, "token").unwrap_or_default());
     let expires_after = async |after: Option<i64>| {
         let (system, name) = (Some("clusternet-system"), names::PARENT_CLUSTER_SECRET);
         expiry(
@@ -429,7 +431,7 @@ async fn keeps_the_token_if_exchange_is_disabled_or_rejected() {
             .await
             .unwrap();
         assert_eq!(
-            api::secret::text(&secret, "token"),
+            fleet_api::secret::text(&secret, "token"),
             Some(long_lived),
             "{lifetime:?}"
         );
@@ -439,7 +441,7 @@ async fn keeps_the_token_if_exchange_is_disabled_or_rejected() {
             .await
             .unwrap();
         assert_eq!(
-            meta::annotation(&cluster, api::annotations::CREDENTIAL_EXPIRY),
+            meta::annotation(&cluster, fleet_api::annotations::CREDENTIAL_EXPIRY),
             None
         );
         agent.stop().await;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use agent::{LeaveOptions, leave};
-use api::annotations::{KEEP, ORIGIN, OWNED_BY_DESCRIPTION};
-use api::kubernetes::{NAMESPACES, SECRETS};
-use charts::stored::StoredRevision;
+use fleet_api::annotations::{KEEP, ORIGIN, OWNED_BY_DESCRIPTION};
+use fleet_api::kubernetes::{NAMESPACES, SECRETS};
 use futures::future::BoxFuture;
 use helm::{Helm, Invocation, Model};
-use kubeio::{Client, DeleteOptions, ListOptions};
+use helm_plan::stored::StoredRevision;
+use k8s_client::{Client, DeleteOptions, ListOptions};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ fn revision(name: &str, number: usize, status: &str, origin: &str) -> Value {
     let record = json!({"version": number, "info": {"status": status}, "chart": {"metadata": {}}});
     let labels = json!({"owner": "helm", "name": name, "version": number.to_string(), "status": status, ORIGIN: origin});
     json!({
-        "apiVersion": "v1", "kind": "Secret", "data": {"release": charts::stored::pack(&record)},
+        "apiVersion": "v1", "kind": "Secret", "data": {"release": helm_plan::stored::pack(&record)},
         "metadata": {"name": format!("{name}.v{number}"), "labels": labels},
     })
 }
@@ -148,7 +148,7 @@ async fn a_namespace_of_a_chart_stays_with_a_release_that_is_kept() {
     );
     let manifest = format!("{}\n---\n{}", namespace("empty"), namespace("shop"));
     let record = json!({"version": 1, "info": {}, "chart": {"metadata": {}}, "manifest": manifest});
-    base["data"]["release"] = charts::stored::pack(&record);
+    base["data"]["release"] = helm_plan::stored::pack(&record);
     meta::set_annotation(&mut kept, KEEP, "true");
     for (mut secret, namespace) in [(base, DEFAULT), (kept, Some("shop"))] {
         meta::set_annotation(
@@ -159,7 +159,7 @@ async fn a_namespace_of_a_chart_stays_with_a_release_that_is_kept() {
         member.create(&SECRETS, namespace, &secret).await.unwrap();
     }
     // The kept release is given up first, and loses its annotation.
-    let ids = [deployer::release::id(&charts::spec::Target {
+    let ids = [deployer::release::id(&helm_plan::spec::Target {
         namespace: "shop".to_owned(),
         name: "kept".to_owned(),
     })];

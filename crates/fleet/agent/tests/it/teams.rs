@@ -1,7 +1,7 @@
 //! How a Team's setup and its namespaces interact with the other Descriptions in a member.
 
-use api::{annotations, apps, clusters, labels, teams};
-use kubeio::Patch;
+use fleet_api::{annotations, apps, clusters, labels, teams};
+use k8s_client::Patch;
 use machinery::meta;
 use serde_json::{Value, json};
 

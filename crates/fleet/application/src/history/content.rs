@@ -1,8 +1,8 @@
 //! The content of a revision: reads it from the hub, and finds its objects.
 
-use api::annotations::FEED_PROTECTION;
-use api::apps::Globalization;
-use api::feed::Feed;
+use fleet_api::annotations::FEED_PROTECTION;
+use fleet_api::apps::Globalization;
+use fleet_api::feed::Feed;
 use fleet_client::Hub;
 use fleet_client::resolve::ApiDiscovery;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -75,7 +75,7 @@ pub(crate) async fn read_content(
     let overrides = templates(hub, discovery, overrides).await?;
     let templates = templates(hub, discovery, Feed::all_from_spec(subscription)).await?;
     Ok(
-        json!({"feeds": api::apps::Subscription::view(subscription).spec().feeds().json(), "templates": templates, "overrides": overrides}),
+        json!({"feeds": fleet_api::apps::Subscription::view(subscription).spec().feeds().json(), "templates": templates, "overrides": overrides}),
     )
 }
 

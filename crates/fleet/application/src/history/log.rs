@@ -1,7 +1,7 @@
 //! Lists a Subscription's revisions, and what each one changed.
 
-use api::feed::Feed;
-use api::sources::COMMIT;
+use fleet_api::feed::Feed;
+use fleet_api::sources::COMMIT;
 use fleet_client::Hub;
 use machinery::json::items;
 use machinery::meta;

@@ -1,8 +1,8 @@
 //! Pins the version ranges of a revision's charts to the versions that they resolved to.
 
-use api::apps::{Globalization, HELM_CHARTS, HelmChart};
-use api::feed::Feed;
-use distribution::chart;
+use distribution::render::chart;
+use fleet_api::apps::{Globalization, HELM_CHARTS, HelmChart};
+use fleet_api::feed::Feed;
 use fleet_client::Hub;
 use machinery::json::items;
 use machinery::meta;
@@ -27,7 +27,7 @@ pub(super) async fn resolutions(hub: &Hub, subscription: &Value) -> Result<Value
             .map_err(Error::hub(format!("cannot get {feed}")))?
             .unwrap_or_default();
         let options = HelmChart::view(&it).spec().options();
-        if api::chart_version::resolved(&it).is_some()
+        if fleet_api::chart_version::resolved(&it).is_some()
             || HelmChart::view(&it).status().override_versions().is_present()
         {
             charts.push(json!({
@@ -50,7 +50,7 @@ fn pinned(object: &Value, resolutions: &Value) -> Value {
     match items(resolutions).find(|it| Feed::from_value(&it["feed"]).is_same(&feed)) {
         Some(resolved) if is_override(&id) => object = chart::pin_ranges(&object, resolved),
         Some(resolved) => {
-            if let Some(version) = api::chart_version::resolved(resolved) {
+            if let Some(version) = fleet_api::chart_version::resolved(resolved) {
                 object["spec"]["version"] = json!(version);
             }
         }

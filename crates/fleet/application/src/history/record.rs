@@ -1,9 +1,9 @@
 //! Records what a Subscription delivers as a new revision.
 
-use api::apps::SUBSCRIPTIONS;
-use api::change_set::held_by;
-use api::feed::Feed;
-use api::sources::COMMIT;
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::change_set::held_by;
+use fleet_api::feed::Feed;
+use fleet_api::sources::COMMIT;
 use fleet_client::{Hub, SubscriptionName};
 use machinery::{ApiResource, meta};
 use runtime::Chain;

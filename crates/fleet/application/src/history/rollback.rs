@@ -1,11 +1,11 @@
 //! Writes the objects and feeds of a revision back to the hub.
 
-use api::apps::SUBSCRIPTIONS;
-use api::change_set::held_by;
-use api::feed::Feed;
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::change_set::held_by;
+use fleet_api::feed::Feed;
 use fleet_client::resolve::ApiDiscovery;
 use fleet_client::{Hub, SubscriptionName};
-use kubeio::Patch;
+use k8s_client::Patch;
 use machinery::meta;
 use machinery::patch::merge_diff;
 use runtime::Chain;

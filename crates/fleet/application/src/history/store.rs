@@ -2,13 +2,13 @@
 
 use std::io::{Read as _, Write as _};
 
-use api::apps::SUBSCRIPTIONS;
-use api::kubernetes::SECRETS;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::kubernetes::SECRETS;
 use fleet_client::Hub;
-use kubeio::{DeleteOptions, ListOptions, Patch};
+use k8s_client::{DeleteOptions, ListOptions, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -66,7 +66,7 @@ impl Revision {
 pub(super) fn encode(content: &Value) -> String {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     let result = encoder.write_all(content.to_string().as_bytes());
-    api::secret::encode(
+    fleet_api::secret::encode(
         result
             .and_then(|()| encoder.finish())
             .expect("writing to memory does not fail"),
@@ -74,7 +74,7 @@ pub(super) fn encode(content: &Value) -> String {
 }
 
 fn decode(secret: &Value) -> Option<Value> {
-    let (gzipped, mut text) = (api::secret::bytes(secret, KEY)?, String::new());
+    let (gzipped, mut text) = (fleet_api::secret::bytes(secret, KEY)?, String::new());
     GzDecoder::new(&gzipped[..])
         .take(MAX_CONTENT_BYTES)
         .read_to_string(&mut text)

@@ -1,6 +1,6 @@
 //! Chooses the revision to roll back to, and previews or performs the rollback.
 
-use api::change_set::held_by;
+use fleet_api::change_set::held_by;
 use fleet_client::Hub;
 use machinery::meta;
 use runtime::Chain;
@@ -181,8 +181,8 @@ mod tests {
         for (command, live_content, expected) in
             [(undo_command(&subscription, 1), 9, 1), ("apply-0".into(), 3, 3)]
         {
-            let set = api::change_set::hold(&command, "u");
-            meta::set_annotation(&mut subscription, api::annotations::CHANGE_SET, &set);
+            let set = fleet_api::change_set::hold(&command, "u");
+            meta::set_annotation(&mut subscription, fleet_api::annotations::CHANGE_SET, &set);
             assert_eq!(
                 previous(&all, &subscription, &content(live_content))
                     .unwrap()

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::apps::Description;
-use api::entry::{Digest, Entry, Reference};
-use api::labels;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use distribution::Feed;
+use fleet_api::apps::Description;
+use fleet_api::entry::{Digest, Entry, Reference};
+use fleet_api::labels;
 use machinery::{meta, resource};
 use placement::{ClusterKey, Subscription};
 use serde_json::Value;
@@ -93,7 +93,11 @@ pub enum ChangeKind {
 
 /// Turns removals into moves in the clusters where another Subscription will deliver these feeds.
 pub(super) fn mark_moves(changes: &mut [ClusterChange], other: &Value, feeds: &[Feed]) {
-    let bound = BTreeSet::from_iter(api::apps::Subscription::view(other).status().bound_namespaces());
+    let bound = BTreeSet::from_iter(
+        fleet_api::apps::Subscription::view(other)
+            .status()
+            .bound_namespaces(),
+    );
     let shared = changes
         .iter_mut()
         .filter(|it| bound.contains(&*it.cluster.namespace));
@@ -212,7 +216,7 @@ impl Comparison<'_> {
         let planned: BTreeSet<ClusterKey> = if self.before.deleting {
             BTreeSet::new()
         } else {
-            let bound = api::apps::Subscription::view(self.after)
+            let bound = fleet_api::apps::Subscription::view(self.after)
                 .status()
                 .binding_clusters()
                 .iter();
@@ -368,7 +372,7 @@ pub(super) fn decode(description: &Value) -> Result<Vec<Content>, Error> {
         .zip(list("raw", spec.raw().as_slice())?)
         .zip(spec.raw())
     {
-        if let Some(sealed) = api::chart_values::SealedValues::read(raw) {
+        if let Some(sealed) = fleet_api::chart_values::SealedValues::read(raw) {
             values = sealed.public;
             chart["valuesFrom"] = sealed.sources.iter().map(|it| format!("{it} (masked)")).collect();
         }

@@ -4,18 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::apps::FeedInventory;
-use api::entry::{self, Entry};
-use api::teams::Tenancy;
-use api::{annotations, apps, clusters, labels};
-use distribution::deferred::{self, EffectiveOverrides};
+use distribution::dividing::replicas::{CustomKind, CustomKinds};
+use distribution::overrides::deferred::{self, EffectiveOverrides};
 use distribution::overrides::values_from::{Lookup, Source};
 use distribution::overrides::{Overrides, scoped};
-use distribution::pack::Packing;
-use distribution::replicas::{CustomKind, CustomKinds};
+use distribution::render::pack::Packing;
 use distribution::{
-    Action, Feed, FeedIndex, Next, Target, base, change_set, division, inventory, subscription,
+    Action, Feed, FeedIndex, Next, Target, dividing::division, dividing::inventory, ordering::change_set,
+    render::base, render::subscription,
 };
+use fleet_api::apps::FeedInventory;
+use fleet_api::entry::{self, Entry};
+use fleet_api::teams::Tenancy;
+use fleet_api::{annotations, apps, clusters, labels};
 use jiff::Timestamp;
 use machinery::patch::merge_patch;
 use machinery::{ApiResource, Gvk, builtin, meta, resource};
@@ -204,8 +205,8 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<Note> {
             .chain(&hub_objects.overrides)
     };
     let own_policies = policies().filter(|it| {
-        api::overrides::belongs_to(it, after)
-            || super::uses(&feeds, &[api::apps::Globalization::view(it).target()])
+        fleet_api::overrides::belongs_to(it, after)
+            || super::uses(&feeds, &[fleet_api::apps::Globalization::view(it).target()])
     });
     let own_templates = feeds.iter().filter_map(|feed| hub_objects.templates.get(feed));
     let related: Vec<Arc<Value>> = own_templates.chain(own_policies).cloned().collect();
@@ -215,7 +216,7 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<Note> {
             .iter()
             .filter_map(|feed| hub_objects.templates.get(feed));
         let all = templates.chain(policies()).chain(&hub_objects.subscriptions);
-        all.filter(|it| api::change_set::from_object(it) == Some(set))
+        all.filter(|it| fleet_api::change_set::from_object(it) == Some(set))
             .cloned()
             .collect()
     };
@@ -223,7 +224,7 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<Note> {
         let mut completed_sets = hub_objects
             .subscriptions
             .iter()
-            .flat_map(|it| api::change_set::completed(it));
+            .flat_map(|it| fleet_api::change_set::completed(it));
         completed_sets.any(|it| it == set)
     };
     let sets = change_set::state(after, &related, &objects_in_set, &was_complete).incomplete;
@@ -605,13 +606,13 @@ fn effective_overrides(
                 .find(|it| meta::name(it) == name)
                 .cloned()
         },
-        reserved_namespace: api::names::RESERVED_NAMESPACE,
+        reserved_namespace: fleet_api::names::RESERVED_NAMESPACE,
     })
 }
 
 /// Returns the divided feeds, each with the JSON pointer to its replica count.
 fn divided(after: &Value, inventory: Option<&Value>) -> Vec<(Feed, String)> {
-    let subscription = api::apps::Subscription::view(after);
+    let subscription = fleet_api::apps::Subscription::view(after);
     if !subscription.is_dividing() {
         return Vec::new();
     }

@@ -373,7 +373,7 @@ fn replicas_that_depend_on_capacity_are_ranges() {
     assert_eq!(lines(&fleet.plan()), more);
     // An unreachable cluster loses the replicas that fit elsewhere.
     fleet.template(&deployment("nginx:1", 4));
-    let taint = json!({"key": api::reasons::TAINT_UNSCHEDULABLE, "effect": "NoSchedule"});
+    let taint = json!({"key": fleet_api::reasons::TAINT_UNSCHEDULABLE, "effect": "NoSchedule"});
     Arc::make_mut(&mut fleet.hub_objects.clusters[0])["spec"]["taints"] = json!([taint]);
     assert_eq!(
         lines(&fleet.plan()),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::annotations::KUBECTL_LAST_APPLIED as LAST_APPLIED;
+use fleet_api::annotations::KUBECTL_LAST_APPLIED as LAST_APPLIED;
 use machinery::meta;
 use serde_json::{Map, Value, json};
 

@@ -19,20 +19,20 @@ pub use self::render::{Rendered, render};
 
 use std::sync::Arc;
 
-use api::apps::{
+use distribution::cleanup::protection::{self, InUse};
+use distribution::dividing::replicas::CustomKind;
+use distribution::overrides::values_from;
+use distribution::{Feed, FeedIndex, Next, overrides::deferred};
+use fleet_api::apps::{
     BASES, DESCRIPTIONS, FEED_INVENTORIES, GLOBALIZATIONS, Globalization, HELM_CHARTS, LOCALIZATIONS,
     MANIFESTS, OverridePolicy, SUBSCRIPTIONS,
 };
-use api::clusters::MANAGED_CLUSTERS;
-use api::overrides::{OVERRIDES, belongs_to};
-use api::{annotations, finalizers, kubernetes, labels, names};
-use distribution::overrides::values_from;
-use distribution::protection::{self, InUse};
-use distribution::replicas::CustomKind;
-use distribution::{Feed, FeedIndex, Next, deferred};
+use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::overrides::{OVERRIDES, belongs_to};
+use fleet_api::{annotations, finalizers, kubernetes, labels, names};
 use fleet_client::Hub;
 use fleet_client::resolve::{ObjectRef, SHADOW};
-use kubeio::{DeleteOptions, DryRun, ListOptions};
+use k8s_client::{DeleteOptions, DryRun, ListOptions};
 use machinery::{ApiResource, meta};
 use placement::Config;
 use serde_json::{Value, json};
@@ -169,7 +169,7 @@ impl Edit {
         ];
         let DesiredObject { resource, object, .. } = desired;
         // A Rollout changes when content arrives, and a plan shows the final state.
-        if *resource == api::rollouts::ROLLOUTS {
+        if *resource == fleet_api::rollouts::ROLLOUTS {
             return Ok(None);
         }
         if resource.group != SHADOW && !known.contains(resource) {
@@ -506,7 +506,7 @@ impl Edits {
             for mut template in self.apply_to(&resource, list(hub, &resource, None, "").await?) {
                 if resource == HELM_CHARTS {
                     // No controller resolves the version range of an edit that is only planned.
-                    template = Arc::new(distribution::chart::frozen(&template));
+                    template = Arc::new(distribution::render::chart::frozen(&template));
                 }
                 hub_objects.templates.insert(&template);
                 hub_objects.feeds.extend(Feed::from_template(&template));

@@ -1,6 +1,6 @@
 //! Reads what the hub has rendered of a Subscription for one cluster.
 
-use api::annotations::BLOCKED;
+use fleet_api::annotations::BLOCKED;
 use fleet_client::Hub;
 use machinery::meta;
 use serde_json::{Value, json};

@@ -4,14 +4,14 @@ mod operation;
 
 use std::collections::BTreeSet;
 
-use api::annotations::{HEALTH_CHECKS, KEEP};
-use api::apps::{SUBSCRIPTIONS, Subscription};
-use api::entry::Digest;
-use api::feed::Feed;
-use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
-use api::sources::{COMMIT, MANAGED, SOURCES};
+use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
+use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::entry::Digest;
+use fleet_api::feed::Feed;
+use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
+use fleet_api::sources::{COMMIT, MANAGED, SOURCES};
 use fleet_client::resolve::Selection;
-use kubeio::{FieldValidation, Patch};
+use k8s_client::{FieldValidation, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -70,7 +70,7 @@ impl<'a> Application<'a> {
         );
         hub.scope = Scope::new(
             Namespaces::FromContext,
-            api::sources::Source::view(source)
+            fleet_api::sources::Source::view(source)
                 .spec()
                 .default_namespace()
                 .unwrap_or(namespace)
@@ -85,7 +85,7 @@ impl<'a> Application<'a> {
     }
 
     fn subscription_args(&self, commit: Option<&str>) -> SubscriptionArgs {
-        let spec = api::sources::Source::view(self.source).spec();
+        let spec = fleet_api::sources::Source::view(self.source).spec();
         let owner = json!({
             "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "name": self.name.name,
             "uid": meta::uid(self.source), "controller": true,
@@ -152,7 +152,7 @@ impl<'a> Application<'a> {
                 Feed::from_object(&desired.object),
                 Rollout::view(&desired.object).spec().subscription(),
             );
-            let is_setting = api::overrides::is_override(&desired.object) || applied::is_rollout(&feed);
+            let is_setting = fleet_api::overrides::is_override(&desired.object) || applied::is_rollout(&feed);
             let problem = if is_setting && target != self.name.name {
                 format!(
                     "spec.subscription is {target:?}, and must be the Source's name {:?}",
@@ -226,7 +226,8 @@ impl<'a> Application<'a> {
     /// # Errors
     /// Returns an [`Error`] if the hub cannot be read or written.
     pub async fn configure(&self) -> Result<Option<String>, Error> {
-        let is_whole = |it: &Value| api::change_set::held_by(it).is_none_or(|it| !it.starts_with("apply"));
+        let is_whole =
+            |it: &Value| fleet_api::change_set::held_by(it).is_none_or(|it| !it.starts_with("apply"));
         let Some(live) = self.subscription().await?.filter(is_whole) else {
             return Ok(None);
         };

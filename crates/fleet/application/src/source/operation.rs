@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use api::sources::{self, FETCH, FORCE, SOURCES};
+use fleet_api::sources::{self, FETCH, FORCE, SOURCES};
 use fleet_client::{Hub, Lister as _, SubscriptionName};
 use jiff::Timestamp;
-use kubeio::Patch;
+use k8s_client::Patch;
 use machinery::meta;
 use serde_json::{Value, json};
 

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::apps::Subscription;
-use api::rollouts::{Rollout, RolloutPhase};
-use api::{apps, labels};
-use distribution::dependencies::{self, Graph, InCluster};
-use distribution::version::Version;
+use distribution::ordering::dependencies::{self, Graph, InCluster};
+use distribution::rollout::version::Version;
 use distribution::{Feed, rollout};
-use kubeio::{Change, ObjectKey};
+use fleet_api::apps::Subscription;
+use fleet_api::rollouts::{Rollout, RolloutPhase};
+use fleet_api::{apps, labels};
+use k8s_client::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
 

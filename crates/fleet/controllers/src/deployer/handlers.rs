@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::apps::{Globalization, OverridePolicy, Subscription};
-use api::clusters::ManagedCluster;
-use api::entry::{self, Digest};
-use api::overrides::Override;
-use api::rollouts::Rollout;
-use api::{annotations, apps, clusters, kubernetes, labels, payloads, rollouts};
 use clock::MutexExt as _;
 use distribution::Feed;
 use distribution::feed::obsolete;
-use kubeio::controller::Controller;
-use kubeio::{Change, ObjectKey};
+use fleet_api::apps::{Globalization, OverridePolicy, Subscription};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::entry::{self, Digest};
+use fleet_api::overrides::Override;
+use fleet_api::rollouts::Rollout;
+use fleet_api::{annotations, apps, clusters, kubernetes, labels, payloads, rollouts};
+use k8s_client::controller::Controller;
+use k8s_client::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ impl Deployer {
     pub(super) fn controller(&self, workers: usize) -> Controller<'_, Job, ()> {
         let cache = |resource| self.shared.cache(&resource);
         Controller::for_queue(&self.queue, workers)
-            .on_change(cache(api::teams::TEAMS), |it| {
+            .on_change(cache(fleet_api::teams::TEAMS), |it| {
                 if changed(
                     it,
                     &[
@@ -67,7 +67,7 @@ impl Deployer {
             .on_change(cache(apps::HELM_RELEASES), |it| self.on_release(it))
             .on_change(cache(apps::GLOBALIZATIONS), |it| self.on_policy(it))
             .on_change(cache(apps::LOCALIZATIONS), |it| self.on_policy(it))
-            .on_change(cache(api::overrides::OVERRIDES), |it| self.on_override(it))
+            .on_change(cache(fleet_api::overrides::OVERRIDES), |it| self.on_override(it))
             .on_change(cache(apps::FEED_INVENTORIES), |it| self.on_inventory(it))
             .on_change(cache(clusters::MANAGED_CLUSTERS), |it| self.on_cluster(it))
             .on_change(cache(kubernetes::NAMESPACES), |it| self.on_namespace(it))
@@ -157,7 +157,7 @@ impl Deployer {
             self.queue.add(Job::Status(change.key.clone()));
             self.queue.add(Job::Inventory(change.key.clone()));
             self.enqueue_rollouts([change.key.clone()]);
-        } else if changed(change, &AGGREGATED_STATUS) || differs(change, api::change_set::is_frozen) {
+        } else if changed(change, &AGGREGATED_STATUS) || differs(change, fleet_api::change_set::is_frozen) {
             // A write that got no response may land late and overwrite a newer status.
             self.queue.add_after(
                 Job::Status(change.key.clone()),
@@ -292,7 +292,7 @@ impl Deployer {
         let metadata_changed = changed(change, &ownership) || differs(change, version);
         if metadata_changed || changed(change, &["/spec"]) {
             // The member can remove its labels and owner references, so also find the Base by name.
-            let named = distribution::base::base_name(&change.key.name)
+            let named = distribution::render::base::base_name(&change.key.name)
                 .map(|it| ObjectKey::new(&*change.key.namespace, it));
             if !named
                 .as_ref()
@@ -366,7 +366,7 @@ impl Deployer {
             let indexes = self.indexes();
             // Resolving a chart's version range unblocks a Base just before its Description has the new version.
             let is_edit = changed(change, &["/template", "/spec", "/status/overrideVersions"])
-                || differs(change, api::chart_version::is_pending);
+                || differs(change, fleet_api::chart_version::is_pending);
             for key in bases {
                 if is_edit {
                     self.rendering.edited(&key);
@@ -427,7 +427,7 @@ impl Deployer {
             self.queue.add(Job::Policy(change.key.clone()));
         }
         self.handle_change_sets(change);
-        let is_generated = distribution::division::is_generated(change.object());
+        let is_generated = distribution::dividing::division::is_generated(change.object());
         if is_generated && let Some(owner) = meta::controller(change.object()) {
             self.queue
                 .add(Job::Base(ObjectKey::new(&*change.key.namespace, owner.name)));
@@ -614,7 +614,7 @@ impl Deployer {
                 .descriptions
                 .keys(&[IndexKey::Payload(digest.clone())]);
             for user in users {
-                if let Some(base) = distribution::base::base_name(&user.name) {
+                if let Some(base) = distribution::render::base::base_name(&user.name) {
                     self.queue.add(Job::Base(ObjectKey::new(&*user.namespace, base)));
                 }
             }
@@ -692,8 +692,8 @@ impl Deployer {
             return;
         };
         let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get(Some(namespace), name);
-        let is_override =
-            meta::label(change.object(), labels::REVISION) == Some(distribution::deferred::REVISION_KIND);
+        let is_override = meta::label(change.object(), labels::REVISION)
+            == Some(distribution::overrides::deferred::REVISION_KIND);
         match subscription {
             // A Base stores its overrides itself, and does so again if one is deleted.
             Some(subscription) if is_override => {
@@ -703,7 +703,7 @@ impl Deployer {
                     let bases = self.indexes().bases.find(&uid);
                     for base in bases
                         .iter()
-                        .filter(|it| distribution::deferred::needs_secret(it, &change.key.name))
+                        .filter(|it| distribution::overrides::deferred::needs_secret(it, &change.key.name))
                     {
                         self.queue.add(Job::Base(ObjectKey::from_object(base)));
                     }
@@ -847,7 +847,7 @@ fn is_deleting(object: &Value) -> bool {
 const BINDING: [&str; 3] = ["/status/bindingClusters", "/status/replicas", "/status/specHash"];
 
 fn readiness(cluster: &Value) -> Value {
-    let ready = machinery::conditions::condition(cluster, api::reasons::READY);
+    let ready = machinery::conditions::condition(cluster, fleet_api::reasons::READY);
     ready.map(|it| it["status"].clone()).unwrap_or_default()
 }
 

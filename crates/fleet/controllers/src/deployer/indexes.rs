@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use api::apps::{Description, Subscription};
-use api::overrides::{OVERRIDES, Override};
-use api::rollouts::Rollout;
-use api::{annotations, apps, entry, kubernetes, labels, payloads, rollouts};
-use distribution::moves::ReplicaCounts;
+use distribution::dividing::moves::ReplicaCounts;
 use distribution::{Feed, FeedIndex};
-use kubeio::{Changes, ObjectKey};
+use fleet_api::apps::{Description, Subscription};
+use fleet_api::overrides::{OVERRIDES, Override};
+use fleet_api::rollouts::Rollout;
+use fleet_api::{annotations, apps, entry, kubernetes, labels, payloads, rollouts};
+use k8s_client::{Changes, ObjectKey};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 
@@ -232,9 +232,10 @@ fn label_keys<'a>(object: &'a Value, keys: &'a [&str]) -> impl Iterator<Item = I
 
 fn subscription_keys(object: &Value) -> Vec<IndexKey> {
     let mut keys = vec![IndexKey::Uid(meta::uid(object).to_owned())];
-    keys.extend(api::change_set::completed(object).map(|set| IndexKey::ChangeSet(set.to_owned())));
+    keys.extend(fleet_api::change_set::completed(object).map(|set| IndexKey::ChangeSet(set.to_owned())));
     keys.extend(
-        distribution::dependencies::direct(object).map(|(namespace, name)| subscription_key(namespace, name)),
+        distribution::ordering::dependencies::direct(object)
+            .map(|(namespace, name)| subscription_key(namespace, name)),
     );
     keys.extend(
         Subscription::view(object)
@@ -272,7 +273,7 @@ fn description_keys(object: &Value) -> Vec<IndexKey> {
 }
 
 fn change_set_keys(object: &Value) -> Vec<IndexKey> {
-    let Some(set) = api::change_set::from_object(object) else {
+    let Some(set) = fleet_api::change_set::from_object(object) else {
         return Vec::new();
     };
     let mut keys = policy_keys(object);
@@ -286,7 +287,7 @@ fn payload_keys(object: &Value) -> Vec<IndexKey> {
 }
 
 fn policy_keys(object: &Value) -> Vec<IndexKey> {
-    vec![feed_key(&api::apps::Globalization::view(object).target())]
+    vec![feed_key(&fleet_api::apps::Globalization::view(object).target())]
 }
 
 fn release_keys(object: &Value) -> Vec<IndexKey> {

@@ -21,13 +21,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::entry::Digest;
-use api::teams::Tenancy;
 use clock::MutexExt as _;
-use distribution::protection::InUse;
-use distribution::replicas::CustomKinds;
-use distribution::version::Version;
-use kubeio::{ObjectKey, Queue, QueueOptions};
+use distribution::cleanup::protection::InUse;
+use distribution::dividing::replicas::CustomKinds;
+use distribution::rollout::version::Version;
+use fleet_api::entry::Digest;
+use fleet_api::teams::Tenancy;
+use k8s_client::{ObjectKey, Queue, QueueOptions};
 use runtime::CancellationToken;
 
 use crate::config::Config;

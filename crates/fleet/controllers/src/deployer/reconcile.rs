@@ -5,20 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::entry::Digest;
-use api::{apps, clusters, kubernetes, labels, payloads, reasons};
-use distribution::change_set::ChangeSetState;
-use distribution::deferred::EffectiveOverrides;
-use distribution::division::Division;
-use distribution::moves::MoveContext;
+use distribution::dividing::division::Division;
+use distribution::dividing::moves::MoveContext;
+use distribution::ordering::change_set::ChangeSetState;
 use distribution::overrides::Overrides;
-use distribution::pack::{self, Packing};
+use distribution::overrides::deferred::EffectiveOverrides;
+use distribution::render::pack::{self, Packing};
 use distribution::{
-    EventKind, Feed, Next, base, deferred, description, division, inventory, min_available, payload, policy,
-    protection, release, stateful, subscription, team, undivided,
+    EventKind, Feed, Next, cleanup::description, cleanup::payload, cleanup::protection, dividing::division,
+    dividing::inventory, dividing::min_available, dividing::stateful, dividing::undivided,
+    overrides::deferred, overrides::policy, render::base, render::release, render::subscription,
+    render::team,
 };
+use fleet_api::entry::Digest;
+use fleet_api::{apps, clusters, kubernetes, labels, payloads, reasons};
 use jiff::Timestamp;
-use kubeio::{ObjectKey, Outcome};
+use k8s_client::{ObjectKey, Outcome};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 

@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::{apps, clusters, kubernetes, reasons, rollouts};
 use clock::MutexExt as _;
-use distribution::base::{self, Content};
-use distribution::deferred::{self, EffectiveOverrides};
-use distribution::division::Division;
-use distribution::moves::MoveContext;
+use distribution::dividing::division::Division;
+use distribution::dividing::moves::MoveContext;
 use distribution::overrides::Overrides;
-use distribution::pack::Packing;
+use distribution::overrides::deferred::{self, EffectiveOverrides};
+use distribution::render::base::{self, Content};
+use distribution::render::pack::Packing;
+use distribution::rollout::version::Version;
 use distribution::rollout::{self, Assignment};
-use distribution::version::Version;
-use distribution::{Feed, dependencies, undivided};
-use kubeio::{ObjectKey, Outcome};
+use distribution::{Feed, dividing::undivided, ordering::dependencies};
+use fleet_api::{apps, clusters, kubernetes, reasons, rollouts};
+use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::{Value, json};
 

@@ -4,16 +4,16 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::apps::Subscription;
-use api::change_set::{completed, count};
-use api::overrides::Override;
-use api::{apps, overrides};
 use clock::MutexExt as _;
 use clock::settle::{Settling, Window};
 use distribution::Feed;
-use distribution::change_set::{self, ChangeSetState};
-use distribution::scheduler_wait::{Lookup, SchedulerWaits, View};
-use kubeio::{Change, ObjectKey, Outcome};
+use distribution::dividing::scheduler_wait::{Lookup, SchedulerWaits, View};
+use distribution::ordering::change_set::{self, ChangeSetState};
+use fleet_api::apps::Subscription;
+use fleet_api::change_set::{completed, count};
+use fleet_api::overrides::Override;
+use fleet_api::{apps, overrides};
+use k8s_client::{Change, ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ impl Settle {
 
     /// Records an edit to a Subscription or to something it distributes.
     pub(super) fn edited(&self, subscription: &Value) {
-        let window = Window::of(api::settle::for_subscription(subscription, self.window));
+        let window = Window::of(fleet_api::settle::for_subscription(subscription, self.window));
         let uid = meta::uid(subscription).to_owned();
         self.edits().edited(uid, window, self.now());
     }
@@ -158,7 +158,7 @@ impl Deployer {
         let set_name = |state: &Option<Arc<Value>>| {
             state
                 .as_deref()
-                .and_then(api::change_set::from_object)
+                .and_then(fleet_api::change_set::from_object)
                 .map(str::to_owned)
         };
         let (old, new) = (set_name(&change.old), set_name(&change.new));

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{apps, clusters, kstatus, reasons};
 use clock::MutexExt as _;
 use distribution::Feed;
+use distribution::rollout::version::Version;
 use distribution::status::{self, template};
-use distribution::version::Version;
-use kubeio::{ObjectKey, Outcome};
+use fleet_api::{apps, clusters, kstatus, reasons};
+use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::apps::Subscription;
+use fleet_api::apps::Subscription;
 use machinery::meta;
 use serde_json::Value;
 use tokio::time::Instant;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use api::apps;
-use api::teams::{TEAMS, Tenancy};
 use clock::MutexExt as _;
 use distribution::Feed;
-use kubeio::ObjectKey;
+use fleet_api::apps;
+use fleet_api::teams::{TEAMS, Tenancy};
+use k8s_client::ObjectKey;
 
 use super::{Deployer, Job};
 use crate::shared::Shared;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use api::apps;
 use distribution::overrides::scoped;
 use distribution::overrides::values_from::{self, Lookup, Source};
-use kubeio::{ObjectKey, Outcome};
+use fleet_api::apps;
+use k8s_client::{ObjectKey, Outcome};
 use serde_json::Value;
 
 use super::{Deployer, Job};

@@ -7,9 +7,9 @@ pub mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{kubernetes, reasons};
-use kubeio::controller::{Action, Context, Controller, EventKind, Plan};
-use kubeio::{Cache, CacheOptions, Discovered, Error, QueueOptions};
+use fleet_api::{kubernetes, reasons};
+use k8s_client::controller::{Action, Context, Controller, EventKind, Plan};
+use k8s_client::{Cache, CacheOptions, Discovered, Error, QueueOptions};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -60,7 +60,7 @@ pub(crate) async fn run(context: &Context) {
 
 /// Waits until Clusters and ClusterResourceSets are served.
 async fn wait_for_resources(context: &Context) -> (ApiResource, ApiResource) {
-    kubeio::poll_until_some(
+    k8s_client::poll_until_some(
         "the kinds of Cluster API",
         DISCOVERY_PERIOD,
         context.env(),

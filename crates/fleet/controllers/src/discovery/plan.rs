@@ -3,8 +3,8 @@
 //! The object names, the settings keys and the agent's mode match Clusternet's, so that an existing Clusternet setup is
 //! taken over.
 
-use api::install::{AgentOptions, MemberOptions, agent, bootstrap_secret, member};
-use api::{annotations, kubernetes, labels, secret};
+use fleet_api::install::{AgentOptions, MemberOptions, agent, bootstrap_secret, member};
+use fleet_api::{annotations, kubernetes, labels, secret};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 

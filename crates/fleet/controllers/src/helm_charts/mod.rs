@@ -6,9 +6,9 @@ mod verify;
 
 use std::sync::Arc;
 
-use api::apps;
-use distribution::{base, release};
-use kubeio::Change;
+use distribution::{render::base, render::release};
+use fleet_api::apps;
+use k8s_client::Change;
 use machinery::meta;
 use runtime::CancellationToken;
 use serde_json::Value;

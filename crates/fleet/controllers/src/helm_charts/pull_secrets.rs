@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{annotations, apps, kubernetes, names, reasons};
-use charts::spec::{self, PULL_SECRET_KEYS};
-use distribution::release::pull_secret_name;
-use kubeio::controller::Controller;
-use kubeio::{DeleteOptions, ObjectKey, Outcome, Patch, QueueOptions};
+use distribution::render::release::pull_secret_name;
+use fleet_api::{annotations, apps, kubernetes, names, reasons};
+use helm_plan::spec::{self, PULL_SECRET_KEYS};
+use k8s_client::controller::Controller;
+use k8s_client::{DeleteOptions, ObjectKey, Outcome, Patch, QueueOptions};
 use machinery::meta::{self, OwnerReference};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
@@ -101,7 +101,7 @@ async fn reconcile(shared: &Shared, watches: &SecretWatches, key: ObjectKey) -> 
 }
 
 /// Writes or deletes the copy and records its version on the HelmRelease, which requeues the release in its deployer.
-async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result<(), kubeio::Error> {
+async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result<(), k8s_client::Error> {
     let (client, secrets) = (&shared.client, &kubernetes::SECRETS);
     let (namespace, name) = (
         Some(meta::namespace(release)),

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::{apps, reasons};
-use charts::output;
-use charts::spec::Source;
-use distribution::{Feed, chart};
-use kubeio::controller::Controller;
-use kubeio::{Change, ObjectKey, Outcome, Patch, QueueOptions};
+use distribution::{Feed, render::chart};
+use fleet_api::{apps, reasons};
+use helm_plan::output;
+use helm_plan::spec::Source;
+use k8s_client::controller::Controller;
+use k8s_client::{Change, ObjectKey, Outcome, Patch, QueueOptions};
 use machinery::meta;
 use runtime::CancellationToken;
 use serde_json::{Value, json};

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use api::{apps, clusters, finalizers, kubernetes, labels, names, reasons};
-use kubeio::controller::{Controller, Plan};
-use kubeio::{CacheOptions, Error, ListOptions};
+use fleet_api::{apps, clusters, finalizers, kubernetes, labels, names, reasons};
+use k8s_client::controller::{Controller, Plan};
+use k8s_client::{CacheOptions, Error, ListOptions};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 

@@ -11,8 +11,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{annotations, apps, clusters, finalizers, kubernetes, labels};
-use distribution::{Action, Next, Plan, description};
+use distribution::{Action, Next, Plan, cleanup::description};
+use fleet_api::{annotations, apps, clusters, finalizers, kubernetes, labels};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 

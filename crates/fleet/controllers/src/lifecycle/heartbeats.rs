@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use kubeio::ObjectKey;
+use k8s_client::ObjectKey;
 use tokio::time::Instant;
 
 /// The latest heartbeat of each cluster and when it was first seen. After a restart, all count as just seen.

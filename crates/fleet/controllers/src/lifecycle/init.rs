@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api::apps::Description;
-use api::clusters::ManagedCluster;
-use api::{annotations, labels, reasons};
+use fleet_api::apps::Description;
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::{annotations, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
 

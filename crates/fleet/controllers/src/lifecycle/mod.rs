@@ -7,9 +7,9 @@ mod heartbeats;
 pub mod init;
 pub mod plan;
 
-use api::{apps, clusters, kubernetes, labels, names, reasons};
-use kubeio::controller::{Controller, Next, Plan};
-use kubeio::{Change, Error, ListOptions, ObjectKey};
+use fleet_api::{apps, clusters, kubernetes, labels, names, reasons};
+use k8s_client::controller::{Controller, Next, Plan};
+use k8s_client::{Change, Error, ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 use tokio::time::Instant;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use api::clusters::ManagedCluster;
-use api::{annotations, clusters, reasons, transitions};
 use distribution::{Action, Next, Plan};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::{annotations, clusters, reasons, transitions};
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
@@ -75,7 +75,7 @@ enum Liveness {
 }
 
 fn check_liveness(cluster: &Value, now: Timestamp, heartbeat_age: Duration) -> Liveness {
-    let heartbeat = match api::view::unsigned::<u64>(
+    let heartbeat = match fleet_api::view::unsigned::<u64>(
         ManagedCluster::view(cluster)
             .status()
             .heartbeat_frequency_seconds(),
@@ -261,7 +261,7 @@ fn with_precondition(cluster: &Value, mut patch: Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use api::labels;
+    use fleet_api::labels;
 
     use super::*;
 

@@ -2,10 +2,10 @@
 
 mod plan;
 
-use api::{clusters, kubernetes, names};
+use fleet_api::{clusters, kubernetes, names};
 use futures::StreamExt as _;
-use kubeio::controller::{Controller, changes};
-use kubeio::{CacheOptions, ObjectKey};
+use k8s_client::controller::{Controller, changes};
+use k8s_client::{CacheOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 
 use crate::Config;

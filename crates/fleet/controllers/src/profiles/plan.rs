@@ -1,8 +1,8 @@
 //! Plans the ClusterProfile of one ManagedCluster.
 
-use api::clusters::ManagedCluster;
-use api::{clusters, reasons};
-use kubeio::controller::{Action, Plan};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::{clusters, reasons};
+use k8s_client::controller::{Action, Plan};
 use machinery::conditions::condition;
 use machinery::json::{items, list};
 use machinery::patch::merge_diff;
@@ -86,10 +86,10 @@ impl Inventory<'_> {
     /// Updates a status, keeping what other controllers added.
     fn status(&self, cluster: &Value, mut status: Value) -> Value {
         let server = self.server.trim_end_matches('/').to_owned()
-            + &api::proxies::as_caller_path(ManagedCluster::view(cluster).spec().cluster_id());
+            + &fleet_api::proxies::as_caller_path(ManagedCluster::view(cluster).spec().cluster_id());
         let mut provider = json!({"name": MANAGER, "cluster": {"server": server}});
         if let Some(ca) = self.ca {
-            provider["cluster"]["certificate-authority-data"] = json!(api::secret::encode(ca));
+            provider["cluster"]["certificate-authority-data"] = json!(fleet_api::secret::encode(ca));
         }
         upsert(&mut status["accessProviders"], "name", provider);
         if let Some(version) = ManagedCluster::view(cluster)
@@ -170,7 +170,7 @@ mod tests {
             condition(&profile, "ControlPlaneHealthy").unwrap()["status"],
             "Unknown"
         );
-        let server = format!("https://hub{}", api::proxies::as_caller_path("id"));
+        let server = format!("https://hub{}", fleet_api::proxies::as_caller_path("id"));
         let ours =
             json!({"name": "tombolo", "cluster": {"server": server, "certificate-authority-data": "QQ=="}});
         assert_eq!(

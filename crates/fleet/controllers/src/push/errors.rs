@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ::deployer::outcome::{self, Problem, Progress};
-use api::apps::Description;
-use api::{apps, clusters, finalizers, reasons};
 use clock::MutexExt as _;
 use distribution::sync::{self, PushBlocked};
 use distribution::{Action, Plan, Target};
+use fleet_api::apps::Description;
+use fleet_api::{apps, clusters, finalizers, reasons};
 use jiff::Timestamp;
-use kubeio::{ObjectKey, Outcome, Queue, QueueOptions};
+use k8s_client::{ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::meta;
 use serde_json::Value;
 

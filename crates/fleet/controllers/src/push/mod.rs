@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use ::deployer::contents::Store;
 use ::deployer::{Contents, Deployer, DeployerConfig, Metrics, Mode, demand};
-use api::{apps, clusters, kubernetes, names};
 use clock::MutexExt as _;
 use distribution::sync;
-use kubeio::controller::Controller;
-use kubeio::{Bounds, Cache, CacheOptions, Changes, ObjectKey};
+use fleet_api::{apps, clusters, kubernetes, names};
+use k8s_client::controller::Controller;
+use k8s_client::{Bounds, Cache, CacheOptions, Changes, ObjectKey};
 use runtime::{CancellationToken, Chain};
 use sealing::KeyRing;
 use serde_json::Value;
@@ -301,7 +301,7 @@ fn find_route(settings: &ConnectionSettings, secret: &Cache) -> Result<Route, ro
 }
 
 /// Waits for a usable credential and returns a client for the member.
-async fn connect(member: &Member<'_>, secret: &Cache, changes: &mut Changes) -> (Route, kubeio::Client) {
+async fn connect(member: &Member<'_>, secret: &Cache, changes: &mut Changes) -> (Route, k8s_client::Client) {
     let Member {
         shared,
         errors,

@@ -3,10 +3,10 @@
 
 use std::fmt;
 
-use api::clusters::ManagedCluster;
-use api::{clusters, names, proxies, secret};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::{clusters, names, proxies, secret};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use kubeio::{Client, Connection, Rate, Trust};
+use k8s_client::{Client, Connection, Rate, Trust};
 use serde_json::Value;
 
 /// The user that requests to the hub's proxy impersonate.
@@ -42,7 +42,7 @@ impl ConnectionSettings {
 }
 
 /// Turns the impersonation headers that are meant for the member into user extras, which the hub's proxy restores.
-fn forward_impersonation(headers: &mut HeaderMap) -> Result<(), kubeio::BoxError> {
+fn forward_impersonation(headers: &mut HeaderMap) -> Result<(), k8s_client::BoxError> {
     for name in ["impersonate-user", "impersonate-group"] {
         let extra = HeaderName::try_from(format!("impersonate-extra-clusternet-{name}"))?;
         for value in Vec::from_iter(headers.get_all(name).iter().cloned()) {
@@ -54,7 +54,7 @@ fn forward_impersonation(headers: &mut HeaderMap) -> Result<(), kubeio::BoxError
 }
 
 fn rate(status: &Value) -> Option<Rate> {
-    let status = api::clusters::ManagedClusterStatus::view(status);
+    let status = fleet_api::clusters::ManagedClusterStatus::view(status);
     let per_second = status.kube_qps().filter(|rate| *rate > 0.0)?;
     let burst = status.kube_burst().filter(|burst| *burst > 0);
     // The cast saturates for absurdly large values.
@@ -134,8 +134,8 @@ impl Route {
     /// Builds a client for the member.
     ///
     /// # Errors
-    /// [`kubeio::Error::Config`] for an invalid token, URL or CA bundle.
-    pub fn client(&self, hub: &Client) -> Result<Client, kubeio::Error> {
+    /// [`k8s_client::Error::Config`] for an invalid token, URL or CA bundle.
+    pub fn client(&self, hub: &Client) -> Result<Client, k8s_client::Error> {
         match self {
             Self::Tunnel { cluster_id, token } => {
                 let path = format!(
@@ -143,7 +143,7 @@ impl Route {
                     proxies::SOCKETS.api_version()
                 );
                 let mut token =
-                    HeaderValue::try_from(token).map_err(|error| kubeio::Error::Config(error.into()))?;
+                    HeaderValue::try_from(token).map_err(|error| k8s_client::Error::Config(error.into()))?;
                 token.set_sensitive(true);
                 let headers =
                     HeaderMap::from_iter([(USER, HeaderValue::from_static(PROXY_USER)), (TOKEN, token)]);
@@ -168,8 +168,8 @@ mod tests {
 
     fn settings(mut cluster: Value) -> ConnectionSettings {
         cluster["spec"]["clusterId"] = json!("id");
-        let namespace = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "id"}}});
-        let foreign = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "other"}}});
+        let namespace = json!({"metadata": {"labels": {fleet_api::labels::CLUSTER_ID: "id"}}});
+        let foreign = json!({"metadata": {"labels": {fleet_api::labels::CLUSTER_ID: "other"}}});
         assert_eq!(
             ConnectionSettings::from_cluster(&cluster, Some(&foreign)),
             Err(RouteError::Identity)

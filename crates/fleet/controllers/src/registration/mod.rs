@@ -7,11 +7,11 @@ mod upkeep;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::clusters::ClusterRegistrationRequest;
-use api::{clusters, kubernetes, labels, names, secret};
 use distribution::{EventKind, Next};
-use kubeio::controller::Controller;
-use kubeio::{Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
+use fleet_api::clusters::ClusterRegistrationRequest;
+use fleet_api::{clusters, kubernetes, labels, names, secret};
+use k8s_client::controller::Controller;
+use k8s_client::{Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, meta};
 use runtime::{CancellationToken, Chain};
 use serde_json::{Value, json};
@@ -164,7 +164,7 @@ async fn report_blocked(shared: &Shared, request: &Value, message: &str) {
             None,
             meta::name(request),
             Some("status"),
-            kubeio::Patch::Merge,
+            k8s_client::Patch::Merge,
             &patch,
         )
         .await;

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use api::clusters::ClusterRegistrationRequest;
-use api::{annotations, clusters, kubernetes, labels, names, reasons};
 use distribution::{Action, Next, Plan, Target};
+use fleet_api::clusters::ClusterRegistrationRequest;
+use fleet_api::{annotations, clusters, kubernetes, labels, names, reasons};
 use jiff::Timestamp;
 use machinery::{ApiResource, meta, names as rules};
 use serde_json::{Map, Value, json};

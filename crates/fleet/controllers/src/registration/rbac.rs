@@ -1,6 +1,6 @@
 //! A member's RBAC permissions on the hub, limited to its own namespace, request and tunnel.
 
-use api::{annotations, labels, names};
+use fleet_api::{annotations, labels, names};
 use machinery::meta;
 use serde_json::{Value, json};
 

@@ -7,11 +7,11 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::clusters::ClusterRegistrationRequest;
-use api::{clusters, kubernetes, labels, names};
 use distribution::{EventKind, Next};
-use kubeio::controller::Controller;
-use kubeio::{Cache, CacheOptions, Change, ObjectKey, Outcome, Queue, QueueOptions};
+use fleet_api::clusters::ClusterRegistrationRequest;
+use fleet_api::{clusters, kubernetes, labels, names};
+use k8s_client::controller::Controller;
+use k8s_client::{Cache, CacheOptions, Change, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, meta};
 use runtime::{CancellationToken, Chain};
 use serde_json::{Value, json};

@@ -8,10 +8,10 @@ mod setup;
 
 use std::sync::Arc;
 
-use api::teams::{self, Bounds, Team};
-use api::{apps, clusters, kubernetes, reasons};
-use kubeio::controller::{Controller, Index, Plan};
-use kubeio::{CacheOptions, Change, Error};
+use fleet_api::teams::{self, Bounds, Team};
+use fleet_api::{apps, clusters, kubernetes, reasons};
+use k8s_client::controller::{Controller, Index, Plan};
+use k8s_client::{CacheOptions, Change, Error};
 use machinery::meta;
 use serde_json::Value;
 

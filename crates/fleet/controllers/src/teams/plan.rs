@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::apps::Subscription;
-use api::teams::{self, Bounds, Team};
-use api::{apps, kubernetes, reasons};
 use distribution::status::Causes;
 use distribution::{Action, Next, Plan};
+use fleet_api::apps::Subscription;
+use fleet_api::teams::{self, Bounds, Team};
+use fleet_api::{apps, kubernetes, reasons};
 use jiff::Timestamp;
 use machinery::{ApiResource, conditions, meta, patch};
 use serde_json::{Value, json};
@@ -182,7 +182,7 @@ fn set_up(
     let (mut ready, mut pending) = (0, Causes::default());
     for cluster in clusters {
         if !teams::is_supported(cluster) {
-            pending.add(distribution::team::UNSUPPORTED, meta::name(cluster));
+            pending.add(distribution::render::team::UNSUPPORTED, meta::name(cluster));
             continue;
         }
         let mut description = template.clone();
@@ -387,7 +387,7 @@ mod tests {
         let names = ["edit", "typo"].map(|role| {
             let mut hub = Hub::new();
             hub.edit("memberRole", json!(role));
-            let entries = hub.objects.iter().flat_map(|it| api::entry::entries(it));
+            let entries = hub.objects.iter().flat_map(|it| fleet_api::entry::entries(it));
             entries
                 .map(|it| it.feed().name)
                 .find(|it| it.contains("members"))

@@ -3,9 +3,9 @@
 //! Rendering checks Subscriptions and HelmCharts again. Only admission knows who wrote an override. Values enter CEL as
 //! JSON, whose literals CEL reads alike.
 
-use api::apps;
-pub(super) use api::install::admission::{BINDINGS, POLICIES};
-use api::teams::{self, Bounds, Team};
+use fleet_api::apps;
+pub(super) use fleet_api::install::admission::{BINDINGS, POLICIES};
+use fleet_api::teams::{self, Bounds, Team};
 use serde_json::{Value, json};
 
 use super::rbac::{PREFIX, identity, object};

@@ -1,10 +1,10 @@
 //! The RBAC objects of a Team on the hub. Pure.
 
-use api::clusters::ManagedCluster;
-use api::install::people::{PROXY_VERBS, TEAM_MEMBER, TEAM_SEARCH, TEAM_VIEWER};
-use api::kubernetes::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
-use api::proxies;
-use api::teams::{self, Bounds};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::install::people::{PROXY_VERBS, TEAM_MEMBER, TEAM_SEARCH, TEAM_VIEWER};
+use fleet_api::kubernetes::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
+use fleet_api::proxies;
+use fleet_api::teams::{self, Bounds};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ pub(super) fn objects(team: &Value, bounds: &Bounds, clusters: &[&Value]) -> Vec
     let [mut members, viewers] =
         [spec.members(), spec.viewers()].map(|people| Vec::from_iter(people.iter().map(normalized)));
     if !bounds.namespaces.is_empty() {
-        members.push(subject("User", &api::sources::account_user(Some(bounds))));
+        members.push(subject("User", &fleet_api::sources::account_user(Some(bounds))));
     }
     let rule = |group: &str, resource: &str, names: &[&str], verbs: &[&str]| json!({"apiGroups": [group], "resources": [resource], "resourceNames": names, "verbs": verbs});
     let mut rules = vec![
@@ -91,7 +91,7 @@ pub(super) fn subject(kind: &str, name: &str) -> Value {
 }
 
 /// Returns a subject as `User` or `Group`, with the name that it authenticates as.
-pub(super) fn identity(subject: api::teams::SubjectView<'_>) -> (&str, String) {
+pub(super) fn identity(subject: fleet_api::teams::SubjectView<'_>) -> (&str, String) {
     let name = subject.name();
     match subject.kind() {
         "ServiceAccount" => (
@@ -106,7 +106,7 @@ pub(super) fn identity(subject: api::teams::SubjectView<'_>) -> (&str, String) {
 }
 
 /// A ServiceAccount is bound by its user name, so that a malformed one cannot invalidate the whole binding.
-fn normalized(listed: api::teams::SubjectView<'_>) -> Value {
+fn normalized(listed: fleet_api::teams::SubjectView<'_>) -> Value {
     let (kind, name) = identity(listed);
     subject(kind, &name)
 }

@@ -1,8 +1,8 @@
 //! The Description that creates a Team's ServiceAccount, namespaces and RoleBindings in a member. Pure.
 
-use api::kubernetes::{NAMESPACES, SERVICE_ACCOUNTS};
-use api::teams::{self, Bounds};
-use api::{annotations, apps, finalizers, secret};
+use fleet_api::kubernetes::{NAMESPACES, SERVICE_ACCOUNTS};
+use fleet_api::teams::{self, Bounds};
+use fleet_api::{annotations, apps, finalizers, secret};
 use machinery::meta;
 use serde_json::{Value, json};
 

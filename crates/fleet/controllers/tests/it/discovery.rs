@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api::{kubernetes, secret};
 use clock::Env;
 use controllers::{Clients, Config};
+use fleet_api::{kubernetes, secret};
 use machinery::ApiResource;
 use runtime::CancellationToken;
 use serde_json::{Value, json};

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::entry::{Digest, Entry, Reference};
-use api::{annotations, apps, clusters, finalizers, kubernetes, names, proxies, secret};
 use apiserver::ApiServer;
+use fleet_api::entry::{Digest, Entry, Reference};
+use fleet_api::{annotations, apps, clusters, finalizers, kubernetes, names, proxies, secret};
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
+use kube_http::{Body, Caller, GroupHandler, RequestInfo, UserInfo};
 use machinery::{ApiError, Reason, meta};
-use rest::{Body, Caller, GroupHandler, RequestInfo, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use testplane::TestPlane;
@@ -112,9 +112,9 @@ impl Fixture {
         member.start_controllers(&stop).await;
         hub.create_namespaces(&["clusternet-system"]).await;
         let namespace = json!({"metadata": {"name": NAMESPACE, "labels":
-            {api::labels::CREATED_BY: api::labels::CREATED_BY_AGENT, api::labels::CLUSTER_ID: ID}}});
+            {fleet_api::labels::CREATED_BY: fleet_api::labels::CREATED_BY_AGENT, fleet_api::labels::CLUSTER_ID: ID}}});
         hub.create(&kubernetes::NAMESPACES, None, &namespace).await;
-        let cluster = json!({"metadata": {"name": "edge-7", "labels": {api::labels::CLUSTER_ID: ID}},
+        let cluster = json!({"metadata": {"name": "edge-7", "labels": {fleet_api::labels::CLUSTER_ID: ID}},
             "spec": {"clusterId": ID, "syncMode": mode}});
         hub.create(&clusters::MANAGED_CLUSTERS, Some(NAMESPACE), &cluster)
             .await;
@@ -326,8 +326,7 @@ async fn reports_a_missing_credential_until_it_is_published() {
 #[tokio::test(start_paused = true)]
 async fn does_not_push_when_the_cluster_id_mismatches() {
     let fixture = Fixture::start("Push", json!(true)).await;
-    let other =
-        json!({"metadata": {"labels": {api::labels::CLUSTER_ID: "00000000-0000-4000-8000-000000000002"}}});
+    let other = json!({"metadata": {"labels": {fleet_api::labels::CLUSTER_ID: "00000000-0000-4000-8000-000000000002"}}});
     fixture
         .hub
         .patch(&kubernetes::NAMESPACES, None, NAMESPACE, &other)
@@ -340,7 +339,7 @@ async fn does_not_push_when_the_cluster_id_mismatches() {
         reason.contains("spec.clusterId does not match its namespace's label"),
         "{reason}"
     );
-    let own = json!({"metadata": {"labels": {api::labels::CLUSTER_ID: ID}}});
+    let own = json!({"metadata": {"labels": {fleet_api::labels::CLUSTER_ID: ID}}});
     fixture
         .hub
         .patch(&kubernetes::NAMESPACES, None, NAMESPACE, &own)
@@ -436,7 +435,10 @@ async fn reports_when_no_deployer_may_apply() {
 #[tokio::test(start_paused = true)]
 async fn the_hub_applies_referenced_objects() {
     let fixture = Fixture::start("Push", json!(true)).await;
-    fixture.hub.create_namespaces(&[api::payloads::NAMESPACE]).await;
+    fixture
+        .hub
+        .create_namespaces(&[fleet_api::payloads::NAMESPACE])
+        .await;
     fixture.publish("one").await;
     fixture.set_description(&[shop()]).await;
     fixture.await_phase("Success").await;
@@ -446,7 +448,7 @@ async fn the_hub_applies_referenced_objects() {
     let reference = Entry::Reference(Reference {
         digest: digest.clone(),
         size: text.len() as u64,
-        object: api::feed::Feed::from_object(&object),
+        object: fleet_api::feed::Feed::from_object(&object),
     });
     let raw = json!({"spec": {"raw": [Entry::Object(shop()).to_raw(), reference.to_raw()]}});
     fixture
@@ -460,10 +462,14 @@ async fn the_hub_applies_referenced_objects() {
             && reason.contains("not found"),
         "{reason}"
     );
-    for chunk in api::payloads::chunks(&digest, text.as_bytes()) {
+    for chunk in fleet_api::payloads::chunks(&digest, text.as_bytes()) {
         fixture
             .hub
-            .create(&api::payloads::PAYLOADS, Some(api::payloads::NAMESPACE), &chunk)
+            .create(
+                &fleet_api::payloads::PAYLOADS,
+                Some(fleet_api::payloads::NAMESPACE),
+                &chunk,
+            )
             .await;
     }
     fixture.await_phase("Success").await;
@@ -489,7 +495,7 @@ async fn the_hub_opens_entries_sealed_to_its_key() {
         "stringData": {"password": "hunter2"}});
     let fingerprints = sealing::Fingerprints::new(&[7; 32]).unwrap();
     let sealed = key.seal(
-        &api::feed::Feed::from_object(&object),
+        &fleet_api::feed::Feed::from_object(&object),
         object.to_string().as_bytes(),
         &fingerprints,
     );

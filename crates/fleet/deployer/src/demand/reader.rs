@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use api::rollouts::ROLLOUTS;
-use api::teams::{self, Tenancy};
-use api::{apps, clusters, kubernetes};
+use fleet_api::rollouts::ROLLOUTS;
+use fleet_api::teams::{self, Tenancy};
+use fleet_api::{apps, clusters, kubernetes};
 use futures::future::BoxFuture;
-use kubeio::{Client, ListOptions};
+use k8s_client::{Client, ListOptions};
 use machinery::ApiResource;
 use placement::Cluster;
 use runtime::Chain;

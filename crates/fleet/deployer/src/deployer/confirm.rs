@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{apps, clusters};
-use charts::spec::Target;
 use clock::MutexExt as _;
-use distribution::base::{base_name, description_names};
+use distribution::render::base::{base_name, description_names};
+use fleet_api::{apps, clusters};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kubeio::{ListOptions, ObjectKey};
+use helm_plan::spec::Target;
+use k8s_client::{ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{annotations, finalizers, reasons, teams};
+use fleet_api::{annotations, finalizers, reasons, teams};
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use kubeio::{ObjectKey, Outcome};
+use k8s_client::{ObjectKey, Outcome};
 use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ impl Deployer {
         &self,
         key: &ObjectKey,
         description: &Value,
-    ) -> Result<Outcome, kubeio::Error> {
+    ) -> Result<Outcome, k8s_client::Error> {
         if !meta::has_finalizer(description, finalizers::APP) {
             // The resulting watch event requeues the Description.
             self.set_finalizer(key, description, true).await?;
@@ -141,7 +141,7 @@ impl Deployer {
         key: &ObjectKey,
         entries: Vec<DesiredEntry>,
         problems: &mut Vec<Problem>,
-    ) -> Result<Vec<Desired>, kubeio::Error> {
+    ) -> Result<Vec<Desired>, k8s_client::Error> {
         let mut desired_objects = Vec::new();
         for DesiredEntry { id, entry } in entries {
             match self.config.contents.object(key, entry).await {
@@ -171,7 +171,7 @@ impl Deployer {
         description: &Value,
         desired: &[ObjectId],
         leftovers: &[ObjectId],
-    ) -> Result<(), kubeio::Error> {
+    ) -> Result<(), k8s_client::Error> {
         let recorded = plan::recorded(description);
         if desired
             .iter()

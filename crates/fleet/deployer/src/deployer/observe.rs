@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use api::entry::Entry;
-use kubeio::{ObjectKey, Outcome};
+use fleet_api::entry::Entry;
+use k8s_client::{ObjectKey, Outcome};
 use serde_json::{Value, json};
 
 use super::{Deployer, POLL_PERIOD};
@@ -19,7 +19,7 @@ impl Deployer {
         &self,
         key: &ObjectKey,
         description: &Value,
-    ) -> Result<Outcome, kubeio::Error> {
+    ) -> Result<Outcome, k8s_client::Error> {
         if !self.config.recovery {
             return Ok(Outcome::Done);
         }
@@ -63,7 +63,7 @@ impl Deployer {
             state: ObjectState::Unknown,
         }));
         let manifests = json!(outcome::manifest_statuses(&observed, description));
-        if *api::apps::Description::view(description)
+        if *fleet_api::apps::Description::view(description)
             .status()
             .manifest_statuses()
             .json()

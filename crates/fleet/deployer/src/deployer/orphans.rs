@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
-use api::annotations::HOLD_ORPHANS;
-use api::apps::Description;
-use api::{apps, clusters, reasons, teams};
 use clock::{Backoff, MutexExt as _};
-use kubeio::{Change, EventType, ListOptions, ObjectKey, Outcome};
+use fleet_api::annotations::HOLD_ORPHANS;
+use fleet_api::apps::Description;
+use fleet_api::{apps, clusters, reasons, teams};
+use k8s_client::{Change, EventType, ListOptions, ObjectKey, Outcome};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::Value;
@@ -90,7 +90,7 @@ impl Orphans {
         };
         let dropped = plan::dropped(old, new);
         if meta::uid(old) == meta::uid(new)
-            && Description::view(old).spec().deployer() == api::apps::Deployer::Generic
+            && Description::view(old).spec().deployer() == fleet_api::apps::Deployer::Generic
             && !dropped.is_empty()
         {
             self.remember(&change.key, &dropped);
@@ -218,7 +218,7 @@ impl Deployer {
     }
 
     /// Removes the orphans of a Description that is not in the cache, once the hub confirms its deletion.
-    pub(super) async fn prune(&self, key: &ObjectKey, mode: Mode) -> Result<Outcome, kubeio::Error> {
+    pub(super) async fn prune(&self, key: &ObjectKey, mode: Mode) -> Result<Outcome, k8s_client::Error> {
         self.last_event.locked().remove(key);
         self.reported.locked().remove(key);
         self.records().remove(key);
@@ -288,7 +288,7 @@ impl Deployer {
         &self,
         key: &ObjectKey,
         description: &Value,
-    ) -> Result<RemovalCandidates, kubeio::Error> {
+    ) -> Result<RemovalCandidates, k8s_client::Error> {
         let mut ids = self.applier.watches.owned(key);
         ids.extend(self.orphans.get(key));
         // The status usually lists them all, which spares decoding the entries.
@@ -318,7 +318,7 @@ impl Deployer {
 
     /// Returns whether objects that the hub has no record of must be kept, and reports them if so. The hub is queried
     /// after the Description was read, so that both responses come from the same hub.
-    async fn hold(&self, key: &ObjectKey, ids: &[ObjectId]) -> Result<bool, kubeio::Error> {
+    async fn hold(&self, key: &ObjectKey, ids: &[ObjectId]) -> Result<bool, k8s_client::Error> {
         let namespace = self.config.namespace.as_str();
         let everything = ListOptions::default();
         let members = self
@@ -357,7 +357,7 @@ impl Deployer {
 
     /// Returns whether a Description exists on the hub. This uses a list, because a 404 from a get may only mean that
     /// the kind is not served.
-    async fn exists_on_hub(&self, key: &ObjectKey) -> Result<bool, kubeio::Error> {
+    async fn exists_on_hub(&self, key: &ObjectKey) -> Result<bool, k8s_client::Error> {
         let options = ListOptions {
             field_selector: format!("metadata.name={}", key.name),
             ..ListOptions::default()

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{finalizers, reasons};
+use fleet_api::{finalizers, reasons};
 use jiff::Timestamp;
-use kubeio::{EventType, ObjectKey, Outcome};
+use k8s_client::{EventType, ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
 
@@ -122,7 +122,7 @@ impl Deployer {
         &self,
         key: &ObjectKey,
         description: &Value,
-    ) -> Result<Outcome, kubeio::Error> {
+    ) -> Result<Outcome, k8s_client::Error> {
         if !meta::has_finalizer(description, finalizers::APP) {
             return Ok(Outcome::Done);
         }
@@ -169,7 +169,7 @@ impl Deployer {
         key: &ObjectKey,
         description: &Value,
         mode: Mode,
-    ) -> Result<Outcome, kubeio::Error> {
+    ) -> Result<Outcome, k8s_client::Error> {
         if self.orphans.get(key).is_empty() || matches!(mode, Mode::Observe | Mode::Prune) {
             return Ok(Outcome::Done);
         }
@@ -191,7 +191,7 @@ impl Deployer {
         &self,
         key: &ObjectKey,
         description: &Value,
-    ) -> Result<Outcome, kubeio::Error> {
+    ) -> Result<Outcome, k8s_client::Error> {
         let desired_ids = plan::ids(&plan::entries(description).0);
         let removed = self.prune_leftovers(
             key,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api::apps::Description;
-use api::{apps, reasons};
 use clock::MutexExt as _;
-use kubeio::{EventType, ObjectKey, Patch};
+use fleet_api::apps::Description;
+use fleet_api::{apps, reasons};
+use k8s_client::{EventType, ObjectKey, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ impl Deployer {
         progress: Progress<'_>,
         warnings: &[String],
         manifests: Vec<Value>,
-    ) -> Result<(), kubeio::Error> {
+    ) -> Result<(), k8s_client::Error> {
         // An earlier report from this pass is in the cache, but not in the snapshot that the pass started from.
         let mut current = description.clone();
         if let Some(latest) = self.descriptions.get_key(key) {
@@ -54,7 +54,7 @@ impl Deployer {
 
     /// Hashes the fields of a status that this deployer decides. A deployer that only observes decides `manifestStatuses`.
     fn status_hash(&self, description: &Value) -> u64 {
-        let status = api::apps::Description::view(description).status();
+        let status = fleet_api::apps::Description::view(description).status();
         let mut hash = hash_of(status.manifest_statuses().json());
         if self.mode() == Some(Mode::Deploy) {
             let applied = status
@@ -102,7 +102,7 @@ impl Deployer {
         Some(delay.min(RESYNC_PERIOD))
     }
 
-    pub(super) async fn patch_status(&self, key: &ObjectKey, patch: &Value) -> Result<(), kubeio::Error> {
+    pub(super) async fn patch_status(&self, key: &ObjectKey, patch: &Value) -> Result<(), k8s_client::Error> {
         // Remember it first, because the watch event may arrive before the response.
         self.record_reported(key, patch);
         let set_pending = |is_pending| {

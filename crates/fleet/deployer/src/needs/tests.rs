@@ -1,9 +1,9 @@
 //! Tests the decision to delete a PersistentVolumeClaim that Subscription `a` delivered, starting from the hub's
 //! objects.
 
-use api::annotations::{KEEP, ORIGIN};
-use api::reasons::{TAINT_CORDONED, TAINT_UNSCHEDULABLE};
-use api::{labels, secret};
+use fleet_api::annotations::{KEEP, ORIGIN};
+use fleet_api::reasons::{TAINT_CORDONED, TAINT_UNSCHEDULABLE};
+use fleet_api::{labels, secret};
 use machinery::patch::merge_patch;
 use placement::Cluster;
 use serde_json::json;
@@ -230,7 +230,11 @@ fn keep_applies_before_it_reaches_the_member() {
     let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "name": "db"});
     let mut hub = Hub::new(&[]);
     let listed = json!([ObjectId::from_object(&pvc()).to_json(), chart]).to_string();
-    meta::set_annotation(&mut hub.descriptions[0], distribution::kept::ANNOTATION, &listed);
+    meta::set_annotation(
+        &mut hub.descriptions[0],
+        distribution::render::kept::ANNOTATION,
+        &listed,
+    );
     assert_eq!([hub.decide(&pvc()), hub.decide(&release())], ["release"; 2]);
     assert_eq!(hub.decide(&created("Secret", "shop", "data")), "delete");
 }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::kubernetes;
-use kubeio::{Discovery, Error, ListOptions};
+use fleet_api::kubernetes;
+use k8s_client::{Discovery, Error, ListOptions};
 use machinery::{Gvk, meta};
 use serde_json::Value;
 
@@ -119,7 +119,7 @@ impl Removal<'_> {
         needs: &Needs,
         discovery: &Discovery,
     ) -> Result<Option<KeepReason>, Error> {
-        let Some((group, kind)) = api::data::defined_kind(live) else {
+        let Some((group, kind)) = fleet_api::data::defined_kind(live) else {
             return Ok(None);
         };
         // The stored version needs no conversion webhook, which may be gone by now.

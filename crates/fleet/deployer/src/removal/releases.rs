@@ -1,10 +1,10 @@
 //! Applies the disposal decision to a Helm release. The caller runs Helm.
 
-use api::annotations::ORIGIN;
-use api::kubernetes::SECRETS;
-use charts::markers;
-use charts::stored::{self, StoredRevision};
-use kubeio::{Discovery, ListOptions};
+use fleet_api::annotations::ORIGIN;
+use fleet_api::kubernetes::SECRETS;
+use helm_plan::markers;
+use helm_plan::stored::{self, StoredRevision};
+use k8s_client::{Discovery, ListOptions};
 use machinery::meta;
 use serde_json::{Value, json};
 

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::clusters;
-use api::clusters::ManagedCluster;
-use api::overrides::{OVERRIDES, Override, OverrideSpecView, belongs_to};
+use fleet_api::clusters;
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::overrides::{OVERRIDES, Override, OverrideSpecView, belongs_to};
 use gotemplate::Template;
 use machinery::json::text;
 use machinery::resource::split_api_version;
@@ -17,8 +17,8 @@ use machinery::{builtin, meta, patch};
 use serde_json::{Value, json};
 
 use super::values_from::{self, Lookup, Source};
-use crate::defaults;
 use crate::feed::Feed;
+use crate::overrides::defaults;
 
 /// Returns a Subscription's Overrides in the form that rendering takes. An invalid one becomes an error on the first
 /// feed, because delivering a chart without its values is worse than keeping the last content.
@@ -171,7 +171,7 @@ pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Valu
         return Ok(());
     }
     let patched = if content.is_array() {
-        strategy::json_patch_with_defaults(document, &content, || defaults::defaulted(document))
+        builtin_kinds::json_patch_with_defaults(document, &content, || defaults::defaulted(document))
     } else if let Some(schema) = builtin::schema(&meta::gvk(document)) {
         patch::strategic_merge(document, &content, schema)
     } else {
@@ -224,9 +224,10 @@ type Evaluate<'a> = &'a dyn Fn(&Template) -> Result<Value, gotemplate::Error>;
 
 /// Returns the patch or the values, with each template replaced by its result.
 fn expand(spec: OverrideSpecView<'_>, evaluate: Evaluate<'_>) -> Result<Value, String> {
-    let (field, mut content) = match spec.patch() {
-        Value::Null => ("values", spec.values().clone()),
-        patch => ("patch", patch.clone()),
+    let (field, mut content) = if spec.patch().is_null() {
+        ("values", spec.values().clone())
+    } else {
+        ("patch", spec.patch().clone())
     };
     if spec.template() == Some(true) {
         expand_strings(&mut content, evaluate).map_err(|problem| format!("spec.{field}{problem}"))?;
@@ -264,7 +265,7 @@ fn expand_strings(value: &mut Value, evaluate: Evaluate<'_>) -> Result<(), Strin
 mod tests {
     use super::*;
     use crate::overrides::{self, Applied, Overrides};
-    use crate::version::Version;
+    use crate::rollout::version::Version;
 
     fn yaml(text: &str) -> Value {
         codec::yaml::parse_one(text).unwrap()

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use api::kubernetes::{CONFIG_MAPS, SECRETS};
-use api::overrides::Override;
-use api::secret;
 use codec::yaml::{self, Duplicates};
+use fleet_api::kubernetes::{CONFIG_MAPS, SECRETS};
+use fleet_api::overrides::Override;
+use fleet_api::secret;
 use machinery::{ApiResource, meta, names};
 use serde_json::{Value, json};
 

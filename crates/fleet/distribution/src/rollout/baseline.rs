@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::apps::Description;
-use api::entry::{self, Entry};
-use api::{apps, secret};
+use fleet_api::apps::Description;
+use fleet_api::entry::{self, Entry};
+use fleet_api::{apps, secret};
 use serde_json::{Value, json};
 
 use super::View;
 use super::member::Member;
 use crate::feed::Feed;
-use crate::version::Version;
+use crate::rollout::version::Version;
 
 /// Returns the version that runs in all clusters that have Descriptions. Returns `None` if no version reproduces them
 /// exactly, for example because they differ by more than their overrides.
@@ -80,7 +80,7 @@ fn reconstruct(
     }
     // The delivered objects already have their overrides applied.
     let globalizations = current.globalizations().iter();
-    let others = globalizations.filter(|it| !is_changed(&api::apps::Globalization::view(it).target()));
+    let others = globalizations.filter(|it| !is_changed(&fleet_api::apps::Globalization::view(it).target()));
     Some(Version::from_parts(
         subscription,
         templates,

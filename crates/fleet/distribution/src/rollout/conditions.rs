@@ -1,7 +1,7 @@
 //! The conditions of a Rollout.
 
-use api::reasons;
-use api::rollouts::RolloutPhase::{Complete, Failed, Paused, Progressing, RolledBack, RollingBack};
+use fleet_api::reasons;
+use fleet_api::rollouts::RolloutPhase::{Complete, Failed, Paused, Progressing, RolledBack, RollingBack};
 
 use super::reconciler::Reconciler;
 use super::short_version;

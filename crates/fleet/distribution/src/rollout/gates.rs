@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{annotations, reasons};
+use fleet_api::{annotations, reasons};
 use machinery::meta;
 
 use super::reconciler::Reconciler;

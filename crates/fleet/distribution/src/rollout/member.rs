@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::apps::{Description, Subscription};
-use api::clusters::ManagedCluster;
-use api::{annotations, apps, clusters};
+use fleet_api::apps::{Description, Subscription};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::{annotations, apps, clusters};
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
 
 use super::gates::Gate;
 use crate::action::Action;
+use crate::rollout::version::Index;
 use crate::status;
-use crate::version::Index;
 
 /// A bound cluster.
 pub(super) struct Member {

@@ -1,6 +1,6 @@
 //! Rollouts: new content reaches a Subscription's clusters wave by wave, and is rolled back if it fails.
 //!
-//! A cluster gets the version in its Base's annotation ([`crate::version`]), and a Base without one waits. Updating a
+//! A cluster gets the version in its Base's annotation ([`crate::rollout::version`]), and a Base without one waits. Updating a
 //! cluster means changing that annotation. All progress is stored in the Rollout's status and in the Bases, so a plan
 //! can be interrupted after any write and the next one resumes.
 //!
@@ -14,21 +14,22 @@ mod member;
 mod reconciler;
 mod spec;
 mod state;
+pub mod version;
 mod waves;
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::rollouts::Rollout;
-use api::{annotations, kubernetes, reasons};
+use fleet_api::rollouts::Rollout;
+use fleet_api::{annotations, kubernetes, reasons};
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::Value;
 
 use crate::action::{Action, Next, Plan};
 use crate::feed::Feed;
-use crate::version::{Index, Version};
+use crate::rollout::version::{Index, Version};
 
 use self::member::Member;
 pub use self::reconciler::is_final;
@@ -191,7 +192,11 @@ fn collect_garbage(view: &View<'_>, retained: Retained, plan: &mut Plan) {
             }
         }
     }
-    needed.extend(view.bases.iter().flat_map(|it| crate::deferred::secret_names(it)));
+    needed.extend(
+        view.bases
+            .iter()
+            .flat_map(|it| crate::overrides::deferred::secret_names(it)),
+    );
     for secret in view.revisions {
         if !needed.contains(meta::name(secret)) && !meta::is_deleting(secret) {
             plan.push(Action::delete(&kubernetes::SECRETS, secret));

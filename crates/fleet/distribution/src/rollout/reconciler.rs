@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api::rollouts::RolloutPhase::{self, Complete, Failed, Paused, Progressing, RolledBack, RollingBack};
-use api::{annotations, reasons, rollouts};
+use fleet_api::rollouts::RolloutPhase::{
+    self, Complete, Failed, Paused, Progressing, RolledBack, RollingBack,
+};
+use fleet_api::{annotations, reasons, rollouts};
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -15,7 +17,7 @@ use super::spec::{Amount, Spec};
 use super::state::State;
 use super::{Retained, View, baseline, short_version};
 use crate::action::{Action, Next, Plan};
-use crate::version::{Index, Version};
+use crate::rollout::version::{Index, Version};
 
 /// The inputs and results of one reconcile.
 pub(super) struct Reconciler<'a> {
@@ -400,7 +402,7 @@ impl Reconciler<'_> {
             .state
             .failures
             .iter()
-            .map(api::rollouts::ClusterFailure::view)
+            .map(fleet_api::rollouts::ClusterFailure::view)
             .map(|it| format!("{}: {}", it.cluster(), it.reason()))
             .collect();
         let cause = format!(
@@ -446,7 +448,7 @@ impl Reconciler<'_> {
         } = self;
         for object in secrets {
             plan.push(Action::Create {
-                resource: api::kubernetes::SECRETS,
+                resource: fleet_api::kubernetes::SECRETS,
                 object,
             });
         }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use api::clusters;
-use api::rollouts::{OnFailure, Rollout};
+use fleet_api::clusters;
+use fleet_api::rollouts::{OnFailure, Rollout};
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 

@@ -1,9 +1,9 @@
 //! A Rollout's progress, as stored in its status.
 
-use api::kstatus::Health;
-use api::reasons;
-use api::rollouts::{ROLLOUTS, Rollout, RolloutPhase, WaveStatusView};
-use api::view::unsigned;
+use fleet_api::kstatus::Health;
+use fleet_api::reasons;
+use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase, WaveStatusView};
+use fleet_api::view::unsigned;
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};

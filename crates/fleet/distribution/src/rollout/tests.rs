@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{apps, clusters, labels, rollouts};
+use fleet_api::{apps, clusters, labels, rollouts};
 use serde_json::json;
 
 use super::*;
 use crate::action::Plan;
-use crate::base;
-use crate::division::Division;
+use crate::dividing::division::Division;
 use crate::feed::FeedIndex;
 use crate::overrides::Overrides;
-use crate::pack::Packing;
-use crate::version::Version;
+use crate::render::base;
+use crate::render::pack::Packing;
+use crate::rollout::version::Version;
 use crate::world::World;
 
 mod assignment;
@@ -137,11 +137,11 @@ impl Fleet {
                             .delete(&apps::DESCRIPTIONS, namespace, meta::name(&description));
                         let name = meta::name(&description);
                         self.world
-                            .release(&apps::DESCRIPTIONS, namespace, name, api::finalizers::APP);
+                            .release(&apps::DESCRIPTIONS, namespace, name, fleet_api::finalizers::APP);
                     }
                 }
                 self.world
-                    .release(&apps::BASES, namespace, "app-x", api::finalizers::APP);
+                    .release(&apps::BASES, namespace, "app-x", fleet_api::finalizers::APP);
             }
         }
         for name in names.chars() {
@@ -150,7 +150,7 @@ impl Fleet {
                 let feeds = self.subscription()["spec"]["feeds"].clone();
                 self.world.put(
                     &apps::BASES,
-                    json!({"metadata": {"namespace": namespace, "name": "app-x", "finalizers": [api::finalizers::APP],
+                    json!({"metadata": {"namespace": namespace, "name": "app-x", "finalizers": [fleet_api::finalizers::APP],
                         "labels": {labels::SUBSCRIPTION_UID: "u"}}, "spec": {"feeds": feeds}}),
                 );
             }
@@ -189,7 +189,7 @@ impl Fleet {
                 let mut descriptions = self.world.list(&apps::DESCRIPTIONS);
                 descriptions.retain(|it| meta::namespace(it) == meta::namespace(base));
                 let view = base::View {
-                    tenancy: &api::teams::Tenancy::default(),
+                    tenancy: &fleet_api::teams::Tenancy::default(),
                     base,
                     content: base::Content::Current,
                     template: &|_| None,
@@ -241,7 +241,7 @@ impl Fleet {
             let mut descriptions = self.world.list(&apps::DESCRIPTIONS);
             descriptions.retain(|it| meta::namespace(it) == meta::namespace(&base));
             let plan = base::plan(&base::View {
-                tenancy: &api::teams::Tenancy::default(),
+                tenancy: &fleet_api::teams::Tenancy::default(),
                 base: &base,
                 content,
                 template: &|feed| templates.get(feed).cloned(),
@@ -259,7 +259,7 @@ impl Fleet {
 
     /// Returns the object that a Description delivers.
     fn delivered(description: &Value) -> Option<Value> {
-        serde_json::from_slice(&api::secret::decode(&description["spec"]["raw"][0])?).ok()
+        serde_json::from_slice(&fleet_api::secret::decode(&description["spec"]["raw"][0])?).ok()
     }
 
     /// Reports status from the ready clusters. The image `bad` is unavailable everywhere, and `bad-ab` in a and b.
@@ -645,7 +645,7 @@ fn rolls_back_to_the_running_version() {
         );
         let mut object = Fleet::delivered(&description).unwrap();
         object["spec"]["image"] = json!(image_in_d);
-        description["spec"]["raw"] = json!([api::secret::encode(object.to_string())]);
+        description["spec"]["raw"] = json!([fleet_api::secret::encode(object.to_string())]);
         fleet.world.put(&apps::DESCRIPTIONS, description);
         fleet.set_image(edit);
         fleet.set_rollout("ro", &three_waves());

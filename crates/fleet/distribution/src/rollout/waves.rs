@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use api::reasons;
-use api::rollouts::RolloutPhase::{Complete, Paused, Progressing};
+use fleet_api::reasons;
+use fleet_api::rollouts::RolloutPhase::{Complete, Paused, Progressing};
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -234,10 +234,9 @@ impl Reconciler<'_> {
                 continue;
             }
             // Checking a dependency renders it, so without a free slot only a recorded wait is checked again.
-            let was_waiting = it
-                .base
-                .as_ref()
-                .is_some_and(|it| machinery::meta::annotation(it, api::annotations::WAITING_FOR).is_some());
+            let was_waiting = it.base.as_ref().is_some_and(|it| {
+                machinery::meta::annotation(it, fleet_api::annotations::WAITING_FOR).is_some()
+            });
             let is_full = in_flight >= limit;
             let is_held = (was_waiting || !is_full) && self.hold_for_dependency(*member);
             if is_held || is_full {

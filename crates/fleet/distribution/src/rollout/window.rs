@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api::rollouts::{self, Rollout, WindowView};
-use api::view::List;
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
+use fleet_api::rollouts::{self, Rollout, WindowView};
+use fleet_api::view::List;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -108,8 +108,8 @@ mod tests {
             ("30 2 * * 0", "10-25T05:10:00", Some("11-01T01:30:00")),
             ("@daily", "01-09T12:00:00", Some("01-09T23:00:00")),
         ] {
-            let window =
-                Window::parse(&json!({"schedule": schedule, "duration": "4h", "timeZone": "Europe/Berlin"}));
+            let window = json!({"schedule": schedule, "duration": "4h", "timeZone": "Europe/Berlin"});
+            let window = Window::parse(rollouts::Window::view(&window));
             let time = |text| format!("2026-{text}Z").parse().unwrap();
             assert_eq!(
                 closed_until(&[window.unwrap()], time(now)),

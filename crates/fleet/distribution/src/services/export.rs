@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::{finalizers, labels, mcs, reasons};
+use fleet_api::{finalizers, labels, mcs, reasons};
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
@@ -228,7 +228,7 @@ fn status_patch(view: &View<'_>, export: &Value, valid: Condition) -> Option<Act
 
 #[cfg(test)]
 mod tests {
-    use api::kubernetes;
+    use fleet_api::kubernetes;
     use machinery::json::text;
 
     use super::*;

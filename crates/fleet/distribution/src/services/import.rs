@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::clusters::ManagedCluster;
-use api::mcs::{ServiceImport, ServiceImportType};
-use api::{annotations, kubernetes, labels, mcs, reasons};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::mcs::{ServiceImport, ServiceImportType};
+use fleet_api::{annotations, kubernetes, labels, mcs, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Tests of importing a Service from clusters that join, change and leave.
 
-use api::clusters;
+use fleet_api::clusters;
 use proptest::prelude::*;
 
 use super::*;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api::{kubernetes, labels};
+use fleet_api::{kubernetes, labels};
 use machinery::{address, meta};
 use serde_json::{Map, Value, json};
 

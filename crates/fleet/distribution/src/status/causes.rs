@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use api::cause::{self, Group, Reason};
+use fleet_api::cause::{self, Group, Reason};
 use jiff::Timestamp;
 use machinery::conditions;
 use serde_json::{Value, json};

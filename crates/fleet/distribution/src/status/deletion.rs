@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::apps::{Description, DescriptionPhase};
-use api::{annotations, finalizers, labels, reasons};
+use fleet_api::apps::{Description, DescriptionPhase};
+use fleet_api::{annotations, finalizers, labels, reasons};
 use machinery::meta;
 use serde_json::Value;
 
 use super::causes::Causes;
 use super::{View, health, report};
-use crate::moves::{self, ReplicaCounts};
+use crate::dividing::moves::{self, ReplicaCounts};
 
 /// Returns the message for its conditions, or `None` if nothing blocks the deletion.
 pub(super) fn waiting_message(view: &View<'_>) -> Option<String> {

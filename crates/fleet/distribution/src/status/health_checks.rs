@@ -1,15 +1,15 @@
 //! The user's health rules for custom kinds, in the form of Flux's `healthCheckExprs`.
 
-use api::annotations::HEALTH_CHECKS;
-use api::apps::ManifestStatusView;
+use fleet_api::annotations::HEALTH_CHECKS;
+use fleet_api::apps::ManifestStatusView;
 use machinery::cel::{Binding, Budget, Program};
 use machinery::json::{entries, items, text};
 use machinery::meta;
 use serde_json::{Value, json};
 
 use super::report::FeedReport;
+use crate::dividing::moves;
 use crate::feed::Feed;
-use crate::moves;
 
 /// In the order of evaluation.
 const EXPRESSIONS: [&str; 3] = ["inProgress", "failed", "current"];
@@ -129,7 +129,12 @@ mod tests {
             (json!({}), (false, false)),
         ] {
             let entry = json!({"apiVersion": "db.io/v1", "kind": "Db", "name": "a", "generation": 2, "observedStatus": status});
-            let report = evaluate(&Feed::from_value(&entry), &entry, &description).unwrap();
+            let report = evaluate(
+                &Feed::from_value(&entry),
+                fleet_api::apps::ManifestStatus::view(&entry),
+                &description,
+            )
+            .unwrap();
             assert_eq!((report.is_available(), report.has_failed), expected, "{status}");
         }
         for (from, to) in [("failed", "faild"), ("== 'up'", "=="), ("kind: Db", "")] {

@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use api::apps::{FeedInventory, Subscription};
-use api::{reasons, spec_hash};
+use fleet_api::apps::{FeedInventory, Subscription};
+use fleet_api::{reasons, spec_hash};
 use machinery::meta;
 use serde_json::Value;
 
-use crate::moves::{self, ReplicaCounts};
+use crate::dividing::moves::{self, ReplicaCounts};
 
 /// Returns the `observedGeneration` of `Applied` and `Available`. It advances to the current generation once the
 /// scheduler has bound the current spec and the Descriptions have their shares. It is `None` if the scheduler does not
@@ -28,7 +28,7 @@ pub fn observed_generation(
     let (reported, current) = (reported.unwrap_or(0), meta::generation(subscription));
     let has_caught_up = reported != current
         && scheduled["status"] == "True"
-        && api::view::unsigned(status.spec_hash()) == Some(spec_hash::compute(&subscription["spec"]))
+        && fleet_api::view::unsigned(status.spec_hash()) == Some(spec_hash::compute(&subscription["spec"]))
         && inventory.is_none_or(|it| have_shares(subscription, it, counts));
     Some(if has_caught_up { current } else { reported })
 }
@@ -75,11 +75,11 @@ mod tests {
             conditions.extend(scheduled.map(|status| json!({"type": "Scheduled", "status": status})));
             let subscription = json!({"metadata": {"generation": 2}, "spec": spec, "status": {
                 "conditions": conditions, "specHash": hash, "bindingClusters": ["ns/a"],
-                "replicas": {Feed::from_value(&feed).key(): [3]},
+                "replicas": {crate::Feed::from_value(&feed).key(): [3]},
             }});
             let object = json!({"apiVersion": "apps/v1", "kind": "Deployment",
                                 "metadata": {"namespace": "n", "name": "web"}, "spec": {"replicas": sent}});
-            let raw = api::secret::encode(object.to_string());
+            let raw = fleet_api::secret::encode(object.to_string());
             let description = Arc::new(json!({"metadata": {"namespace": "ns"}, "spec": {"raw": [raw]}}));
             let counts = [Arc::new(ReplicaCounts::new(&description))];
             let observed = observed_generation(&subscription, Some(&inventory), &counts);

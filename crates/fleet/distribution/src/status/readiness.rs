@@ -1,7 +1,7 @@
 //! Summarizes a Subscription's conditions for kstatus.
 
-use api::kstatus::Health;
-use api::reasons::{APPLIED, AVAILABLE, INVALID_DEPENDENCIES, SCHEDULED_CONDITION};
+use fleet_api::kstatus::Health;
+use fleet_api::reasons::{APPLIED, AVAILABLE, INVALID_DEPENDENCIES, SCHEDULED_CONDITION};
 use machinery::meta;
 use serde_json::{Value, json};
 

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::apps::{Description, ManifestStatus, ManifestStatusView};
-use api::cause::{self, Reason};
-use api::{annotations, reasons};
+use fleet_api::apps::{Description, ManifestStatus, ManifestStatusView};
+use fleet_api::cause::{self, Reason};
+use fleet_api::{annotations, reasons};
 use machinery::json::items;
 use machinery::workload::{Counts, desired_replicas};
 use machinery::{meta, resource};
 use serde_json::Value;
 
 use super::health;
+use crate::dividing::moves::{self, ReplicaCounts};
 use crate::feed::Feed;
-use crate::moves::{self, ReplicaCounts};
 
 const NOT_APPLIED: &str = "is not applied";
 const NOT_REPORTED: &str = "has no reported status";

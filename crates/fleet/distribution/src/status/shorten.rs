@@ -35,7 +35,7 @@ pub(super) struct Detail<'a> {
 impl Detail<'_> {
     fn to_value(&self) -> Value {
         json!({
-            "clusterId": api::clusters::ManagedCluster::view(self.cluster).spec().cluster_id(), "clusterName": meta::name(self.cluster),
+            "clusterId": fleet_api::clusters::ManagedCluster::view(self.cluster).spec().cluster_id(), "clusterName": meta::name(self.cluster),
             "available": self.report.is_available(), "replicaStatus": self.report.numbers,
         })
     }
@@ -101,7 +101,7 @@ fn with_details(mut head: Value, details: impl Iterator<Item = Value>) -> Value 
 }
 
 fn is_available(entry: &Entry<'_>) -> bool {
-    api::apps::AggregatedStatus::view(&entry.head)
+    fleet_api::apps::AggregatedStatus::view(&entry.head)
         .feed_status_summary()
         .available()
         == Some(true)

@@ -1,7 +1,7 @@
 //! Withdraws a Subscription's claim to be applied and available until the controllers have reconciled it again.
 
-use api::kstatus::Health;
-use api::reasons::{APPLIED, AVAILABLE, STALE};
+use fleet_api::kstatus::Health;
+use fleet_api::reasons::{APPLIED, AVAILABLE, STALE};
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::{conditions, meta};
@@ -25,7 +25,8 @@ pub fn mark_stale(subscription: &Value, message: &str, now: Timestamp) -> Option
     }
     let cause = cause?;
     // `Stalled` and `Reconciling` have a more specific cause.
-    if conditions::condition(subscription, api::reasons::READY).is_some_and(|it| it["status"] == "True") {
+    if conditions::condition(subscription, fleet_api::reasons::READY).is_some_and(|it| it["status"] == "True")
+    {
         let generation = status["observedGeneration"].as_i64().unwrap_or_default();
         Health::Reconciling.set(&mut all, &cause, generation, now);
     }

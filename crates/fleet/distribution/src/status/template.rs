@@ -2,18 +2,18 @@
 //!
 //! The result is the status of the worst cluster, with replica counts that relate to the template's `spec.replicas`.
 
-use api::apps::Description;
-use api::cause::Reason;
-use api::kstatus::{self, Health, RECONCILING, STALLED};
-use api::{annotations, apps};
+use fleet_api::apps::Description;
+use fleet_api::cause::Reason;
+use fleet_api::kstatus::{self, Health, RECONCILING, STALLED};
+use fleet_api::{annotations, apps};
 use machinery::json::{items, text};
 use machinery::meta;
 use serde_json::{Value, json};
 
 use super::{Aggregate, Causes, Member, View, health, object_count, shorten};
 use crate::action::{Action, Plan};
+use crate::dividing::moves;
 use crate::feed::Feed;
-use crate::moves;
 
 /// The counts that equal `spec.replicas` when a workload is complete.
 const COUNTS: [&str; 6] = [
@@ -99,7 +99,7 @@ impl Folded {
 fn in_cluster(member: &Member<'_>, feed: &Feed, objects: usize, is_rendered: bool) -> Folded {
     let mut descriptions = member.counts.iter().map(|it| Description::view(it.description()));
     let entry = descriptions.find_map(|it| it.status_of(feed));
-    let entry = entry.unwrap_or(api::apps::ManifestStatus::view(&Value::Null));
+    let entry = entry.unwrap_or(fleet_api::apps::ManifestStatus::view(&Value::Null));
     let mut status = entry.observed_status().as_object().cloned().unwrap_or_default();
     status.retain(|field, _| {
         !(field.contains('/') || member.is_offline && READY_COUNTS.contains(&field.as_str()))

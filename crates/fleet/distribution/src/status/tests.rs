@@ -1,4 +1,5 @@
 use super::*;
+use fleet_api::apps::ManifestStatus;
 
 const DEPLOYMENT: &str =
     r#"{"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "foo", "name": "web"}"#;
@@ -126,7 +127,9 @@ fn a_status_about_an_earlier_generation_does_not_count() {
         ] {
             entry["generation"] = generation;
             assert_eq!(
-                report::parse_entry(&entry, &Value::Null).cause.as_deref(),
+                report::parse_entry(ManifestStatus::view(&entry), &Value::Null)
+                    .cause
+                    .as_deref(),
                 expected,
                 "{entry}"
             );
@@ -198,7 +201,8 @@ fn evaluates_availability_by_kind() {
         let entry = json!({"apiVersion": api_version, "kind": kind, "name": "x", "observedStatus": status});
         for phase in ["Success", "Failure"] {
             assert_eq!(
-                report::parse_entry(&entry, &json!({"status": {"phase": phase}})).is_available(),
+                report::parse_entry(ManifestStatus::view(&entry), &json!({"status": {"phase": phase}}))
+                    .is_available(),
                 expected,
                 "{kind} {status}"
             );
@@ -705,11 +709,11 @@ fn old_pods_that_are_ready_do_not_make_a_workload_available() {
         ),
     ] {
         let object = json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": "x"}, "spec": spec});
-        let description = json!({"spec": {"raw": [api::secret::encode(object.to_string())]}});
+        let description = json!({"spec": {"raw": [fleet_api::secret::encode(object.to_string())]}});
         let entry = json!({"apiVersion": "apps/v1", "kind": kind, "name": "x", "observedStatus": {
             "observedGeneration": 1, "replicas": pods, "readyReplicas": ready, "updatedReplicas": updated,
             "desiredNumberScheduled": pods, "numberAvailable": ready, "updatedNumberScheduled": updated}});
-        let message = report::parse_entry(&entry, &description).cause;
+        let message = report::parse_entry(ManifestStatus::view(&entry), &description).cause;
         assert_eq!(message.unwrap_or_default(), expected, "{object} {entry}");
     }
 }
@@ -793,7 +797,7 @@ fn a_workload_needs_its_delivered_replicas_unless_the_field_is_ignored() {
     ] {
         let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": spec,
             "metadata": {"namespace": "foo", "name": "web", "annotations": annotations}});
-        let sent = json!({"spec": {"raw": [api::secret::encode(object.to_string()), ""]}});
+        let sent = json!({"spec": {"raw": [fleet_api::secret::encode(object.to_string()), ""]}});
         let status = status_with("a", &sent, &json!({}), &json!({}));
         assert_eq!(condition(&status, "Available")["status"], expected, "{object}");
     }

@@ -1,4 +1,4 @@
-//! Reconciles one HelmRelease: reads what Helm stored, runs the steps that `charts::plan` returns and writes the
+//! Reconciles one HelmRelease: reads what Helm stored, runs the steps that `helm_plan::plan` returns and writes the
 //! status.
 
 mod drift;
@@ -10,18 +10,18 @@ mod values;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::apps::HelmRelease;
-use api::{annotations, apps, kubernetes, reasons};
-use charts::command::Operation;
-use charts::plan::{self, Step};
-use charts::redact::Redactor;
-use charts::spec::{self, DesiredRelease, Source, SpecError, Target};
-use charts::status::{self, Failure, State};
-use charts::stored::{self, StoredRevision};
-use charts::{archive, markers, output};
 use clock::{Backoff, MutexExt as _};
+use fleet_api::apps::HelmRelease;
+use fleet_api::{annotations, apps, kubernetes, reasons};
 use futures::future::BoxFuture;
-use kubeio::{EventType, ListOptions, Outcome, Patch};
+use helm_plan::command::Operation;
+use helm_plan::plan::{self, Step};
+use helm_plan::redact::Redactor;
+use helm_plan::spec::{self, DesiredRelease, Source, SpecError, Target};
+use helm_plan::status::{self, Failure, State};
+use helm_plan::stored::{self, StoredRevision};
+use helm_plan::{archive, markers, output};
+use k8s_client::{EventType, ListOptions, Outcome, Patch};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
@@ -50,9 +50,9 @@ enum PassError {
     Waiting(String),
     /// A request to the member failed. The status is left unchanged, because it may be the only record of an
     /// interrupted run.
-    Member(kubeio::Error),
+    Member(k8s_client::Error),
     /// A request to the hub failed.
-    Hub(kubeio::Error),
+    Hub(k8s_client::Error),
     /// The controller is stopping.
     Interrupted,
 }

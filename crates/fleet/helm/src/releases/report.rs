@@ -5,15 +5,15 @@ use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Duration;
 
-use api::apps;
-use api::apps::{Description, DescriptionPhase, HelmRelease};
-use charts::status::{self, Entry, State};
-use charts::workload::{self, Workload};
 use clock::MutexExt as _;
+use fleet_api::apps;
+use fleet_api::apps::{Description, DescriptionPhase, HelmRelease};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use futures::task::AtomicWaker;
-use kubeio::{Cache, CacheOptions, Change, Client, Outcome, Patch};
+use helm_plan::status::{self, Entry, State};
+use helm_plan::workload::{self, Workload};
+use k8s_client::{Cache, CacheOptions, Change, Client, Outcome, Patch};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ impl Watches {
                 ..CacheOptions::labels(workload::SELECTOR)
             };
             let cache = Cache::start(member.clone(), workload.resource.clone(), options);
-            let changes = kubeio::controller::changes(&cache);
+            let changes = k8s_client::controller::changes(&cache);
             self.waker.wake();
             (cache, changes)
         };
@@ -76,9 +76,9 @@ impl Watches {
 }
 
 pub(super) async fn read_workload(
-    member: &kubeio::Client,
+    member: &k8s_client::Client,
     it: &Workload,
-) -> Result<Option<Value>, kubeio::Error> {
+) -> Result<Option<Value>, k8s_client::Error> {
     let live = member.get_opt(it.resource, Some(&it.namespace), &it.name).await?;
     Ok(live.map(workload::project))
 }
@@ -111,7 +111,7 @@ impl Controller<'_> {
         })
     }
 
-    async fn write_report(&self, name: &str) -> Result<Outcome, kubeio::Error> {
+    async fn write_report(&self, name: &str) -> Result<Outcome, k8s_client::Error> {
         let (config, namespace) = (self.config, Some(self.config.namespace.as_str()));
         let should_report = |it: &Value| {
             Description::view(it).is_helm() && (self.mode == Mode::Deploy || meta::is_deleting(it))
@@ -228,7 +228,7 @@ impl Controller<'_> {
                         .release_name()
                         .unwrap_or(meta::name(release))
                 ),
-                state: state.unwrap_or(State::Running(charts::command::Operation::Uninstall)),
+                state: state.unwrap_or(State::Running(helm_plan::command::Operation::Uninstall)),
                 workloads: Vec::new(),
                 drift: Vec::new(),
             };

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use charts::command::Operation;
 use clock::Env;
 use deployer::team;
-use kubeio::{CancellationToken, Client};
+use helm_plan::command::Operation;
+use k8s_client::{CancellationToken, Client};
 use runtime::Chain;
 use serde_json::Value;
 

@@ -3,11 +3,11 @@
 //! The hub authenticates with the deployer's published token, and impersonates the caller's user and groups. Each name
 //! gets a prefix, so that no name on the hub, such as `system:masters`, has its usual meaning in the member.
 
-use api::teams::{self, IDENTITY_PREFIX};
+use fleet_api::teams::{self, IDENTITY_PREFIX};
 use http::header::{AUTHORIZATION, COOKIE, SEC_WEBSOCKET_PROTOCOL};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use kube_http::{Body, RequestInfo, UserInfo};
 use machinery::{ApiError, meta};
-use rest::{Body, RequestInfo, UserInfo};
 
 use super::{Credentials, Proxy, Target, forward};
 use crate::respond;
@@ -24,10 +24,10 @@ impl Proxy {
     ) -> Result<Response<Body>, ApiError> {
         let id = info.name.as_str();
         let path = request.uri().path_and_query().map_or("", |it| it.as_str());
-        let path = path.strip_prefix(&api::proxies::as_caller_path(id));
+        let path = path.strip_prefix(&fleet_api::proxies::as_caller_path(id));
         // The API server's URL may have a path, which the request must stay below.
         let path = path.filter(|_| !info.rest.split('/').any(|it| it == ".."));
-        let path = path.ok_or_else(rest::error::no_such_path)?;
+        let path = path.ok_or_else(kube_http::error::no_such_path)?;
         let path_and_query = format!("/{}", path.trim_start_matches('/'));
         let cluster = self.clusters.find(id).await?;
         let cluster =

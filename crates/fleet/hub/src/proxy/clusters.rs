@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::clusters::{MANAGED_CLUSTERS, trusted_id};
-use api::kubernetes::{NAMESPACES, SECRETS};
-use api::labels;
-use api::names::CHILD_DEPLOYER_SECRET;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clock::MutexExt as _;
+use fleet_api::clusters::{MANAGED_CLUSTERS, trusted_id};
+use fleet_api::kubernetes::{NAMESPACES, SECRETS};
+use fleet_api::labels;
+use fleet_api::names::CHILD_DEPLOYER_SECRET;
 use http::HeaderValue;
-use kubeio::{Cache, CacheOptions, Client};
+use k8s_client::{Cache, CacheOptions, Client};
 use machinery::{ApiError, Reason, meta};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -95,7 +95,7 @@ impl Clusters {
                  so its API server cannot be verified"
             ))
         })?;
-        let token = secret.and_then(|secret| api::secret::text(&secret, "token"));
+        let token = secret.and_then(|secret| fleet_api::secret::text(&secret, "token"));
         let mut authorization =
             token.and_then(|it| HeaderValue::try_from(format!("Bearer {}", it.trim())).ok());
         authorization.iter_mut().for_each(|it| it.set_sensitive(true));
@@ -141,7 +141,7 @@ fn project_namespace(namespace: Value) -> Value {
 }
 
 fn project(cluster: Value) -> Value {
-    let view = api::clusters::ManagedCluster::view(&cluster);
+    let view = fleet_api::clusters::ManagedCluster::view(&cluster);
     json!({
         "metadata": {
             "name": cluster["metadata"]["name"], "namespace": cluster["metadata"]["namespace"],

@@ -64,7 +64,7 @@ impl Credentials {
                     let header = HeaderName::try_from(rest).map_err(|_| {
                         ApiError::bad_request(format!("extra {name:?} is not a valid header name"))
                     })?;
-                    if rest::relay::is_hop_by_hop(&header) {
+                    if kube_http::relay::is_hop_by_hop(&header) {
                         return Err(ApiError::bad_request(format!(
                             "extra {name:?} cannot be forwarded"
                         )));

@@ -28,9 +28,9 @@ use deployer::demand::{self, Source as _};
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use kubeio::Client;
+use k8s_client::Client;
+use kube_http::{Body, GroupHandler, RequestInfo, UserInfo};
 use machinery::{ApiError, Reason};
-use rest::{Body, GroupHandler, RequestInfo, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use tunnel::Registry;
@@ -96,22 +96,22 @@ impl Proxy {
         user: UserInfo,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        if *info.resource == *api::teams::TEAMS.plural {
+        if *info.resource == *fleet_api::teams::TEAMS.plural {
             return Box::pin(self.team_view(&info, user, request)).await;
         }
         if info.resource == ENDPOINT {
             return Box::pin(self.shadow.endpoint(&info, &user, request)).await;
         }
-        if info.subresource == "payloads" && *info.resource == *api::proxies::SOCKETS.plural {
+        if info.subresource == "payloads" && *info.resource == *fleet_api::proxies::SOCKETS.plural {
             if request.method() != Method::GET {
-                return Err(rest::error::no_such_verb());
+                return Err(kube_http::error::no_such_verb());
             }
             let (id, digest) = (info.name.as_str(), info.rest.as_str());
             return payloads::get(&self.client, &self.clusters, id, digest, request.uri()).await;
         }
-        if info.subresource == "demand" && *info.resource == *api::proxies::SOCKETS.plural {
+        if info.subresource == "demand" && *info.resource == *fleet_api::proxies::SOCKETS.plural {
             if request.method() != Method::GET {
-                return Err(rest::error::no_such_verb());
+                return Err(kube_http::error::no_such_verb());
             }
             return self.demand(&info.name).await;
         }
@@ -119,12 +119,12 @@ impl Proxy {
             let text = "tunnels are disabled on this hub (feature gate SocketConnection)";
             return Err(ApiError::new(Reason::ServiceUnavailable, text));
         }
-        if info.qualified_resource() == api::teams::AS_CALLER {
+        if info.qualified_resource() == fleet_api::teams::AS_CALLER {
             return self.forward_as_caller(&info, &user, request).await;
         }
-        if *info.resource != *api::proxies::SOCKETS.plural {
+        if *info.resource != *fleet_api::proxies::SOCKETS.plural {
             return Err(ApiError::not_found(
-                api::proxies::GROUP,
+                fleet_api::proxies::GROUP,
                 &info.resource,
                 &info.name,
             ));
@@ -132,7 +132,7 @@ impl Proxy {
         let id = info.name.as_str();
         if id.is_empty() {
             return match (info.verb.as_str(), info.subresource.as_str()) {
-                ("list", "") => Ok(rest::respond::json(StatusCode::OK, &self.list().await)),
+                ("list", "") => Ok(kube_http::respond::json(StatusCode::OK, &self.list().await)),
                 _ => Err(ApiError::bad_request("the cluster id is empty")),
             };
         }
@@ -142,7 +142,7 @@ impl Proxy {
             )));
         }
         match info.subresource.as_str() {
-            "" if request.method() != Method::GET => Err(rest::error::no_such_verb()),
+            "" if request.method() != Method::GET => Err(kube_http::error::no_such_verb()),
             "" if tunnel::is_upgrade(request.headers()) => self.accept_tunnel(id, request),
             "" => self.get(id).await,
             "proxy" => match self.forward(id, user, request).await {
@@ -151,7 +151,7 @@ impl Proxy {
                 result => result,
             },
             other => Err(ApiError::not_found(
-                api::proxies::GROUP,
+                fleet_api::proxies::GROUP,
                 &format!("sockets/{other}"),
                 id,
             )),
@@ -168,7 +168,7 @@ impl Proxy {
             .demand(machinery::meta::namespace(&cluster))
             .await
             .map_err(unavailable)?;
-        Ok(rest::respond::json(StatusCode::OK, &json!(demand)))
+        Ok(kube_http::respond::json(StatusCode::OK, &json!(demand)))
     }
 
     /// Responds with 101 and serves the tunnel on the upgraded connection.
@@ -210,11 +210,11 @@ impl Proxy {
 
     async fn get(&self, id: &str) -> Result<Response<Body>, ApiError> {
         if self.is_connected(id).await {
-            Ok(rest::respond::json(StatusCode::OK, &socket(id)))
+            Ok(kube_http::respond::json(StatusCode::OK, &socket(id)))
         } else {
             Err(ApiError::not_found(
-                api::proxies::GROUP,
-                &api::proxies::SOCKETS.plural,
+                fleet_api::proxies::GROUP,
+                &fleet_api::proxies::SOCKETS.plural,
                 id,
             ))
         }
@@ -226,7 +226,7 @@ impl Proxy {
         ids.extend(local.map(|connected| connected.cluster_id));
         let items: Vec<Value> = ids.iter().map(|id| socket(id)).collect();
         json!({
-            "apiVersion": api::proxies::SOCKETS.api_version(), "kind": "SocketList",
+            "apiVersion": fleet_api::proxies::SOCKETS.api_version(), "kind": "SocketList",
             "metadata": {"resourceVersion": ""}, "items": items,
         })
     }
@@ -276,7 +276,7 @@ impl Proxy {
 
 fn socket(id: &str) -> Value {
     json!({
-        "apiVersion": api::proxies::SOCKETS.api_version(), "kind": "Socket",
+        "apiVersion": fleet_api::proxies::SOCKETS.api_version(), "kind": "Socket",
         "metadata": {"name": id}, "spec": {}, "status": {"connected": true},
     })
 }
@@ -287,7 +287,7 @@ pub(crate) fn not_connected(id: &str) -> ApiError {
         "cluster {id:?} is not connected: its agent has no tunnel to any hub replica; check that the agent is running, can \
          reach the hub, and can reach its own API server, where it holds a Lease"
     ))
-    .with_details(api::proxies::GROUP, "sockets", id)
+    .with_details(fleet_api::proxies::GROUP, "sockets", id)
 }
 
 /// A placeholder for [`Proxy`] in a server that listens before its hub runs. On a 404 an agent would assume that there
@@ -297,17 +297,17 @@ pub struct StartingProxy;
 
 impl GroupHandler for StartingProxy {
     fn group(&self) -> &str {
-        api::proxies::GROUP
+        fleet_api::proxies::GROUP
     }
 
     fn version(&self) -> &str {
-        api::proxies::VERSION
+        fleet_api::proxies::VERSION
     }
 
     fn discovery(&self) -> Value {
         json!({
             "kind": "APIResourceList", "apiVersion": "v1",
-            "groupVersion": api::proxies::SOCKETS.api_version(),
+            "groupVersion": fleet_api::proxies::SOCKETS.api_version(),
             "resources": [
                 {
                     "name": "sockets", "singularName": "socket", "namespaced": false, "kind": "Socket",
@@ -319,15 +319,15 @@ impl GroupHandler for StartingProxy {
                 },
                 {"name": "members", "singularName": "member", "namespaced": false, "kind": "Member", "verbs": []},
                 {
-                    "name": api::teams::AS_CALLER, "singularName": "", "namespaced": false, "kind": "Member",
-                    "verbs": api::install::people::PROXY_VERBS,
+                    "name": fleet_api::teams::AS_CALLER, "singularName": "", "namespaced": false, "kind": "Member",
+                    "verbs": fleet_api::install::people::PROXY_VERBS,
                 },
                 {
-                    "name": api::proxies::PAYLOADS, "singularName": "", "namespaced": false, "kind": "Socket",
+                    "name": fleet_api::proxies::PAYLOADS, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],
                 },
                 {
-                    "name": api::proxies::DEMAND, "singularName": "", "namespaced": false, "kind": "Socket",
+                    "name": fleet_api::proxies::DEMAND, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],
                 },
             ],

@@ -3,14 +3,14 @@
 //! Payloads are stored once for all clusters. A cluster may read only those referenced by the Descriptions in its
 //! cluster namespace. RBAC on `sockets/payloads` checks by name that the caller is that cluster.
 
-use api::apps::DESCRIPTIONS;
-use api::entry::{self, Digest, Entry, Reference};
-use api::payloads::{self, NAMESPACE, PAYLOADS};
+use fleet_api::apps::DESCRIPTIONS;
+use fleet_api::entry::{self, Digest, Entry, Reference};
+use fleet_api::payloads::{self, NAMESPACE, PAYLOADS};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, Uri};
-use kubeio::Client;
+use k8s_client::Client;
+use kube_http::Body;
 use machinery::{ApiError, Reason, meta};
-use rest::Body;
 use serde_json::Value;
 
 use super::Clusters;
@@ -94,7 +94,7 @@ async fn read(client: &Client, reference: &Reference) -> Result<Vec<u8>, ApiErro
 
 #[cfg(test)]
 mod tests {
-    use api::feed::Feed;
+    use fleet_api::feed::Feed;
     use serde_json::json;
 
     use super::*;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clock::MutexExt as _;
 use hyper::client::conn::http1::SendRequest;
-use rest::Body;
+use kube_http::Body;
 use tokio::time::Instant;
 
 use super::credentials::Identity;

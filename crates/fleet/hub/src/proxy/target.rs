@@ -1,6 +1,6 @@
 //! Parses a proxy URL into a destination inside a cluster.
 
-use api::clusters::ManagedCluster;
+use fleet_api::clusters::ManagedCluster;
 use http::Uri;
 use machinery::ApiError;
 use serde_json::Value;

@@ -2,9 +2,9 @@
 
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
+use kube_http::Body;
+use kube_http::decode::{self, BodyFormat};
 use machinery::ApiError;
-use rest::Body;
-use rest::decode::{self, BodyFormat};
 use serde_json::Value;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -24,14 +24,14 @@ pub(crate) struct Decoded<T> {
 }
 
 pub(crate) async fn read(user: &str, headers: &HeaderMap, body: Body) -> Result<Decoded<Value>, ApiError> {
-    let bytes = rest::read_body(body, user).await?;
+    let bytes = kube_http::read_body(body, user).await?;
     let (value, duplicates) = decode::decode(BodyFormat::from_content_type(media_type(headers))?, &bytes)?;
     Ok(Decoded { value, duplicates })
 }
 
 /// Reads a body of options. An empty body is `null`.
 pub(crate) async fn read_optional(user: &str, headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
-    let bytes = rest::read_body(body, user).await?;
+    let bytes = kube_http::read_body(body, user).await?;
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
@@ -55,7 +55,7 @@ pub(crate) async fn read_patch(
     let Some((name, wrap)) = types.iter().find(|(name, _)| *name == media_type) else {
         return Err(decode::unsupported(&types.map(|(name, _)| name)));
     };
-    let bytes = rest::read_body(body, user).await?;
+    let bytes = kube_http::read_body(body, user).await?;
     let (value, duplicates) = if name.ends_with("yaml") {
         decode::decode(BodyFormat::Yaml, &bytes)?
     } else {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAMESPACE, CONFIG_VERSION};
-use kubeio::Discovered;
+use fleet_api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAMESPACE, CONFIG_VERSION};
+use k8s_client::Discovered;
 use machinery::json::list;
 use machinery::resource::ALL_VERBS;
 use machinery::{ApiResource, builtin, meta};
@@ -271,12 +271,12 @@ fn is_pass_through(resource: &ApiResource) -> bool {
     match (&*resource.group, &*resource.plural) {
         ("authorization.k8s.io", "selfsubjectaccessreviews")
         | ("authentication.k8s.io", "selfsubjectreviews") => true,
-        (group, _) => api::is_own_group(group) && group != api::proxies::GROUP,
+        (group, _) => fleet_api::is_own_group(group) && group != fleet_api::proxies::GROUP,
     }
 }
 
 pub(super) fn is_skipped(group: &str) -> bool {
-    api::is_own_group(group) || matches!(group, "shadow" | "metrics.k8s.io" | "custom.metrics.k8s.io")
+    fleet_api::is_own_group(group) || matches!(group, "shadow" | "metrics.k8s.io" | "custom.metrics.k8s.io")
 }
 
 pub(crate) fn is_crd(object: &Value) -> bool {
@@ -300,7 +300,7 @@ pub(crate) fn summary(manifest: Value) -> Value {
         "metadata": {"name": name, "namespace": metadata["namespace"], "resourceVersion": metadata["resourceVersion"]},
         "group": label(CONFIG_GROUP), "version": label(CONFIG_VERSION), "kind": label(CONFIG_KIND), "plural": plural,
         "namespaced": !label(CONFIG_NAMESPACE).is_empty(), "qualified": name == qualified,
-        "unknown": meta::annotation(&manifest, api::annotations::UNKNOWN_KIND).is_some(),
+        "unknown": meta::annotation(&manifest, fleet_api::annotations::UNKNOWN_KIND).is_some(),
     });
     if is_crd(object) {
         for field in ["uid", "generation", "creationTimestamp"] {

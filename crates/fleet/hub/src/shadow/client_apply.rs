@@ -3,13 +3,13 @@
 //! A strategic merge patch cannot tell apart list items that share a merge key (53/UDP and 53/TCP), and it cannot remove
 //! a Secret key that was written as `stringData`.
 
-use api::annotations::KUBECTL_LAST_APPLIED;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use fleet_api::annotations::KUBECTL_LAST_APPLIED;
+use kube_http::kinds::Kind;
 use machinery::json::list;
 use machinery::meta;
 use machinery::schema::Schema;
-use rest::kinds::Kind;
 use serde_json::Value;
 
 /// Applies to `object` the parts of a client-side apply that its patch would get wrong, and removes them from the
@@ -38,7 +38,7 @@ pub(super) fn only_changes_formatting(kind: &Kind, object: &Value, patch: &Value
         return false;
     }
     let mut normalized = kind.defaulted(patched);
-    strategy::set_field(&mut normalized, "status", Value::Null);
+    builtin_kinds::set_field(&mut normalized, "status", Value::Null);
     normalized == *object
         && kind
             .schema()
@@ -113,7 +113,7 @@ pub(super) fn fold_string_data(object: &mut Value) {
     let Some(entries) = entries.filter(|_| is_foldable).cloned() else {
         return;
     };
-    strategy::set_field(object, "stringData", Value::Null);
+    builtin_kinds::set_field(object, "stringData", Value::Null);
     for (key, text) in entries {
         object["data"][key] = STANDARD.encode(text.as_str().unwrap_or_default()).into();
     }

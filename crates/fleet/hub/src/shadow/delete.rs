@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use http::{Response, StatusCode};
+use kube_http::Body;
+use kube_http::options::{DeleteOptions, ListOptions};
 use machinery::{ApiError, Reason, meta};
-use rest::Body;
-use rest::options::{DeleteOptions, ListOptions};
 use serde_json::{Value, json};
 
 use super::hub_client::Parameters;

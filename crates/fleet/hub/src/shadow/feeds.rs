@@ -6,13 +6,13 @@
 //! another Subscription delivers. It labels its Manifests so that lists and watches can select them. Feeds are written
 //! as the caller.
 
-use api::annotations::KUBECTL_LAST_APPLIED;
-use api::apps::{SUBSCRIPTIONS, Subscription};
-use api::feed::Feed;
 use clock::fnv1a;
+use fleet_api::annotations::KUBECTL_LAST_APPLIED;
+use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::feed::Feed;
+use kube_http::UserInfo;
+use kube_http::authz::Attributes;
 use machinery::{ApiError, ApiResource, Reason, meta};
-use rest::UserInfo;
-use rest::authz::Attributes;
 use serde_json::{Value, json};
 
 use super::hub_client::HubClient;
@@ -36,7 +36,7 @@ impl Scope {
         let key = format!("{namespace}/{name}");
         let subscription = client.get_subscription(namespace, name).await?;
         Ok(Self {
-            label: api::labels::scope(&key),
+            label: fleet_api::labels::scope(&key),
             key,
             subscription: subscription.filter(|it| !meta::is_deleting(it)),
         })
@@ -64,7 +64,7 @@ impl Scope {
     }
 
     pub(super) fn has_written(&self, manifest: &Value) -> bool {
-        meta::label(manifest, &self.label) == Some(api::labels::SCOPE_WRITTEN)
+        meta::label(manifest, &self.label) == Some(fleet_api::labels::SCOPE_WRITTEN)
     }
 
     /// Returns whether the template is missing from the feeds, or has changed its `apiVersion`.
@@ -151,7 +151,7 @@ impl Shadow {
                 ));
             }
         }
-        meta::set_label(next, &scope.label, api::labels::SCOPE_WRITTEN);
+        meta::set_label(next, &scope.label, fleet_api::labels::SCOPE_WRITTEN);
         Ok(())
     }
 

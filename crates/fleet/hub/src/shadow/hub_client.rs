@@ -5,20 +5,20 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::apps::{AVAILABLE_DETAILS, MANIFESTS, SUBSCRIPTIONS};
-use api::kubernetes::NAMESPACES;
-use api::teams::TEAMS;
 use bytes::Bytes;
 use clock::MutexExt as _;
 use extension::delegated::AccessReviewer as _;
+use fleet_api::apps::{AVAILABLE_DETAILS, MANIFESTS, SUBSCRIPTIONS};
+use fleet_api::kubernetes::NAMESPACES;
+use fleet_api::teams::TEAMS;
 use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ETAG, RETRY_AFTER, VARY, WARNING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
-use kubeio::{Client, ListOptions, WatchOptions, WatchStream};
+use k8s_client::{Client, ListOptions, WatchOptions, WatchStream};
+use kube_http::authz::{Attributes, Verdict};
+use kube_http::{Body, UserInfo};
 use machinery::names::is_dns1123_label;
 use machinery::{ApiError, ApiResource};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use rest::authz::{Attributes, Verdict};
-use rest::{Body, UserInfo};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::apps::MANIFESTS;
-use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
-use api::labels::CONFIG_GROUP;
 use clock::MutexExt as _;
-use kubeio::{Cache, CacheOptions, Client};
+use fleet_api::apps::MANIFESTS;
+use fleet_api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
+use fleet_api::labels::CONFIG_GROUP;
+use k8s_client::{Cache, CacheOptions, Client};
+use kube_http::kinds::Kind;
 use machinery::{ApiError, ApiResource, meta};
-use rest::kinds::Kind;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -289,6 +289,6 @@ pub fn kind_of_template(template: &Value, version: &str) -> Option<Kind> {
         crd = kind.defaulted(&crd);
     }
     let status = json!({"conditions": [{"type": "Established", "status": "True"}]});
-    strategy::set_field(&mut crd, "status", status);
+    builtin_kinds::set_field(&mut crd, "status", status);
     Kind::custom(&crd, version)
 }

@@ -26,21 +26,21 @@ mod write;
 
 use std::sync::Arc;
 
-use api::install::people::SKIP_AUTHORIZATION;
 use clock::Env;
+use fleet_api::install::people::SKIP_AUTHORIZATION;
 use futures::future::BoxFuture;
 use http::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Request, Response};
 use jiff::Timestamp;
-use kubeio::Client;
+use k8s_client::Client;
+use kube_http::authz::Attributes;
+use kube_http::kinds::{self, Kind};
+use kube_http::negotiate::Accepted;
+use kube_http::options::{FieldValidation, ListOptions, WriteOptions, WriteVerb};
+use kube_http::query::Query;
+use kube_http::respond::add_warnings;
+use kube_http::{Body, GroupHandler, RequestInfo, UserInfo};
 use machinery::{ApiError, ApiResource, Reason};
-use rest::authz::Attributes;
-use rest::kinds::{self, Kind};
-use rest::negotiate::Accepted;
-use rest::options::{FieldValidation, ListOptions, WriteOptions, WriteVerb};
-use rest::query::Query;
-use rest::respond::add_warnings;
-use rest::{Body, GroupHandler, RequestInfo, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 
@@ -320,7 +320,7 @@ impl Shadow {
             // Only lists and watches span all namespaces.
             match info.verb.as_str() {
                 "list" | "watch" => {}
-                "create" | "deletecollection" => return Err(rest::error::no_such_verb()),
+                "create" | "deletecollection" => return Err(kube_http::error::no_such_verb()),
                 _ => return Err(ApiError::not_found(GROUP, &info.resource, &info.name)),
             }
         }
@@ -429,7 +429,7 @@ impl Shadow {
                 let patch = ctx.check_duplicates(decoded)?;
                 self.patch_scale(ctx, &patch).await
             }
-            (_, "" | "status" | "scale") => Err(rest::error::no_such_verb()),
+            (_, "" | "status" | "scale") => Err(kube_http::error::no_such_verb()),
             (_, other) if ctx.is_endpoint() => Err(ApiError::new(
                 Reason::NotFound,
                 format!(
@@ -508,7 +508,7 @@ impl GroupHandler for Shadow {
             }
             let mut document = kinds::openapi(GROUP, VERSION, &kinds);
             if let Some(Value::Object(schemas)) = document.pointer_mut("/components/schemas") {
-                api::descriptions::describe(schemas);
+                fleet_api::descriptions::describe(schemas);
             }
             document
         })

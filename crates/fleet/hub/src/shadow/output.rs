@@ -1,17 +1,17 @@
 //! Encodes responses in the form that the client requests.
 
-use api::kstatus;
 use bytes::Bytes;
+use fleet_api::kstatus;
 use http::header::ACCEPT;
 use http::{HeaderMap, Response, StatusCode};
+use kube_http::Body;
+use kube_http::kinds::Kind;
+use kube_http::negotiate::{Accepted, Encoding, Offer, negotiate};
+use kube_http::present::Presenter;
+use kube_http::respond;
+use kube_http::table::Subject;
 use machinery::patch::{merge_diff, merge_patch};
 use machinery::{ApiError, meta};
-use rest::Body;
-use rest::kinds::Kind;
-use rest::negotiate::{Accepted, Encoding, Offer, negotiate};
-use rest::present::Presenter;
-use rest::respond;
-use rest::table::Subject;
 use serde_json::{Value, json};
 
 use super::Context;

@@ -1,11 +1,11 @@
 //! Getting and listing templates.
 
-use api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE};
+use fleet_api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE};
 use http::{Response, StatusCode};
+use kube_http::Body;
+use kube_http::options::ListOptions;
 use machinery::selector::{FieldOp, FieldSelector};
 use machinery::{ApiError, ApiResource};
-use rest::Body;
-use rest::options::ListOptions;
 use serde_json::Value;
 
 use super::hub_client::Parameters;
@@ -14,7 +14,7 @@ use super::{Context, Shadow};
 
 impl Shadow {
     pub(super) async fn get(&self, ctx: &Context<'_>) -> Result<Response<Body>, ApiError> {
-        rest::options::get_revision(&ctx.query)?;
+        kube_http::options::get_revision(&ctx.query)?;
         let object = ctx.view().object(&self.manifest(ctx).await?);
         ctx.object(StatusCode::OK, object)
     }
@@ -135,7 +135,7 @@ fn build_selector(resource: &ApiResource, namespace: &str, name: &str, options: 
 
 #[cfg(test)]
 mod tests {
-    use rest::query::Query;
+    use kube_http::query::Query;
 
     use super::*;
 

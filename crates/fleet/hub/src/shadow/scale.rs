@@ -1,8 +1,8 @@
 //! The `scale` subresource: an `autoscaling/v1 Scale` over a template's replicas.
 
 use http::Response;
+use kube_http::{Body, identity};
 use machinery::{ApiError, meta};
-use rest::{Body, identity};
 use serde_json::Value;
 
 use super::body::Patch;

@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::feed::Feed;
-use api::teams::{self, Team, Tenancy};
+use fleet_api::feed::Feed;
+use fleet_api::teams::{self, Team, Tenancy};
+use kube_http::authz::Attributes;
 use machinery::json::text;
 use machinery::{ApiError, Reason, meta};
-use rest::authz::Attributes;
 use serde_json::Value;
 
 use super::validate::RBAC;

@@ -1,7 +1,7 @@
 //! Converts between objects and Manifests.
 
-use api::annotations::FEED_PROTECTION;
-use api::labels::{
+use fleet_api::annotations::FEED_PROTECTION;
+use fleet_api::labels::{
     CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE, CONFIG_VERSION, CREATED_BY, CREATED_BY_HUB,
 };
 use machinery::names::{is_dns1123_subdomain, validate_label_value};
@@ -106,7 +106,7 @@ const MANIFEST_METADATA: [&str; 5] = [
 /// Builds an object's Manifest. Of the labels on the current Manifest `old`, those added by others are kept and those
 /// removed from the object are dropped.
 pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, old: Option<&Value>) -> Value {
-    strategy::set_field(&mut object, "status", Value::Null);
+    builtin_kinds::set_field(&mut object, "status", Value::Null);
     meta::ensure_metadata(&mut object).retain(|field, _| !MANIFEST_METADATA.contains(&field.as_str()));
     if let Some(annotations) = object
         .pointer_mut("/metadata/annotations")
@@ -123,7 +123,7 @@ pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, ol
     let version = meta::gvk(&object).version;
     let mut manifest = old.cloned().unwrap_or_else(|| {
         json!({
-            "apiVersion": api::apps::MANIFESTS.api_version(), "kind": "Manifest",
+            "apiVersion": fleet_api::apps::MANIFESTS.api_version(), "kind": "Manifest",
             "metadata": {"name": manifest_name(&resource.plural, &namespace, &name), "namespace": reserved},
         })
     });

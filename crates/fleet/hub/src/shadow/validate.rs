@@ -5,16 +5,16 @@
 //! process, so the hub cluster's admission, quotas and allocators play no part. A server-side dry run is used only where
 //! the API server knows more: kinds with no local schema, fields of a newer Kubernetes, and RBAC escalation.
 
-use api::annotations::SKIP_VALIDATING;
+use fleet_api::annotations::SKIP_VALIDATING;
 use http::header::WARNING;
 use http::{HeaderValue, Response};
+use kube_http::Body;
+use kube_http::authz::Attributes;
+use kube_http::kinds::Kind;
+use kube_http::options::FieldValidation;
+use kube_http::respond::add_warnings;
 use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, Reason, meta};
-use rest::Body;
-use rest::authz::Attributes;
-use rest::kinds::Kind;
-use rest::options::FieldValidation;
-use rest::respond::add_warnings;
 use serde_json::{Value, json};
 
 use super::catalog::Source;

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream;
 use http::Response;
-use kubeio::{WatchEvent, WatchOptions, WatchStream};
+use k8s_client::{WatchEvent, WatchOptions, WatchStream};
+use kube_http::options::ListOptions;
+use kube_http::present::Presenter;
+use kube_http::{Body, BoxError};
 use machinery::ApiError;
 use machinery::json::text;
 use machinery::selector::FieldSelector;
-use rest::options::ListOptions;
-use rest::present::Presenter;
-use rest::{Body, BoxError};
 use runtime::CancellationToken;
 use serde_json::Value;
 
@@ -75,7 +75,7 @@ impl Shadow {
             let frame = state.next().await?;
             Some((Ok::<_, BoxError>(frame), state))
         });
-        Ok(rest::respond::watch(
+        Ok(kube_http::respond::watch(
             ctx.accepted.encoding,
             Body::from_stream(frames),
         ))
@@ -99,7 +99,7 @@ impl Shadow {
             }
             Ok::<_, BoxError>(Bytes::new())
         });
-        Ok(rest::respond::watch(
+        Ok(kube_http::respond::watch(
             ctx.accepted.encoding,
             Body::from_stream(futures::StreamExt::chain(bookmark, idle)),
         ))

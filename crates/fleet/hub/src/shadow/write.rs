@@ -2,13 +2,13 @@
 
 use http::header::{USER_AGENT, WARNING};
 use http::{HeaderValue, Response, StatusCode};
+use kube_http::authz::Attributes;
+use kube_http::kinds::Kind;
+use kube_http::{Body, identity};
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::patch;
 use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, Cause, Reason, builtin, meta};
-use rest::authz::Attributes;
-use rest::kinds::Kind;
-use rest::{Body, identity};
 use runtime::Chain;
 use serde_json::{Value, json};
 
@@ -85,7 +85,7 @@ impl Shadow {
                 let cause = cause("FieldValueRequired", "metadata.name", text);
                 return Err(ApiError::invalid(group, kind, "", vec![cause]));
             }
-            let name = format!("{prefix}{}", self.env.suffix(api::names::SUFFIX_LENGTH));
+            let name = format!("{prefix}{}", self.env.suffix(fleet_api::names::SUFFIX_LENGTH));
             meta::set_text(&mut object, "name", &name);
         }
         let (resource, namespace, name) = (ctx.resource(), ctx.namespace(), meta::name(&object).to_owned());
@@ -98,7 +98,7 @@ impl Shadow {
         manifest["template"]["metadata"]["uid"] = json!(self.env.uuid());
         let is_unknown = ctx.mirror.source == Source::Unknown;
         if is_unknown {
-            meta::set_annotation(&mut manifest, api::annotations::UNKNOWN_KIND, "true");
+            meta::set_annotation(&mut manifest, fleet_api::annotations::UNKNOWN_KIND, "true");
         }
         // The plain name may be taken by a kind that owned the plural before.
         let is_free = ctx.mirror.owns_plural
@@ -313,7 +313,11 @@ impl Shadow {
         if !name.is_empty() {
             identity::check_name(meta::name(object), name)?;
         }
-        meta::set_label(object, api::labels::CREATED_BY, api::labels::CREATED_BY_HUB);
+        meta::set_label(
+            object,
+            fleet_api::labels::CREATED_BY,
+            fleet_api::labels::CREATED_BY_HUB,
+        );
         Ok(())
     }
 }
@@ -352,9 +356,9 @@ fn reject_helm_hook(ctx: &Context<'_>, object: &Value) -> Result<(), ApiError> {
 fn as_template(mut object: Value) -> Value {
     let managers = meta::ensure_metadata(&mut object).remove("managedFields");
     client_apply::fold_string_data(&mut object);
-    api::exported::strip(&mut object);
+    fleet_api::exported::strip(&mut object);
     if object["spec"]["clusterIP"] == super::output::PLACEHOLDER_IP {
-        strategy::set_field(&mut object["spec"], "clusterIP", Value::Null);
+        builtin_kinds::set_field(&mut object["spec"], "clusterIP", Value::Null);
     }
     if let Some(managers) = managers {
         object["metadata"]["managedFields"] = managers;
@@ -457,7 +461,8 @@ fn apply_to_empty(ctx: &Context<'_>, kind: Option<&Kind>, config: &Value) -> Res
 fn apply_patch(ctx: &Context<'_>, patch: &Patch, object: &Value) -> Result<Value, ApiError> {
     if let Patch::Json(operations) = patch {
         let defaulted = || ctx.kind.defaulted(object);
-        return strategy::json_patch_with_defaults(object, operations, defaulted).map_err(ApiError::from);
+        return builtin_kinds::json_patch_with_defaults(object, operations, defaulted)
+            .map_err(ApiError::from);
     }
     let Patch::Strategic(patch) = patch else {
         return apply_untyped_patch(patch, object);

@@ -15,7 +15,7 @@ use hub::{Config, Hub};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use rest::Body;
+use kube_http::Body;
 use runtime::CancellationToken;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
@@ -237,7 +237,7 @@ fn fixture_with_features(features: &[&str]) -> Fixture {
     let api = FakeApiServer::new();
     api.put(json!({
         "apiVersion": "v1", "kind": "Namespace",
-        "metadata": {"name": "clusternet-x", "labels": {api::labels::CLUSTER_ID: ID}, "resourceVersion": "1"},
+        "metadata": {"name": "clusternet-x", "labels": {fleet_api::labels::CLUSTER_ID: ID}, "resourceVersion": "1"},
     }));
     api.put(json!({
         "apiVersion": "clusters.clusternet.io/v1beta1", "kind": "ManagedCluster",
@@ -325,7 +325,9 @@ async fn forwards_only_the_member_credential() {
 
 #[tokio::test(start_paused = true)]
 async fn as_caller_forwards_only_the_prefixed_identity() {
-    let fixture = fixture_with_features(&[api::teams::FEATURE]).with_agent().await;
+    let fixture = fixture_with_features(&[fleet_api::teams::FEATURE])
+        .with_agent()
+        .await;
     let headers = [
         ("x-extra", "clusternet-token=other"),
         ("x-extra", "clusternet-impersonate-group=system:masters"),
@@ -349,7 +351,7 @@ async fn as_caller_forwards_only_the_prefixed_identity() {
         "impersonate-user: tombolo:hub:jane",
         "sec-websocket-protocol: v5.channel.k8s.io"
     ]);
-    let root = api::proxies::as_caller_path(ID);
+    let root = fleet_api::proxies::as_caller_path(ID);
     for path in ["/api/v1/pods?a=b%20c", "/proxy/http/web/x"] {
         let (_, echo) = call(&fixture.hub, "GET", &format!("{root}{path}"), &headers, "").await;
         assert_eq!(
@@ -365,7 +367,14 @@ async fn as_caller_forwards_only_the_prefixed_identity() {
 #[tokio::test(start_paused = true)]
 async fn as_caller_needs_a_cluster_that_joined_with_teams() {
     let fixture = fixture().await.with_agent().await;
-    let (_, error) = call(&fixture.hub, "GET", &api::proxies::as_caller_path(ID), &[], "").await;
+    let (_, error) = call(
+        &fixture.hub,
+        "GET",
+        &fleet_api::proxies::as_caller_path(ID),
+        &[],
+        "",
+    )
+    .await;
     assert!(error.to_string().contains("join --teams"), "{error}");
     assert_eq!(fixture.servers.dials.load(Ordering::SeqCst), 0);
 }
@@ -654,19 +663,19 @@ async fn lists_connected_clusters_as_sockets() {
 
 #[tokio::test(start_paused = true)]
 async fn serves_only_payloads_of_the_clusters_own_descriptions() {
-    use api::entry::{Digest, Entry, Reference};
+    use fleet_api::entry::{Digest, Entry, Reference};
     let fixture = fixture().await;
     let bytes = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "big"}, "data":
         {"x": "y".repeat(1_000_000)}})
     .to_string();
     let digest = Digest::from_bytes(bytes.as_bytes());
-    let chunks = api::payloads::chunks(&digest, bytes.as_bytes());
+    let chunks = fleet_api::payloads::chunks(&digest, bytes.as_bytes());
     assert_eq!(chunks.len(), 2);
     let description = |namespace: &str, digest: &Digest| {
         let entry = Entry::Reference(Reference {
             digest: digest.clone(),
             size: bytes.len() as u64,
-            object: api::feed::Feed {
+            object: fleet_api::feed::Feed {
                 api_version: "v1".to_owned(),
                 kind: "ConfigMap".to_owned(),
                 namespace: String::new(),

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use api::{apps, clusters, kubernetes};
 use bytes::Bytes;
 use clock::Env;
+use fleet_api::{apps, clusters, kubernetes};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
-use kubeio::{BoxError, Client};
-use rest::UserInfo;
+use k8s_client::{BoxError, Client};
+use kube_http::UserInfo;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use testplane::TestPlane;

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::{apps, clusters, kubernetes};
 use bytes::Bytes;
 use clock::Env;
+use fleet_api::{apps, clusters, kubernetes};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use kubeio::{Client, Patch};
-use rest::{Body, UserInfo};
+use k8s_client::{Client, Patch};
+use kube_http::{Body, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use testplane::TestPlane;
@@ -80,7 +80,7 @@ impl TestHub {
     }
 
     async fn start_with_gate(gate: Arc<Gate>) -> Self {
-        Self::start_with(gate, api::crds()).await
+        Self::start_with(gate, fleet_api::crds()).await
     }
 
     async fn start_with(gate: Arc<Gate>, crds: Vec<Value>) -> Self {
@@ -222,7 +222,13 @@ async fn a_large_subscription_binds_joining_clusters_in_batches() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let waiting = hub.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
-    assert_eq!(apps::binding_clusters(&waiting).len(), 100);
+    assert_eq!(
+        apps::Subscription::view(&waiting)
+            .status()
+            .binding_clusters()
+            .len(),
+        100
+    );
     hub.await_bound(&keys).await;
     hub.stop().await;
 }
@@ -259,7 +265,7 @@ async fn an_outage_unbinds_nothing() {
     hub.cluster("a", "1").await;
     hub.subscribe("1").await;
     hub.await_bound(&["ns-a/a"]).await;
-    let unready = json!({"key": api::reasons::TAINT_UNSCHEDULABLE, "value": "ClusterStatusUnknown", "effect": "NoSchedule"});
+    let unready = json!({"key": fleet_api::reasons::TAINT_UNSCHEDULABLE, "value": "ClusterStatusUnknown", "effect": "NoSchedule"});
     hub.change("a", &json!({"spec": {"taints": [unready]}})).await;
     // The next decision sees both: the taint of `a` and a cluster to compare with.
     hub.cluster("b", "1").await;
@@ -449,7 +455,7 @@ async fn a_crd_without_conditions_costs_one_patch_a_binding_until_it_is_upgraded
         "subscriptions.apps.clusternet.io",
         "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties",
     );
-    let mut crds = api::crds();
+    let mut crds = fleet_api::crds();
     let crd = crds.iter_mut().find(|it| it["metadata"]["name"] == name).unwrap();
     let upgrade = json!({"spec": crd["spec"]});
     crd.pointer_mut(status)

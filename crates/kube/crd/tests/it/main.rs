@@ -4,3 +4,4 @@
 
 mod node_pool;
 mod versions;
+mod view;

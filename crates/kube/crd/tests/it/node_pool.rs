@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 macro_rules! structs {
     ($($name:ident { $($(#[$attribute:meta])* $field:ident: $type:ty),* })*) => {$(
-        #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+        #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, crd_derive::View)]
         #[serde(rename_all = "camelCase")]
         pub struct $name { $($(#[$attribute])* $field: $type),* }
     )*};

@@ -2,8 +2,8 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
-use rest::fuzz::edit;
-use rest::user::Peer;
+use kube_http::fuzz::edit;
+use kube_http::user::Peer;
 use rustls_pki_types::CertificateDer;
 use serde_json::json;
 

@@ -14,25 +14,25 @@ use clock::{Env, RwLockExt as _};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode};
+use kube_http::authn::{take_token, unauthorized};
+use kube_http::authz::{Attributes, Decision};
+use kube_http::body::Body;
+use kube_http::discovery::{self, AGGREGATED, Discovery};
+use kube_http::document;
+use kube_http::error;
+use kube_http::group::GroupHandler;
+use kube_http::health::Health;
+use kube_http::listen::Handle;
+use kube_http::metrics::{Metrics, ResourceLabeling};
+use kube_http::negotiate::Encoding;
+use kube_http::openapi;
+use kube_http::pki::PkiError;
+use kube_http::pretty;
+use kube_http::query::Query;
+use kube_http::request_info::RequestInfo;
+use kube_http::respond;
+use kube_http::user::{MASTERS, Peer, UserInfo};
 use machinery::ApiError;
-use rest::authn::{take_token, unauthorized};
-use rest::authz::{Attributes, Decision};
-use rest::body::Body;
-use rest::discovery::{self, AGGREGATED, Discovery};
-use rest::document;
-use rest::error;
-use rest::group::GroupHandler;
-use rest::health::Health;
-use rest::listen::Handle;
-use rest::metrics::{Metrics, ResourceLabeling};
-use rest::negotiate::Encoding;
-use rest::openapi;
-use rest::pki::PkiError;
-use rest::pretty;
-use rest::query::Query;
-use rest::request_info::RequestInfo;
-use rest::respond;
-use rest::user::{MASTERS, Peer, UserInfo};
 use serde_json::{Value, json};
 
 use cache::Cache;
@@ -77,7 +77,7 @@ impl fmt::Debug for Config {
     }
 }
 
-/// An aggregated API server. Serve it with [`rest::listen::serve`].
+/// An aggregated API server. Serve it with [`kube_http::listen::serve`].
 pub struct Delegated {
     groups: Vec<Arc<dyn GroupHandler>>,
     tokens: Arc<dyn TokenReviewer>,
@@ -217,7 +217,7 @@ impl Delegated {
                 Ok(UserInfo::anonymous())
             };
         };
-        if token.len() > rest::authn::MAX_BEARER_BYTES {
+        if token.len() > kube_http::authn::MAX_BEARER_BYTES {
             return Err(unauthorized());
         }
         let key = cache::key(&[token.as_bytes()]);
@@ -227,7 +227,7 @@ impl Delegated {
         let Some(user) = self.tokens.review(&token).await? else {
             return Err(unauthorized());
         };
-        if token.len() <= rest::authn::MAX_TOKEN_BYTES {
+        if token.len() <= kube_http::authn::MAX_TOKEN_BYTES {
             self.token_cache.put(key, user.clone());
         }
         Ok(user)

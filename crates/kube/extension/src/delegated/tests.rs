@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use rest::authz::Target;
-use rest::pki::{Identity, Pki};
+use kube_http::authz::Target;
+use kube_http::pki::{Identity, Pki};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 

@@ -2,9 +2,9 @@
 
 use http::HeaderMap;
 use jiff::Timestamp;
-use rest::authn::{AuthnError, CertificateVerifier, FrontProxy, FrontProxyHeaders};
-use rest::pki::PkiError;
-use rest::user::{Peer, UserInfo};
+use kube_http::authn::{AuthnError, CertificateVerifier, FrontProxy, FrontProxyHeaders};
+use kube_http::pki::PkiError;
+use kube_http::user::{Peer, UserInfo};
 use serde_json::Value;
 
 /// Nobody, until a ConfigMap says whom.

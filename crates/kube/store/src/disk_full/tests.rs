@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use clock::disk::SimDisk;
-use source::conformance::draft;
-use source::{Change, Expect, Key, Resource, Revision};
+use storage_api::conformance::draft;
+use storage_api::{Change, Expect, Key, Resource, Revision};
 
 use super::*;
 use crate::encryption::Encryption;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::common::{content, open, put, small};
 use clock::disk::{Disk, SimDisk};
-use source::{ObjectSource, Revision};
+use storage_api::{ObjectSource, Revision};
 use store::archive::{Archive, ArchiveError, Contents, unpack};
 use store::encryption::Encryption;
 use store::{BackupInfo, Mode, Options, Store};

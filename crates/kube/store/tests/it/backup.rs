@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::common::{Expected, content, open, put, small};
 use clock::disk::{Disk, SimDisk};
-use source::{Error, ObjectSource, Resource, Revision, WatchRequest};
+use storage_api::{Error, ObjectSource, Resource, Revision, WatchRequest};
 use store::{Mode, OpenError, Options, Store};
 
 fn restore_options() -> Options {

@@ -3,7 +3,7 @@
 use crate::common::hooks::{Gate, HookedDisk};
 use crate::common::{Op, Outcome, check, open, run_batches};
 use clock::disk::SimDisk;
-use source::Error;
+use storage_api::Error;
 use store::{Mode, Options, Stats};
 
 #[derive(Debug, Clone, Copy)]

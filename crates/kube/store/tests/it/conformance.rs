@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use clock::disk::SimDisk;
-use source::ObjectSource;
-use source::conformance::{self, Setup};
+use storage_api::ObjectSource;
+use storage_api::conformance::{self, Setup};
 use store::{Mode, Options, Store};
 
 fn open(mode: Mode) -> impl Fn(Setup) -> std::future::Ready<Arc<dyn ObjectSource>> {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::common::hooks::{DiskOp, Hook, HookedDisk};
 use crate::common::{Outcome, check, content, encrypted, open, put, run, small, workload};
 use clock::disk::SimDisk;
-use source::{Error, ObjectSource};
+use storage_api::{Error, ObjectSource};
 use store::{Mode, OpenError, Options};
 
 /// Returns the number of disk steps of the workload without faults.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::common::hooks::{DiskOp, Hook, HookedDisk};
 use crate::common::{Outcome, check, open, run, small, workload};
 use clock::disk::SimDisk;
-use source::Error;
+use storage_api::Error;
 use store::{Mode, Options};
 
 /// Allows a number of descriptors, then fails with `ENFILE` and `EMFILE` in turn.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::common::{content, open, put, small};
 use clock::disk::SimDisk;
-use source::{ObjectSource, Revision};
+use storage_api::{ObjectSource, Revision};
 use store::{Mode, fuzz};
 
 fn folder(path: &str) -> PathBuf {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::common::{Op, Outcome, check, content, delete, name, open, put, run};
 use clock::disk::SimDisk;
-use source::{Error, ObjectSource};
+use storage_api::{Error, ObjectSource};
 use store::{Mode, OpenError, Options, Store};
 
 /// Fits a little over ten [`LARGE`] objects.

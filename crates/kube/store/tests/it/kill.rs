@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::common::{content, delete, put};
 use clock::disk::SystemDisk;
-use source::{Change, Error, ObjectSource, Revision, Write};
+use storage_api::{Change, Error, ObjectSource, Revision, Write};
 use store::{Mode, Options, Store};
 
 /// Names the directory for the process that is to be killed.

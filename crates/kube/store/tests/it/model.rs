@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::common::small;
 use clock::disk::SimDisk;
 use proptest::prelude::*;
-use source::conformance::draft;
-use source::{
+use storage_api::conformance::draft;
+use storage_api::{
     Change, Error, Event, EventKind, Expect, Key, ListRequest, Object, ObjectSource, Resource, Revision,
     WatchRequest, Write,
 };

@@ -6,8 +6,10 @@ use std::time::Duration;
 use crate::common::hooks::{Gate, HookedDisk};
 use crate::common::{content, key, open, put, small};
 use clock::disk::{SimDisk, SystemDisk};
-use source::conformance::draft;
-use source::{Change, Error, Expect, ListRequest, ObjectSource, Resource, Revision, WatchRequest, Write};
+use storage_api::conformance::draft;
+use storage_api::{
+    Change, Error, Expect, ListRequest, ObjectSource, Resource, Revision, WatchRequest, Write,
+};
 use store::{Mode, Options, Store};
 
 fn gated() -> (HookedDisk<Gate>, Arc<Store>) {

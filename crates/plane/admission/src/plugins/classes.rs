@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
+use builtin_kinds::{default_field, field_mut};
 use machinery::meta;
 use machinery::quantity::Quantity;
 use serde_json::Value;
-use strategy::{default_field, field_mut};
 
 use crate::{Facts, ObjectFilter, Request, Stop};
 

@@ -1,8 +1,8 @@
 //! Restricts admin access, which reaches devices that others use, to namespaces labelled for it.
 
+use builtin_kinds::{Problems, lookup};
 use machinery::{ApiError, meta};
 use serde_json::Value;
-use strategy::{Problems, lookup};
 
 use crate::json::{items, text};
 use crate::{Facts, Request, Stop};

@@ -1,9 +1,9 @@
 //! The `Priority`, `DefaultTolerationSeconds` and `RuntimeClass` plugins.
 
+use builtin_kinds::{default_field, field_mut, set_field};
 use machinery::meta;
 use machinery::quantity::Quantity;
 use serde_json::{Value, json};
-use strategy::{default_field, field_mut, set_field};
 
 use crate::json::{items, push, text};
 use crate::{Facts, ObjectFilter, Operation, Request, Stop};

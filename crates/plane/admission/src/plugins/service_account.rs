@@ -1,8 +1,8 @@
 //! The `ServiceAccount` plugin: gives each pod an account, its token and its image pull secrets.
 
+use builtin_kinds::{field_mut, items_mut, set_field};
 use machinery::meta;
 use serde_json::{Value, json};
-use strategy::{field_mut, items_mut, set_field};
 
 use crate::json::{items, push, text};
 use crate::{Facts, Lookup, Request, Stop};

@@ -208,14 +208,14 @@ fn audit_annotations_join_the_distinct_values_of_all_parameters() {
 
 #[test]
 fn member_policy_is_valid_and_matches_its_function() {
-    use api::install::{HubClusterOptions, hub_cluster, limits};
+    use fleet_api::install::{HubClusterOptions, hub_cluster, limits};
     let options = HubClusterOptions::default();
     let mut policy = hub_cluster(&options)
         .into_iter()
         .find(|object| object["kind"] == "ValidatingAdmissionPolicy")
         .unwrap();
-    let rules = strategy::for_resource(admission::GROUP, "validatingadmissionpolicies");
-    let mut problems = strategy::Problems::default();
+    let rules = builtin_kinds::for_resource(admission::GROUP, "validatingadmissionpolicies");
+    let mut problems = builtin_kinds::Problems::default();
     rules.default.unwrap()(&mut policy);
     problems.check(&policy, None, rules.validate.unwrap());
     assert_eq!(problems.into_causes(), []);

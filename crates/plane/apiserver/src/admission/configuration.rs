@@ -10,7 +10,7 @@ use clock::RwLockExt as _;
 use machinery::ApiError;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::{Object, ObjectSource, Resource, Revision, Write};
+use storage_api::{Object, ObjectSource, Resource, Revision, Write};
 use tokio::sync::Mutex;
 
 use super::webhooks::WebhookClient;
@@ -119,7 +119,7 @@ impl ConfigurationCache {
         &self,
         source: &dyn ObjectSource,
         write: Write,
-    ) -> Result<Arc<Object>, source::Error> {
+    ) -> Result<Arc<Object>, storage_api::Error> {
         if !is_configuration(&write.key.resource) {
             return source.write(write).await;
         }
@@ -146,7 +146,7 @@ impl ConfigurationCache {
         self.current.read_locked().clone()
     }
 
-    async fn reload(&self, source: &dyn ObjectSource) -> Result<Arc<Configuration>, source::Error> {
+    async fn reload(&self, source: &dyn ObjectSource) -> Result<Arc<Configuration>, storage_api::Error> {
         let _guard = self.reload_lock.lock().await;
         let (old, writes) = (self.current(), self.writes_ended.load(Ordering::SeqCst));
         let hooks = |configuration: &Value| {
@@ -175,7 +175,7 @@ async fn compile<T>(
     plural: &str,
     old: &Compiled<T>,
     make: fn(&Value) -> T,
-) -> Result<Compiled<T>, source::Error> {
+) -> Result<Compiled<T>, storage_api::Error> {
     let page = stored::all(source, &Resource::new(admission::GROUP, plural)).await?;
     let compiled = page.objects.iter().map(|object| {
         let key = (object.key.name.clone(), object.revision);

@@ -6,8 +6,8 @@ use std::collections::btree_map::Entry;
 
 use admission::{Attributes, Diagnostics, Endpoint, Matcher, Operation, Request, Review};
 use futures::future::join_all;
+use kube_http::canonical;
 use machinery::{ApiError, Gvk};
-use rest::canonical;
 use serde_json::{Value, json};
 
 use super::configuration::Configuration;
@@ -243,7 +243,7 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         } else if let Some(convert) = served.strategy.convert {
             convert(&mut object, &served.api_version);
         }
-        strategy::set_field(&mut object, "apiVersion", served.api_version.as_str());
+        builtin_kinds::set_field(&mut object, "apiVersion", served.api_version.as_str());
         canonical::normalize_stored(&mut object);
         Ok(Cow::Owned(object))
     }

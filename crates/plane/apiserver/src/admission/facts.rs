@@ -1,11 +1,11 @@
 //! Looks up the objects and authorization decisions that admission needs.
 
 use admission::{AccessCheck, Facts, Lookup, ObjectFilter, Request, Stop, plugins};
+use kube_http::user::UserInfo;
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk};
-use rest::user::UserInfo;
 use serde_json::{Value, json};
-use source::{Key, Object, ObjectSource};
+use storage_api::{Key, Object, ObjectSource};
 
 use crate::authz::Attributes;
 use crate::registry::Served;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use admission::{Operation, Webhook};
+use kube_http::metrics::Metrics;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
-use rest::metrics::Metrics;
 
 type Labels = Vec<(&'static str, String)>;
 

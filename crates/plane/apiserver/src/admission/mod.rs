@@ -11,10 +11,10 @@ use std::sync::{Arc, OnceLock};
 
 use admission::plugins::namespace_lifecycle::{self, Phase};
 use admission::{Operation, Request, plugins};
+use kube_http::throttled_log::ThrottledLog;
 use machinery::ApiError;
-use rest::throttled_log::ThrottledLog;
 use serde_json::Value;
-use source::{Key, Resource};
+use storage_api::{Key, Resource};
 
 use crate::error;
 use crate::handlers::Call;

@@ -3,9 +3,9 @@
 use std::sync::OnceLock;
 
 use admission::{Diagnostics, Operation, Review, Verdict, Webhook};
+use kube_http::decode;
+use kube_http::read::BODY_LIMIT;
 use machinery::ApiError;
-use rest::decode;
-use rest::read::BODY_LIMIT;
 use serde_json::Value;
 
 use super::metrics::CallOutcome;

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 
 use clock::RwLockExt as _;
-use rest::discovery::Priority;
-use rest::pki::ServingCertificate;
-use rest::request_info::RequestInfo;
+use kube_http::discovery::Priority;
+use kube_http::pki::ServingCertificate;
+use kube_http::request_info::RequestInfo;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::ObjectSource;
+use storage_api::ObjectSource;
 
 use crate::outbound::{self, Address, Remote};
 use probe::{Catalog, Unavailable};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Request;
-use rest::body::Body;
-use rest::user::{MASTERS, UserInfo};
+use kube_http::body::Body;
+use kube_http::user::{MASTERS, UserInfo};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -29,7 +29,8 @@ pub(crate) struct Unavailable {
 
 impl From<Error> for Unavailable {
     fn from(error: Error) -> Self {
-        let named = |service: &source::Key| format!("service/{} in {:?}", service.name, service.namespace);
+        let named =
+            |service: &storage_api::Key| format!("service/{} in {:?}", service.name, service.namespace);
         let (reason, message) = match &error {
             Error::NoService(service) => ("ServiceNotFound", format!("{} is not present", named(service))),
             Error::NoPort(service, port) => (

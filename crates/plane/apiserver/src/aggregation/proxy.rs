@@ -7,10 +7,10 @@ use std::time::Duration;
 use http::request::Builder;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
+use kube_http::body::Body;
+use kube_http::relay;
+use kube_http::user::UserInfo;
 use machinery::{ApiError, Reason};
-use rest::body::Body;
-use rest::relay;
-use rest::user::UserInfo;
 
 use super::Backend;
 

@@ -1,7 +1,7 @@
 //! A backend's part of the merged OpenAPI v2 document. Clients reject the whole document over one unreadable schema, so
 //! a backend may add only valid entries for its own version, and replaces nothing.
 
-use rest::document::etag;
+use kube_http::document::etag;
 use serde_json::{Map, Value, json};
 
 const GVK_EXTENSION: &str = "x-kubernetes-group-version-kind";

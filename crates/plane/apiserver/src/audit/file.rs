@@ -13,7 +13,7 @@ use std::time::Duration;
 use clock::Env;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp, civil};
-use rest::throttled_log::ThrottledLog;
+use kube_http::throttled_log::ThrottledLog;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 

@@ -17,12 +17,12 @@ use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response};
 use http_body::{Frame, SizeHint};
+use kube_http::body::{Body, BoxError};
+use kube_http::bulk::BulkLimiter;
+use kube_http::throttled_log::ThrottledLog;
+use kube_http::user::{Caller, UserInfo};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
-use rest::body::{Body, BoxError};
-use rest::bulk::BulkLimiter;
-use rest::throttled_log::ThrottledLog;
-use rest::user::{Caller, UserInfo};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 pub use file::{LogFile, Rotation};
@@ -87,7 +87,7 @@ impl Auditor {
         let mut registry = Registry::with_prefix("apiserver_audit");
         registry.register("event", "Audit events that were made", counter(&self.emitted));
         registry.register("error", "Audit events that were lost", counter(&self.dropped));
-        rest::metrics::to_text(&registry)
+        kube_http::metrics::to_text(&registry)
     }
 
     /// Records a request and the result of `respond`, even if the client does not wait for it.
@@ -110,7 +110,7 @@ impl Auditor {
         // Whoever the request is passed on to records it under the same id.
         request.headers_mut().insert(AUDIT_ID, id.clone());
         let record = SharedRecord(Arc::new(Mutex::new(Record::new(self.clone(), &request, &caller))));
-        let respond = rest::read::OBSERVER.scope(
+        let respond = kube_http::read::OBSERVER.scope(
             |user, body| Box::pin(received(user, body)),
             Box::pin(respond(request, caller)),
         );

@@ -1,7 +1,7 @@
 //! The `audit.k8s.io/v1` `Policy`, which sets each request's audit level. No I/O.
 
+use kube_http::user::UserInfo;
 use machinery::names::is_dns1123_subdomain;
-use rest::user::UserInfo;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use flate2::read::GzDecoder;
 use http::{HeaderMap, Request, Response};
 use jiff::Timestamp;
+use kube_http::body::Body;
+use kube_http::decode::{BodyFormat, decode};
+use kube_http::query::Query;
+use kube_http::request_info::RequestInfo;
+use kube_http::user::{Caller, UserInfo};
 use machinery::{ApiError, Reason};
-use rest::body::Body;
-use rest::decode::{BodyFormat, decode};
-use rest::query::Query;
-use rest::request_info::RequestInfo;
-use rest::user::{Caller, UserInfo};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -132,7 +132,7 @@ async fn omits_credentials_in_extras() {
     let rejection = crate::authz::forbidden("authentication.k8s.io", "userextras", "s3cret", "no").to_value();
     fixture.server.add_path(
         "/refused",
-        Arc::new(move || rest::respond::json(http::StatusCode::FORBIDDEN, &rejection)),
+        Arc::new(move || kube_http::respond::json(http::StatusCode::FORBIDDEN, &rejection)),
     );
     let response = fixture.begin(Request::get("/refused"), Body::empty()).await;
     response.into_body().read(usize::MAX).await.unwrap();
@@ -170,7 +170,7 @@ async fn long_errors_displace_no_events() {
 async fn a_large_body_is_recorded_like_a_small_one() {
     let mut fixture = Fixture::with_level("Request").await;
     let mut node = json!({"metadata": {"name": "a"}}).to_string();
-    node.push_str(&" ".repeat(rest::bulk::LARGE));
+    node.push_str(&" ".repeat(kube_http::bulk::LARGE));
     let response = fixture.begin(Request::post(NODES), node.into()).await;
     response.into_body().read(usize::MAX).await.unwrap();
     let event = fixture.events().pop().unwrap();

@@ -7,11 +7,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::RwLockExt as _;
 use jiff::{SignedDuration, Timestamp};
+use kube_http::authn::MAX_BEARER_BYTES;
+use kube_http::user::UserInfo;
 use machinery::meta;
-use rest::authn::MAX_BEARER_BYTES;
-use rest::user::UserInfo;
 use serde_json::Value;
-use source::{Key, Object, Resource};
+use storage_api::{Key, Object, Resource};
 
 use super::{AuthError, Authenticated, Authenticator, bootstrap};
 use crate::audit;

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use rest::user::{AUTHENTICATED, UserInfo};
+use kube_http::user::{AUTHENTICATED, UserInfo};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
+use kube_http::request_info::RequestInfo;
+use kube_http::user::{Caller, UserInfo};
 use machinery::ApiError;
-use rest::request_info::RequestInfo;
-use rest::user::{Caller, UserInfo};
 
 use super::Authenticator;
 use crate::audit;

@@ -5,8 +5,8 @@ use std::sync::OnceLock;
 use clock::{Clock, Env, Random};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
-use rest::authn::FrontProxyHeaders;
-use rest::pki::Pki;
+use kube_http::authn::FrontProxyHeaders;
+use kube_http::pki::Pki;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 

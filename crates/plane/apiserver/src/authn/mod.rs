@@ -11,11 +11,11 @@ use std::sync::{Arc, RwLock};
 
 use clock::{Env, RwLockExt as _};
 use http::HeaderMap;
+use kube_http::authn::{CertificateVerifier, FrontProxy, take_token, unauthorized};
+use kube_http::pki::PkiError;
+use kube_http::user::{Peer, UserInfo};
 use machinery::{ApiError, Reason};
-use rest::authn::{CertificateVerifier, FrontProxy, take_token, unauthorized};
-use rest::pki::PkiError;
-use rest::user::{Peer, UserInfo};
-use source::{Key, ObjectSource};
+use storage_api::{Key, ObjectSource};
 use tokio::sync::mpsc;
 
 use crate::tokens::{TokenError, TokenKeys};
@@ -62,7 +62,7 @@ pub(crate) enum AuthError {
     #[error("the bootstrap token {0}")]
     Bootstrap(&'static str),
     #[error(transparent)]
-    Peer(#[from] rest::authn::AuthnError),
+    Peer(#[from] kube_http::authn::AuthnError),
     #[error("the object store does not answer: {0}")]
     Source(String),
 }

@@ -1,7 +1,7 @@
 //! Prevents privilege escalation: a user may grant only RBAC permissions that they hold.
 
+use kube_http::user::{MASTERS, UserInfo};
 use machinery::ApiError;
-use rest::user::{MASTERS, UserInfo};
 use serde_json::Value;
 
 use super::rbac::GROUP;

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use machinery::json::items;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::{
+use storage_api::{
     Change, Draft, EncodingCache, Error, Event, EventKind, Expect, Head, Key, ListRequest, Object,
     ObjectSource, Page, Resource, Revision, Watch, WatchRequest, Write,
 };

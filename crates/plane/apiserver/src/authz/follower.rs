@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use source::{Error, EventKind, Key, Object, ObjectSource, Resource, Revision, Watch, WatchRequest};
+use storage_api::{Error, EventKind, Key, Object, ObjectSource, Resource, Revision, Watch, WatchRequest};
 
 use crate::stored;
 

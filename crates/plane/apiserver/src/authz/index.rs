@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use kube_http::user::{MASTERS, UserInfo};
 use machinery::json::list;
-use rest::user::{MASTERS, UserInfo};
 use serde_json::Value;
 use smol_str::SmolStr;
 

@@ -11,14 +11,14 @@ mod rbac;
 mod rules;
 
 use futures::future::BoxFuture;
+use kube_http::user::UserInfo;
 use machinery::ApiError;
-use rest::user::UserInfo;
 
 pub use escalation::{check_binding, check_role};
+pub(crate) use kube_http::authz::{Attributes, Decision, Target, Verdict, forbidden};
 pub use node::NodeAuthorizer;
 pub(crate) use node::{check_node_write, node_name};
 pub use rbac::Rbac;
-pub(crate) use rest::authz::{Attributes, Decision, Target, Verdict, forbidden};
 pub use rules::{Rule, RuleKind};
 pub(crate) use rules::{missing, path_matches};
 

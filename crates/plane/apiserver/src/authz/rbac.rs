@@ -6,10 +6,10 @@ use std::sync::{Arc, RwLock};
 
 use clock::RwLockExt as _;
 use futures::future::BoxFuture;
+use kube_http::user::{MASTERS, UserInfo};
 use machinery::{ApiError, Reason};
-use rest::user::{MASTERS, UserInfo};
 use serde_json::Value;
-use source::{Object, ObjectSource, Resource, Revision};
+use storage_api::{Object, ObjectSource, Resource, Revision};
 use tokio::sync::Mutex;
 
 use super::follower::{Follower, Update};

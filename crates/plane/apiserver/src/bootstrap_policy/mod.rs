@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use kube_http::authn::FrontProxyHeaders;
+use kube_http::pki::{FRONT_PROXY, Pki, ServingCertificate};
 use machinery::ApiError;
-use rest::authn::FrontProxyHeaders;
-use rest::pki::{FRONT_PROXY, Pki, ServingCertificate};
 use serde_json::{Value, json};
 
 use crate::controllers::Loopback;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use machinery::{ApiError, Cause};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
-use source::{Key, ObjectSource, Resource};
+use storage_api::{Key, ObjectSource, Resource};
 
 use super::ca_conflict::CaConflict;
 use super::loopback::Loopback;

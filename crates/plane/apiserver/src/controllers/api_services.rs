@@ -3,12 +3,12 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use kube_http::pki::ServingCertificate;
 use machinery::json::list;
 use machinery::{ApiError, conditions};
-use rest::pki::ServingCertificate;
 use serde_json::{Value, json};
 use smol_str::{SmolStr, format_smolstr};
-use source::{Key, Resource};
+use storage_api::{Key, Resource};
 
 use super::loopback::Loopback;
 use super::reflector::WatchEvent;

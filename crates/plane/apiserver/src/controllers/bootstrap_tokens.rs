@@ -6,7 +6,7 @@ use std::time::Duration;
 use machinery::{ApiError, meta};
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::{Key, ObjectSource, Resource};
+use storage_api::{Key, ObjectSource, Resource};
 
 use super::loopback::{Loopback, delete_options};
 use super::reflector::WatchEvent;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kube_http::throttled_log::ThrottledLog;
 use machinery::meta;
-use rest::throttled_log::ThrottledLog;
 use serde_json::Value;
 
 use super::workqueue::Requeue;

@@ -7,7 +7,7 @@ use clock::Env;
 use jiff::{SignedDuration, Timestamp};
 use machinery::json::items;
 use serde_json::Value;
-use source::{Change, Error, Expect, ObjectSource, Resource, Write};
+use storage_api::{Change, Error, Expect, ObjectSource, Resource, Write};
 use tokio_util::sync::CancellationToken;
 
 use crate::stored;

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use machinery::json::list;
 use machinery::{ApiError, conditions, meta};
 use serde_json::{Value, json};
-use source::{ObjectSource, Resource};
+use storage_api::{ObjectSource, Resource};
 
 use super::loopback::Loopback;
 use super::reflector::WatchEvent;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
+use builtin_kinds::formats::parse_ip;
 use clock::MutexExt as _;
 use machinery::ApiError;
 use serde_json::json;
-use source::{Key, Object, ObjectSource};
-use strategy::formats::parse_ip;
+use storage_api::{Key, Object, ObjectSource};
 
 use super::loopback::{Loopback, delete_options};
 use super::reflector::WatchEvent;

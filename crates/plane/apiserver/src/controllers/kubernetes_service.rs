@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use machinery::ApiError;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
-use source::{Change, Expect, Key, Resource, Write};
+use storage_api::{Change, Expect, Key, Resource, Write};
 
 use super::loopback::{Loopback, path};
 use super::reflector::WatchEvent;

@@ -8,7 +8,7 @@ use machinery::ApiError;
 use serde::Deserialize;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::{Object, ObjectSource, Resource};
+use storage_api::{Object, ObjectSource, Resource};
 
 use super::loopback::{Loopback, delete_options};
 use super::reflector::WatchEvent;

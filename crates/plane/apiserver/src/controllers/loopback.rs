@@ -5,10 +5,10 @@ use std::sync::{Arc, Weak};
 
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request};
+use kube_http::body::Body;
+use kube_http::user::{Caller, UserInfo};
 use machinery::{ApiError, Reason};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use rest::body::Body;
-use rest::user::{Caller, UserInfo};
 use serde_json::{Value, json};
 
 use crate::registry::Served;
@@ -116,7 +116,7 @@ impl Loopback {
         }
         if method == Method::GET {
             // It may be the answer of an aggregated API server: its tree is bounded.
-            return Ok(rest::decode::json(&bytes)?.0);
+            return Ok(kube_http::decode::json(&bytes)?.0);
         }
         serde_json::from_slice(&bytes).map_err(|error| ApiError::internal(error.to_string()))
     }

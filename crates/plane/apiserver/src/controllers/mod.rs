@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use machinery::ApiError;
-use source::Resource;
+use storage_api::Resource;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

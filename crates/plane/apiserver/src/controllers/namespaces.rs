@@ -8,7 +8,7 @@ use std::time::Duration;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
-use source::{Key, Object, ObjectSource, Resource};
+use storage_api::{Key, Object, ObjectSource, Resource};
 
 use super::garbage::{WeakRegistry, served_by_key};
 use super::loopback::{Loopback, escape, path};

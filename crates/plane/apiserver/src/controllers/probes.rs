@@ -3,8 +3,8 @@
 //! `etcd` queries the store. The others stand for startup steps (a single step here) or for parts without a check: they
 //! are registered, and pass, once startup is complete.
 
-use rest::health::Kind;
-use source::{Key, Resource};
+use kube_http::health::Kind;
+use storage_api::{Key, Resource};
 
 use crate::server::ApiServer;
 

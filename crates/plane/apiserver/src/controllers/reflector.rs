@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use source::{Error, EventKind, Object, ObjectSource, Resource, WatchRequest};
+use storage_api::{Error, EventKind, Object, ObjectSource, Resource, WatchRequest};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

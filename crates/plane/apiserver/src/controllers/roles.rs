@@ -9,7 +9,7 @@ use machinery::ApiError;
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 use smol_str::SmolStr;
-use source::{Key, Object, ObjectSource, Resource};
+use storage_api::{Key, Object, ObjectSource, Resource};
 
 use super::loopback::{Loopback, escape};
 use super::reflector::WatchEvent;

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use source::{Key, ObjectSource as _, Resource};
+use storage_api::{Key, ObjectSource as _, Resource};
 
 use super::*;
 use crate::authn::{self, Anonymous, Authenticator};
@@ -599,8 +599,8 @@ async fn rejects_escalation_before_validation() {
         let request = http::Request::builder()
             .method(method)
             .uri(format!("{RBAC}/{path}"));
-        let request = request.body(rest::Body::from(object.to_string())).unwrap();
-        let ann = rest::Caller::User(rest::UserInfo::new("ann", &[]));
+        let request = request.body(kube_http::Body::from(object.to_string())).unwrap();
+        let ann = kube_http::Caller::User(kube_http::UserInfo::new("ann", &[]));
         let response = fixture.server.handle(request, ann).await;
         assert_eq!(response.status().as_u16(), code, "{method} {object}");
     }
@@ -645,8 +645,8 @@ async fn named_escalate_needs_the_name_in_the_path() {
             if method == "PATCH" {
                 request = request.header("content-type", "application/apply-patch+yaml");
             }
-            let request = request.body(rest::Body::from(role.to_string())).unwrap();
-            let ann = rest::Caller::User(rest::UserInfo::new("ann", &[]));
+            let request = request.body(kube_http::Body::from(role.to_string())).unwrap();
+            let ann = kube_http::Caller::User(kube_http::UserInfo::new("ann", &[]));
             let response = fixture.server.handle(request, ann).await;
             assert_eq!(response.status().as_u16(), code, "{method} {collection}{path}");
         }

@@ -9,7 +9,7 @@ use clock::MutexExt as _;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
-use source::{Key, ObjectSource, Resource};
+use storage_api::{Key, ObjectSource, Resource};
 
 use super::ca_conflict::CaConflict;
 use super::loopback::{Loopback, delete_options};

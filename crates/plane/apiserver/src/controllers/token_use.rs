@@ -3,7 +3,7 @@
 
 use clock::Env;
 use serde_json::json;
-use source::Key;
+use storage_api::Key;
 use tokio::sync::mpsc;
 
 use super::Loopback;

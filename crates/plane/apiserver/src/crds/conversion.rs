@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use kube_http::resource::SchemaRef;
 use machinery::meta;
 use machinery::schema::Schema;
-use rest::resource::SchemaRef;
 use serde_json::Value;
-use source::{Error, ObjectSource};
+use storage_api::{Error, ObjectSource};
 
 use super::webhook::Webhook;
 use crate::registry::Served;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use clock::MutexExt as _;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, WeakShared};
-use source::{Error, Event, Revision};
+use storage_api::{Error, Event, Revision};
 
 use super::View;
 

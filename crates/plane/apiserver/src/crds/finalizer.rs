@@ -1,10 +1,10 @@
 //! Finalizes a deleted CRD. Its objects are deleted first, each in its stored version, so no conversion webhook is
 //! needed.
 
+use builtin_kinds::crd::{self, CLEANUP};
 use machinery::meta;
 use serde_json::Value;
-use source::{Change, Error, Object, Resource};
-use strategy::crd::{self, CLEANUP};
+use storage_api::{Change, Error, Object, Resource};
 
 use super::{key, replace, write_status};
 use crate::server::ApiServer;

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use machinery::managed::Convert;
 use serde_json::Value;
-use source::Error;
+use storage_api::Error;
 
 use super::View;
 

@@ -11,13 +11,13 @@ mod webhook;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use builtin_kinds::crd::{self, TakenNames};
+use kube_http::resource::SchemaRef;
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::meta;
-use rest::resource::SchemaRef;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::{Change, Error, Expect, Key, Object, Resource, Revision, Write};
-use strategy::crd::{self, TakenNames};
+use storage_api::{Change, Error, Expect, Key, Object, Resource, Revision, Write};
 use tokio::sync::Mutex;
 
 use crate::registry::Snapshot;

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use machinery::meta;
 use serde_json::Value;
 use smol_str::{SmolStr, ToSmolStr as _};
-use source::{
+use storage_api::{
     Change, Draft, EncodingCache, Error, Event, Key, ListRequest, Object, ObjectSource, Page, Revision,
     Watch, WatchRequest, Write,
 };

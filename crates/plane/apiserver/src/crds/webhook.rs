@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use builtin_kinds::crd::REVIEW_VERSIONS;
+use kube_http::read::BODY_LIMIT;
 use machinery::json::items;
 use machinery::{meta, names};
-use rest::read::BODY_LIMIT;
 use serde_json::{Value, json};
-use source::ObjectSource;
-use strategy::crd::REVIEW_VERSIONS;
+use storage_api::ObjectSource;
 use tokio::sync::Mutex;
 
 use crate::outbound::{self, Remote};

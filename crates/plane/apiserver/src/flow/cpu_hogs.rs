@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clock::MutexExt as _;
 use futures::FutureExt as _;
-use rest::bulk::{is_multi_threaded, run_blocking};
+use kube_http::bulk::{is_multi_threaded, run_blocking};
 use rustix::time::{ClockId, clock_gettime};
 use smol_str::SmolStr;
 use tokio::runtime::Handle;

@@ -138,5 +138,5 @@ pub(super) fn write_metrics(levels: &BTreeMap<String, Arc<Level>>, text: &mut St
         }
     }
     registry.register("rejected_requests", "Requests that were rejected", rejected);
-    text.push_str(&rest::metrics::to_text(&registry));
+    text.push_str(&kube_http::metrics::to_text(&registry));
 }

@@ -1,13 +1,13 @@
 //! Builds and runs the admission request for each verb.
 
 use admission::{Operation, Request};
+use builtin_kinds::set_field;
+use kube_http::canonical;
+use kube_http::options::{DeleteOptions, ForwardOptions};
 use machinery::{ApiError, managed, meta};
-use rest::canonical;
-use rest::options::{DeleteOptions, ForwardOptions};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
-use source::Object;
-use strategy::set_field;
+use storage_api::Object;
 
 use super::{Call, metadata, scale};
 use crate::admission::Chain;
@@ -35,7 +35,7 @@ pub(super) async fn mutate(
             .mutate(call, Request { old: &old, ..request }, write_options, &mut shown)
             .await?;
         if let Some(paths) = &call.served.scale {
-            rest::scale::set(
+            kube_http::scale::set(
                 new,
                 &paths.replicas,
                 shown["spec"].get("replicas").map_or(json!(0), Value::clone),
@@ -186,7 +186,7 @@ pub(crate) fn normalize_mutated(
         let warning = ".metadata.managedFields was in an invalid state after admission, and was put back";
         call.warnings.push(warning.to_owned());
     }
-    rest::validation::prune_and_default(served, patched)
+    kube_http::validation::prune_and_default(served, patched)
         .map(drop)
         .map_err(invalid_mutation)
 }

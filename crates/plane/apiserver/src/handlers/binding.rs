@@ -1,13 +1,13 @@
 //! Binds a pod to a node, through `pods/binding` or the older `bindings`.
 
+use builtin_kinds::{Problems, pod_parts};
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use kube_http::body::Body;
+use kube_http::{canonical, respond};
 use machinery::{ApiError, Gvk, Reason, builtin, meta};
-use rest::body::Body;
-use rest::{canonical, respond};
 use serde_json::{Value, json};
-use source::{Change, Error, Expect, Key, Object, Write};
-use strategy::{Problems, pod_parts};
+use storage_api::{Change, Error, Expect, Key, Object, Write};
 
 use super::{Call, admit, metadata, unknown_field_messages};
 use crate::{error, object};

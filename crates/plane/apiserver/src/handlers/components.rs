@@ -5,11 +5,11 @@
 use std::sync::Arc;
 
 use http::{Response, StatusCode};
+use kube_http::body::Body;
+use kube_http::options::ListOptions;
 use machinery::ApiError;
-use rest::body::Body;
-use rest::options::ListOptions;
 use serde_json::json;
-use source::Object;
+use storage_api::Object;
 
 use super::Call;
 use super::present::{self, ListMeta};

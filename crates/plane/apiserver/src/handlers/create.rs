@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use kube_http::body::Body;
+use kube_http::validation::{prepare_create, validate_create};
 use machinery::{ApiError, Reason, meta};
-use rest::body::Body;
-use rest::validation::{prepare_create, validate_create};
 use serde_json::Value;
-use source::{Change, Error, Expect, Key, Object, Write};
+use storage_api::{Change, Error, Expect, Key, Object, Write};
 
 use super::update::FieldTracking;
 use super::{Call, Part, admit, managers, metadata, present, update};

@@ -3,17 +3,17 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use builtin_kinds::{Dependents, Strategy};
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use jiff::{SignedDuration, Timestamp};
+use kube_http::body::Body;
+use kube_http::decode::{self, BodyFormat};
+use kube_http::options::{DeleteOptions, ListOptions, Propagation};
 use machinery::ApiError;
 use machinery::json::items;
-use rest::body::Body;
-use rest::decode::{self, BodyFormat};
-use rest::options::{DeleteOptions, ListOptions, Propagation};
 use serde_json::{Value, json};
-use source::{Change, Error, Expect, Object, Write};
-use strategy::{Dependents, Strategy};
+use storage_api::{Change, Error, Expect, Object, Write};
 
 use super::list::{self, PageResult};
 use super::{Call, admit, metadata, present, update};
@@ -106,7 +106,7 @@ pub(super) async fn remove(
         let terminates = served.storage.as_str() == "namespaces" && !stored.head.deleting;
         if served.storage.as_str() == crate::crds::CRDS && !stored.head.deleting {
             let crd = marked.insert(object::parse(served, &stored.json)?);
-            strategy::crd::begin_deletion(crd, &call.now());
+            builtin_kinds::crd::begin_deletion(crd, &call.now());
             holds = true;
         } else if is_graceful || terminates || may_be_held(served.strategy, &stored, options) {
             let object = object::parse(served, &stored.json)?;

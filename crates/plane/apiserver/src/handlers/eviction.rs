@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use kube_http::body::Body;
+use kube_http::decode::{self, BodyFormat};
+use kube_http::options::DeleteOptions;
+use kube_http::respond;
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Cause, Reason, meta};
-use rest::body::Body;
-use rest::decode::{self, BodyFormat};
-use rest::options::DeleteOptions;
-use rest::respond;
 use serde_json::{Value, json};
-use source::{Change, Error, Expect, ListRequest, Object, Write};
+use storage_api::{Change, Error, Expect, ListRequest, Object, Write};
 
 use super::binding::update_pod;
 use super::delete::{check_preconditions, remove};
@@ -39,7 +39,7 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
     admit::unstored_body(call, &mut eviction).await?;
     // Their place says what they are.
     if let Some(options) = eviction.get_mut("deleteOptions") {
-        strategy::set_field(options, "kind", Value::Null);
+        builtin_kinds::set_field(options, "kind", Value::Null);
     }
     let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
     options.dry_run |= call.options.dry_run;
@@ -61,7 +61,7 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
     options.uid.get_or_insert_with(|| meta::uid(&pod).to_owned());
     if !options.dry_run {
         update_pod(call, &name, |pod, stored| {
-            strategy::pod_parts::mark_evicted(pod, &call.now());
+            builtin_kinds::pod_parts::mark_evicted(pod, &call.now());
             check_preconditions(call, &name, stored, &options)
         })
         .await?;
@@ -206,7 +206,7 @@ fn mark_exhausted(status: &mut Value, now: &str) {
         "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
         "observedGeneration": status["observedGeneration"], "lastTransitionTime": now,
     });
-    if let Some(conditions) = strategy::list_mut(status, "conditions") {
+    if let Some(conditions) = builtin_kinds::list_mut(status, "conditions") {
         conditions.retain(|condition| condition["type"] != spent["type"]);
         conditions.push(spent);
     }

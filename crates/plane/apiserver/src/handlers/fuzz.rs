@@ -3,9 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
+use kube_http::fuzz::edit;
+use kube_http::table::{IncludeObject, table, templates};
 use machinery::{ApiError, Gvk};
-use rest::fuzz::edit;
-use rest::table::{IncludeObject, table, templates};
 use serde_json::{Value, json};
 
 use super::{Part, metadata, update};
@@ -91,18 +91,18 @@ fn assert_idempotent(served: &Served, stored: &Value) {
 
 fn created(served: &Served, mut object: Value) -> Result<Value, ApiError> {
     admit(served, &mut object, None)?;
-    rest::validation::prune_and_default(served, &mut object)?;
+    kube_http::validation::prune_and_default(served, &mut object)?;
     let now = "2026-01-01T00:00:00Z".to_owned();
     metadata::wipe_system_fields(&mut object);
-    rest::validation::prepare_create(served, now, "0-1-2-3".to_owned(), &mut object);
-    rest::validation::validate_create(served, &object)?;
+    kube_http::validation::prepare_create(served, now, "0-1-2-3".to_owned(), &mut object);
+    kube_http::validation::validate_create(served, &object)?;
     Ok(read_back(served, &object))
 }
 
 fn updated(served: &Served, part: Part, mut new: Value, old: &Value) -> Result<Value, ApiError> {
     let name = old["metadata"]["name"].as_str().unwrap_or_default();
     admit(served, &mut new, Some(name))?;
-    rest::validation::prune_and_default(served, &mut new)?;
+    kube_http::validation::prune_and_default(served, &mut new)?;
 
     let problems = update::prepare(served, part, &mut new, old, jiff::Timestamp::UNIX_EPOCH);
     update::validate(served, part, &new, old, problems)?;

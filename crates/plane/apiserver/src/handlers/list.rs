@@ -3,11 +3,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Response;
+use kube_http::body::Body;
+use kube_http::options::{ListOptions, Match};
 use machinery::{ApiError, Reason};
-use rest::body::Body;
-use rest::options::{ListOptions, Match};
 use serde_json::{Value, json};
-use source::{Error, ListRequest, Page, Revision};
+use storage_api::{Error, ListRequest, Page, Revision};
 
 use super::Call;
 use super::present::{self, ListMeta};
@@ -154,7 +154,7 @@ pub(super) async fn page(
         (true, namespace) => Some(namespace),
     };
     let everything = selection.is_everything();
-    let filter = |object: &source::Object| everything || selection.matches(object);
+    let filter = |object: &storage_api::Object| everything || selection.matches(object);
     let request = ListRequest {
         resource: &call.served.storage,
         namespace,
@@ -223,7 +223,7 @@ fn expired_token(call: &Call<'_>, token: Option<&ContinueToken>) -> Response<Bod
         };
         status["metadata"] = json!({"continue": next.encode()});
     }
-    rest::respond::status_object(&error, status, call.accepted.encoding)
+    kube_http::respond::status_object(&error, status, call.accepted.encoding)
 }
 
 #[cfg(test)]

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kube_http::canonical;
+use kube_http::resource::SchemaRef;
 use machinery::json::list;
 use machinery::managed::{self, ApplyError, FieldSet, Version, Writer};
 use machinery::{ApiError, Gvk};
-use rest::canonical;
-use rest::resource::SchemaRef;
 use serde_json::{Value, json};
 
 use super::{Call, Part, update};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use builtin_kinds::Problems;
+use kube_http::identity::{check_name, check_namespace, check_type};
+use kube_http::validation::metadata::check_depth;
 use machinery::ApiError;
 use machinery::meta;
-use rest::identity::{check_name, check_namespace, check_type};
-use rest::validation::metadata::check_depth;
 use serde_json::{Map, Value, json};
-use strategy::Problems;
 
 use super::Call;
 use crate::registry::Served;
@@ -104,7 +104,7 @@ fn check_kind(served: &Served, object: &mut Value) -> Result<(), ApiError> {
 
 /// Keeps one of owner references that are the same in all; the warning, if there were such.
 pub(super) fn dedup_owners(object: &mut Value) -> Option<String> {
-    let owners = strategy::at_mut(object, &["metadata", "ownerReferences"])?
+    let owners = builtin_kinds::at_mut(object, &["metadata", "ownerReferences"])?
         .as_array_mut()
         .filter(|owners| owners.len() > 1)?;
     let mut seen = BTreeSet::new();
@@ -140,7 +140,7 @@ pub(super) fn wipe_system_fields(object: &mut Value) {
 /// A `selfLink` is never stored, but a dry run shows it.
 pub(super) fn drop_self_link(call: &Call<'_>, object: &mut Value) {
     if !call.options.dry_run {
-        strategy::set_field(&mut object["metadata"], "selfLink", Value::Null);
+        builtin_kinds::set_field(&mut object["metadata"], "selfLink", Value::Null);
     }
 }
 

@@ -18,35 +18,35 @@ mod unstored;
 mod update;
 mod watch;
 
+pub(crate) use kube_http::validation::into_result;
 pub(crate) use list::is_valid_token as list_token;
 pub(crate) use machinery::conditions::time as timestamp;
-pub(crate) use rest::validation::into_result;
 
 use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, header};
+use kube_http::body::Body;
+use kube_http::decode::{self, BodyFormat};
+use kube_http::negotiate::{Accepted, Offer, negotiate};
+use kube_http::options::{self, FieldValidation, WriteOptions, WriteVerb};
+use kube_http::query::Query;
+use kube_http::read::read_body;
+use kube_http::request_info::RequestInfo;
+use kube_http::respond;
+use kube_http::user::UserInfo;
 use machinery::ApiError;
-use rest::body::Body;
-use rest::decode::{self, BodyFormat};
-use rest::negotiate::{Accepted, Offer, negotiate};
-use rest::options::{self, FieldValidation, WriteOptions, WriteVerb};
-use rest::query::Query;
-use rest::read::read_body;
-use rest::request_info::RequestInfo;
-use rest::respond;
-use rest::user::UserInfo;
 use serde_json::Value;
 use smol_str::SmolStr;
-use source::{Key, Object};
+use storage_api::{Key, Object};
 
 use crate::allocator::Allocation;
 use crate::error;
 use crate::registry::Served;
 use crate::server::ApiServer;
 
-pub(crate) use rest::validation::Part;
+pub(crate) use kube_http::validation::Part;
 
 /// How messages about unknown and repeated fields begin.
 const STRICT_ERROR_PREFIX: &str = "strict decoding error";
@@ -87,12 +87,15 @@ impl Call<'_> {
     }
 
     /// Where the resource's objects are.
-    pub(crate) fn source(&self) -> &dyn source::ObjectSource {
+    pub(crate) fn source(&self) -> &dyn storage_api::ObjectSource {
         self.source_for_view(self.served.view())
     }
 
     /// The same with another view of them, if they have views.
-    fn source_for_view<'v>(&'v self, view: Option<&'v crate::crds::View>) -> &'v dyn source::ObjectSource {
+    fn source_for_view<'v>(
+        &'v self,
+        view: Option<&'v crate::crds::View>,
+    ) -> &'v dyn storage_api::ObjectSource {
         match view {
             Some(view) => view,
             None => self.server.source().as_ref(),
@@ -100,7 +103,7 @@ impl Call<'_> {
     }
 
     /// Writes one of them.
-    pub(crate) async fn write(&self, write: source::Write) -> Result<Arc<Object>, source::Error> {
+    pub(crate) async fn write(&self, write: storage_api::Write) -> Result<Arc<Object>, storage_api::Error> {
         self.write_allocated(write, None).await
     }
 
@@ -109,9 +112,9 @@ impl Call<'_> {
     /// configures admission has such a task too, so that its end is seen.
     async fn write_allocated(
         &self,
-        write: source::Write,
+        write: storage_api::Write,
         allocation: Option<Allocation>,
-    ) -> Result<Arc<Object>, source::Error> {
+    ) -> Result<Arc<Object>, storage_api::Error> {
         let allocation = allocation.filter(|allocation| !allocation.is_empty());
         if allocation.is_none() && !crate::admission::is_configuration(&write.key.resource) {
             return self.server.write(self.source(), write).await;
@@ -122,11 +125,11 @@ impl Call<'_> {
             server.write(server.source().as_ref(), write).await
         });
         task.await
-            .map_err(|error| source::Error::Closed(error.to_string()))?
+            .map_err(|error| storage_api::Error::Closed(error.to_string()))?
     }
 
     /// What a dry run answers of an object that would be written.
-    pub(crate) async fn dry_run(&self, object: Value) -> Result<Value, source::Error> {
+    pub(crate) async fn dry_run(&self, object: Value) -> Result<Value, storage_api::Error> {
         match self.served.view() {
             Some(view) => Box::pin(view.dry_run(object)).await,
             None => Ok(object),

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use kube_http::body::Body;
+use kube_http::decode::{self, BodyFormat};
+use kube_http::resource::SchemaRef;
+use kube_http::{canonical, identity};
 use machinery::meta;
 use machinery::patch::{json_patch, merge_patch, strategic_merge};
 use machinery::schema::Schema;
 use machinery::{ApiError, Reason};
-use rest::body::Body;
-use rest::decode::{self, BodyFormat};
-use rest::resource::SchemaRef;
-use rest::{canonical, identity};
 use serde_json::Value;
 
 use super::update::FieldTracking;
@@ -147,7 +147,7 @@ fn drop_nulls(merged: &mut Value, patch: &Value) {
     }
     for (name, sent) in update::fields(patch) {
         if sent.is_null() {
-            strategy::set_field(merged, name, Value::Null);
+            builtin_kinds::set_field(merged, name, Value::Null);
         } else if let Some(field) = merged.get_mut(name) {
             drop_nulls(field, sent);
         }
@@ -171,7 +171,7 @@ fn check_patched(call: &mut Call<'_>, kind: PatchType, new: &mut Value) -> Resul
     // What apply makes of a custom resource is not read as a body is: a null stays in it, to be refused.
     if let (PatchType::Apply, Some(schema), Some(_)) = (kind, &call.served.schema, &call.served.custom) {
         schema.get().prune(new);
-        rest::validation::custom::normalize_embedded(schema.get(), new)
+        kube_http::validation::custom::normalize_embedded(schema.get(), new)
             .map_err(|why| ApiError::new(Reason::Unknown, why))?;
         schema.get().add_defaults(new);
         return canonical::normalize(new).map_err(|error| ApiError::new(Reason::Unknown, error.to_string()));
@@ -209,7 +209,7 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
     if config["metadata"].get("name").is_some_and(Value::is_null) {
         return Err(identity::undeterminable(&name));
     }
-    rest::validation::metadata::check_depth(&config)?;
+    kube_http::validation::metadata::check_depth(&config)?;
     let may_create = create::allows_create_on_update(&call.served, part);
     loop {
         let (status, outcome) = if may_create && call.is_missing().await? {

@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use kube_http::body::Body;
+use kube_http::negotiate::{Encoding, Form};
+use kube_http::present::Presenter;
+use kube_http::respond;
+use kube_http::table::Subject;
 use machinery::ApiError;
 use machinery::raw::Fields;
-use rest::body::Body;
-use rest::negotiate::{Encoding, Form};
-use rest::present::Presenter;
-use rest::respond;
-use rest::table::Subject;
 use serde_json::{Value, json};
-use source::Object;
+use storage_api::Object;
 
 use super::Call;
 use crate::object;
@@ -168,7 +168,7 @@ fn join_items(
 ) -> Response<Body> {
     let mut meta = meta.to_value();
     if call.served.custom.is_some() && call.accepted.form == Form::Object {
-        strategy::default_field(&mut meta, "continue", "");
+        builtin_kinds::default_field(&mut meta, "continue", "");
     }
     let head = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{meta},"items":["#);
     let items = items

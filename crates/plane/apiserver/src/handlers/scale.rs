@@ -1,17 +1,17 @@
 //! The `scale` subresource: an `autoscaling/v1 Scale` mapped to fields of the object.
 
+use builtin_kinds::Problems;
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use kube_http::body::Body;
+use kube_http::decode::{self, BodyFormat};
+use kube_http::resource::ScalePaths;
+use kube_http::scale::{find, scale_of, set};
+use kube_http::{canonical, identity};
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::patch::equal_except;
 use machinery::{ApiError, Gvk, Reason, builtin, meta};
-use rest::body::Body;
-use rest::decode::{self, BodyFormat};
-use rest::resource::ScalePaths;
-use rest::scale::{find, scale_of, set};
-use rest::{canonical, identity};
 use serde_json::Value;
-use strategy::Problems;
 
 use super::create::Outcome;
 use super::update::FieldTracking;
@@ -167,7 +167,7 @@ async fn write(
         let mut new = old.clone();
         set(&mut new, &paths.replicas, replicas.into());
         if call.served.custom.is_some() {
-            rest::validation::prune_and_default(&call.served, &mut new)?;
+            kube_http::validation::prune_and_default(&call.served, &mut new)?;
         }
         managed::scale::copy_from_scale(&mut new, &path_in, &scale);
         for field in ["resourceVersion", "uid"] {

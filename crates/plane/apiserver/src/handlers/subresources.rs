@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
+use kube_http::body::Body;
+use kube_http::request_info::RequestInfo;
+use kube_http::user::UserInfo;
 use machinery::{ApiError, Reason};
-use rest::body::Body;
-use rest::request_info::RequestInfo;
-use rest::user::UserInfo;
 
 use super::{Call, Part, binding, eviction, patch, present, scale, unstored, update};
 use crate::backend::ConnectTarget;

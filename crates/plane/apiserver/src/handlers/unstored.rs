@@ -1,14 +1,14 @@
 //! Creates that store nothing: reviews and service account tokens.
 
+use builtin_kinds::{Problems, Strategy};
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use kube_http::body::Body;
+use kube_http::canonical;
 use machinery::managed::{self, FieldSet, Writer};
 use machinery::{ApiError, Cause, meta};
-use rest::body::Body;
-use rest::canonical;
 use serde_json::Value;
-use source::{Key, Resource};
-use strategy::{Problems, Strategy};
+use storage_api::{Key, Resource};
 
 use super::{Call, Part, admit, managers, metadata, present, unknown_field_messages, update};
 use crate::tokens::{self, BoundObject, ObjectRef};
@@ -55,7 +55,7 @@ fn validate(strategy: &Strategy, group: &str, kind: &str, object: &Value) -> Res
 
 /// Issues a service account's token.
 pub(super) async fn token(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
-    let strategy = strategy::for_resource(GROUP, "tokenrequests");
+    let strategy = builtin_kinds::for_resource(GROUP, "tokenrequests");
     let mut request = token_request(call, strategy, &body)?;
     admit::unstored_body(call, &mut request).await?;
     let name = call.info.name.as_str();

@@ -3,16 +3,16 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use builtin_kinds::{Generation, pod_parts};
+use builtin_kinds::{Preserved, Problems};
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use kube_http::body::Body;
+use kube_http::canonical;
+use kube_http::validation::{decode_error_prefix, into_result, prune_and_default};
 use machinery::ApiError;
-use rest::body::Body;
-use rest::canonical;
-use rest::validation::{decode_error_prefix, into_result, prune_and_default};
 use serde_json::{Value, json};
-use source::{Change, Error, Expect, Object, Write};
-use strategy::{Generation, pod_parts};
-use strategy::{Preserved, Problems};
+use storage_api::{Change, Error, Expect, Object, Write};
 
 use super::create::{self, Outcome};
 use super::{Call, Part, STRICT_ERROR_PREFIX, admit, managers, metadata, unknown_field_messages};
@@ -317,7 +317,7 @@ pub(super) fn prepare(
             set_or_remove(&mut spec, "finalizers", finalizers);
             set_or_remove(new, "spec", Some(spec));
         }
-        Part::Approval => strategy::certificates::prepare_approval(new, old, now),
+        Part::Approval => builtin_kinds::certificates::prepare_approval(new, old, now),
         Part::EphemeralContainers | Part::Resize => {
             let metadata = take_metadata(new, old, Preserved::DEFAULT);
             *new = if part == Part::Resize {
@@ -428,16 +428,16 @@ pub(super) fn validate(
     mut problems: Problems,
 ) -> Result<Vec<String>, ApiError> {
     problems.check(new, Some(old), |object| {
-        rest::validation::metadata::validate(served, part, object.at("metadata"))
+        kube_http::validation::metadata::validate(served, part, object.at("metadata"))
     });
-    rest::validation::custom::validate(served, part, new, Some(old), &mut problems);
-    let rules: [Option<strategy::Rule>; 2] = match part {
+    kube_http::validation::custom::validate(served, part, new, Some(old), &mut problems);
+    let rules: [Option<builtin_kinds::Rule>; 2] = match part {
         Part::Main => [served.strategy.validate, served.strategy.validate_update],
         Part::EphemeralContainers => [Some(pod_parts::validate_ephemeral), None],
         Part::Resize => [Some(pod_parts::validate_resize), None],
         Part::Finalize => [served.strategy.validate, None],
         Part::Status => [served.strategy.validate_status, None],
-        Part::Approval => [Some(strategy::certificates::validate_approval), None],
+        Part::Approval => [Some(builtin_kinds::certificates::validate_approval), None],
     };
     for rule in rules.into_iter().flatten() {
         problems.check(new, Some(old), rule);

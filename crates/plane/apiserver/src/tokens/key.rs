@@ -9,9 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clock::{Env, MutexExt as _};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use kube_http::authn::MAX_TOKEN_BYTES;
+use kube_http::pki::{Pki, PkiError};
 use rcgen::{KeyPair, PublicKeyData as _};
-use rest::authn::MAX_TOKEN_BYTES;
-use rest::pki::{Pki, PkiError};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 

@@ -1,6 +1,6 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use rest::pki::Pki;
+use kube_http::pki::Pki;
 
 use super::*;
 

@@ -6,11 +6,11 @@ use std::process::Output;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::testdb::{DatabaseServer, Engine};
 use bytes::Bytes;
 use catalog::{Batch, Catalog, Change, Error, Record, Row, StorageConfig, Stream};
 use query::{Context, Gvr, Query, ResourceFilter};
 use serde_json::Value;
-use testdb::{DatabaseServer, Engine};
 
 pub(crate) async fn open(config: &StorageConfig) -> Arc<dyn Catalog> {
     catalog::open(config, clock::Env::system()).await.unwrap()

@@ -15,6 +15,7 @@ mod postgres;
 mod properties;
 mod queries;
 mod sqlite;
+mod testdb;
 mod writes;
 
 /// Runs each case on a new database of each kind. Those of one kind share a server.
@@ -39,7 +40,7 @@ macro_rules! conformance {
         mod on_mysql {
             $(#[tokio::test]
             async fn $case() {
-                let Some(server) = crate::harness::Server::of(testdb::Engine::Mysql) else { return };
+                let Some(server) = crate::harness::Server::of(crate::testdb::Engine::Mysql) else { return };
                 let config = server.database(stringify!($case)).await;
                 crate::$module::$case(&*crate::harness::open(&config).await).await;
             })*

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::testdb::{DatabaseServer, Engine};
 use catalog::{Batch, Catalog, Error, Observed, Phase, SCHEMA_VERSION, StorageConfig};
 use serde_json::{Value, json};
-use testdb::{DatabaseServer, Engine};
 
 use crate::harness::{
     Server, await_health, batch, list_all, names, object, open, put, query, replay, stream, table,

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use kubeio::controller::{
+use k8s_client::controller::{
     Action, Controller, EventKind, Handle, Index, Next, Plan, Watch, controller_key, is_stale,
 };
-use kubeio::{Cache, CacheOptions, Error, ObjectKey};
+use k8s_client::{Cache, CacheOptions, Error, ObjectKey};
 use machinery::{ApiError, ApiResource, Reason, meta};
 use runtime::Chain;
 use search_api::{

@@ -7,8 +7,8 @@ mod provision;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubeio::controller::{Action, Context, Controller, Index, Plan};
-use kubeio::{Cache, CacheOptions, Discovery, Error};
+use k8s_client::controller::{Action, Context, Controller, Index, Plan};
+use k8s_client::{Cache, CacheOptions, Discovery, Error};
 use machinery::{ApiResource, meta};
 use search_api::{IMPORT_POLICIES, LIFECYCLES, MANAGED_CLUSTERS, PEDIA_CLUSTERS};
 use serde_json::Value;
@@ -62,9 +62,9 @@ pub(crate) async fn run(config: Config, context: Context) {
 /// Waits for the CRD of ManagedClusters; `false` on shutdown. Search runs without a fleet too, and an informer would
 /// warn about the missing resource.
 async fn fleet_is_installed(context: &Context) -> bool {
-    let one = kubeio::ListOptions {
+    let one = k8s_client::ListOptions {
         limit: 1,
-        ..kubeio::ListOptions::default()
+        ..k8s_client::ListOptions::default()
     };
     let installed = async {
         loop {

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use kubeio::controller::{Controller, Handle, Next, Plan, Watch, controller_key, is_stale};
-use kubeio::{CacheOptions, Client, Error, ListOptions, ObjectKey, WatchOptions};
+use k8s_client::controller::{Controller, Handle, Next, Plan, Watch, controller_key, is_stale};
+use k8s_client::{CacheOptions, Client, Error, ListOptions, ObjectKey, WatchOptions};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use search_api::{IMPORT_POLICIES, PolicySpec};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use kubeio::{Bounds, ConfigOverrides, Error, Kubeconfig, ObjectKey, Patch};
+use k8s_client::{Bounds, ConfigOverrides, Error, Kubeconfig, ObjectKey, Patch};
 use runtime::Chain;
 use search_api::check_kubeconfig;
 use serde_json::json;

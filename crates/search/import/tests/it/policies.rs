@@ -1,6 +1,6 @@
 //! Policies and lifecycles on a control plane.
 
-use kubeio::{DeleteOptions, Patch, Propagation};
+use k8s_client::{DeleteOptions, Patch, Propagation};
 use machinery::{ApiResource, meta};
 use search_api::{IMPORT_POLICIES, LIFECYCLES, PEDIA_CLUSTERS};
 use serde_json::{Value, json};

@@ -11,12 +11,12 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use extension::delegated::AccessReviewer;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kube_http::authz::{Attributes, Target};
+use kube_http::{RequestInfo, UserInfo};
 use machinery::json::items;
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Reason, meta};
 use query::{Grant, Query, ResourceFilter};
-use rest::authz::{Attributes, Target};
-use rest::{RequestInfo, UserInfo};
 use search_api::{MANAGED_CLUSTERS, TEAMS};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -223,10 +223,10 @@ impl Access {
         question: String,
         answer: impl Future<Output = Result<bool, ApiError>>,
     ) -> Result<bool, ApiError> {
-        if user.is_in_group(rest::user::MASTERS) {
+        if user.is_in_group(kube_http::user::MASTERS) {
             return Ok(true);
         }
-        let key = rest::document::etag(&format!(
+        let key = kube_http::document::etag(&format!(
             "{:?} {:?} {:?} {question}",
             user.name, user.groups, user.extra
         ));

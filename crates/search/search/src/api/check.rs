@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kubeio::ListOptions;
+use k8s_client::ListOptions;
+use kube_http::kinds::Kind;
+use kube_http::resource::builtin;
 use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, Reason, meta};
 use query::{Clause, Filter, Period, Query, ResourceFilter, Test};
-use rest::kinds::Kind;
-use rest::resource::builtin;
 use search_api::MANAGED_CLUSTERS;
 use serde_json::Value;
 
@@ -125,7 +125,7 @@ impl Call {
             let Some(row) = page.rows.first() else {
                 return Ok(None);
             };
-            let key = kubeio::ObjectKey::from_object(&item::parse(&row.json)?);
+            let key = k8s_client::ObjectKey::from_object(&item::parse(&row.json)?);
             example = format!(", as in {} {key} in {}", row.kind, row.stream.cluster);
         }
         Ok(Some(format!(

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use http::Response;
+use kube_http::Body;
+use kube_http::negotiate::{Accepted, Form};
+use kube_http::resource::builtin;
 use machinery::age::human_duration;
 use machinery::{ApiError, meta};
 use query::{Gvr, Query, ResourceFilter};
-use rest::Body;
-use rest::negotiate::{Accepted, Form};
-use rest::resource::builtin;
 use serde_json::{Value, json};
 
 use super::coverage::Coverage;
@@ -96,7 +96,7 @@ pub(super) fn index(accepted: Accepted) -> Value {
         } else {
             resources.join(",")
         };
-        json!({"cells": [name, resources], "object": rest::present::partial(item)})
+        json!({"cells": [name, resources], "object": kube_http::present::partial(item)})
     });
     table(&["Name", "Resources"], rows.collect(), &json!({}))
 }
@@ -123,7 +123,7 @@ pub(super) async fn get(call: &Call, name: &str, coverage: &Coverage) -> Result<
                 meta::name(item),
                 age
             ]);
-            json!({"cells": cells, "object": rest::present::partial(item)})
+            json!({"cells": cells, "object": kube_http::present::partial(item)})
         });
         let columns = ["Cluster", "Group", "Version", "Kind", "Namespace", "Name", "Age"];
         return Ok(call.respond(&table(&columns, rows.collect(), &metadata)));

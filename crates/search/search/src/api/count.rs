@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 
 use http::Response;
+use kube_http::negotiate::Encoding;
+use kube_http::{Body, respond};
 use machinery::ApiError;
 use query::{Position, Query};
-use rest::negotiate::Encoding;
-use rest::{Body, respond};
 use serde_json::json;
 
 use super::collections::SEARCHED_ANNOTATION;
@@ -26,7 +26,7 @@ pub(super) fn refuse(query: &Query) -> Result<(), ApiError> {
 pub(super) async fn get(
     call: &Call,
     name: &str,
-    parameters: &rest::query::Query,
+    parameters: &kube_http::query::Query,
     coverage: &Coverage,
 ) -> Result<Response<Body>, ApiError> {
     let query = &call.query;

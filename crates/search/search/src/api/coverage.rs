@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kube_http::resource::builtin;
 use machinery::resource::split_api_version;
 use query::{
     Clause, Condition, Direction, FieldPath, Gvr, OwnerStart, Pattern, Query, ResourceFilter, Step, Test,
 };
-use rest::resource::builtin;
 use search_api::FLEET_RESOURCES;
 
 use super::convert::reshaped;

@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use clock::MutexExt as _;
+use kube_http::kinds::Kind;
 use query::Gvr;
-use rest::kinds::Kind;
 use tokio::time::Instant;
 
 use super::Server;

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kube_http::kinds::Kind;
+use kube_http::resource::version_rank;
 use machinery::{ApiResource, builtin, meta};
 use query::{Filter, Grant, Gvr, Pattern, Query, ResourceFilter, Test};
-use rest::kinds::Kind;
-use rest::resource::version_rank;
 use search_api::{Extent, ManagedClusterRef, PediaCluster, ResourceStatus, SyncCondition};
 use serde::Deserialize as _;
 use serde_json::{Value, json};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use http::{HeaderMap, Response, StatusCode};
+use kube_http::discovery::{AGGREGATED, Discovery, wants_aggregated};
+use kube_http::error::no_such_path;
+use kube_http::resource::Descriptor;
+use kube_http::{Body, document, kinds, openapi, respond};
 use machinery::ApiError;
 use machinery::openapi::path_of;
-use rest::discovery::{AGGREGATED, Discovery, wants_aggregated};
-use rest::error::no_such_path;
-use rest::resource::Descriptor;
-use rest::{Body, document, kinds, openapi, respond};
 use serde_json::Value;
 
 use super::Server;

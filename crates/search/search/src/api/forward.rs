@@ -8,12 +8,12 @@ use std::sync::Arc;
 use http::request::Parts;
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
+use kube_http::error::no_such_path;
+use kube_http::query::{Query, decode};
+use kube_http::{Body, RequestInfo, UserInfo, relay};
 use machinery::selector::take_label;
 use machinery::{ApiError, Reason};
 use query::Gvr;
-use rest::error::no_such_path;
-use rest::query::{Query, decode};
-use rest::{Body, RequestInfo, UserInfo, relay};
 use search_api::{PEDIA_CLUSTERS, PediaClusterSpec};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub(super) fn target(request: &Parts, path: &str, options: &Forwarding) -> Optio
             Some(selector) if matches!(info.verb.as_str(), "list" | "watch") => {
                 let (rest, found) = take_label(&decode(selector, true), LABEL);
                 is_labelled |= found;
-                kubeio::query_string(&[("labelSelector", &rest)]).replace('?', "")
+                k8s_client::query_string(&[("labelSelector", &rest)]).replace('?', "")
             }
             Some(_) | None => pair.to_owned(),
         });
@@ -108,7 +108,7 @@ impl Server {
             .client_of(cluster, given, ca)
             .await
             .map_err(|problem| unavailable(cluster, &problem))?;
-        let body = rest::read_body(body, &user.name).await?;
+        let body = kube_http::read_body(body, &user.name).await?;
         let caller = request
             .extensions
             .remove::<OnUpgrade>()
@@ -193,7 +193,7 @@ impl Server {
         name: &str,
         user: Option<Value>,
         ca: Option<&str>,
-    ) -> Result<kubeio::Client, String> {
+    ) -> Result<k8s_client::Client, String> {
         let cluster = self
             .host
             .get(&PEDIA_CLUSTERS, None, name)

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use catalog::{Entry, History, Stream};
 use http::Response;
 use jiff::Timestamp;
+use kube_http::negotiate::Encoding;
+use kube_http::{Body, respond};
 use machinery::ApiError;
 use query::Period;
-use rest::negotiate::Encoding;
-use rest::{Body, respond};
 use serde_json::json;
 
 use super::collections::SEARCHED_ANNOTATION;
@@ -20,7 +20,7 @@ use crate::sync::select::qualified;
 const NAMED: usize = 4;
 
 /// Refuses a request for history where it is not served, which would otherwise be answered with a list.
-pub(super) fn refuse(parameters: &rest::query::Query, now: Timestamp) -> Result<(), ApiError> {
+pub(super) fn refuse(parameters: &kube_http::query::Query, now: Timestamp) -> Result<(), ApiError> {
     Period::parse(parameters.pairs(), now)?.map_or(Ok(()), |_| {
         Err(ApiError::bad_request(
             "changedSince and changedBefore are served by collectionresources, such as collectionresources/any",
@@ -31,7 +31,7 @@ pub(super) fn refuse(parameters: &rest::query::Query, now: Timestamp) -> Result<
 pub(super) async fn get(
     call: &Call,
     period: &Period,
-    parameters: &rest::query::Query,
+    parameters: &kube_http::query::Query,
     coverage: &mut Coverage,
 ) -> Result<Response<Body>, ApiError> {
     let query = &call.query;

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use catalog::{Page, Row, Stream};
 use futures::{Stream as AsyncStream, StreamExt as _, TryStreamExt as _, stream};
 use http::{Response, StatusCode};
+use kube_http::negotiate::{Encoding, Form};
+use kube_http::present::Presenter;
+use kube_http::{Body, BoxError, respond};
 use machinery::{ApiError, meta};
 use query::{Gvr, Query, ResourceFilter};
-use rest::negotiate::{Encoding, Form};
-use rest::present::Presenter;
-use rest::{Body, BoxError, respond};
 use serde_json::{Value, json};
 
 use super::convert::in_version;

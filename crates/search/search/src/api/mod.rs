@@ -27,15 +27,15 @@ use extension::delegated::AccessReviewer;
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response};
-use kubeio::{Cache, CacheOptions, CancellationToken, Client};
+use k8s_client::{Cache, CacheOptions, CancellationToken, Client};
+use kube_http::error::{no_such_path, no_such_verb};
+use kube_http::kinds::Kind;
+use kube_http::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
+use kube_http::present::Presenter;
+use kube_http::table::Subject;
+use kube_http::{Body, GroupHandler, RequestInfo, UserInfo, respond};
 use machinery::{ApiError, ApiResource, Reason, meta};
 use query::{Grant, Gvr, Period, Query, ResourceFilter};
-use rest::error::{no_such_path, no_such_verb};
-use rest::kinds::Kind;
-use rest::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
-use rest::present::Presenter;
-use rest::table::Subject;
-use rest::{Body, GroupHandler, RequestInfo, UserInfo, respond};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
@@ -134,7 +134,7 @@ impl GroupHandler for Api {
         discovery_document()
     }
 
-    fn is_long_running(&self, info: &RequestInfo, query: &rest::query::Query) -> bool {
+    fn is_long_running(&self, info: &RequestInfo, query: &kube_http::query::Query) -> bool {
         let inner = route(&info.path).map(|(_, path)| path.strip_prefix("/proxy").unwrap_or(path));
         query.is_on("watch")
             || inner.is_some_and(|path| RequestInfo::parse(&Method::GET, path, query).is_long_running())
@@ -286,7 +286,7 @@ impl Server {
         if request.method != Method::GET {
             return Err(no_such_verb());
         }
-        let parameters = rest::query::Query::parse(request.uri.query().unwrap_or_default());
+        let parameters = kube_http::query::Query::parse(request.uri.query().unwrap_or_default());
         match (info.resource.as_str(), info.name.as_str()) {
             ("resources", _) => {
                 self.resources(&info.path, &parameters, caller, request.headers)
@@ -307,7 +307,7 @@ impl Server {
     async fn resources(
         self: &Arc<Self>,
         path: &str,
-        parameters: &rest::query::Query,
+        parameters: &kube_http::query::Query,
         caller: Caller,
         headers: HeaderMap,
     ) -> Result<Response<Body>, ApiError> {
@@ -399,7 +399,7 @@ impl Server {
     async fn collection(
         self: &Arc<Self>,
         name: &str,
-        parameters: &rest::query::Query,
+        parameters: &kube_http::query::Query,
         caller: Caller,
         headers: HeaderMap,
     ) -> Result<Response<Body>, ApiError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use catalog::Catalog;
 use clock::MutexExt as _;
-use kubeio::CancellationToken;
+use k8s_client::CancellationToken;
 use machinery::ApiError;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use http::request::Parts;
 use http::{Method, Response, StatusCode, header};
+use kube_http::authz::Attributes;
+use kube_http::decode::{BodyFormat, decode};
+use kube_http::{Body, RequestInfo, UserInfo, respond};
 use machinery::{ApiError, Reason};
 use query::{Gvr, Query, ResourceFilter};
-use rest::authz::Attributes;
-use rest::decode::{BodyFormat, decode};
-use rest::{Body, RequestInfo, UserInfo, respond};
 use serde_json::{Value, json};
 
 use super::access::{Caller, View, check_teams};
@@ -63,7 +63,7 @@ impl Server {
             .get(header::CONTENT_TYPE)
             .and_then(|it| it.to_str().ok());
         let format = BodyFormat::from_content_type(content_type.unwrap_or_default())?;
-        let (asked, _) = decode(format, &rest::read_body(body, &user.name).await?)?;
+        let (asked, _) = decode(format, &kube_http::read_body(body, &user.name).await?)?;
         let (mut directory, view) = self.view(caller).await?;
         if let Some(name) = cluster {
             directory.0.retain(|cluster| cluster.name == name);
@@ -163,7 +163,7 @@ impl Reviewer<'_> {
             "/apis/{API_VERSION}/resources{cluster}/{group}/{}/{}",
             gvr.version, gvr.resource
         );
-        let mut outer = RequestInfo::parse(&Method::GET, &path, &rest::query::Query::default());
+        let mut outer = RequestInfo::parse(&Method::GET, &path, &kube_http::query::Query::default());
         outer.verb = verb.into();
         let attributes = Attributes::from_request(&outer);
         if !self.api.access.allows(self.user, attributes.clone()).await? {

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use catalog::{Event, Row};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Response;
+use kube_http::negotiate::{Encoding, Form};
+use kube_http::present::{Presenter, json_frame};
+use kube_http::{Body, BoxError, respond};
 use machinery::{ApiError, Reason};
 use query::Query;
-use rest::negotiate::{Encoding, Form};
-use rest::present::{Presenter, json_frame};
-use rest::{Body, BoxError, respond};
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
@@ -43,7 +43,7 @@ struct Feed {
 pub(super) async fn watch(
     mut call: Call,
     presenter: Presenter,
-    parameters: &rest::query::Query,
+    parameters: &kube_http::query::Query,
 ) -> Result<Response<Body>, ApiError> {
     call.query.check_watchable()?;
     call.query.limit = None;

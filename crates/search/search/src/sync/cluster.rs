@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use catalog::{Cursor, Stream};
 use clock::Backoff;
-use kubeio::{CancellationToken, Client, Discovery, ListOptions, ObjectKey};
+use k8s_client::{CancellationToken, Client, Discovery, ListOptions, ObjectKey};
 use machinery::resource::split_api_version;
 use machinery::{ApiResource, meta};
 use query::{Gvr, Pattern};

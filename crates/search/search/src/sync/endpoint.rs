@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubeio::{Client, ConfigOverrides, Kubeconfig};
+use k8s_client::{Client, ConfigOverrides, Kubeconfig};
 use search_api::{ManagedClusterRef, PediaClusterSpec, SecretKey};
 use serde_json::{Value, json};
 
@@ -125,7 +125,7 @@ pub(super) fn from_fields(spec: &PediaClusterSpec) -> Result<Value, String> {
 }
 
 /// A client of a kubeconfig's current context.
-pub(crate) async fn client(kubeconfig: &Value) -> Result<Client, kubeio::Error> {
+pub(crate) async fn client(kubeconfig: &Value) -> Result<Client, k8s_client::Error> {
     let kubeconfig = Kubeconfig::from_value(kubeconfig.clone())?;
     Ok(kubeconfig.resolve(&ConfigOverrides::default()).await?.client)
 }

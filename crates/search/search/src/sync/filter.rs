@@ -109,7 +109,7 @@ impl Filter {
         if !self.include_namespaces.is_empty() {
             text += &format!(" include {}", names(&self.include_namespaces));
         }
-        rest::document::etag(&text)
+        kube_http::document::etag(&text)
     }
 
     /// No pattern excludes the cluster-scoped objects.
@@ -187,7 +187,7 @@ mod tests {
     fn the_fingerprint_of_unchanged_rules_is_that_of_earlier_releases() {
         let fingerprint = |entry| filter(entry, false, "").unwrap().fingerprint("id");
         let earlier = |rules: &str| {
-            rest::document::etag(&format!(
+            kube_http::document::etag(&format!(
                 "id Filter {{ {rules}, prune_managed_fields: true, prune_last_applied: true, secret_values: false }}"
             ))
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use kubeio::Client;
+use k8s_client::Client;
 use machinery::{ApiResource, meta};
 use search_api::{MANAGED_CLUSTERS, ManagedClusterRef, PediaClusterSpec};
 use serde_json::json;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use catalog::Written;
+use kube_http::pki::expiry;
 use machinery::json::{items, text};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use rest::pki::expiry;
 use serde_json::Value;
 
 /// What the synchronization counts. Clones share it.

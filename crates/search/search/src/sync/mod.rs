@@ -18,8 +18,8 @@ use std::time::Duration;
 use catalog::{Catalog, Cursor, Stream};
 use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
-use kubeio::controller::{Action, Context, Controller, Handle, Index, Next, Plan};
-use kubeio::{Cache, CacheOptions, CancellationToken, Client, ObjectKey};
+use k8s_client::controller::{Action, Context, Controller, Handle, Index, Next, Plan};
+use k8s_client::{Cache, CacheOptions, CancellationToken, Client, ObjectKey};
 use machinery::{ApiResource, meta};
 use search_api::{
     CLUSTER_SYNC_RESOURCES, ClusterSyncResources, FLEET_RESOURCES, PEDIA_CLUSTERS, PediaCluster,

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kubeio::Discovered;
+use k8s_client::Discovered;
+use kube_http::resource::builtin;
 use machinery::ApiResource;
 use query::Gvr;
 use query::selection::{includes, is_excluded, is_named};
-use rest::resource::builtin;
 use search_api::{FLEET_RESOURCES, PediaClusterSpec, SyncResources};
 
 use super::filter::Filter;

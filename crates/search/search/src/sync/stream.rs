@@ -14,7 +14,7 @@ use std::time::Duration;
 use catalog::{Batch, Change, Cursor, Observed, Phase, Record, Stream};
 use clock::Backoff;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use kubeio::{CancellationToken, Client, ListOptions, ObjectKey, WatchEvent, WatchOptions};
+use k8s_client::{CancellationToken, Client, ListOptions, ObjectKey, WatchEvent, WatchOptions};
 use machinery::ApiError;
 use machinery::raw::{self, Fields};
 use serde_json::Value;
@@ -43,7 +43,7 @@ const INCOMPLETE: &str = "incomplete";
 
 enum Failure {
     Stopped,
-    Member(kubeio::Error),
+    Member(k8s_client::Error),
     Storage(catalog::Error),
 }
 
@@ -139,7 +139,10 @@ impl Syncer {
         self.reporter.set_state(&self.stream.gvr, state);
     }
 
-    async fn member<T>(&self, request: impl Future<Output = Result<T, kubeio::Error>>) -> Result<T, Failure> {
+    async fn member<T>(
+        &self,
+        request: impl Future<Output = Result<T, k8s_client::Error>>,
+    ) -> Result<T, Failure> {
         self.stop
             .run_until_cancelled(request)
             .await
@@ -249,7 +252,7 @@ impl Syncer {
                 ("continue", &token),
             ];
             let path =
-                self.wanted.resource.path(namespace, None) + kubeio::query_string(&parameters).as_str();
+                self.wanted.resource.path(namespace, None) + k8s_client::query_string(&parameters).as_str();
             let body = self.member(fetch(&self.client, &path)).await?;
             let bytes = body.len().min(WRITING_BYTES as usize) as u32;
             let _writing = shared.writing.acquire_many(bytes).await;
@@ -259,7 +262,7 @@ impl Syncer {
             self.set(State::Listing);
             let mut changes = Vec::new();
             for item in items {
-                match kubeio::nested::object(item) {
+                match k8s_client::nested::object(item) {
                     Ok(object) => {
                         let key = ObjectKey::from_object(&object);
                         if let Some(record) = self.record(&key, object) {
@@ -294,7 +297,7 @@ impl Syncer {
             let watch = self
                 .client
                 .watch(&self.wanted.resource, namespace.as_deref(), &options);
-            let next = move |mut watch: kubeio::WatchStream| async move {
+            let next = move |mut watch: k8s_client::WatchStream| async move {
                 Some(((at, watch.next_with_skipped().await), watch))
             };
             events.push(stream::unfold(self.member(watch).await?, next).boxed());
@@ -453,14 +456,14 @@ fn shortened(key: &ObjectKey) -> ObjectKey {
 }
 
 fn unusable(path: &str, problem: String) -> Failure {
-    Failure::Member(kubeio::Error::InvalidResponse {
+    Failure::Member(k8s_client::Error::InvalidResponse {
         request: format!("GET {path}"),
         problem,
     })
 }
 
 /// The body of a successful GET.
-pub(super) async fn fetch(client: &Client, path: &str) -> Result<bytes::Bytes, kubeio::Error> {
+pub(super) async fn fetch(client: &Client, path: &str) -> Result<bytes::Bytes, k8s_client::Error> {
     fetch_as(client, path, "application/json, */*").await
 }
 
@@ -468,11 +471,11 @@ pub(super) async fn fetch_as(
     client: &Client,
     path: &str,
     accept: &str,
-) -> Result<bytes::Bytes, kubeio::Error> {
+) -> Result<bytes::Bytes, k8s_client::Error> {
     let request = http::Request::get(path)
         .header(http::header::ACCEPT, accept)
         .body(Vec::new());
-    let request = request.map_err(|error| kubeio::Error::Config(error.into()))?;
+    let request = request.map_err(|error| k8s_client::Error::Config(error.into()))?;
     let response = client.request_at_most(request, PAGE_BYTES).await?;
     if !response.status().is_success() {
         return Err(ApiError::from_body(response.status().as_u16(), response.body()).into());

@@ -72,7 +72,8 @@ async fn list_at(
         } else {
             parameters.push(("continue", &token));
         }
-        let path = syncer.wanted.resource.path(namespace, None) + kubeio::query_string(&parameters).as_str();
+        let path =
+            syncer.wanted.resource.path(namespace, None) + k8s_client::query_string(&parameters).as_str();
         let body = fetch_as(&syncer.client, &path, METADATA_ONLY).await.ok()?;
         let page = Fields::from_json(&body).ok()?;
         let list: Value = page.parse("metadata").ok()?;

@@ -1,7 +1,7 @@
 //! Who sees what.
 
-use kubeio::Client;
-use rest::UserInfo;
+use k8s_client::Client;
+use kube_http::UserInfo;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::json;
 
@@ -63,7 +63,7 @@ async fn a_member_of_the_fleet_is_hidden_from_users_who_may_not_reach_it() {
             None,
             "b",
             Some("status"),
-            kubeio::Patch::Merge,
+            k8s_client::Patch::Merge,
             &status,
         )
         .await

@@ -180,7 +180,7 @@ async fn a_list_without_a_limit_is_whole_and_pages_add_up_to_it() {
     );
     let (mut pages, mut token) = (Vec::new(), String::new());
     loop {
-        let query = kubeio::query_string(&[("limit", "500"), ("continue", &token)]);
+        let query = k8s_client::query_string(&[("limit", "500"), ("continue", &token)]);
         let page = host.get(&format!("resources/api/v1/configmaps{query}")).await;
         pages.push(page.names());
         let Some(next) = page.body["metadata"]["continue"].as_str() else {

@@ -1,10 +1,10 @@
 //! What kubectl and k9s ask besides objects: access reviews, schemas, short names and columns.
 
 use http::Request;
-use kubeio::Client;
+use k8s_client::Client;
+use kube_http::UserInfo;
 use machinery::ApiResource;
 use machinery::json::list;
-use rest::UserInfo;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 

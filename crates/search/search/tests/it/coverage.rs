@@ -1,7 +1,7 @@
 //! An answer is complete, or says what is missing.
 
 use catalog::{Batch, Change, Cursor};
-use kubeio::{ResponseFormat, WatchEvent};
+use k8s_client::{ResponseFormat, WatchEvent};
 use machinery::{ApiResource, meta};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
@@ -213,7 +213,7 @@ async fn a_crd_that_is_recreated_with_another_kind_is_listed_again() {
     let mut spec = plane.get(&CRDS, None, name).await["spec"].take();
     spec["names"] = json!({"plural": "widgets", "kind": "Gadget"});
     let crd = json!({"metadata": {"name": name}, "spec": spec});
-    let options = kubeio::DeleteOptions::default();
+    let options = k8s_client::DeleteOptions::default();
     plane.client.delete(&CRDS, None, name, &options).await.unwrap();
     let gadgets = ApiResource::cluster("example.io", "v1", "widgets", "Gadget");
     for (resource, mut object) in [(CRDS, crd), (gadgets, json!({"metadata": {"name": "new"}}))] {
@@ -446,11 +446,11 @@ async fn selectable_fields_select_what_they_select_in_the_member() {
         .map(|(it, _)| json!({"group": it.group, "resources": [it.plural]}));
     select(&host, "a", entries.collect()).await;
     for (resource, _) in &kinds {
-        let described = rest::resource::builtin::find(&resource.group, "v1", &resource.plural).unwrap();
+        let described = kube_http::resource::builtin::find(&resource.group, "v1", &resource.plural).unwrap();
         for field in &described.selectable {
             for test in ["=", "!=", "=x", "=false", "!=false", "=0"] {
                 let path = resource.path(None, None)
-                    + &kubeio::query_string(&[("fieldSelector", &format!("{field}{test}"))]);
+                    + &k8s_client::query_string(&[("fieldSelector", &format!("{field}{test}"))]);
                 let live = member.plane().client.get_path(&path).await.unwrap();
                 let name = |it| format!("a/{}/{}", meta::namespace(it), meta::name(it));
                 let names: Vec<String> = machinery::json::items(&live["items"]).map(name).collect();

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::testdb::{DatabaseServer, Engine};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use catalog::{Catalog, StorageConfig};
@@ -15,16 +16,15 @@ use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use kubeio::controller::Manager;
-use kubeio::{CancellationToken, Client};
+use k8s_client::controller::Manager;
+use k8s_client::{CancellationToken, Client};
+use kube_http::authz::{Attributes, Decision, Target};
+use kube_http::pki::{Pki, ServingCertificate, server_config};
+use kube_http::{Body, BoxError, Caller, Peer, UserInfo};
 use machinery::{ApiError, ApiResource, Reason, meta};
-use rest::authz::{Attributes, Decision, Target};
-use rest::pki::{Pki, ServingCertificate, server_config};
-use rest::{Body, BoxError, Caller, Peer, UserInfo};
 use search::{Api, CLUSTER_ANNOTATION, Config};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
-use testdb::{DatabaseServer, Engine};
 use testplane::TestPlane;
 use tokio::task::JoinHandle;
 
@@ -88,11 +88,11 @@ impl Member {
             credential: Mutex::default(),
         });
         let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[]).unwrap();
-        tokio::spawn(rest::listen::serve(
+        tokio::spawn(kube_http::listen::serve(
             listener,
             tls,
             member.clone(),
-            rest::listen::Limits::default(),
+            kube_http::listen::Limits::default(),
             CancellationToken::new(),
         ));
         member
@@ -145,7 +145,7 @@ fn inflate(chunk: bytes::Bytes) -> bytes::Bytes {
     }
 }
 
-impl rest::listen::Handle for Member {
+impl kube_http::listen::Handle for Member {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
         self.requests.lock().unwrap().push(request.uri().to_string());
         let credential = request
@@ -165,14 +165,14 @@ impl rest::listen::Handle for Member {
                 return Response::new(Body::from_stream(stream::repeat(chunk).map(Ok::<_, BoxError>)));
             }
             if fault == Fault::Down {
-                return rest::respond::error(
+                return kube_http::respond::error(
                     &ApiError::new(Reason::ServiceUnavailable, "down"),
-                    rest::negotiate::Encoding::Json,
+                    kube_http::negotiate::Encoding::Json,
                 );
             }
             if fault == Fault::StaleGroup && request.uri().path() == "/apis" {
                 let stale = json!({"metadata": {"name": "example.io"}, "versions": [{"version": "v1", "freshness": "Stale"}]});
-                return rest::respond::json(
+                return kube_http::respond::json(
                     http::StatusCode::OK,
                     &json!({"kind": "APIGroupDiscoveryList", "items": [stale]}),
                 );

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use catalog::Retention;
 use clock::Env;
-use kubeio::DeleteOptions;
+use k8s_client::DeleteOptions;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 

@@ -12,4 +12,7 @@ mod history;
 mod queries;
 mod sync;
 mod teams;
+
+#[path = "../../../catalog/tests/it/testdb.rs"]
+mod testdb;
 mod watch;

@@ -148,7 +148,7 @@ async fn what_may_be_misread_is_refused_or_gets_a_warning() {
         ("whereSQL=name::int < uid::int", 200, "", "2^53"),
         ("whereSQL=name = '9007199254740993'", 200, "", ""),
     ] {
-        let parameters = kubeio::query_string(&[parameter.split_once('=').unwrap()]);
+        let parameters = k8s_client::query_string(&[parameter.split_once('=').unwrap()]);
         let answer = host.get(&format!("{PODS}{parameters}")).await;
         let said = answer.warnings.concat() + answer.body["message"].as_str().unwrap_or_default();
         assert_eq!(

@@ -63,7 +63,7 @@ async fn the_stored_set_equals_the_live_set_after_random_faults() {
                             &CONFIG_MAPS,
                             Some("web"),
                             &name,
-                            &kubeio::DeleteOptions::default(),
+                            &k8s_client::DeleteOptions::default(),
                         )
                         .await,
                 ),

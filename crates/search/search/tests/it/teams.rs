@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kubeio::{Client, ResponseFormat, WatchEvent};
+use k8s_client::{Client, ResponseFormat, WatchEvent};
+use kube_http::UserInfo;
 use machinery::ApiResource;
-use rest::UserInfo;
 use search_api::{MANAGED_CLUSTERS, PEDIA_CLUSTERS, TEAMS};
 use serde_json::json;
 

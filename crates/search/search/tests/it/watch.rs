@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kubeio::{ResponseFormat, WatchEvent, WatchStream};
+use k8s_client::{ResponseFormat, WatchEvent, WatchStream};
 use machinery::meta;
 
 use crate::fleet::{API, CONFIG_MAPS, Host, Rules, key, two_members};

@@ -164,8 +164,8 @@ fn a_cluster_joins_a_hub_without_bootstrap_tokens_and_follows_it_to_another_url(
     let mut agent = start(&[]);
     wait_for("the agent uses a token that expires", LIMIT, || {
         let cluster = kubectl.json("mcls -A")?["items"][0].clone();
-        let expiry = &cluster["metadata"]["annotations"][api::annotations::CREDENTIAL_EXPIRY];
-        (expiry.is_string() && api::clusters::is_ready(&cluster))
+        let expiry = &cluster["metadata"]["annotations"][fleet_api::annotations::CREDENTIAL_EXPIRY];
+        (expiry.is_string() && fleet_api::clusters::is_ready(&cluster))
             .then_some(())
             .ok_or_else(|| agent.output())
     });

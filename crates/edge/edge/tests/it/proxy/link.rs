@@ -10,9 +10,9 @@ use edge::listen::Listener;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
+use kube_http::negotiate::Encoding;
+use kube_http::{Body, BoxError, UserInfo, respond};
 use machinery::{ApiError, Reason};
-use rest::negotiate::Encoding;
-use rest::{Body, BoxError, UserInfo, respond};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -40,7 +40,7 @@ pub(super) struct State {
     /// Requests whose target contains this text fail.
     pub refused: Option<&'static str>,
     /// What the node shows its peers.
-    pub certificate: rest::Peer,
+    pub certificate: kube_http::Peer,
     /// From then on the cloud rejects the node's credential.
     pub expires: Option<jiff::Timestamp>,
     /// Each open response holds a clone.
@@ -77,7 +77,7 @@ impl Link {
         request: Request<Bytes>,
         server: impl FnOnce(Request<Body>) -> BoxFuture<'static, Response<Body>>,
     ) -> Result<Response<Body>, BoxError> {
-        let query = rest::query::Query::parse(request.uri().query().unwrap_or_default());
+        let query = kube_http::query::Query::parse(request.uri().query().unwrap_or_default());
         let from = query
             .get("resourceVersion")
             .and_then(|text| text.parse::<u64>().ok());

@@ -35,7 +35,7 @@ impl Incarnation {
     /// Answers as kube-apiserver does: a watch from before its start gets 410, one from the future waits in silence, and
     /// all end when it stops.
     pub(super) async fn handle(self, request: Request<Body>, user: UserInfo) -> Response<Body> {
-        let query = rest::query::Query::parse(request.uri().query().unwrap_or_default());
+        let query = kube_http::query::Query::parse(request.uri().query().unwrap_or_default());
         let from = query.get("resourceVersion").and_then(|text| text.parse().ok());
         let Some(from) = from.filter(|from| *from > 0 && query.is_on("watch")) else {
             return self.server.handle(request, Caller::User(user)).await;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use api::{annotations, apps, clusters};
 use clock::Clock as _;
+use fleet_api::{annotations, apps, clusters};
 use serde_json::{Value, json};
 
 use super::harness::{Fleet, objects, replicas};
@@ -43,7 +43,7 @@ async fn edit_subscription(fleet: &Fleet, patch: Value) {
 async fn schedule(fleet: &Fleet, shares: [u64; 2]) {
     let object = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     let status = json!({"status": {"replicas": {"apps/v1/Deployment/foo/web": shares},
-        "specHash": api::spec_hash::compute(&object["spec"])}});
+        "specHash": fleet_api::spec_hash::compute(&object["spec"])}});
     fleet
         .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
         .await;
@@ -52,7 +52,7 @@ async fn schedule(fleet: &Fleet, shares: [u64; 2]) {
 async fn await_replicas(fleet: &Fleet, namespace: &str, expected: i64) -> Value {
     fleet
         .wait(&format!("{expected} replicas in {namespace}"), async || {
-            let all = kubeio::ListOptions::default();
+            let all = k8s_client::ListOptions::default();
             let all = fleet
                 .client
                 .list(&apps::DESCRIPTIONS, Some(namespace), &all)
@@ -165,7 +165,7 @@ async fn delivers_a_change_set_once_it_is_complete() {
         .await;
     let expected = "change set release-1/2 is missing 1 object(s); it has Deployment foo/web";
     assert_eq!(messages, [expected]);
-    let frozen = |it: &Value| api::change_set::is_frozen(it);
+    let frozen = |it: &Value| fleet_api::change_set::is_frozen(it);
     let app = ("default", "app");
     let object = fleet
         .await_object(&apps::SUBSCRIPTIONS, Some(app.0), app.1, frozen)
@@ -189,7 +189,7 @@ async fn delivers_a_change_set_once_it_is_complete() {
         json!({"spec": {"priority": 1}, "metadata": set(Some("release-1/2"))}),
     )
     .await;
-    let unfrozen = |it: &Value| !api::change_set::is_frozen(it);
+    let unfrozen = |it: &Value| !fleet_api::change_set::is_frozen(it);
     let object = fleet
         .await_object(&apps::SUBSCRIPTIONS, Some(app.0), app.1, unfrozen)
         .await;
@@ -312,7 +312,7 @@ async fn a_stateful_feed_waits_for_an_unreachable_unbound_cluster() {
         .await;
     let object = fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     let status = json!({"status": {"bindingClusters": [format!("{}/edge-8", namespaces[1])],
-        "replicas": {"apps/v1/Deployment/foo/web": [10]}, "specHash": api::spec_hash::compute(&object["spec"])}});
+        "replicas": {"apps/v1/Deployment/foo/web": [10]}, "specHash": fleet_api::spec_hash::compute(&object["spec"])}});
     fleet
         .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &status)
         .await;
@@ -369,7 +369,7 @@ async fn a_completed_change_set_does_not_freeze_new_subscriptions() {
     divided(&fleet).await;
     let set = |set: &str| json!({"metadata": {"annotations": {annotations::CHANGE_SET: set}}});
     let await_completed = async |name: &str, set: &str| {
-        let has_completed = |it: &Value| api::change_set::completed(it).any(|it| it == set);
+        let has_completed = |it: &Value| fleet_api::change_set::completed(it).any(|it| it == set);
         fleet
             .await_object(&apps::SUBSCRIPTIONS, Some("default"), name, has_completed)
             .await
@@ -381,6 +381,8 @@ async fn a_completed_change_set_does_not_freeze_new_subscriptions() {
     let first = await_completed("app", "y/1").await;
     let new = json!({"metadata": {"name": "new"}, "spec": first["spec"]});
     fleet.create(&apps::SUBSCRIPTIONS, Some("default"), &new).await;
-    assert!(!api::change_set::is_frozen(&await_completed("new", "x/2").await));
+    assert!(!fleet_api::change_set::is_frozen(
+        &await_completed("new", "x/2").await
+    ));
     fleet.stop().await;
 }

@@ -1,6 +1,6 @@
 //! Tests that `Applied` and `Available` only become `True` once the clusters have reported.
 
-use api::{annotations, apps};
+use fleet_api::{annotations, apps};
 use machinery::meta;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Deletions on the hub finish in every order, and report what they wait for and what they leave behind.
 
-use api::{annotations, apps, clusters, finalizers, kubernetes, labels, names};
-use kubeio::{DeleteOptions, ListOptions, Patch, WatchEvent};
+use fleet_api::{annotations, apps, clusters, finalizers, kubernetes, labels, names};
+use k8s_client::{DeleteOptions, ListOptions, Patch, WatchEvent};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
@@ -317,7 +317,7 @@ async fn no_agent_sees_a_deletion_when_its_cluster_keeps_its_objects() {
             .watch(
                 resource,
                 Some(&cluster_namespace),
-                &kubeio::WatchOptions::default(),
+                &k8s_client::WatchOptions::default(),
             )
             .await;
         watches.push(watch.unwrap());

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use api::{apps, clusters, finalizers, kubernetes, labels};
 use clock::{Clock as _, Env};
+use fleet_api::{apps, clusters, finalizers, kubernetes, labels};
 use futures::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyExt as _;
-use kubeio::{Client, ListOptions, Patch};
+use k8s_client::{Client, ListOptions, Patch};
+use kube_http::UserInfo;
 use machinery::{ApiResource, meta};
-use rest::UserInfo;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use testplane::{ManualClock, TestPlane};
@@ -74,14 +74,16 @@ impl Fleet {
                 let uri = request.uri().to_string();
                 let lags = uri.contains(&format!("/{plural}?")) && uri.contains("watch=");
                 let response = server.handle(
-                    request.map(rest::Body::new),
-                    rest::Caller::User(UserInfo::loopback()),
+                    request.map(kube_http::Body::new),
+                    kube_http::Caller::User(UserInfo::loopback()),
                 );
                 async move {
                     let late = move |chunk| {
                         tokio::time::sleep(Duration::from_secs(3 * u64::from(lags))).map(|()| chunk)
                     };
-                    let body = |body: rest::Body| rest::Body::from_stream(body.into_data_stream().then(late));
+                    let body = |body: kube_http::Body| {
+                        kube_http::Body::from_stream(body.into_data_stream().then(late))
+                    };
                     Ok::<_, std::convert::Infallible>(response.await.map(body))
                 }
             },

@@ -13,7 +13,7 @@ mod services;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::{apps, clusters, kubernetes, labels};
+use fleet_api::{apps, clusters, kubernetes, labels};
 use machinery::json::items;
 use machinery::meta;
 use serde_json::json;
@@ -499,7 +499,7 @@ async fn deregistering_a_cluster_affects_no_other() {
             Some(&cluster_namespace),
             "edge-7",
             None,
-            kubeio::Patch::Merge,
+            k8s_client::Patch::Merge,
             &spoofed,
         )
         .await;
@@ -680,7 +680,7 @@ async fn delivers_a_chart_with_the_manifests() {
         (&json!("mysql"), &json!("mysql"))
     );
     assert_eq!(
-        api::secret::decode(&spec["overrides"]).unwrap(),
+        fleet_api::secret::decode(&spec["overrides"]).unwrap(),
         br#"{"image":{"tag":"8.0.26"}}"#
     );
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{annotations, apps, clusters, finalizers, labels};
+use fleet_api::{annotations, apps, clusters, finalizers, labels};
 use machinery::meta;
 use serde_json::{Value, json};
 

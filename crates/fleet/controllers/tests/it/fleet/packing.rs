@@ -1,8 +1,8 @@
 //! Tests referenced and sealed entries of Descriptions.
 
-use api::entry::{self, Entry};
-use api::{apps, clusters, kubernetes, payloads};
-use kubeio::ListOptions;
+use fleet_api::entry::{self, Entry};
+use fleet_api::{apps, clusters, kubernetes, payloads};
+use k8s_client::ListOptions;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ async fn stores_large_objects_once_while_they_are_referenced() {
         set_config_map_size(&fleet, name, 920_000).await;
     }
     fleet.subscribe(&[&namespaces[0], &namespaces[1]]).await;
-    let referenced = |description: &Value| api::entry::digests(description).collect::<Vec<_>>();
+    let referenced = |description: &Value| fleet_api::entry::digests(description).collect::<Vec<_>>();
     let stored = async || {
         let all = fleet
             .client
@@ -259,7 +259,7 @@ async fn an_oversized_secret_does_not_block_the_others() {
     let delivered: Vec<String> = entry::entries(&description).map(|it| it.feed().name).collect();
     assert_eq!(delivered, ["first", "small"]);
     let base = fleet.await_one(&apps::BASES, &namespace).await;
-    let message = meta::annotation(&base, api::annotations::BLOCKED).unwrap();
+    let message = meta::annotation(&base, fleet_api::annotations::BLOCKED).unwrap();
     assert!(message.starts_with("Secret foo/second is too large"), "{message}");
     fleet.stop().await;
 }

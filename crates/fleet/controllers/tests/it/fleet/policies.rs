@@ -1,7 +1,7 @@
 //! Localizations and Globalizations while their feed is in use.
 
-use api::{annotations, apps, clusters, kubernetes, labels, rollouts};
-use kubeio::{ListOptions, Patch};
+use fleet_api::{annotations, apps, clusters, kubernetes, labels, rollouts};
+use k8s_client::{ListOptions, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -153,7 +153,7 @@ impl App {
 
     async fn waiting(&self) -> Vec<(String, bool)> {
         let subscription = self.fleet.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
-        let reports = distribution::deferred::reported(&subscription).into_iter();
+        let reports = distribution::overrides::deferred::reported(&subscription).into_iter();
         reports.map(|it| (it.waiting.name, it.waiting.deleted)).collect()
     }
 
@@ -445,7 +445,7 @@ async fn chart_values_wait_for_the_spec_of_the_chart() {
         fleet.idle().await;
         let description = fleet.await_one(&apps::DESCRIPTIONS, &namespace).await;
         assert_eq!(objects(&description), [json!({"size": size})]);
-        let chart = api::secret::decode(&description["spec"]["chartRaw"][0]).unwrap();
+        let chart = fleet_api::secret::decode(&description["spec"]["chartRaw"][0]).unwrap();
         let chart: Value = serde_json::from_slice(&chart).unwrap();
         assert_eq!(meta::label(&chart, "team"), Some("a"));
     }

@@ -1,7 +1,7 @@
 //! Tests Rollouts through the real controllers, including restarts. The test plays the scheduler and the agents.
 
-use api::{annotations, apps, kubernetes, labels, rollouts};
-use kubeio::ListOptions;
+use fleet_api::{annotations, apps, kubernetes, labels, rollouts};
+use k8s_client::ListOptions;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -389,7 +389,7 @@ async fn an_override_goes_out_in_waves_and_is_rolled_back_and_a_restart_writes_n
     fleet.heartbeat(&canary, "canary").await;
     fleet.heartbeat(&edge, "edge").await;
     fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
-    let overrides = &api::overrides::OVERRIDES;
+    let overrides = &fleet_api::overrides::OVERRIDES;
     let object = |text: &str| {
         json!({"metadata": {"name": "text"}, "spec": {
             "subscription": "app", "target": {"kind": "ConfigMap", "name": "settings"},

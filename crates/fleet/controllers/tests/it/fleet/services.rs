@@ -1,7 +1,7 @@
 //! Tests importing a Service from two clusters into the hub.
 
-use api::{clusters, kubernetes, labels, mcs};
-use kubeio::ListOptions;
+use fleet_api::{clusters, kubernetes, labels, mcs};
+use k8s_client::ListOptions;
 use machinery::meta;
 use serde_json::{Value, json};
 

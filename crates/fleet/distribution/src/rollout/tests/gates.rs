@@ -7,7 +7,7 @@ const HOUR: u64 = 3_600;
 fn approve(fleet: &mut Fleet, seen: &Value) {
     let (version, wave) = (
         seen["status"]["targetVersion"].as_str().unwrap(),
-        rollouts::unapproved_wave(seen).unwrap(),
+        rollouts::Rollout::view(seen).unapproved_wave().unwrap(),
     );
     let mut rollout = Value::clone(&fleet.rollout());
     meta::set_annotation(&mut rollout, annotations::APPROVE, &format!("{version}/{wave}"));

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api::annotations;
-use charts::stored::StoredRevision;
 use deployer::{DriftPolicy, ReleaseDrift};
-use kubeio::EventType;
+use fleet_api::annotations;
+use helm_plan::stored::StoredRevision;
+use k8s_client::EventType;
 use machinery::meta;
 
 use super::{Pass, PassError};

@@ -4,10 +4,10 @@
 //! Helm's `resource-policy: keep` before Helm runs. Once a revision is deployed, the annotation is removed from those
 //! that are still in its manifest.
 
-use api::annotations::{HELM_RESOURCE_POLICY, KEEP};
-use api::data::is_kept_on_upgrade;
-use charts::stored::StoredRevision;
-use kubeio::Patch;
+use fleet_api::annotations::{HELM_RESOURCE_POLICY, KEEP};
+use fleet_api::data::is_kept_on_upgrade;
+use helm_plan::stored::StoredRevision;
+use k8s_client::Patch;
 use machinery::meta;
 use serde_json::{Value, json};
 

@@ -3,10 +3,10 @@
 //! A Team can edit the release Secrets in its namespaces, and Helm acts on the manifests and hooks that they store. So
 //! every release there is managed with the Team's permissions, whoever delivers it.
 
-use api::teams;
-use charts::spec::Target;
 use deployer::team;
-use kubeio::Client;
+use fleet_api::teams;
+use helm_plan::spec::Target;
+use k8s_client::Client;
 
 use super::{Pass, PassError};
 

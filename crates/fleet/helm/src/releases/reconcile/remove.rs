@@ -1,12 +1,12 @@
 //! Removes a release that its HelmRelease has abandoned. The deployer decides whether it is uninstalled.
 
-use api::{apps, finalizers, reasons};
-use charts::command::Operation;
-use charts::spec::Target;
-use charts::status::State;
-use charts::{markers, plan};
 use deployer::{KeepReason, RemovalResult};
-use kubeio::{EventType, Outcome, Patch};
+use fleet_api::{apps, finalizers, reasons};
+use helm_plan::command::Operation;
+use helm_plan::spec::Target;
+use helm_plan::status::State;
+use helm_plan::{markers, plan};
+use k8s_client::{EventType, Outcome, Patch};
 use machinery::meta;
 use serde_json::json;
 

@@ -1,10 +1,10 @@
 //! Decrypts the values of a HelmRelease.
 
-use api::apps::HelmRelease;
-use api::chart_values::SealedValues;
-use api::entry::Entry;
-use api::secret;
-use charts::redact::Redactor;
+use fleet_api::apps::HelmRelease;
+use fleet_api::chart_values::SealedValues;
+use fleet_api::entry::Entry;
+use fleet_api::secret;
+use helm_plan::redact::Redactor;
 use serde_json::{Value, json};
 
 use super::Controller;

@@ -2,27 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::apps::{
+use fleet_api::apps::{
     BASES, DESCRIPTIONS, FEED_INVENTORIES, GLOBALIZATIONS, Globalization, HELM_CHARTS, HELM_RELEASES,
     HelmRelease, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS,
 };
-use api::clusters::MANAGED_CLUSTERS;
-use api::feed::Feed;
-use api::kubernetes::NAMESPACES;
-use api::labels::{CONFIG_NAME, CONFIG_NAMESPACE, SUBSCRIPTION_NAMESPACE};
-use api::overrides::OVERRIDES;
-use api::proxies::SOCKETS;
-use api::rollouts::ROLLOUTS;
-use api::teams::{self, TEAMS};
-use api::{annotations, reasons};
+use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::feed::Feed;
+use fleet_api::kubernetes::NAMESPACES;
+use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE, SUBSCRIPTION_NAMESPACE};
+use fleet_api::overrides::OVERRIDES;
+use fleet_api::proxies::SOCKETS;
+use fleet_api::rollouts::ROLLOUTS;
+use fleet_api::teams::{self, TEAMS};
+use fleet_api::{annotations, reasons};
+use kube_http::RequestInfo;
 use machinery::{ApiResource, Gvk, builtin, meta};
-use rest::RequestInfo;
 use serde_json::{Value, json};
 
 /// The resources that are stored in a Team's own namespaces.
 static IN_NAMESPACES: [ApiResource; 6] = [
     OVERRIDES,
-    api::sources::SOURCES,
+    fleet_api::sources::SOURCES,
     SUBSCRIPTIONS,
     ROLLOUTS,
     HELM_CHARTS,
@@ -196,7 +196,7 @@ pub fn redact(resource: &ApiResource, object: &mut Value) {
 
 #[cfg(test)]
 mod tests {
-    use api::labels::{CONFIG_KIND, CONFIG_VERSION};
+    use fleet_api::labels::{CONFIG_KIND, CONFIG_VERSION};
 
     use super::*;
 

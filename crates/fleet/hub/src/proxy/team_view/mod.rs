@@ -9,22 +9,22 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
-use api::proxies::{self, SOCKETS};
-use api::teams::{self, Bounds, TEAMS};
 use extension::delegated::AccessReviewer as _;
 use extension::to_api_error;
+use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
+use fleet_api::proxies::{self, SOCKETS};
+use fleet_api::teams::{self, Bounds, TEAMS};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::ACCEPT;
 use http::{Request, Response, StatusCode};
-use kubeio::{Cache, CacheOptions, Client, ResponseFormat, WatchEvent, WatchStream, query_string};
+use k8s_client::{Cache, CacheOptions, Client, ResponseFormat, WatchEvent, WatchStream, query_string};
+use kube_http::authz::{Attributes, Verdict};
+use kube_http::negotiate::Encoding;
+use kube_http::query::Query;
+use kube_http::{Body, BoxError, RequestInfo, UserInfo};
 use machinery::json::text;
 use machinery::names::{is_dns1123_label, is_dns1123_subdomain};
 use machinery::{ApiError, ApiResource, Reason, meta};
-use rest::authz::{Attributes, Verdict};
-use rest::negotiate::Encoding;
-use rest::query::Query;
-use rest::{Body, BoxError, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval_at};
 
@@ -56,7 +56,7 @@ impl ClusterLabels {
         let options = CacheOptions {
             project: |mut it| {
                 meta::ensure_metadata(&mut it).remove("managedFields");
-                let id = api::clusters::ManagedCluster::view(&it).spec().cluster_id();
+                let id = fleet_api::clusters::ManagedCluster::view(&it).spec().cluster_id();
                 json!({"metadata": it["metadata"], "spec": {"clusterId": id}})
             },
             ..CacheOptions::default()
@@ -100,7 +100,7 @@ impl Proxy {
         let query = Query::parse(request.uri.query().unwrap_or_default());
         let info = RequestInfo::parse(
             &request.method,
-            inner.ok_or_else(rest::error::no_such_path)?,
+            inner.ok_or_else(kube_http::error::no_such_path)?,
             &query,
         );
         let refused = || {
@@ -161,7 +161,10 @@ impl Proxy {
                 let events = self.client.watch_path(&url, reader.format, WATCH_TIMEOUT).await;
                 let frames = reader.watch(view, events.map_err(to_api_error)?);
                 let frames = frames.take_until(self.shutdown.clone().cancelled_owned());
-                return Ok(rest::respond::watch(Encoding::Json, Body::from_stream(frames)));
+                return Ok(kube_http::respond::watch(
+                    Encoding::Json,
+                    Body::from_stream(frames),
+                ));
             }
             "list" if view.is_whole_fleet => {
                 reader
@@ -180,7 +183,7 @@ impl Proxy {
         };
         let response =
             response.ok_or_else(|| ApiError::not_found(&resource.group, &resource.plural, &info.name))?;
-        Ok(rest::respond::json(StatusCode::OK, &response))
+        Ok(kube_http::respond::json(StatusCode::OK, &response))
     }
 }
 
@@ -253,7 +256,7 @@ impl Reader {
         if !response.status().is_success() {
             return Err(ApiError::from_body(response.status().as_u16(), response.body()));
         }
-        let value = kubeio::nested::response(response.body())
+        let value = k8s_client::nested::response(response.body())
             .map_err(|error| ApiError::internal(error.to_string()))?;
         Ok(view.filter(self.resource, value))
     }
@@ -283,8 +286,12 @@ impl Reader {
         view: View,
         events: WatchStream,
     ) -> impl futures::Stream<Item = Result<bytes::Bytes, BoxError>> {
-        let frame =
-            |kind: &str, object: &Value| Ok(rest::present::json_frame(kind, object.to_string().as_bytes()));
+        let frame = |kind: &str, object: &Value| {
+            Ok(kube_http::present::json_frame(
+                kind,
+                object.to_string().as_bytes(),
+            ))
+        };
         let rechecks = interval_at(Instant::now() + RECHECK, RECHECK);
         stream::unfold(Some((self, view, events, rechecks)), move |state| async move {
             let (reader, view, mut events, mut rechecks) = state?;

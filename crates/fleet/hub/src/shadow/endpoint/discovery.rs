@@ -7,15 +7,15 @@ use bytes::Bytes;
 use http::header::HOST;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
+use kube_http::discovery::{AGGREGATED, Discovery, Priority, wants_aggregated};
+use kube_http::document::{etag, with_etag};
+use kube_http::error::{no_such_path, no_such_verb};
+use kube_http::kinds::Kind;
+use kube_http::resource::{Descriptor, Subresource, builtin};
+use kube_http::{Body, RequestInfo};
 use machinery::openapi::{path_of, v3};
 use machinery::resource::ALL_VERBS;
 use machinery::{ApiError, ApiResource};
-use rest::discovery::{AGGREGATED, Discovery, Priority, wants_aggregated};
-use rest::document::{etag, with_etag};
-use rest::error::{no_such_path, no_such_verb};
-use rest::kinds::Kind;
-use rest::resource::{Descriptor, Subresource, builtin};
-use rest::{Body, RequestInfo};
 use serde_json::Value;
 
 use super::relay_request;
@@ -59,7 +59,7 @@ impl Shadow {
             }
             _ => None,
         };
-        Ok(rest::respond::json(
+        Ok(kube_http::respond::json(
             StatusCode::OK,
             &document.ok_or_else(no_such_path)?,
         ))
@@ -85,7 +85,7 @@ impl Shadow {
                 hashes.entry(path).or_insert_with(|| hash.to_owned());
             }
         }
-        Ok(rest::openapi::document_index(&Vec::from_iter(hashes)))
+        Ok(kube_http::openapi::document_index(&Vec::from_iter(hashes)))
     }
 
     async fn openapi_document(
@@ -110,7 +110,9 @@ impl Shadow {
             kinds.extend(self.mirrors.kind(mirror, version).await?);
         }
         let custom = kinds.iter().map(Kind::descriptor);
-        let custom: Vec<_> = custom.filter_map(|it| rest::openapi::custom_kind(it)).collect();
+        let custom: Vec<_> = custom
+            .filter_map(|it| kube_http::openapi::custom_kind(it))
+            .collect();
         Ok(with_etag(
             &request.headers,
             "application/json",
@@ -135,7 +137,7 @@ fn discovery(catalog: &Catalog) -> Discovery {
     Discovery::new(descriptors.collect(), Vec::new()).with_priority(|group, _| {
         let is_built_in = builtin::all().iter().any(|it| it.group == group);
         Priority {
-            group: 2 * i64::from(is_built_in) + i64::from(api::is_own_group(group)),
+            group: 2 * i64::from(is_built_in) + i64::from(fleet_api::is_own_group(group)),
             version: 0,
         }
     })

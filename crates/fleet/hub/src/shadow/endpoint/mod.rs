@@ -12,11 +12,11 @@ use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, IF_NONE_MATCH, USER_AGENT};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
+use kube_http::authz::Attributes;
+use kube_http::query::Query;
+use kube_http::{Body, RequestInfo, UserInfo};
 use machinery::names::path_segment_problems;
 use machinery::{ApiError, meta};
-use rest::authz::Attributes;
-use rest::query::Query;
-use rest::{Body, RequestInfo, UserInfo};
 use serde_json::json;
 
 use super::catalog::{Catalog, Mirror, Source};
@@ -31,7 +31,11 @@ const ALL: &str = "all";
 
 /// Returns the endpoint's path for all templates, or for those of the Subscription with the given namespace and name.
 pub fn endpoint_path(subscription: Option<(&str, &str)>) -> String {
-    let root = format!("/apis/{}/{}", api::proxies::GROUP, api::proxies::VERSION);
+    let root = format!(
+        "/apis/{}/{}",
+        fleet_api::proxies::GROUP,
+        fleet_api::proxies::VERSION
+    );
     match subscription {
         None => format!("{root}/{RESOURCE}/{ALL}/proxy"),
         Some((namespace, name)) => format!("{root}/namespaces/{namespace}/{RESOURCE}/{name}/proxy"),
@@ -60,7 +64,7 @@ impl Shadow {
         let subscription = Some((&*outer.namespace, &*outer.name)).filter(|it| !it.0.is_empty());
         let path = outer.path.strip_prefix(&endpoint_path(subscription));
         let path = path.filter(|path| path.is_empty() || path.starts_with('/'));
-        let path = path.ok_or_else(rest::error::no_such_path)?;
+        let path = path.ok_or_else(kube_http::error::no_such_path)?;
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), path, &query);
         let is_invalid = |segment: &&str| !path_segment_problems(segment).is_empty();
@@ -69,7 +73,7 @@ impl Shadow {
             .any(is_invalid)
             || !info.rest.is_empty()
         {
-            return Err(rest::error::no_such_path());
+            return Err(kube_http::error::no_such_path());
         }
         let catalog = self.mirrors.loaded().await;
         if !info.is_resource_request {
@@ -77,7 +81,7 @@ impl Shadow {
         }
         let mirror = catalog.find_in_group(&info.group, &info.resource);
         let mirror = mirror.filter(|it| it.versions.iter().any(|version| *version == info.version));
-        let mirror = mirror.ok_or_else(rest::error::no_such_path)?;
+        let mirror = mirror.ok_or_else(kube_http::error::no_such_path)?;
         if mirror.source == Source::PassThrough {
             return self.pass_through(&catalog, &info, user, request).await;
         }
@@ -104,7 +108,7 @@ impl Shadow {
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         if !matches!(&*info.subresource, "" | "status") {
-            return Err(rest::error::no_such_path());
+            return Err(kube_http::error::no_such_path());
         }
         // Impersonation may drop extras that restrict the user; the review has all of them.
         self.client.require(user, &Attributes::from_request(info)).await?;
@@ -112,7 +116,7 @@ impl Shadow {
         if info.resource == "selfsubjectaccessreviews" && info.verb == "create" {
             return self.can_i(catalog, user, &parts, body).await;
         }
-        let body = rest::read_body(body, &user.name).await?;
+        let body = kube_http::read_body(body, &user.name).await?;
         let query = parts.uri.query().unwrap_or_default();
         let relayed = relay_request(&parts, &format!("{}?{query}", info.path), body)?;
         let response = self.client.relay(relayed, Some(user)).await?;
@@ -120,7 +124,7 @@ impl Shadow {
         {
             return Ok(response);
         }
-        let status = rest::read_body(response.into_body(), &user.name).await?;
+        let status = kube_http::read_body(response.into_body(), &user.name).await?;
         let mut error = ApiError::from_body(StatusCode::NOT_FOUND.as_u16(), &status);
         if error.kind == "namespaces" {
             error.message = format!(
@@ -175,7 +179,7 @@ impl Shadow {
             "status": {"allowed": allowed},
         });
         meta::ensure_metadata(&mut response);
-        Ok(rest::respond::json(StatusCode::CREATED, &response))
+        Ok(kube_http::respond::json(StatusCode::CREATED, &response))
     }
 }
 

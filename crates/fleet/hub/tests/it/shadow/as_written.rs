@@ -1,7 +1,7 @@
 //! Templates are stored as written: the hub cluster's defaults, admission and objects neither change nor reject them.
 
-use api::annotations::KUBECTL_LAST_APPLIED;
-use api::{apps, labels};
+use fleet_api::annotations::KUBECTL_LAST_APPLIED;
+use fleet_api::{apps, labels};
 use machinery::{builtin, meta, patch};
 use serde_json::{Value, json};
 
@@ -291,7 +291,7 @@ async fn a_template_stored_with_defaults_is_unchanged_by_the_same_file() {
     web["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": 0.5}});
     fixture.apply(&web).await;
     let mut manifest = fixture.manifest("deployments.shop.web").await;
-    let kind = rest::kinds::Kind::built_in(&api::kubernetes::DEPLOYMENTS).expect("built in");
+    let kind = kube_http::kinds::Kind::built_in(&fleet_api::kubernetes::DEPLOYMENTS).expect("built in");
     manifest["template"]["spec"] = kind.defaulted(&manifest["template"])["spec"].clone();
     let (resource, reserved) = (apps::MANIFESTS, Some("clusternet-reserved"));
     let replaced = fixture
@@ -319,16 +319,16 @@ async fn feeds_resolve_any_valid_name() {
         let role =
             json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": name}});
         fixture.apply(&role).await;
-        let feed = api::feed::Feed::from_object(&fixture.apply(&role).await);
+        let feed = fleet_api::feed::Feed::from_object(&fixture.apply(&role).await);
         let manifests = fixture
             .client
-            .list(&apps::MANIFESTS, None, &kubeio::ListOptions::default())
+            .list(&apps::MANIFESTS, None, &k8s_client::ListOptions::default())
             .await;
         let mut feeds = manifests
             .expect("a list")
             .items
             .into_iter()
-            .filter_map(|it| api::feed::Feed::from_template(&it));
+            .filter_map(|it| fleet_api::feed::Feed::from_template(&it));
         assert!(feeds.any(|it| it == feed), "{name}");
     }
 }

@@ -1,6 +1,6 @@
 //! Kinds that CRD templates define.
 
-use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
+use fleet_api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
 use machinery::meta;
 use serde_json::{Value, json};
 

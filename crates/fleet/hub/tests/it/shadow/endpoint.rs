@@ -3,8 +3,8 @@
 use apiserver::authz::{AllowAll, Authorizer, RoleRef, Rule};
 use futures::future::BoxFuture;
 use hub::shadow::endpoint_path;
+use kube_http::authz::{Attributes, Decision};
 use machinery::ApiError;
-use rest::authz::{Attributes, Decision};
 
 use super::*;
 
@@ -55,7 +55,7 @@ impl Fixture {
 
     async fn feeds(&self, name: &str) -> Vec<String> {
         let subscription = self.client.get(&apps::SUBSCRIPTIONS, Some("default"), name).await;
-        let feeds = api::feed::Feed::all_from_spec(&subscription.expect("a Subscription"));
+        let feeds = fleet_api::feed::Feed::all_from_spec(&subscription.expect("a Subscription"));
         feeds.into_iter().map(|feed| feed.name).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! A write cannot change the name or type that a template has in its URL.
 
-use api::apps;
+use fleet_api::apps;
 use serde_json::{Value, json};
 
 use super::{APPLY, DEPLOYMENTS, Fixture, deployment};

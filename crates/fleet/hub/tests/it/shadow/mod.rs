@@ -13,16 +13,16 @@ mod teams;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{apps, kubernetes, labels};
 use apiserver::ApiServer;
 use bytes::Bytes;
 use clock::Env;
+use fleet_api::{apps, kubernetes, labels};
 use http::Request;
 use http_body_util::{BodyExt, Full};
 use hub::{Config, Hub};
-use kubeio::{Client, ListOptions};
+use k8s_client::{Client, ListOptions};
+use kube_http::{Body, Caller, GroupHandler, UserInfo};
 use machinery::{ApiResource, meta};
-use rest::{Body, Caller, GroupHandler, UserInfo};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
@@ -76,7 +76,7 @@ impl Fixture {
                 response
             }
         }));
-        for crd in api::crds() {
+        for crd in fleet_api::crds() {
             client
                 .create(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, &crd)
                 .await

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
+use fleet_api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
 use hub::{Config, Hub};
-use rest::GroupHandler as _;
+use kube_http::GroupHandler as _;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api::apps::{MANIFESTS, SUBSCRIPTIONS};
-use api::kubernetes::{LEASES, NAMESPACES};
-use api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
-use kubeio::Patch;
+use fleet_api::apps::{MANIFESTS, SUBSCRIPTIONS};
+use fleet_api::kubernetes::{LEASES, NAMESPACES};
+use fleet_api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
+use k8s_client::Patch;
 use machinery::{ApiResource, conditions, meta};
 use serde_json::{Value, json};
 

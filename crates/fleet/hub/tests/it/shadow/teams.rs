@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use api::install::HubClusterOptions;
-use api::teams::{LABEL, TEAMS};
-use api::{apps, kubernetes};
 use clock::Env;
+use fleet_api::install::HubClusterOptions;
+use fleet_api::teams::{LABEL, TEAMS};
+use fleet_api::{apps, kubernetes};
 use hub::shadow::endpoint_path;
+use kube_http::UserInfo;
 use machinery::{ApiResource, meta};
-use rest::UserInfo;
 use serde_json::{Value, json};
 
 use super::{DEPLOYMENTS, Fixture, SHADOW, deployment};
@@ -25,7 +25,7 @@ fn binding(user: &str, kind: &str, role: &str) -> Value {
 }
 
 fn unvalidated(mut object: Value) -> Value {
-    meta::set_annotation(&mut object, api::annotations::SKIP_VALIDATING, "true");
+    meta::set_annotation(&mut object, fleet_api::annotations::SKIP_VALIDATING, "true");
     object
 }
 
@@ -36,7 +36,7 @@ impl Fixture {
             Arc::new(apiserver::authz::Rbac::new(store.clone()))
         })
         .await;
-        for role in api::install::roles(&HubClusterOptions::default()) {
+        for role in fleet_api::install::roles(&HubClusterOptions::default()) {
             if role["kind"] == "ClusterRole" {
                 this.put(&kubernetes::CLUSTER_ROLES, None, role).await;
             }

@@ -11,10 +11,10 @@ use hub::Hub;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kubeio::Client;
+use k8s_client::Client;
+use kube_http::query::Query;
+use kube_http::{Body, RequestInfo, UserInfo};
 use machinery::json::text;
-use rest::query::Query;
-use rest::{Body, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 use tokio::io::{DuplexStream, duplex};
 

@@ -1,6 +1,6 @@
 //! Edits made in quick succession are scheduled together.
 
-use api::{annotations, apps, clusters};
+use fleet_api::{annotations, apps, clusters};
 use serde_json::{Value, json};
 
 use super::{WEB, World, sleep_ms, weights};
@@ -102,7 +102,7 @@ async fn frozen_subscription_only_loses_deleted_clusters() {
     world
         .subscription(json!({"metadata": {"annotations": {annotations::FROZEN_BY: null}}}))
         .await;
-    let observed = |it: &Value| it["status"]["specHash"] == json!(api::spec_hash::compute(&it["spec"]));
+    let observed = |it: &Value| it["status"]["specHash"] == json!(fleet_api::spec_hash::compute(&it["spec"]));
     world
         .plane
         .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", observed)

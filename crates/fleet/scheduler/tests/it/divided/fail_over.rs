@@ -1,6 +1,6 @@
 //! Fail-over when clusters become unready, recover and flap.
 
-use api::{annotations, apps, clusters, reasons};
+use fleet_api::{annotations, apps, clusters, reasons};
 use serde_json::{Value, json};
 
 use super::{World, sleep_ms};
@@ -18,7 +18,7 @@ async fn set_ready(world: &World, name: &str, ready: bool) {
         .await;
     let taint = json!({"key": reasons::TAINT_UNSCHEDULABLE, "value": "Test", "effect": "NoSchedule"});
     let taints = if ready { json!([]) } else { json!([taint]) };
-    let history = api::transitions::updated_annotation(&cluster, ready, &now);
+    let history = fleet_api::transitions::updated_annotation(&cluster, ready, &now);
     let patch = json!({"spec": {"taints": taints}, "metadata": {"annotations": {annotations::READY_TRANSITIONS: history}}});
     world.plane.patch(resource, Some(&namespace), name, &patch).await;
 }

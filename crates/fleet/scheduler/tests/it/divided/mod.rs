@@ -5,9 +5,9 @@ mod fail_over;
 
 use std::time::Duration;
 
-use api::{apps, clusters};
 use clock::Env;
-use kubeio::CancellationToken;
+use fleet_api::{apps, clusters};
+use k8s_client::CancellationToken;
 use serde_json::{Value, json};
 use testplane::TestPlane;
 use tokio::task::JoinHandle;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use clock::disk::Disk;
 use futures::future::{join, join_all, maybe_done};
-use source::conformance::draft;
-use source::{Change, Error, Expect, Key, ListRequest, Object, ObjectSource, Resource, Revision, Write};
+use storage_api::conformance::draft;
+use storage_api::{Change, Error, Expect, Key, ListRequest, Object, ObjectSource, Resource, Revision, Write};
 use store::encryption::{Encryption, NamedKey, Provider, Resources, Rule};
 use store::{Mode, OpenError, Options, Store};
 

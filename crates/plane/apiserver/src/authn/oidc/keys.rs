@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use jsonwebtoken::{DecodingKey, Header};
 use serde_json::Value;
-use source::ObjectSource;
+use storage_api::ObjectSource;
 use tokio::time::Instant;
 
 use super::OidcConfig;

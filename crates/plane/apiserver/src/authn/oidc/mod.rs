@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use jsonwebtoken::Algorithm;
-use rest::user::UserInfo;
+use kube_http::user::UserInfo;
 use serde_json::Value;
-use source::ObjectSource;
+use storage_api::ObjectSource;
 
 use crate::outbound;
 use keys::{KeySet, Provider};

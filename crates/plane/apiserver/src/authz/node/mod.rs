@@ -9,11 +9,11 @@ mod references;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use kube_http::user::UserInfo;
 use machinery::{ApiError, meta};
 use memchr::memmem::Finder;
-use rest::user::UserInfo;
 use serde_json::Value;
-use source::{Key, Object, ObjectSource, Resource};
+use storage_api::{Key, Object, ObjectSource, Resource};
 
 use super::{Attributes, Authorizer, Decision, RoleRef, Rule, forbidden};
 use crate::{error, stored};
@@ -82,7 +82,7 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         Ok(decision)
     }
 
-    async fn is_related(&self, node: &str, key: &Key) -> Result<bool, source::Error> {
+    async fn is_related(&self, node: &str, key: &Key) -> Result<bool, storage_api::Error> {
         let stored = async || {
             self.source
                 .get(key)
@@ -101,7 +101,7 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         }
     }
 
-    async fn is_used_by_pod(&self, node: &str, key: &Key) -> Result<bool, source::Error> {
+    async fn is_used_by_pod(&self, node: &str, key: &Key) -> Result<bool, storage_api::Error> {
         let exists = |pod: &Object| {
             pod.key.namespace == key.namespace && pod.head.field("spec.nodeName") == Some(node)
         };
@@ -116,7 +116,7 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         Ok(likely.any(|pod| references::pod_uses(&stored::parse(pod), key)))
     }
 
-    async fn is_used_by_volume(&self, node: &str, secret: &Key) -> Result<bool, source::Error> {
+    async fn is_used_by_volume(&self, node: &str, secret: &Key) -> Result<bool, storage_api::Error> {
         let name = Finder::new(&format!("\"{}\"", secret.name)).into_owned();
         for volume in self.list("persistentvolumes", None, &|_| true).await? {
             let volume = name
@@ -130,7 +130,7 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         Ok(false)
     }
 
-    async fn is_mounted(&self, node: &str, volume: &Value) -> Result<bool, source::Error> {
+    async fn is_mounted(&self, node: &str, volume: &Value) -> Result<bool, storage_api::Error> {
         match references::bound_claim(volume) {
             Some(claim) => self.is_used_by_pod(node, &claim).await,
             None => Ok(false),
@@ -142,7 +142,7 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         plural: &str,
         namespace: Option<&str>,
         filter: &(dyn Fn(&Object) -> bool + Send + Sync),
-    ) -> Result<Vec<Arc<Object>>, source::Error> {
+    ) -> Result<Vec<Arc<Object>>, storage_api::Error> {
         let resource = Resource::new("", plural);
         let page = stored::matching(self.source.as_ref(), &resource, namespace, filter).await?;
         Ok(page.objects)

@@ -1,6 +1,6 @@
 //! The table of a node's permissions. No I/O.
 
-use source::{Key, Resource};
+use storage_api::{Key, Resource};
 
 use crate::authz::{Attributes, Target};
 use Scope::{Any, Own, Related, Selected, SelectedOrRelated};

@@ -2,7 +2,7 @@
 
 use machinery::meta;
 use serde_json::Value;
-use source::{Key, Resource};
+use storage_api::{Key, Resource};
 
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 const RESOURCE_CLAIMS: &str = "resource.k8s.io/resourceclaims";

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use smol_str::SmolStr;
-use source::{Key, Object, Resource};
+use storage_api::{Key, Object, Resource};
 
 /// How many uids of deleted objects are remembered: they tell what became of owners whose kind is gone too.
 const MAX_DELETED_UIDS: usize = 4_096;

@@ -14,7 +14,7 @@ use machinery::json::items;
 use machinery::meta::{self, OwnerReference};
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
-use source::{Change, Error, Expect, Key, Object, ObjectSource, Revision, Write};
+use storage_api::{Change, Error, Expect, Key, Object, ObjectSource, Revision, Write};
 
 use super::loopback::{Loopback, delete_options, path};
 use super::reflector::WatchEvent;

@@ -13,9 +13,11 @@ use apiserver::{ApiServer, Config};
 use clock::disk::SimDisk;
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use rest::{Body, Caller, Peer};
+use kube_http::{Body, Caller, Peer};
 use serde_json::{Value, json};
-use source::{Error, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch, WatchRequest, Write};
+use storage_api::{
+    Error, Key, ListRequest, Object, ObjectSource, Page, Revision, Watch, WatchRequest, Write,
+};
 use store::{Mode, Options, Store};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::{Request, Response};
-use rest::{Body, Caller, UserInfo};
+use kube_http::{Body, Caller, UserInfo};
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

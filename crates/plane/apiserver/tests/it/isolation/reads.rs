@@ -8,8 +8,8 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rest::pki::{Pki, ServingCertificate, client_config, server_config};
-use rest::{Body, Caller, Peer};
+use kube_http::pki::{Pki, ServingCertificate, client_config, server_config};
+use kube_http::{Body, Caller, Peer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 

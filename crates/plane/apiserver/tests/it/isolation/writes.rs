@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use rest::Body;
+use kube_http::Body;
 use serde_json::json;
 use tokio::time::Instant;
 

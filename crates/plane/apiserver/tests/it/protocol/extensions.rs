@@ -6,7 +6,7 @@ use apiserver::{ApiServer, Config, ConnectTarget, PodBackend};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use rest::{Body, Caller, GroupHandler, RequestInfo, UserInfo};
+use kube_http::{Body, Caller, GroupHandler, RequestInfo, UserInfo};
 use serde_json::{Value, json};
 
 use super::harness::Harness;
@@ -113,7 +113,7 @@ async fn in_process_callers_are_ordinary_users() {
         .unwrap();
     let response = service.oneshot(request).await.unwrap();
     assert_eq!(response.status(), 200);
-    let anonymous = Caller::Peer(rest::Peer::default());
+    let anonymous = Caller::Peer(kube_http::Peer::default());
     let request = Request::builder()
         .uri("/api/v1/namespaces")
         .body(Body::empty())

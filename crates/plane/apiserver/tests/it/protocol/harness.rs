@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, BodyStream};
-use rest::{Body, Caller, UserInfo};
+use kube_http::{Body, Caller, UserInfo};
 use serde_json::Value;
 
 #[derive(Debug)]

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use rest::listen::{Limits, serve};
-use rest::pki::{Pki, ServingCertificate, client_config, server_config};
+use kube_http::listen::{Limits, serve};
+use kube_http::pki::{Pki, ServingCertificate, client_config, server_config};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;

@@ -1,0 +1,310 @@
+//! The `rollout` command: shows the progress of a Rollout, and approves, pauses, resumes, undoes or retries it.
+
+use std::io::Write;
+
+use application::rollout::{
+    Approval, Outcome, Resolved, RolloutError, RolloutOperation, UNSET, approve, find, perform, summary,
+};
+use fleet_api::reasons;
+use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
+use fleet_client::sanitize;
+use jiff::Timestamp;
+use k8s_client::WatchOptions;
+use machinery::conditions::condition;
+use machinery::meta;
+use serde_json::Value;
+
+use crate::output::{print_objects, print_table};
+use crate::terminal::Terminal;
+use crate::{Confirm, Error, Format, Hub, history};
+
+/// Whether to wait until a Rollout has finished.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Follow {
+    /// Print the current progress.
+    Once,
+    /// Wait until it is complete, rolled back or failed.
+    UntilDone,
+}
+
+/// Prints the progress of a Rollout.
+///
+/// # Errors
+/// Returns [`Error::Failed`] if it failed, and another [`Error`] if it does not exist.
+pub async fn rollout_status(
+    hub: &Hub,
+    name: &str,
+    follow: Follow,
+    format: &Format,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let mut rollout = find(hub, name).await?.rollout()?;
+    let is_table = matches!(format, Format::Table | Format::Wide);
+    let mut printed = String::new();
+    while follow == Follow::UntilDone && !is_finished(&rollout) {
+        let current = summary(&rollout);
+        if is_table && current != printed {
+            writeln!(out, "{current}")?;
+            out.flush()?;
+            printed = current;
+        }
+        rollout = wait_for_change(hub, &rollout).await?;
+    }
+    let title = summary(&rollout);
+    let error = failure(&rollout);
+    if is_table {
+        if title != printed {
+            writeln!(out, "{title}")?;
+        }
+        print_waves(&rollout, out)?;
+    } else {
+        print_objects(out, format, vec![rollout], true)?;
+    }
+    error.map_or(Ok(()), |reason| Err(Error::Failed(reason)))
+}
+
+/// Performs an action on a Rollout.
+///
+/// # Errors
+/// Returns an [`Error`] if it does not exist, or the action does not apply in its state.
+pub async fn rollout_action(
+    hub: &Hub,
+    name: &str,
+    action: RolloutOperation,
+    confirm: Confirm,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let outcome = perform(hub, name, action, &mut Terminal::new(hub, out, confirm)).await?;
+    match outcome {
+        Outcome::Sent { name, verb } => Ok(writeln!(out, "rollout.apps.tombolo.io/{name} {verb}")?),
+        Outcome::Restored { name, undone } => history::print_undone(&name, &undone, out),
+    }
+}
+
+/// Approves a Rollout's target version for the wave that is waiting. `version` is a prefix of the expected version.
+///
+/// # Errors
+/// Returns an [`Error`] if no wave is waiting, the target is another version, or the user may not approve.
+pub async fn rollout_approve(
+    hub: &Hub,
+    name: &str,
+    version: Option<&str>,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let Approval { name, version, wave } = approve(hub, name, version).await?;
+    Ok(writeln!(
+        out,
+        "rollout.apps.tombolo.io/{name} approved: version {version} for wave {}",
+        sanitize(&wave)
+    )?)
+}
+
+/// Prints the revisions of a Subscription that has no Rollout.
+///
+/// # Errors
+/// [`Error`] if there is no such Subscription, or it has no history.
+pub async fn rollout_history(
+    hub: &Hub,
+    name: &str,
+    format: &Format,
+    now: Timestamp,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    match find(hub, name).await? {
+        Resolved::Subscription(subscription) => history::print(hub, &subscription, format, now, out).await,
+        Resolved::Rollout(rollout) => Err(Error::Missing(format!(
+            "Rollout {0} keeps versions instead of a history: `tombolo rollout status {0}` shows them",
+            meta::name(&rollout)
+        ))),
+    }
+}
+
+/// Words an error for the command line.
+pub(crate) fn message(error: &RolloutError) -> String {
+    if let RolloutError::NoRevisions { name } = error {
+        return format!("Rollout {name}: --to-revision is only for a Subscription without a Rollout");
+    }
+    error.to_string()
+}
+
+/// Waits for a change of a Rollout, and returns its latest state.
+async fn wait_for_change(hub: &Hub, rollout: &Value) -> Result<Value, Error> {
+    let (namespace, name) = (Some(meta::namespace(rollout)), meta::name(rollout));
+    let options = WatchOptions {
+        field_selector: format!("metadata.name={name}"),
+        resource_version: meta::resource_version(rollout).to_owned(),
+        ..WatchOptions::default()
+    };
+    let watch_error = || Error::hub(format!("cannot watch Rollout {name}"));
+    let mut changes = hub
+        .client
+        .watch(&ROLLOUTS, namespace, &options)
+        .await
+        .map_err(watch_error())?;
+    // After any event, or when the watch ends, only the latest state matters.
+    match changes.next().await {
+        Some(Err(error)) if !error.is_expired() => Err(watch_error()(error)),
+        Some(_) | None => hub
+            .client
+            .get(&ROLLOUTS, namespace, name)
+            .await
+            .map_err(watch_error()),
+    }
+}
+
+fn phase(rollout: &Value) -> Option<RolloutPhase> {
+    // Ignore a status that describes an earlier generation.
+    let observed = Rollout::view(rollout).status().observed_generation();
+    Rollout::view(rollout)
+        .status()
+        .phase()
+        .known()
+        .filter(|_| observed == Some(meta::generation(rollout)))
+}
+
+fn is_finished(rollout: &Value) -> bool {
+    phase(rollout).is_some_and(distribution::rollout::is_final)
+}
+
+fn failure(rollout: &Value) -> Option<String> {
+    let name = meta::name(rollout);
+    match phase(rollout)? {
+        RolloutPhase::Failed => Some(format!(
+            "Rollout {name} failed; retry with `tombolo rollout retry {name}`, or roll back with `tombolo rollout \
+             undo {name}`"
+        )),
+        RolloutPhase::RollingBack | RolloutPhase::RolledBack => Some(format!(
+            "Rollout {name} was rolled back; fix the templates, or retry with `tombolo rollout retry {name}`"
+        )),
+        RolloutPhase::Progressing | RolloutPhase::Paused | RolloutPhase::Complete => blocked_reason(rollout)
+            .map(|reason| {
+                format!(
+                    "Rollout {name} is blocked, the latest version cannot be delivered: {}",
+                    sanitize(reason)
+                )
+            }),
+    }
+}
+
+/// Returns why the latest version cannot be delivered.
+fn blocked_reason(rollout: &Value) -> Option<&str> {
+    let progressing = condition(rollout, "Progressing")?;
+    (progressing["reason"] == reasons::ROLLOUT_BLOCKED)
+        .then(|| progressing["message"].as_str().unwrap_or(UNSET))
+}
+
+/// Prints the waves and the failures.
+fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    let status = Rollout::view(rollout).status();
+    let short =
+        |version: Option<&str>| distribution::rollout::short_version(version.unwrap_or(UNSET)).to_owned();
+    writeln!(
+        out,
+        "target {}, stable {}, failed {}",
+        short(status.target_version()),
+        short(status.stable_version()),
+        short(status.failed_version())
+    )?;
+    let header = [
+        "WAVE",
+        "CLUSTERS",
+        "UPDATED",
+        "AVAILABLE",
+        "FAILED",
+        "UNREACHABLE",
+        "STATE",
+    ]
+    .map(str::to_owned);
+    let waves = status.waves();
+    let is_complete = phase(rollout) == Some(RolloutPhase::Complete);
+    let rows: Vec<Vec<String>> = waves
+        .iter()
+        .map(|wave| {
+            let mut row = vec![wave.name().to_owned()];
+            let numbers = [
+                wave.clusters(),
+                wave.updated(),
+                wave.available(),
+                wave.failed(),
+                wave.unreachable(),
+            ];
+            row.extend(numbers.map(|number| number.to_string()));
+            let state = match (wave.started_at(), wave.completed_at()) {
+                (_, Some(_)) => "Complete",
+                _ if Rollout::view(rollout).unapproved_wave() == Some(wave.name()) => {
+                    reasons::WAITING_FOR_APPROVAL
+                }
+                (Some(_), _) => "Progressing",
+                (_, _) if is_complete => "Complete",
+                (_, _) => "Pending",
+            };
+            row.push(state.to_owned());
+            row
+        })
+        .collect();
+    print_table(out, &header, &rows)?;
+    for failure in status.failures() {
+        let reason = sanitize(failure.reason());
+        writeln!(out, "{}: {reason}", failure.cluster())?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn rollout(status: Value) -> Value {
+        json!({"metadata": {"name": "web", "generation": 1}, "status": status})
+    }
+
+    #[test]
+    fn prints_the_progress() {
+        let rollout = rollout(json!({
+            "observedGeneration": 1, "phase": "RolledBack", "wave": "1/2", "updated": "0/3",
+            "targetVersion": "0123456789", "failedVersion": "0123456789", "stableVersion": "abcdefghij",
+            "waves": [
+                {"name": "canary", "clusters": 1, "updated": 0, "available": 0, "failed": 1, "unreachable": 0,
+                 "startedAt": "2026-01-01T00:00:00Z"},
+                {"name": "rest", "clusters": 2, "updated": 0, "available": 0, "failed": 0, "unreachable": 1},
+            ],
+            "failures": [{"cluster": "edge-7", "reason": "Deployment shop/web is not available\u{1b}[2J"}],
+            "conditions": [{"type": "Progressing", "message": "all are back\nand more"}],
+        }));
+        let mut out = Vec::new();
+        print_waves(&rollout, &mut out).unwrap();
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "target 01234567, stable abcdefgh, failed 01234567\n\
+             WAVE     CLUSTERS   UPDATED   AVAILABLE   FAILED   UNREACHABLE   STATE\n\
+             canary   1          0         0           1        0             Progressing\n\
+             rest     2          0         0           0        1             Pending\n\
+             edge-7: Deployment shop/web is not available^[[2J\n"
+        );
+        assert_eq!(
+            summary(&rollout),
+            "RolledBack: wave 1/2, 0/3 cluster(s) updated: all are back..."
+        );
+        assert!(failure(&rollout).unwrap().contains("tombolo rollout retry web"));
+    }
+
+    #[test]
+    fn a_stale_status_is_not_final() {
+        let mut rollout = rollout(json!({"observedGeneration": 1, "phase": "Complete"}));
+        assert!(is_finished(&rollout));
+        rollout["metadata"]["generation"] = json!(2);
+        assert!(!is_finished(&rollout) && failure(&rollout).is_none());
+    }
+
+    #[test]
+    fn a_blocked_rollout_fails_even_if_its_phase_is_complete() {
+        let blocked = json!({
+            "type": "Progressing", "status": "False", "reason": "RolloutBlocked", "message": "ConfigMap a/b does not exist",
+        });
+        let rollout = rollout(json!({"observedGeneration": 1, "phase": "Complete", "conditions": [blocked]}));
+        let reason = failure(&rollout).unwrap();
+        assert!(reason.contains("ConfigMap a/b does not exist"), "{reason}");
+    }
+}

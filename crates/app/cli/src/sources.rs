@@ -1,0 +1,64 @@
+//! The `source` commands.
+
+use std::io::Write;
+use std::time::Duration;
+
+use fleet_api::sources::{FETCH, SOURCES, SYNCED, Source};
+use machinery::json::text;
+use machinery::meta;
+use serde_json::Value;
+
+use crate::{Error, Hub, SubscriptionName};
+pub use application::source::{Application, Operation, of_subscription};
+use fleet_client::sanitize;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Changes a Source and, for at most `wait`, waits until the controllers have acted on that.
+///
+/// # Errors
+/// Returns an [`Error`] if the write is refused, or the newest revision cannot be applied.
+pub async fn run(
+    hub: &Hub,
+    name: &SubscriptionName,
+    operation: Operation,
+    wait: Option<Duration>,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let is_suspend = matches!(operation, Operation::Suspend);
+    let action = match operation {
+        Operation::Add { .. } => "created",
+        Operation::Sync { .. } => "sync requested",
+        Operation::Suspend => "suspended",
+        Operation::Resume => "resumed",
+    };
+    let mut source = application::source::change(hub, name, operation).await?;
+    let (namespace, name) = (meta::namespace(&source).to_owned(), &*name.name);
+    let (title, namespace) = (format!("Source {namespace}/{name}"), Some(&*namespace));
+    writeln!(out, "source.{}/{name} {action}", SOURCES.group)?;
+    let (Some(wait), started) = (wait, tokio::time::Instant::now()) else {
+        return Ok(());
+    };
+    while Source::view(&source).status().observed_generation() != Some(meta::generation(&source))
+        || Source::view(&source).status().last_handled_fetch() != meta::annotation(&source, FETCH)
+    {
+        if started.elapsed() > wait {
+            return Err(Error::Failed(format!(
+                "the controllers have not reported on {title} within {wait:?} (--timeout)"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        source = hub
+            .client
+            .get(&SOURCES, namespace, name)
+            .await
+            .map_err(Error::hub(format!("cannot get {title}")))?;
+    }
+    let synced = machinery::conditions::condition(&source, SYNCED).unwrap_or(&Value::Null);
+    let message = sanitize(text(&synced["message"]));
+    match synced["status"] == "True" {
+        _ if is_suspend => Ok(()),
+        true => Ok(writeln!(out, "{message}")?),
+        false => Err(Error::Failed(format!("{title} is not synced: {message}"))),
+    }
+}

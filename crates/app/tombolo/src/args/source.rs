@@ -1,0 +1,118 @@
+//! The flags of `source`, and of the controller of Sources.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use cli::{ClusterSelector, SubscriptionName};
+use serde_json::{Value, json};
+
+use super::fleet::{HubArgs, NamespaceArgs, NamespacesArgs, OutputArgs};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SourceCommand {
+    /// Create a Source, which delivers each new revision of a directory.
+    Add(Box<AddArgs>),
+    /// List Sources with their revisions.
+    List {
+        #[command(flatten)]
+        namespaces: NamespacesArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
+        hub: HubArgs,
+    },
+    /// Check the repository now, and retry a failure.
+    Sync {
+        /// Apply the newest revision even after a force push, or after an edit or rollback on the hub.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        target: TargetArgs,
+    },
+    /// Stop delivering new revisions.
+    Suspend(TargetArgs),
+    /// Deliver new revisions again.
+    Resume(TargetArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TargetArgs {
+    /// The Source.
+    #[arg(value_name = "[NAMESPACE/]NAME")]
+    pub(crate) name: SubscriptionName,
+    /// Wait until the hub has acted on it.
+    #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) wait: bool,
+    /// How long to wait.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = super::write::timeout)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) namespace: NamespaceArgs,
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddArgs {
+    /// The repository, with the scheme https, http, ssh, git or oci, or as USER@HOST:PATH.
+    #[arg(long)]
+    url: String,
+    /// A branch, tag, full commit ID, digest or semver range [default: the default branch, or latest].
+    #[arg(long = "ref", value_name = "REF")]
+    reference: Option<String>,
+    /// The directory with the manifests or the kustomization [default: the root].
+    #[arg(long, value_name = "DIR")]
+    path: Option<String>,
+    /// The clusters to deliver to, as a label selector.
+    #[arg(long, value_name = "SELECTOR", required_unless_present = "to_all", value_parser = cli::parse_selector)]
+    pub(crate) to: Option<ClusterSelector>,
+    /// Deliver to every cluster.
+    #[arg(long, conflicts_with = "to")]
+    to_all: bool,
+    /// The namespace of objects that name none [default: the Source's].
+    #[arg(long, value_name = "NAME")]
+    default_namespace: Option<String>,
+    /// How often to check for a new revision [default: 1m].
+    #[arg(long, value_name = "DURATION")]
+    interval: Option<String>,
+    /// The Secret with the credentials, in the Source's namespace on the hub.
+    #[arg(long, value_name = "NAME")]
+    secret: Option<String>,
+    /// The Secret whose key `token` authenticates webhook requests.
+    #[arg(long, value_name = "NAME")]
+    webhook_secret: Option<String>,
+    /// Use plain HTTP for a registry, and allow credentials over plain HTTP.
+    #[arg(long)]
+    insecure: bool,
+    /// Follow a branch whose history was rewritten.
+    #[arg(long)]
+    allow_force_push: bool,
+    /// The Subscriptions or Sources that must be available in a cluster first.
+    #[arg(long, value_name = "[NAMESPACE/]NAME", value_delimiter = ',')]
+    depends_on: Option<Vec<String>>,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
+}
+
+impl AddArgs {
+    pub(crate) fn spec(&self) -> Value {
+        let [secret, webhook] =
+            [&self.secret, &self.webhook_secret].map(|it| it.as_ref().map(|name| json!({"name": name})));
+        json!({
+            "url": self.url, "ref": self.reference, "path": self.path, "defaultNamespace": self.default_namespace,
+            "interval": self.interval, "secretRef": secret, "webhookSecretRef": webhook, "dependsOn": self.depends_on,
+            "insecure": self.insecure.then_some(true), "allowForcePush": self.allow_force_push.then_some(true),
+        })
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SourceControllerArgs {
+    /// Let Sources outside Teams read Git repositories on this machine.
+    #[arg(long, env = "TOMBOLO_ALLOW_LOCAL_SOURCES")]
+    pub(crate) allow_local_sources: bool,
+    /// Serve the Sources' webhooks on this address, over plain HTTP.
+    #[arg(long, value_name = "IP:PORT", env = "TOMBOLO_SOURCE_WEBHOOK_ADDRESS")]
+    pub(crate) source_webhook_address: Option<SocketAddr>,
+}

@@ -1,0 +1,130 @@
+//! The flags of `status`, `clusters` and `completion`.
+
+use clap::{Args, Subcommand, ValueEnum};
+use cli::Format;
+
+use super::fleet::{HubArgs, OutputArgs};
+
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// Show one Subscription and its feeds [default: the whole fleet].
+    #[arg(value_name = "[NAMESPACE/]SUBSCRIPTION")]
+    pub(crate) subscription: Option<String>,
+    /// Show one member cluster (name, NAMESPACE/NAME or id) and the state of its Subscriptions in it.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cluster: Option<String>,
+    /// The namespace of the Subscription [default: the context's], or the only one to show [default: all].
+    #[arg(short, long)]
+    pub(crate) namespace: Option<String>,
+    /// Show all namespaces, which is the default.
+    #[arg(short = 'A', long, hide = true, conflicts_with_all = ["namespace", "subscription"])]
+    all_namespaces: bool,
+    /// Print the status again whenever it changes.
+    #[arg(short, long)]
+    pub(crate) watch: bool,
+    /// Output format: table, wide (every problem and row), json, yaml or jsonpath=TEMPLATE.
+    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+    pub(crate) output: Format,
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+}
+
+#[derive(Debug, Args)]
+// The flags that select the hub may come before or after the subcommand.
+#[command(mut_args(|arg| {
+    let is_own = ["selector", "show_labels", "output"].contains(&arg.get_id().as_str());
+    arg.global(!is_own)
+}))]
+pub(crate) struct ClustersArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<ClustersCommand>,
+    /// Only clusters that match this label selector, such as `env=prod,region in (eu,us)`.
+    #[arg(short = 'l', long)]
+    pub(crate) selector: Option<String>,
+    /// Show the labels as the last column.
+    #[arg(long)]
+    pub(crate) show_labels: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClustersCommand {
+    /// Set (KEY=VALUE) or remove (KEY-) labels of member clusters. Subscriptions select clusters by these.
+    Label {
+        /// The clusters (name, NAMESPACE/NAME or id), then KEY=VALUE and KEY- arguments.
+        #[arg(required = true, value_name = "NAME KEY=VALUE")]
+        words: Vec<String>,
+        /// Label the clusters that match this label selector instead of named ones.
+        #[arg(short = 'l', long)]
+        selector: Option<String>,
+        /// Replace existing values; without this flag, changing one is an error.
+        #[arg(long)]
+        overwrite: bool,
+        #[command(flatten)]
+        yes: super::write::YesArgs,
+    },
+    /// Remove a member cluster from the fleet, and delete what was delivered to it.
+    ///
+    /// Needs only the hub. The cluster stays out, also while its agent runs, until `tombolo join` is run for its name.
+    /// The agent stays installed; `tombolo leave` uninstalls it.
+    Remove {
+        /// The cluster: name, NAMESPACE/NAME or id.
+        name: String,
+        /// Leave all objects and Helm releases running in the cluster.
+        #[arg(long)]
+        keep_objects: bool,
+        #[command(flatten)]
+        yes: super::write::YesArgs,
+    },
+    /// Place no new Subscriptions or replicas in member clusters. What they have stays, and is still updated.
+    Cordon {
+        /// The clusters: name, NAMESPACE/NAME or id.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// Let cordoned clusters get new Subscriptions and replicas again.
+    Uncordon {
+        /// The clusters: name, NAMESPACE/NAME or id.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CompletionArgs {
+    /// The shell to generate the script for.
+    pub(crate) shell: Shell,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum Shell {
+    Bash,
+    Zsh,
+    Fish,
+}
+
+impl Shell {
+    /// Returns the completion script.
+    pub(crate) fn script(self) -> Vec<u8> {
+        let shell = match self {
+            Self::Bash => clap_complete::Shell::Bash,
+            Self::Zsh => clap_complete::Shell::Zsh,
+            Self::Fish => clap_complete::Shell::Fish,
+        };
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut super::command(), "tombolo", &mut script);
+        script
+    }
+}
+
+/// Parses one `KEY=VALUE` of `join --label`.
+pub(super) fn label(text: &str) -> Result<String, String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    machinery::names::validate_label_key(key).map_err(|problem| format!("invalid key {key:?}: {problem}"))?;
+    machinery::names::validate_label_value(value)
+        .map_err(|problem| format!("invalid value {value:?}: {problem}"))?;
+    Ok(text.to_owned())
+}

@@ -1,0 +1,103 @@
+//! The Node and its pods, reached directly with the kubelet's own credential. The entry type is [`Cluster`].
+
+use std::collections::BTreeSet;
+
+use edge_api::builtin::{NODES, PODS};
+use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
+use k8s_client::{Client, ConfigOverrides, Kubeconfig, ListOptions, Patch};
+use machinery::json::text;
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
+
+use crate::Error;
+
+const SELF_REVIEWS: ApiResource = ApiResource::cluster(
+    "authentication.k8s.io",
+    "v1",
+    "selfsubjectreviews",
+    "SelfSubjectReview",
+);
+
+pub(crate) struct Cluster {
+    client: Client,
+    pub(crate) node: Value,
+}
+
+impl Cluster {
+    /// Reads the Node. A kubelet must not be restarted while the API server is unreachable: it would lose its pods.
+    pub(crate) async fn connect(kubeconfig: &str, node_name: Option<&str>) -> Result<Self, Error> {
+        let target = async {
+            Kubeconfig::read(&[kubeconfig.into()])?
+                .resolve(&ConfigOverrides::default())
+                .await
+        };
+        let target = target.await.map_err(Error::api("connect"))?;
+        let name = match node_name {
+            Some(name) => name.to_owned(),
+            None => own_name(&target.client).await?,
+        };
+        let node = target.client.get(&NODES, None, &name).await;
+        Ok(Self {
+            node: node.map_err(Error::api(format!("get Node {name:?} from {}", target.server)))?,
+            client: target.client,
+        })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        meta::name(&self.node)
+    }
+
+    /// Whether the API server would accept [`Cluster::set_pool`].
+    pub(crate) async fn check_pool(&self, pool: Option<&str>) -> Result<(), Error> {
+        let patch = labels(pool);
+        let tried = self
+            .client
+            .dry_run_patch(&NODES, None, self.name(), Patch::Merge, &patch)
+            .await;
+        tried
+            .map(drop)
+            .map_err(Error::api(format!("label Node {:?}", self.name())))
+    }
+
+    /// Sets or removes both labels in one write, so that the conversion controller has nothing to do.
+    pub(crate) async fn set_pool(&self, pool: Option<&str>) -> Result<(), Error> {
+        let patch = labels(pool);
+        let patched = self
+            .client
+            .patch(&NODES, None, self.name(), None, Patch::Merge, &patch)
+            .await;
+        patched
+            .map(drop)
+            .map_err(Error::api(format!("label Node {:?}", self.name())))
+    }
+
+    /// The uids of the pods whose containers the kubelet always starts again. Static pods run under another uid than
+    /// their mirror pods, so they are not among them.
+    pub(crate) async fn restartable_pods(&self) -> Result<BTreeSet<String>, Error> {
+        let options = ListOptions {
+            field_selector: format!("spec.nodeName={}", self.name()),
+            ..ListOptions::default()
+        };
+        let pods = self.client.list_all(&PODS, None, &options).await;
+        let pods = pods.map_err(Error::api("list the node's pods"))?.items;
+        let restartable = pods.iter().filter(|pod| pod["spec"]["restartPolicy"] == "Always");
+        Ok(restartable.map(|pod| meta::uid(pod).to_owned()).collect())
+    }
+}
+
+fn labels(pool: Option<&str>) -> Value {
+    json!({"metadata": {"labels": {NODE_POOL_LABEL: pool, EDGE_WORKER_LABEL: pool.map(|_| "true")}}})
+}
+
+async fn own_name(client: &Client) -> Result<String, Error> {
+    let review = json!({"apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind});
+    let review = client.create(&SELF_REVIEWS, None, &review).await;
+    let review = review.map_err(Error::api("ask the API server for the node's name (--node-name)"))?;
+    let user = text(&review["status"]["userInfo"]["username"]);
+    let name = user.strip_prefix("system:node:").map(str::to_owned);
+    name.ok_or_else(|| {
+        Error::Refused(format!(
+            "the kubelet's user {user:?} is not a node; pass --node-name"
+        ))
+    })
+}

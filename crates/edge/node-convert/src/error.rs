@@ -1,0 +1,57 @@
+//! Why a conversion or its reversal failed.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Why a conversion or its reversal failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A flag or the state of the node rules it out. Nothing was changed.
+    #[error("{0}")]
+    Refused(String),
+    /// A file could not be read or written.
+    #[error("cannot {action} {}", path.display())]
+    File {
+        /// A verb.
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("`{command}` failed: {output}")]
+    Command {
+        command: String,
+        /// The exit status and standard error.
+        output: String,
+    },
+    /// A request to the API server failed.
+    #[error("cannot {action} with the kubelet's credential")]
+    Api {
+        /// What was tried.
+        action: String,
+        source: Box<k8s_client::Error>,
+    },
+    /// A service did not become healthy.
+    #[error("{service} is not healthy after {timeout:?}: {last}; see `journalctl -u {service}`")]
+    Unhealthy {
+        /// The systemd unit.
+        service: &'static str,
+        /// How long it had.
+        timeout: Duration,
+        last: String,
+    },
+}
+
+impl Error {
+    pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        let path = path.to_owned();
+        move |source| Self::File { action, path, source }
+    }
+
+    pub(crate) fn api(action: impl Into<String>) -> impl FnOnce(k8s_client::Error) -> Self {
+        move |source| Self::Api {
+            action: action.into(),
+            source: Box::new(source),
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! A kubeadm node as a temporary tree. The entry type is [`Machine`].
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use clap::Parser;
+use edge_api::builtin::NODES;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use kube_http::UserInfo;
+use serde_json::{Value, json};
+use testplane::TestPlane;
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, MutexGuard};
+
+pub(crate) const FLAGS: &str = "var/lib/kubelet/kubeadm-flags.env";
+
+/// One machine at a time: a file that was open for writing while another thread forked cannot be executed.
+static TURN: Mutex<()> = Mutex::const_new(());
+
+#[derive(Parser)]
+struct Cli {
+    #[command(flatten)]
+    join: node_convert::JoinArgs,
+}
+
+pub(crate) struct Machine {
+    directory: tempfile::TempDir,
+    pub(crate) plane: TestPlane,
+    health_port: u16,
+    is_healthy: Arc<AtomicBool>,
+    _turn: MutexGuard<'static, ()>,
+}
+
+/// Serves on a free port of loopback.
+async fn listen<F: Future<Output: Send> + Send + 'static>(
+    serve: impl Fn(tokio::net::TcpStream) -> F + Send + 'static,
+) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(serve(stream));
+        }
+    });
+    port
+}
+
+impl Machine {
+    pub(crate) async fn start() -> Self {
+        let plane = TestPlane::start(&testplane::paused_env()).await;
+        plane.create_namespaces(&["default"]).await;
+        plane
+            .create(&NODES, None, &json!({"metadata": {"name": "n1"}}))
+            .await;
+        let api = TowerToHyperService::new(plane.server.client_service(UserInfo::new("system:node:n1", &[])));
+        let api_port =
+            listen(move |stream| http1::Builder::new().serve_connection(TokioIo::new(stream), api.clone()))
+                .await;
+        let is_healthy = Arc::new(AtomicBool::new(true));
+        let health = hyper::service::service_fn({
+            let is_healthy = is_healthy.clone();
+            move |_| {
+                let (code, body) = if is_healthy.load(Ordering::SeqCst) {
+                    (200, "ok")
+                } else {
+                    (500, "no certificate")
+                };
+                std::future::ready(hyper::Response::builder().status(code).body(body.to_owned()))
+            }
+        });
+        let health_port = listen(move |stream| {
+            http1::Builder::new().serve_connection(TokioIo::new(stream), health.clone())
+        })
+        .await;
+
+        let machine = Self {
+            directory: tempfile::tempdir().unwrap(),
+            plane,
+            health_port,
+            is_healthy,
+            _turn: TURN.lock().await,
+        };
+        let kubeconfig = json!({
+            "current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
+            "clusters": [{"name": "c", "cluster": {"server": format!("http://127.0.0.1:{api_port}")}}],
+        });
+        machine.write("etc/kubernetes/kubelet.conf", &kubeconfig.to_string());
+        machine.write(
+            "var/lib/kubelet/config.yaml",
+            &format!("healthzPort: {health_port}\n"),
+        );
+        machine.write(FLAGS, "KUBELET_KUBEADM_ARGS=\"--node-ip=10.0.0.1\"\n");
+        fs::set_permissions(machine.root().join(FLAGS), fs::Permissions::from_mode(0o640)).unwrap();
+        machine.write("etc/systemd/system/other.service", "");
+        machine.write("usr/local/bin/other", "");
+        machine.script("program", "");
+        machine.script(
+            "systemctl",
+            r#"echo "$*" >>calls; [ "$(wc -l <calls)" != "$(cat fail)" ] || { echo injected >&2; exit 1; }"#,
+        );
+        machine.fail_call(0);
+        machine
+    }
+
+    pub(crate) fn root(&self) -> PathBuf {
+        self.beside("root")
+    }
+
+    fn beside(&self, name: &str) -> PathBuf {
+        self.directory.path().canonicalize().unwrap().join(name)
+    }
+
+    pub(crate) fn write(&self, file: &str, text: &str) {
+        let path = self.root().join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    pub(crate) fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.root().join(file)).unwrap()
+    }
+
+    fn script(&self, name: &str, body: &str) {
+        let path = self.beside(name);
+        fs::write(
+            &path,
+            format!("#!/bin/sh\ncd {}\n{body}\n", self.beside("").display()),
+        )
+        .unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    /// The flag for a crictl that lists these containers.
+    pub(crate) fn crictl(&self, listed: &Value) -> String {
+        self.script("crictl", &format!(r#"echo "$*" >>calls; echo '{listed}'"#));
+        format!("--crictl={}", self.beside("crictl").display())
+    }
+
+    /// Makes a call of systemctl fail, counted from the last [`Machine::calls`].
+    pub(crate) fn fail_call(&self, number: usize) {
+        fs::write(self.beside("fail"), number.to_string()).unwrap();
+    }
+
+    pub(crate) fn set_proxy_unready(&self) {
+        self.is_healthy.store(false, Ordering::SeqCst);
+    }
+
+    /// The arguments of systemctl and crictl since the last time.
+    pub(crate) fn calls(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.beside("calls")).unwrap_or_default();
+        fs::write(self.beside("calls"), "").unwrap();
+        text.lines().map(str::to_owned).collect()
+    }
+
+    pub(crate) async fn labels(&self) -> Value {
+        let node = self.plane.get(&NODES, None, "n1").await;
+        json!(machinery::meta::labels(&node).cloned().unwrap_or_default())
+    }
+
+    /// The mode and the text of every file and directory.
+    pub(crate) fn tree(&self) -> BTreeMap<PathBuf, (u32, String)> {
+        fn walk(path: &Path, all: &mut BTreeMap<PathBuf, (u32, String)>) {
+            let mode = fs::metadata(path).unwrap().permissions().mode();
+            all.insert(
+                path.to_owned(),
+                (mode, fs::read_to_string(path).unwrap_or_default()),
+            );
+            for entry in fs::read_dir(path).into_iter().flatten() {
+                walk(&entry.unwrap().path(), all);
+            }
+        }
+        let mut all = BTreeMap::new();
+        walk(&self.root(), &mut all);
+        all
+    }
+
+    fn args(&self, pool: &str, flags: &[&str]) -> node_convert::JoinArgs {
+        let own = [
+            "tombolo".to_owned(),
+            "--edge".to_owned(),
+            format!("--root={}", self.root().display()),
+            format!("--systemctl={}", self.beside("systemctl").display()),
+            format!("--serve-port={}", self.health_port),
+            format!("--nodepool-name={pool}"),
+        ];
+        Cli::try_parse_from(own.iter().map(String::as_str).chain(flags.iter().copied()))
+            .unwrap()
+            .join
+    }
+
+    /// The output, or the error.
+    pub(crate) async fn join(&self, pool: &str, flags: &[&str]) -> Result<String, String> {
+        let mut out = Vec::new();
+        let result = node_convert::join(&self.args(pool, flags), &self.beside("program"), &mut out).await;
+        result
+            .map(|()| String::from_utf8(out).unwrap())
+            .map_err(|error| error.to_string())
+    }
+
+    pub(crate) async fn leave(&self, flags: &[&str]) -> Result<String, String> {
+        let mut out = Vec::new();
+        let result = node_convert::leave(&self.args("unused", flags).host, &mut out).await;
+        result
+            .map(|()| String::from_utf8(out).unwrap())
+            .map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,150 @@
+//! Defaults and validation of YurtAppSets. What depends on the labels of NodePools fails when it is rendered.
+
+use builtin_kinds::{Problems, default_field};
+use edge_api::app_set::PoolTarget;
+use edge_api::{APPS_GROUP, Rule, YURT_APP_SETS};
+use machinery::{Cause, meta};
+use serde_json::{Value, json};
+
+use super::desired::Parsed;
+use super::revision::DEFAULT_HISTORY_LIMIT;
+use crate::admission::{Failure, Handler, Operation, Switch, Webhook, invalid};
+
+pub(super) const TWEAKS: &str = "spec.workload.workloadTweaks";
+/// Stands for a pool that is selected by its labels.
+pub(super) const ANY_POOL: &str = "pool";
+
+pub(crate) const MUTATE: Webhook = Webhook {
+    name: "myurtappset.kb.io",
+    resource: YURT_APP_SETS,
+    operations: &[Operation::Create, Operation::Update],
+    failure: Failure::Fail,
+    switch: Switch::Controller("yurtappset"),
+    match_condition: None,
+    rules: &[],
+    handler: Handler::Mutate(|_, _, set| {
+        if let Some(spec) = set.get_mut("spec") {
+            default_field(spec, "revisionHistoryLimit", DEFAULT_HISTORY_LIMIT);
+        }
+        Ok(())
+    }),
+};
+
+pub(crate) const VALIDATE: Webhook = Webhook {
+    name: "vyurtappset.kb.io",
+    resource: YURT_APP_SETS,
+    operations: &[Operation::Create, Operation::Update],
+    failure: Failure::Fail,
+    switch: Switch::Controller("yurtappset"),
+    match_condition: None,
+    rules: &[Rule::new(APPS_GROUP, &["nodepools"], &["get"])],
+    handler: Handler::ValidateAndWarn(
+        |request, _| {
+            invalid(
+                &YURT_APP_SETS,
+                &request.object,
+                problems(&request.object, &request.old_object),
+            )
+        },
+        super::warnings::warnings,
+    ),
+};
+
+fn problems(set: &Value, old: &Value) -> Vec<Cause> {
+    // A stored set that is invalid can still lose a finalizer.
+    if !old.is_null() && set["spec"] == old["spec"] {
+        return Vec::new();
+    }
+    let parsed = match Parsed::of(set) {
+        Ok(parsed) => parsed,
+        Err(cause) => return vec![cause],
+    };
+    let mut problems = Problems::default();
+    problems.check(set, None, |set| {
+        set.at("metadata.name").max_length(63);
+        set.at("spec.revisionHistoryLimit").not_negative();
+        set.at("spec.pools").all(builtin_kinds::formats::dns_subdomain);
+        set.at(TWEAKS).each(|tweak| {
+            tweak.at("pools").all(builtin_kinds::formats::dns_subdomain);
+            tweak.at("tweaks.replicas").not_negative();
+            tweak.at("tweaks.containerImages").each(|image| {
+                image.at("targetImage").required();
+            });
+        });
+    });
+    if Parsed::of(old).is_ok_and(|old| old.template.field != parsed.template.field) {
+        problems.forbidden(
+            "spec.workload.workloadTemplate",
+            "the kind of the template cannot be changed",
+        );
+    }
+    let causes = problems.into_causes();
+    if causes.is_empty() {
+        render_problems(set, &parsed)
+    } else {
+        causes
+    }
+}
+
+/// The template must be valid unless tweaks complete it. A tweak must be valid alone, or together with those that may
+/// apply to the same pool.
+fn render_problems(set: &Value, parsed: &Parsed) -> Vec<Cause> {
+    let render = |pool: &str, indexes: &[usize]| {
+        let rendered = parsed
+            .template
+            .render(meta::name(set), pool, &parsed.tweaks(indexes));
+        rendered.err().unwrap_or_default()
+    };
+    let tweaks = &parsed.spec.workload.workload_tweaks;
+    let of_template = render(ANY_POOL, &[]);
+    let mut blames_template = tweaks.is_empty();
+    let mut causes = Vec::new();
+    for (index, tweak) in tweaks.iter().enumerate() {
+        let pool = tweak.target.pools.first().map_or(ANY_POOL, String::as_str);
+        let alone = render(pool, &[index]);
+        if alone.is_empty() {
+            continue;
+        }
+        let others =
+            (0..tweaks.len()).filter(|at| *at == index || may_overlap(&tweaks[*at].target, &tweak.target));
+        let together = render(pool, &others.collect::<Vec<_>>());
+        // What only the combination has is another tweak's fault.
+        for cause in alone
+            .into_iter()
+            .filter(|cause| together.iter().any(|it| it.field == cause.field))
+        {
+            if of_template.iter().any(|it| it.field == cause.field) {
+                blames_template = true;
+            } else if cause.field.starts_with(TWEAKS) {
+                causes.push(cause);
+            } else {
+                let why = format!(
+                    "the tweaked workload is invalid: {}: {}",
+                    cause.field, cause.message
+                );
+                causes.push(Cause::invalid(
+                    &format!("{TWEAKS}[{index}].tweaks"),
+                    &json!(tweak.tweaks),
+                    &why,
+                ));
+            }
+        }
+    }
+    let in_template = of_template
+        .into_iter()
+        .filter(|_| blames_template)
+        .map(|cause| Cause {
+            field: format!(
+                "spec.workload.workloadTemplate.{}.{}",
+                parsed.template.field, cause.field
+            ),
+            ..cause
+        });
+    in_template.chain(causes).collect()
+}
+
+fn may_overlap(left: &PoolTarget, right: &PoolTarget) -> bool {
+    !left.nodepool_selector.is_null()
+        || !right.nodepool_selector.is_null()
+        || left.pools.iter().any(|pool| right.pools.contains(pool))
+}

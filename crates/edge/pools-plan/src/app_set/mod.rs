@@ -1,0 +1,471 @@
+//! The YurtAppSet controller: one workload for each selected pool.
+//!
+//! A shell calls [`plan`], executes each [`Step`] on its own, so that one pool's failure does not hold up the others, and
+//! then executes [`Decision::report`], which saves those failures in the status.
+
+pub(crate) mod admission;
+pub(crate) mod conversion;
+mod desired;
+mod render;
+mod revision;
+mod rollout;
+mod warnings;
+mod workload;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use edge_api::YURT_APP_SETS;
+use edge_api::app_set::YurtAppSet;
+use edge_api::node_pool::NodePool;
+use jiff::Timestamp;
+use machinery::patch::merge_diff;
+use machinery::reconcile::{Action, Next, Plan, Target};
+use machinery::{conditions, meta};
+use serde::Deserialize as _;
+use serde_json::{Map, Value, json};
+
+pub use self::desired::Desired;
+use self::desired::Parsed;
+pub use self::revision::project_revision;
+pub use self::workload::project_workload;
+use self::workload::{Observed, Progress};
+use crate::template::summarize;
+use crate::upgrade::{condition, new_condition};
+
+const ROLLOUT_COMPLETE: &str = "RolloutComplete";
+
+/// What one reconcile of a set looks at.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshot<'a> {
+    pub set: &'a Value,
+    /// What it asks for.
+    pub desired: &'a Desired,
+    pub pools: &'a [Arc<Value>],
+    /// The workloads with its label, after [`project_workload`].
+    pub workloads: &'a [Arc<Value>],
+    /// The ControllerRevisions with its label, after [`project_revision`].
+    pub revisions: &'a [Arc<Value>],
+    pub now: Timestamp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verb {
+    /// Its pool has none.
+    Create,
+    /// Its spec is outdated.
+    Update,
+    /// Its spec is current, but its revision label, record or owner is not.
+    Relabel,
+    /// Its pool is no longer selected, or has an older one.
+    Delete,
+}
+
+impl Verb {
+    /// The word in the reasons of events and conditions.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Create => "CreateWorkload",
+            Self::Update | Self::Relabel => "UpdateWorkload",
+            Self::Delete => "DeleteWorkload",
+        }
+    }
+}
+
+/// One write to one workload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Step {
+    pub verb: Verb,
+    pub pool: String,
+    /// The workload. It has no uid before it is created.
+    pub target: Target,
+}
+
+/// What is to be done for a set.
+#[must_use]
+#[derive(Debug)]
+pub struct Decision<'a> {
+    /// The writes to its ControllerRevisions, which go first.
+    pub history: Vec<Action>,
+    /// The writes to its workloads.
+    pub steps: Vec<Step>,
+    /// Whether an object without a controller may be adopted. The shell must first make sure that the set is not being
+    /// deleted, or the garbage collector would take what `--cascade=orphan` was to keep.
+    pub adopts: bool,
+    snapshot: Snapshot<'a>,
+    revision: String,
+    /// The last revision that was rolled out completely.
+    stable: Option<String>,
+    /// The workloads that stay, by pool.
+    workloads: BTreeMap<String, Observed>,
+    rollout: Option<Value>,
+    again: Option<Duration>,
+}
+
+pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
+    let Snapshot { set, desired, .. } = snapshot;
+    let mut all: Vec<Observed> = snapshot
+        .workloads
+        .iter()
+        .filter_map(|it| Observed::deserialize(&**it).ok())
+        .collect();
+    all.retain(|it| !it.pool.is_empty() && it.owner.as_ref().is_none_or(|uid| uid == meta::uid(set)));
+    all.sort_by_cached_key(|it| (it.metadata.creation_timestamp.clone(), it.metadata.name.clone()));
+    let stable = YurtAppSet::view(set).status().common().stable_revision();
+    let mut in_use: Vec<&str> = all.iter().map(|it| it.revision.as_str()).collect();
+    in_use.extend(stable.filter(|_| desired.rollout.is_some()));
+    let (revision, history) = revision::plan(set, &desired.digest, snapshot.revisions, &in_use);
+    let mut decision = Decision {
+        adopts: false,
+        history,
+        steps: Vec::new(),
+        snapshot,
+        revision,
+        stable: stable.map(str::to_owned),
+        workloads: BTreeMap::new(),
+        rollout: None,
+        again: None,
+    };
+    let (terminating, live): (Vec<_>, Vec<_>) = all
+        .into_iter()
+        .partition(|it| it.metadata.deletion_timestamp.is_some());
+    let mut surplus = Vec::new();
+    for workload in live {
+        if desired.pools.iter().any(|pool| pool.name == workload.pool)
+            && !decision.workloads.contains_key(&workload.pool)
+        {
+            decision.workloads.insert(workload.pool.clone(), workload);
+        } else if workload.owner.is_some() {
+            surplus.push(step(Verb::Delete, &workload));
+        }
+    }
+    for pool in desired.pools.iter().filter(|pool| pool.digest.is_ok()) {
+        if !decision.workloads.contains_key(&pool.name) && terminating.iter().all(|it| it.pool != pool.name) {
+            decision.steps.push(Step {
+                verb: Verb::Create,
+                pool: pool.name.clone(),
+                target: Target {
+                    namespace: meta::namespace(set).to_owned(),
+                    name: workload::name(set, &pool.name, &desired.resource.kind),
+                    uid: String::new(),
+                },
+            });
+        }
+    }
+    // A spec that cannot be rendered for one pool changes no running workload.
+    if desired.pools.iter().all(|pool| pool.digest.is_ok()) {
+        decision.steps.extend(surplus);
+        decision.plan_updates();
+    } else if desired.rollout.is_some() {
+        let message = "the rollout has stopped: a workload cannot be rendered";
+        decision.rollout = Some(new_condition(
+            ROLLOUT_COMPLETE,
+            false,
+            "RenderFailed",
+            message,
+            snapshot.now,
+        ));
+    }
+    decision.adopts = decision
+        .history
+        .iter()
+        .any(|action| matches!(action, Action::Patch { .. }))
+        || (!decision.steps.is_empty() && decision.workloads.values().any(|it| it.owner.is_none()));
+    decision
+}
+
+fn step(verb: Verb, workload: &Observed) -> Step {
+    Step {
+        verb,
+        pool: workload.pool.clone(),
+        target: Target {
+            namespace: workload.metadata.namespace.clone(),
+            name: workload.metadata.name.clone(),
+            uid: workload.metadata.uid.clone(),
+        },
+    }
+}
+
+impl Decision<'_> {
+    /// Whether the saved status says that the rollout of the current revision has stopped.
+    fn has_failed(&self) -> bool {
+        let set = self.snapshot.set;
+        condition(set, ROLLOUT_COMPLETE)["reason"] == "PoolFailed"
+            && YurtAppSet::view(set).status().common().current_revision() == self.revision
+    }
+
+    /// The ControllerRevision that missing workloads are created from, unless that is the current one: a rollout that is
+    /// paused or stopped releases its template to no further pool.
+    pub fn held_revision(&self) -> Option<&str> {
+        let Snapshot {
+            desired, revisions, ..
+        } = self.snapshot;
+        let is_halted = desired.rollout.as_ref()?.paused || self.has_failed();
+        self.stable.as_deref().filter(|name| {
+            is_halted && *name != self.revision && revisions.iter().any(|it| meta::name(it) == *name)
+        })
+    }
+
+    /// A pool's workload as a ControllerRevision has it, if that can be rendered for the pool.
+    fn render_revision(&self, revision: &Value, pool: &str) -> Option<Value> {
+        let mut set = self.snapshot.set.clone();
+        set["spec"]["workload"] = revision::workload(revision).clone();
+        let pool = self.snapshot.pools.iter().find(|it| meta::name(it) == pool)?;
+        let desired = Desired::new(&set, std::slice::from_ref(pool)).ok()?;
+        Parsed::of(&set).ok()?.render(&set, desired.pools.first()?).ok()
+    }
+
+    fn plan_updates(&mut self) {
+        let Snapshot {
+            set,
+            desired,
+            pools,
+            now,
+            ..
+        } = self.snapshot;
+        let mut stages = Vec::new();
+        for pool in &desired.pools {
+            let (Some(workload), Ok(digest)) = (self.workloads.get(&pool.name), &pool.digest) else {
+                continue;
+            };
+            let is_current = workload.is_current(digest, &self.revision);
+            if is_current
+                && (workload.revision != self.revision
+                    || workload.digest.is_none()
+                    || workload.owner.is_none())
+            {
+                self.steps.push(step(Verb::Relabel, workload));
+            }
+            let has_nodes =
+                |it: &Arc<Value>| meta::name(it) == pool.name && NodePool::view(it).has_ready_node();
+            stages.push(rollout::Stage {
+                workload,
+                is_current,
+                has_ready_node: desired.rollout.is_some() && pools.iter().any(has_nodes),
+            });
+        }
+        let update = if let Some(policy) = &desired.rollout {
+            let saved = condition(set, ROLLOUT_COMPLETE);
+            // The missing workload may be the one that failed, and its deletion is no success.
+            if self.has_failed() && stages.len() < desired.pools.len() {
+                return;
+            }
+            let since = saved["lastTransitionTime"]
+                .as_str()
+                .filter(|_| saved["status"] == "False");
+            let verdict = rollout::advance(policy, &stages, since.and_then(|it| it.parse().ok()), now);
+            self.rollout = Some(new_condition(
+                ROLLOUT_COMPLETE,
+                verdict.is_complete,
+                verdict.reason,
+                &verdict.message,
+                now,
+            ));
+            self.again = verdict.again;
+            if verdict.is_complete && stages.iter().any(|stage| stage.is_current) {
+                self.stable = Some(self.revision.clone());
+            }
+            verdict.update
+        } else {
+            self.stable = Some(self.revision.clone());
+            stages
+                .iter()
+                .filter(|stage| !stage.is_current)
+                .map(|stage| stage.workload)
+                .collect()
+        };
+        self.steps
+            .extend(update.into_iter().map(|workload| step(Verb::Update, workload)));
+    }
+
+    /// Whether a failed update ends the updates of this reconcile.
+    pub fn stops_at_failure(&self) -> bool {
+        self.snapshot.desired.rollout.is_some()
+    }
+
+    /// The write of a step. [`Verb::Update`] and [`Verb::Relabel`] need the whole workload as `live`, and give nothing if
+    /// that needs another step by now. [`Verb::Create`] needs the whole [`Decision::held_revision`], if there is one.
+    pub fn action(&self, step: &Step, live: &Value) -> Option<Action> {
+        let Snapshot {
+            set, desired, now, ..
+        } = self.snapshot;
+        let (resource, target) = (desired.resource.clone(), step.target.clone());
+        if step.verb == Verb::Delete {
+            return Some(Action::Delete { resource, target });
+        }
+        let pool = desired.pools.iter().find(|pool| pool.name == step.pool)?;
+        let rendered = Parsed::of(set).ok()?.render(set, pool).ok()?;
+        if step.verb == Verb::Create {
+            let held = self.held_revision();
+            let held = held.and_then(|name| Some((self.render_revision(live, &step.pool)?, name)));
+            let (rendered, revision) = held.unwrap_or((rendered, &self.revision));
+            let object = workload::create(set, &step.pool, rendered, revision);
+            return Some(Action::Create { resource, object });
+        }
+        let is_current = Observed::of(live).is_current(pool.digest.as_ref().ok()?, &self.revision);
+        (is_current == (step.verb == Verb::Relabel)).then(|| Action::Patch {
+            resource,
+            target,
+            subresource: None,
+            patch: workload::update(set, live, &rendered, &self.revision, now),
+        })
+    }
+
+    /// The status, given the steps that failed and why.
+    pub fn report(&self, failures: &[(Step, String)]) -> Plan {
+        let Snapshot {
+            set, desired, now, ..
+        } = self.snapshot;
+        let count =
+            |holds: &dyn Fn(&Observed) -> bool| self.workloads.values().filter(|it| holds(it)).count();
+        let is_updated = |workload: &Observed| {
+            let digest = desired
+                .pools
+                .iter()
+                .find(|pool| pool.name == workload.pool)
+                .and_then(|pool| pool.digest.as_ref().ok());
+            digest.is_some_and(|digest| workload.is_current(digest, &self.revision))
+                && matches!(workload.progress, Progress::Starting | Progress::Complete)
+        };
+        let pool_replicas: Map<String, Value> = self
+            .workloads
+            .iter()
+            .map(|(pool, it)| (pool.clone(), json!(it.replicas.0)))
+            .collect();
+        let mut status = json!({
+            "currentRevision": self.revision,
+            "totalWorkloads": self.workloads.len(),
+            "readyWorkloads": count(&Observed::is_ready),
+            "updatedWorkloads": count(&is_updated),
+            "replicas": self.workloads.values().map(|it| it.replicas.1).sum::<i64>(),
+            "readyReplicas": self.workloads.values().map(|it| it.replicas.2).sum::<i64>(),
+            "poolReplicas": pool_replicas,
+        });
+        if let Some(stable) = &self.stable {
+            status["stableRevision"] = json!(stable);
+        }
+        let mut conditions = vec![self.pool_found()];
+        for (kind, verb) in [
+            ("AppDispatched", Verb::Create),
+            ("AppUpdated", Verb::Update),
+            ("AppDeleted", Verb::Delete),
+        ] {
+            let failed = failures
+                .iter()
+                .filter(|(step, _)| step.verb.as_str() == verb.as_str());
+            let failed = summarize(failed.map(|(step, why)| format!("pool {:?}: {why}", step.pool)));
+            // Of a pool without a workload it is the creation that fails.
+            let unrendered = desired.pools.iter().filter(|pool| match verb {
+                Verb::Create => !self.workloads.contains_key(&pool.name),
+                Verb::Update | Verb::Relabel => true,
+                Verb::Delete => false,
+            });
+            let unrendered =
+                summarize(unrendered.filter_map(|pool| {
+                    Some(format!("pool {:?}: {}", pool.name, pool.digest.as_ref().err()?))
+                }));
+            conditions.push(match (unrendered.as_str(), failed.as_str()) {
+                ("", "") => new_condition(kind, true, "", "", now),
+                ("", failed) => new_condition(kind, false, &format!("{}Error", verb.as_str()), failed, now),
+                (unrendered, _) => new_condition(kind, false, "RenderFailed", unrendered, now),
+            });
+        }
+        let unready = desired
+            .pools
+            .iter()
+            .filter(|pool| !self.workloads.get(&pool.name).is_some_and(Observed::is_ready));
+        conditions.push(
+            match summarize(unready.map(|pool| format!("{:?}", pool.name))).as_str() {
+                _ if self.workloads.is_empty() => {
+                    new_condition("AppReady", false, "NoWorkloadFound", "", now)
+                }
+                "" => new_condition("AppReady", true, "AllWorkloadsReady", "", now),
+                pools => new_condition(
+                    "AppReady",
+                    false,
+                    "NotAllWorkloadsReady",
+                    &format!("not ready in {pools}"),
+                    now,
+                ),
+            },
+        );
+        conditions.extend(self.rollout.clone());
+        let mut plan = save(set, status, conditions);
+        plan.next = self.again.map_or(Next::Done, Next::RequeueAfter);
+        plan
+    }
+
+    fn pool_found(&self) -> Value {
+        let Snapshot { desired, now, .. } = self.snapshot;
+        let mut message =
+            match summarize(desired.pools.iter().map(|pool| format!("{:?}", pool.name))).as_str() {
+                "" => "no NodePool is selected".to_owned(),
+                pools => format!("selected: {pools}"),
+            };
+        let missing = summarize(desired.missing().map(|name| format!("{name:?}")));
+        if !missing.is_empty() {
+            message += &format!("; in spec.pools but not found: {missing}");
+        }
+        let is_found = !desired.pools.is_empty();
+        new_condition(
+            "PoolFound",
+            is_found,
+            if is_found { "FindPools" } else { "NoFindPools" },
+            &message,
+            now,
+        )
+    }
+}
+
+/// The status of a set for which [`Desired::new`] fails. Its workloads stay as they are.
+pub fn report_invalid(set: &Value, why: &str, now: Timestamp) -> Plan {
+    // The schema requires these.
+    let mut status = json!({"currentRevision": "", "totalWorkloads": 0, "readyWorkloads": 0});
+    machinery::patch::merge_patch(
+        &mut status,
+        &json!(set["status"].as_object().cloned().unwrap_or_default()),
+    );
+    let mut conditions = vec![new_condition("AppUpdated", false, "InvalidSpec", why, now)];
+    if YurtAppSet::view(set).spec().rollout().is_present() {
+        conditions.push(new_condition(ROLLOUT_COMPLETE, false, "InvalidSpec", why, now));
+    }
+    save(set, status, conditions)
+}
+
+/// Writes fields of the status and merges conditions, with a warning for each problem that is new.
+fn save(set: &Value, fields: Value, new_conditions: Vec<Value>) -> Plan {
+    let old = Value::Object(set["status"].as_object().cloned().unwrap_or_default());
+    let mut merged = YurtAppSet::view(set)
+        .status()
+        .common()
+        .conditions()
+        .as_slice()
+        .to_vec();
+    merged.retain(|it| it["type"] != ROLLOUT_COMPLETE || YurtAppSet::view(set).spec().rollout().is_present());
+    let mut warnings = Vec::new();
+    for mut new in new_conditions {
+        let text = |field: &str| new[field].as_str().unwrap_or_default();
+        let is_problem =
+            ["NoFindPools", "RenderFailed", "InvalidSpec", "PoolFailed"].contains(&text("reason"));
+        if is_problem && condition(set, text("type"))["reason"] != new["reason"] {
+            warnings.push(Action::warning(set, text("reason"), text("message")));
+        }
+        new["observedGeneration"] = json!(meta::generation(set));
+        merged = conditions::merge(&merged, new);
+    }
+    // The column MESSAGE shows the first false condition, and the others are causes of this one.
+    merged.sort_by_key(|it| it["type"] == "AppReady");
+    let mut status = old.clone();
+    for (field, value) in fields.as_object().into_iter().flatten() {
+        status[field] = value.clone();
+    }
+    status["observedGeneration"] = json!(meta::generation(set));
+    status["conditions"] = merged.into();
+    if status == old {
+        return Plan::default();
+    }
+    warnings.dedup();
+    let write = Action::patch_status(&YURT_APP_SETS, set, merge_diff(&old, &status));
+    std::iter::once(write).chain(warnings).collect()
+}

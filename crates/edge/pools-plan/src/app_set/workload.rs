@@ -1,0 +1,233 @@
+//! One pool's Deployment or StatefulSet: what is known of it, and the writes that create and update it.
+
+use builtin_kinds::set_field;
+use edge_api::keys::{APP_SET_LABEL, POOL_NAME_LABEL, RENDERED_ANNOTATION, REVISION_HASH_LABEL};
+use jiff::Timestamp;
+use machinery::meta::{self, OwnerReference};
+use machinery::patch::merge_diff;
+use machinery::workload::{Counts, desired_replicas};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::render::child;
+use crate::template;
+use crate::upgrade::{condition, is_controlled_by, owners_with};
+
+/// What was last written to a workload, kept in an annotation. Fields may be added, with defaults; none changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Record {
+    /// If the workload's label says otherwise, Yurt-Manager has updated it since and the record is void.
+    revision: String,
+    /// The digest of the rendered workload.
+    workload: String,
+    /// The digest of its pod template.
+    pods: String,
+    sets_replicas: bool,
+    labels: Vec<String>,
+    annotations: Vec<String>,
+    /// When the spec was last updated, in Unix seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    updated_at: Option<i64>,
+}
+
+impl Record {
+    fn of(workload: &Value) -> Option<Self> {
+        let record: Self = serde_json::from_str(meta::annotation(workload, RENDERED_ANNOTATION)?).ok()?;
+        (meta::label(workload, REVISION_HASH_LABEL) == Some(&record.revision)).then_some(record)
+    }
+
+    fn new(rendered: &Value, revision: &str, updated_at: Option<i64>) -> Self {
+        let keys = |map: Option<&Map<String, Value>>| map.into_iter().flat_map(Map::keys).cloned().collect();
+        Self {
+            revision: revision.to_owned(),
+            workload: template::digest(rendered),
+            pods: template::digest(&rendered["spec"]["template"]),
+            sets_replicas: !rendered["spec"]["replicas"].is_null(),
+            labels: keys(meta::labels(rendered)),
+            annotations: keys(meta::annotations(rendered)),
+            updated_at,
+        }
+    }
+
+    fn write(&self, workload: &mut Value) {
+        meta::set_label(workload, REVISION_HASH_LABEL, &self.revision);
+        meta::set_annotation(workload, RENDERED_ANNOTATION, &json!(self).to_string());
+    }
+}
+
+/// How far a workload's own controller has come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Progress {
+    /// Some pods are of an older template.
+    #[default]
+    Updating,
+    /// All pods are updated, and some are not available.
+    Starting,
+    Complete,
+    /// The Deployment has exceeded its own progress deadline.
+    Stalled,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Identity {
+    pub(super) name: String,
+    pub(super) namespace: String,
+    pub(super) uid: String,
+    pub(super) resource_version: String,
+    pub(super) creation_timestamp: String,
+    pub(super) deletion_timestamp: Option<String>,
+}
+
+/// Desired, existing and ready pods.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Replicas(pub(super) i64, pub(super) i64, pub(super) i64);
+
+/// All that a plan needs of a workload. It is flat, because a JSON map costs far more memory than its entries.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Observed {
+    pub(super) metadata: Identity,
+    set: String,
+    pub(super) pool: String,
+    pub(super) revision: String,
+    /// The uid of its controller.
+    pub(super) owner: Option<String>,
+    /// From its record.
+    pub(super) digest: Option<String>,
+    pub(super) updated_at: Option<i64>,
+    pub(super) replicas: Replicas,
+    pub(super) progress: Progress,
+}
+
+/// What an informer keeps of a Deployment or a StatefulSet.
+pub fn project_workload(workload: Value) -> Value {
+    json!(Observed::of(&workload))
+}
+
+impl Observed {
+    pub(super) fn of(workload: &Value) -> Self {
+        let label = |key| meta::label(workload, key).unwrap_or_default().to_owned();
+        let counts = Counts::from_status(&workload["status"]).or_zero();
+        let (desired, existing) = (desired_replicas(workload).unwrap_or(1), counts.total);
+        // The pods that a StatefulSet's own strategy leaves alone.
+        let strategy = &workload["spec"]["updateStrategy"];
+        let held_back = match strategy["type"].as_str() {
+            Some("OnDelete") => existing,
+            _ => strategy["rollingUpdate"]["partition"]
+                .as_i64()
+                .unwrap_or_default(),
+        };
+        let progress = if counts.observed_generation < meta::generation(workload) && existing > 0 {
+            Progress::Updating
+        } else if condition(workload, "Progressing")["reason"] == "ProgressDeadlineExceeded" {
+            Progress::Stalled
+        } else if counts.updated + held_back < existing {
+            Progress::Updating
+        } else if existing == desired && counts.available >= desired {
+            Progress::Complete
+        } else {
+            Progress::Starting
+        };
+        let record = Record::of(workload);
+        Self {
+            metadata: Identity {
+                name: meta::name(workload).to_owned(),
+                namespace: meta::namespace(workload).to_owned(),
+                uid: meta::uid(workload).to_owned(),
+                resource_version: meta::resource_version(workload).to_owned(),
+                creation_timestamp: meta::creation_timestamp(workload).to_owned(),
+                deletion_timestamp: meta::deletion_timestamp(workload).map(str::to_owned),
+            },
+            set: label(APP_SET_LABEL),
+            pool: label(POOL_NAME_LABEL),
+            revision: label(REVISION_HASH_LABEL),
+            owner: meta::controller(workload).map(|owner| owner.uid),
+            updated_at: record.as_ref().and_then(|record| record.updated_at),
+            digest: record.map(|record| record.workload),
+            replicas: Replicas(desired, existing, counts.ready),
+            progress,
+        }
+    }
+
+    /// Whether its spec is the desired one. A workload of Yurt-Manager's has no record, and counts by its revision.
+    pub(super) fn is_current(&self, digest: &str, revision: &str) -> bool {
+        self.digest
+            .as_ref()
+            .map_or(self.revision == revision, |its| its == digest)
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        let Replicas(desired, existing, ready) = self.replicas;
+        ready == existing && (ready > 0 || desired == 0)
+    }
+}
+
+/// The name of a new workload. It follows from set and pool, so that a repeated create makes no second one.
+pub(super) fn name(set: &Value, pool: &str, kind: &str) -> String {
+    // A StatefulSet's name, with a hash of 11 characters, becomes a label value.
+    let limit = if kind == "StatefulSet" { 52 } else { 63 };
+    let stem = format!("{}-{pool}", meta::name(set)).replace('.', "-");
+    template::name_within(
+        limit,
+        &stem,
+        &template::digest(&json!([meta::name(set), pool]))[..5],
+    )
+}
+
+/// A rendered workload, ready to be created.
+pub(super) fn create(set: &Value, pool: &str, mut rendered: Value, revision: &str) -> Value {
+    Record::new(&rendered, revision, None).write(&mut rendered);
+    meta::set_label(
+        child(&mut rendered, &["spec", "template"]),
+        REVISION_HASH_LABEL,
+        revision,
+    );
+    rendered["metadata"]["name"] = json!(name(set, pool, meta::kind(&rendered)));
+    rendered["metadata"]["namespace"] = json!(meta::namespace(set));
+    rendered["metadata"]["ownerReferences"] = json!([OwnerReference::controller_of(set).to_value()]);
+    rendered
+}
+
+/// The merge patch that brings a live workload to a revision. One that is current gets new metadata only.
+pub(super) fn update(set: &Value, live: &Value, rendered: &Value, revision: &str, now: Timestamp) -> Value {
+    let old = Record::of(live).unwrap_or_default();
+    let mut new = Record::new(rendered, revision, old.updated_at);
+    let mut patch = json!({"metadata": {"resourceVersion": meta::resource_version(live)}});
+    if !Observed::of(live).is_current(&new.workload, revision) {
+        new.updated_at = Some(now.as_second());
+        let mut spec = rendered["spec"].clone();
+        if old.pods == new.pods || same_pods(&live["spec"]["template"], &spec["template"]) {
+            // The pods keep the label of the revision that last changed them, and are not restarted.
+            spec["template"] = live["spec"]["template"].clone();
+        } else {
+            meta::set_label(&mut spec["template"], REVISION_HASH_LABEL, revision);
+        }
+        if !new.sets_replicas && !old.sets_replicas {
+            // An autoscaler may own them.
+            set_field(&mut spec, "replicas", live["spec"]["replicas"].clone());
+        }
+        patch["spec"] = merge_diff(&live["spec"], &spec);
+        for (field, old_keys) in [("labels", &old.labels), ("annotations", &old.annotations)] {
+            let entries = meta::ensure_map(&mut patch["metadata"], field);
+            entries.extend(old_keys.iter().map(|key| (key.clone(), Value::Null)));
+            entries.extend(
+                rendered["metadata"][field]
+                    .as_object()
+                    .cloned()
+                    .unwrap_or_default(),
+            );
+        }
+    }
+    new.write(&mut patch);
+    if !is_controlled_by(live, set) {
+        patch["metadata"]["ownerReferences"] = owners_with(live, set);
+    }
+    patch
+}
+
+fn same_pods(live: &Value, rendered: &Value) -> bool {
+    let mut live = live.clone();
+    meta::ensure_labels(&mut live).remove(REVISION_HASH_LABEL);
+    template::canonical_pod(&live) == template::canonical_pod(rendered)
+}

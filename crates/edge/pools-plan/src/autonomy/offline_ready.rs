@@ -1,0 +1,52 @@
+//! Expires the Node conditions `OfflineReady` and `Autonomy` when the edge proxy that reported them is gone and the
+//! kubelet is not.
+
+use edge_api::builtin::NODES;
+use edge_api::keys::{AUTONOMY_CONDITION, OFFLINE_READY_CONDITION};
+use jiff::{SignedDuration, Timestamp};
+use machinery::conditions;
+use machinery::json::list;
+use machinery::patch::merge_patch;
+use machinery::reconcile::{Action, Plan};
+use serde_json::{Value, json};
+
+use super::condition;
+
+/// The proxy renews `OfflineReady` every 10 minutes.
+const GRACE: SignedDuration = SignedDuration::from_mins(30);
+
+/// The write that a Node needs. Both heartbeats are by the node's clock, and both stop while it is offline.
+pub fn plan(node: &Value, now: Timestamp) -> Plan {
+    let heartbeat = |r#type| {
+        condition(node, r#type)["lastHeartbeatTime"]
+            .as_str()?
+            .parse::<Timestamp>()
+            .ok()
+    };
+    // YurtHub and earlier proxies write only `Autonomy`, and never renew it. If it is the newer one, such a proxy runs.
+    let renewed = heartbeat(OFFLINE_READY_CONDITION);
+    let is_replaced = (renewed.zip(heartbeat(AUTONOMY_CONDITION)))
+        .is_some_and(|(renewed, autonomy)| autonomy.duration_since(renewed) > GRACE);
+    let is_stale = heartbeat("Ready")
+        .zip(renewed)
+        .is_some_and(|(kubelet, proxy)| kubelet.duration_since(proxy) > GRACE);
+    if !is_stale {
+        return Plan::default();
+    }
+    let current = list(&node["status"]["conditions"]);
+    let mut all = current.to_vec();
+    for it in all.iter_mut().filter(|it| it["status"] == "True") {
+        let reason = match it["type"].as_str() {
+            Some(OFFLINE_READY_CONDITION) => "OfflineCheckIncomplete",
+            Some(AUTONOMY_CONDITION) if !is_replaced => "ProxyNotReporting",
+            Some(_) | None => continue,
+        };
+        let expired = json!({
+            "status": "Unknown", "reason": reason, "lastTransitionTime": conditions::time(now),
+            "message": "The edge proxy has stopped reporting, although the kubelet has not.",
+        });
+        merge_patch(it, &expired);
+    }
+    let changed = (all != current).then(|| json!({"conditions": all}));
+    Plan::from_iter(changed.map(|status| Action::patch_status(&NODES, node, status)))
+}

@@ -1,0 +1,301 @@
+//! Approves the certificate requests of the edge proxy and of Raven, if the requester is entitled to the subject and
+//! the names in them. It never denies: a request that it does not approve is left to an administrator.
+
+mod request;
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+
+use edge_api::builtin::CSRS;
+use edge_api::keys::EDGE_WORKER_LABEL;
+use edge_api::raven;
+use jiff::Timestamp;
+use machinery::json::items;
+use machinery::reconcile::{Action, Plan, Target};
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+use request::Request;
+
+pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
+pub const SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
+
+const NODE_USER_PREFIX: &str = "system:node:";
+const NODES_GROUP: &str = "system:nodes";
+const PROXY_GROUP: &str = "openyurt:yurthub";
+const TENANT_GROUP_PREFIX: &str = "openyurt:tenant:";
+/// The names by which Pods reach the API server, and so the edge proxy.
+const API_SERVER_NAMES: [&str; 4] = [
+    "kubernetes",
+    "kubernetes.default",
+    "kubernetes.default.svc",
+    "kubernetes.default.svc.cluster.local",
+];
+/// The edge proxy's default IPv6 address on its dummy interface. IPv4 ones are link-local.
+const DUMMY_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 2, 1);
+
+/// What a request is checked against.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshot<'a> {
+    /// The Node of the [requester](requesting_node), with all its addresses.
+    pub node: Option<&'a Value>,
+    pub nodes: &'a [Arc<Value>],
+    /// The Service `default/kubernetes`.
+    pub api_service: Option<&'a Value>,
+    /// All Gateways, for a request [from a Raven agent](agent_node).
+    pub gateways: &'a [Value],
+    /// Where Raven's ServiceAccount is.
+    pub working_namespace: &'a str,
+    pub now: Timestamp,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    NodeClient,
+    NodeServer,
+    RavenClient,
+    RavenServer,
+}
+
+/// Whether a request is undecided, and for one of the two signers.
+pub fn is_pending(csr: &Value) -> bool {
+    let signer = &csr["spec"]["signerName"];
+    (signer == CLIENT_SIGNER || signer == SERVING_SIGNER)
+        && !items(&csr["status"]["conditions"])
+            .any(|it| matches!(it["type"].as_str(), Some("Approved" | "Denied" | "Failed")))
+}
+
+/// What the informer keeps: only the name of a request that is not pending.
+pub fn project(csr: Value) -> Value {
+    if is_pending(&csr) {
+        crate::project::object(csr)
+    } else {
+        json!({"metadata": {"name": meta::name(&csr)}})
+    }
+}
+
+/// The name of the node that made a request, if a node did.
+pub fn requesting_node(csr: &Value) -> Option<&str> {
+    let name = csr["spec"]["username"].as_str()?.strip_prefix(NODE_USER_PREFIX);
+    name.filter(|name| !name.is_empty() && is_in_group(csr, NODES_GROUP))
+}
+
+/// The node of the Pod that made a request as Raven's ServiceAccount. Kubernetes before 1.30 does not record it.
+pub fn agent_node(csr: &Value) -> Option<&str> {
+    let account = csr["spec"]["username"].as_str()?.rsplit(':').next();
+    let node = csr["spec"]["extra"][raven::NODE_NAME_EXTRA][0].as_str();
+    node.filter(|_| account == Some(raven::SERVICE_ACCOUNT))
+}
+
+/// Approves a request, says in an event why not, or ignores one that is not an edge component's.
+pub fn plan(csr: &Value, snapshot: &Snapshot<'_>) -> Plan {
+    let request = csr["spec"]["request"]
+        .as_str()
+        .filter(|_| is_pending(csr))
+        .and_then(Request::parse);
+    let Some((kind, request)) = request.and_then(|request| Some((recognize(csr, &request)?, request))) else {
+        return Plan::default();
+    };
+    let (what, checked) = match kind {
+        Kind::NodeClient => (
+            "the edge proxy's client certificate",
+            check_node_client(csr, &request),
+        ),
+        Kind::NodeServer => (
+            "a node's serving certificate",
+            check_node_server(csr, &request, snapshot),
+        ),
+        Kind::RavenClient => ("Raven's client certificate", check_raven(csr, &request, snapshot)),
+        Kind::RavenServer => (
+            "Raven's serving certificate",
+            check_raven(csr, &request, snapshot),
+        ),
+    };
+    if let Err(problem) = checked {
+        let note = format!("not approved as {what}: {problem}");
+        return Plan::from_iter([Action::warning(csr, "NotAutoApproved", note)]);
+    }
+    let approved = json!({
+        "type": "Approved", "status": "True", "reason": "AutoApproved", "message": format!("Approved as {what}."),
+        "lastUpdateTime": conditions::time(snapshot.now),
+    });
+    let all: Vec<&Value> = items(&csr["status"]["conditions"]).chain([&approved]).collect();
+    Plan::from_iter([Action::Patch {
+        resource: CSRS,
+        target: Target::from_object(csr),
+        subresource: Some("approval"),
+        patch: json!({"metadata": {"resourceVersion": meta::resource_version(csr)}, "status": {"conditions": all}}),
+    }])
+}
+
+fn recognize(csr: &Value, request: &Request) -> Option<Kind> {
+    let is_client = csr["spec"]["signerName"] == CLIENT_SIGNER;
+    // Only RSA keys need key encipherment.
+    let mut usages: Vec<&str> = items(&csr["spec"]["usages"]).filter_map(Value::as_str).collect();
+    usages.retain(|usage| *usage != "key encipherment");
+    usages.sort_unstable_by_key(|usage| *usage != "digital signature");
+    if usages
+        != [
+            "digital signature",
+            if is_client { "client auth" } else { "server auth" },
+        ]
+    {
+        return None;
+    }
+    let (name, groups) = (request.common_name.as_str(), &request.organizations);
+    let is_node = name
+        .strip_prefix(NODE_USER_PREFIX)
+        .is_some_and(|node| !node.is_empty());
+    let is_proxy_group =
+        |it: &String| it == NODES_GROUP || it == PROXY_GROUP || it.starts_with(TENANT_GROUP_PREFIX);
+    if is_client && is_node {
+        (groups.len() >= 2 && groups.iter().all(is_proxy_group)).then_some(Kind::NodeClient)
+    } else if is_client {
+        let is_raven = [raven::PROXY_USER, raven::AGENT_USER].contains(&name);
+        (is_raven && *groups == [raven::USER_GROUP]).then_some(Kind::RavenClient)
+    } else {
+        let has_names = !request.dns_names.is_empty() || !request.addresses.is_empty();
+        let kind = if name == raven::SERVER_USER {
+            Kind::RavenServer
+        } else {
+            Kind::NodeServer
+        };
+        (is_node && has_names && *groups == [NODES_GROUP]).then_some(kind)
+    }
+}
+
+fn is_in_group(csr: &Value, group: &str) -> bool {
+    items(&csr["spec"]["groups"]).any(|it| it == group)
+}
+
+/// The node that the subject names, if it is the requester.
+fn own_node<'a>(csr: &'a Value, request: &Request) -> Result<&'a str, String> {
+    let user = &csr["spec"]["username"];
+    let node = requesting_node(csr).filter(|_| *user == request.common_name);
+    node.ok_or_else(|| format!("the requester {user} is not the node {:?}", request.common_name))
+}
+
+fn check_node_client(csr: &Value, request: &Request) -> Result<(), String> {
+    if !request.dns_names.is_empty() || !request.addresses.is_empty() {
+        return Err("it has subject alternative names".to_owned());
+    }
+    // A bootstrap token stands for any node, as it does for kubelets.
+    if is_in_group(csr, "system:bootstrappers") {
+        return Ok(());
+    }
+    own_node(csr, request)?;
+    let mut tenants = request
+        .organizations
+        .iter()
+        .filter(|it| it.starts_with(TENANT_GROUP_PREFIX));
+    let new = tenants.find(|tenant| !is_in_group(csr, tenant));
+    new.map_or(Ok(()), |tenant| {
+        Err(format!("the requester is not in the group {tenant:?}"))
+    })
+}
+
+fn check_node_server(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) -> Result<(), String> {
+    let name = own_node(csr, request)?;
+    let own: Vec<&str> = snapshot.node.into_iter().flat_map(addresses).collect();
+    let mut allowed = own.clone();
+    allowed.extend(API_SERVER_NAMES.into_iter().chain([name, "localhost"]));
+    if let Some(dns) = request
+        .dns_names
+        .iter()
+        .find(|dns| !allowed.iter().any(|it| it.eq_ignore_ascii_case(dns)))
+    {
+        return Err(format!("{dns:?} is not a name of Node {name:?}"));
+    }
+    let is_known =
+        |ip: &IpAddr| is_node_local(*ip) || has_ip(own.iter().copied().chain(api_addresses(snapshot)), *ip);
+    let mut unknown = request.addresses.iter().filter(|ip| !is_known(ip));
+    // A kubelet behind the proxy cannot register before the proxy has its certificate. So until then the node may claim
+    // one address. Sites reuse private ranges, so that of another edge node is no conflict.
+    if own.is_empty()
+        && let Some(ip) = unknown.next()
+    {
+        let mut cloud = snapshot
+            .nodes
+            .iter()
+            .filter(|it| meta::label(it, EDGE_WORKER_LABEL) != Some("true"));
+        if let Some(other) = cloud.find(|it| has_ip(addresses(it), *ip)) {
+            return Err(format!("{ip} is the address of Node {:?}", meta::name(other)));
+        }
+    }
+    unknown.next().map_or(Ok(()), |ip| {
+        Err(format!("{ip} is not in status.addresses of Node {name:?}"))
+    })
+}
+
+/// The public addresses of a gateway are in no Node, so Raven may have any name but the API server's.
+fn check_raven(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) -> Result<(), String> {
+    let (user, raven) = (
+        &csr["spec"]["username"],
+        format!(
+            "system:serviceaccount:{}:{}",
+            snapshot.working_namespace,
+            raven::SERVICE_ACCOUNT
+        ),
+    );
+    if *user != raven {
+        return Err(format!("the requester {user} is not {raven:?}"));
+    }
+    if let Some(node) = agent_node(csr) {
+        check_raven_node(node, request, snapshot)?;
+    }
+    let reserved =
+        |dns: &&String| dns.contains('*') || API_SERVER_NAMES.iter().any(|it| it.eq_ignore_ascii_case(dns));
+    let address = request
+        .addresses
+        .iter()
+        .find(|ip| has_ip(api_addresses(snapshot), **ip));
+    let taken = request
+        .dns_names
+        .iter()
+        .find(reserved)
+        .cloned()
+        .or(address.map(IpAddr::to_string));
+    taken.map_or(Ok(()), |name| {
+        Err(format!("{name:?} could stand for the API server"))
+    })
+}
+
+/// An agent speaks for its own node, and only a proxy server gets the certificate that kubelets obey.
+fn check_raven_node(node: &str, request: &Request, snapshot: &Snapshot<'_>) -> Result<(), String> {
+    if request.common_name == raven::AGENT_USER {
+        let other = request.dns_names.iter().find(|name| *name != node);
+        return other.map_or(Ok(()), |name| {
+            Err(format!("the agent on Node {node:?} asks for the name {name:?}"))
+        });
+    }
+    let mut gateways = snapshot.gateways.iter().filter_map(crate::gateway::read);
+    if gateways.any(|it| it.is_exposed() && it.candidates(raven::PROXY).any(|it| it.node_name == node)) {
+        return Ok(());
+    }
+    Err(format!(
+        "Node {node:?} is not a proxy endpoint of an exposed Gateway"
+    ))
+}
+
+fn addresses(node: &Value) -> impl Iterator<Item = &str> {
+    items(&node["status"]["addresses"]).filter_map(|entry| entry["address"].as_str())
+}
+
+fn api_addresses<'a>(snapshot: &Snapshot<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
+    let specs = snapshot.api_service.into_iter().map(|service| &service["spec"]);
+    specs
+        .flat_map(|spec| items(&spec["clusterIPs"]).chain([&spec["clusterIP"]]))
+        .filter_map(Value::as_str)
+}
+
+fn has_ip<'a>(mut texts: impl Iterator<Item = &'a str>, ip: IpAddr) -> bool {
+    texts.any(|text| text.parse() == Ok(ip))
+}
+
+/// Whether an address means this machine to whoever dials it.
+fn is_node_local(ip: IpAddr) -> bool {
+    ip.is_loopback()
+        || ip.is_unspecified()
+        || ip == DUMMY_IPV6
+        || matches!(ip, IpAddr::V4(v4) if v4.is_link_local())
+}

@@ -1,0 +1,132 @@
+//! Image preheat: before an over-the-air upgrade, a Job pulls the new images onto the pod's node.
+//!
+//! The edge proxy asks for it by setting the pod's `PodImageReady` to false with the offered revision as its message.
+
+use std::sync::Arc;
+
+use edge_api::builtin::JOBS;
+use edge_api::keys::{POD_IMAGE_READY_CONDITION, POD_NEED_UPGRADE_CONDITION, PREHEAT_LABEL};
+use jiff::Timestamp;
+use machinery::json::{items, list};
+use machinery::meta;
+use machinery::reconcile::{Action, Plan};
+use serde_json::{Value, json};
+
+use super::{REVISION_PREFIX, current_hash};
+use crate::template;
+use crate::upgrade::{condition, holds, is_controlled_by, new_condition, node_of, set_pod_condition};
+
+/// What one reconcile of a DaemonSet looks at.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshot<'a> {
+    pub set: &'a Value,
+    /// The ControllerRevisions that it selects, after [`project_revision`](super::project_revision).
+    pub revisions: &'a [Arc<Value>],
+    /// The pods that it selects, after [`project_pod`](super::project_pod).
+    pub pods: &'a [Arc<Value>],
+    /// The Jobs whose [`PREHEAT_LABEL`] is its uid.
+    pub jobs: &'a [Arc<Value>],
+    pub job_pods: &'a [Arc<Value>],
+    pub now: Timestamp,
+}
+
+/// Starts a Job for each pod that asks for one, reports its result in the pod, and deletes it.
+pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
+    let Snapshot { set, now, .. } = *snapshot;
+    let Some(hash) = current_hash(set, snapshot.revisions) else {
+        return Plan::default();
+    };
+    let message = format!("{REVISION_PREFIX}{hash}");
+    let asks = |pod: &Value| {
+        let request = condition(pod, POD_IMAGE_READY_CONDITION);
+        request["status"] == "False"
+            && request["message"] == message
+            && holds(pod, POD_NEED_UPGRADE_CONDITION)
+    };
+    let mut plan = Plan::default();
+    let mut unwanted: Vec<&Value> = snapshot.jobs.iter().map(Arc::as_ref).collect();
+    for pod in snapshot
+        .pods
+        .iter()
+        .filter(|pod| is_controlled_by(pod, set) && !meta::is_deleting(pod) && asks(pod))
+    {
+        let name = job_name(pod, hash);
+        let Some(at) = unwanted.iter().position(|job| meta::name(job) == name) else {
+            plan.push(Action::Create {
+                resource: JOBS,
+                object: job(set, pod, &name),
+            });
+            continue;
+        };
+        let job = unwanted[at];
+        let mut attempts = snapshot.job_pods.iter().filter(|it| is_controlled_by(it, job));
+        let result = if holds(job, "Complete") || attempts.any(|it| has_all_images(it)) {
+            new_condition(POD_IMAGE_READY_CONDITION, true, "PullImageSuccess", &message, now)
+        } else if holds(job, "Failed") {
+            let why = format!(
+                "the images were not pulled: {}",
+                condition(job, "Failed")["message"].as_str().unwrap_or_default()
+            );
+            new_condition(POD_IMAGE_READY_CONDITION, false, "PullImageFail", &why, now)
+        } else {
+            unwanted.remove(at);
+            continue;
+        };
+        plan.actions.extend(set_pod_condition(pod, result));
+    }
+    let unwanted = unwanted.into_iter().filter(|job| !meta::is_deleting(job));
+    plan.actions
+        .extend(unwanted.map(|job| Action::delete(&JOBS, job)));
+    plan
+}
+
+/// An image without a `true` program fails its container, but is on the node all the same.
+fn has_all_images(pod: &Value) -> bool {
+    let statuses = list(&pod["status"]["containerStatuses"]);
+    !statuses.is_empty()
+        && statuses
+            .iter()
+            .all(|it| it["imageID"].as_str().is_some_and(|id| !id.is_empty()))
+}
+
+fn job_name(pod: &Value, hash: &str) -> String {
+    let name = format!("image-pre-pull-{}-{hash}", meta::name(pod));
+    if name.len() <= 63 {
+        name
+    } else {
+        template::name_within(63, &name, &template::digest(&json!(name)))
+    }
+}
+
+fn job(set: &Value, pod: &Value, name: &str) -> Value {
+    let spec = &set["spec"]["template"]["spec"];
+    let all = items(&spec["containers"]).chain(items(&spec["initContainers"]));
+    let containers = all.enumerate().map(|(index, container)| {
+        json!({
+            "name": format!("prepull-{index}"), "image": container["image"], "command": ["true"],
+            "imagePullPolicy": container["imagePullPolicy"],
+            // With the DaemonSet's own settings the pod passes the same admission policies.
+            "securityContext": container["securityContext"],
+        })
+    });
+    let labels = json!({PREHEAT_LABEL: meta::uid(set)});
+    json!({
+        "apiVersion": "batch/v1", "kind": "Job",
+        "metadata": {
+            "name": name, "namespace": meta::namespace(set), "labels": labels,
+            "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": meta::name(pod), "uid": meta::uid(pod), "controller": true}],
+        },
+        "spec": {
+            "activeDeadlineSeconds": 600, "backoffLimit": 1,
+            "template": {
+                "metadata": {"labels": labels},
+                "spec": {
+                    "nodeName": node_of(pod), "restartPolicy": "Never", "containers": containers.collect::<Value>(),
+                    "tolerations": [{"operator": "Exists"}], "securityContext": spec["securityContext"],
+                    "hostNetwork": spec["hostNetwork"], "imagePullSecrets": spec["imagePullSecrets"],
+                    "serviceAccountName": spec["serviceAccountName"], "automountServiceAccountToken": false,
+                },
+            },
+        },
+    })
+}

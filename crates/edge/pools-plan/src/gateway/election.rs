@@ -1,0 +1,340 @@
+//! The status of a Gateway: its nodes with their subnets, its active endpoints, and its conditions.
+//!
+//! The election is sticky: an active endpoint stays for as long as it is a candidate, its node is ready, and its
+//! agent is not down while another candidate's runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use edge_api::gateway::{AgentReport, Endpoint, Gateway, NodeInfo, SpecView};
+use edge_api::raven::{
+    ENABLE_PROXY, ENABLE_TUNNEL, EXPOSE_LOAD_BALANCER, EXTRA_CIDRS_ANNOTATION, GATEWAY_LABEL, GATEWAYS,
+    PROXY, PROXY_ELECTED_CONDITION, PUBLIC_KEY, SWITCHES_CONFIG_MAP, TUNNEL, TUNNEL_ELECTED_CONDITION,
+    VALID_CONDITION, is_enabled,
+};
+use edge_api::view::unsigned;
+use ipnet::IpNet;
+use jiff::Timestamp;
+use machinery::json::items;
+use machinery::reconcile::{Action, Plan};
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+use super::liveness::{Agents, Liveness};
+use super::services::load_balancer_address;
+use super::subnets::{Subnets, blocks_by_node};
+
+/// How many problems the condition `Valid` names.
+const SHOWN_PROBLEMS: usize = 10;
+
+/// What the status of a Gateway follows from.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshot<'a> {
+    /// The Nodes with its label, [projected](super::subnets::project_member) and sorted by name.
+    pub members: &'a [Arc<Value>],
+    /// Whether their agents run.
+    pub agents: &'a Agents,
+    /// The ConfigMap `raven-cfg`.
+    pub switches: Option<&'a Value>,
+    /// Its Services of type LoadBalancer.
+    pub services: &'a [Arc<Value>],
+    /// Calico's BlockAffinities, if they are known.
+    pub blocks: Option<&'a [Arc<Value>]>,
+    /// The subnets of all Gateways.
+    pub subnets: &'a [Arc<Subnets>],
+    pub now: Timestamp,
+}
+
+/// The tunnel or the proxy.
+struct Layer {
+    r#type: &'static str,
+    switch: &'static str,
+    condition: &'static str,
+    config: &'static str,
+    replicas: fn(SpecView<'_>) -> i64,
+}
+
+const LAYERS: [Layer; 2] = [
+    Layer {
+        r#type: PROXY,
+        switch: ENABLE_PROXY,
+        condition: PROXY_ELECTED_CONDITION,
+        config: "proxyConfig",
+        replicas: |spec| spec.proxy_config().replicas(),
+    },
+    Layer {
+        r#type: TUNNEL,
+        switch: ENABLE_TUNNEL,
+        condition: TUNNEL_ELECTED_CONDITION,
+        config: "tunnelConfig",
+        replicas: |spec| spec.tunnel_config().replicas(),
+    },
+];
+
+/// The reason and the message of a condition that is true, or of one that is false.
+type Verdict = Result<(&'static str, String), (&'static str, String)>;
+
+/// What makes the condition `Valid` false: reasons and messages.
+type Problems = Vec<(&'static str, String)>;
+
+/// Brings the status up to date, and reports endpoints that come and go as events.
+pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
+    let Some(gateway) = super::read(object).filter(|_| !meta::is_deleting(object)) else {
+        return Plan::default();
+    };
+    let stored = gateway.status.clone().unwrap_or_default();
+    let (mut active, mut problems) = (Vec::new(), Problems::new());
+    let spec = Gateway::view(object).spec();
+    let stored_conditions = Gateway::view(object).status().conditions().as_slice();
+    let mut conditions = stored_conditions.to_vec();
+    let mut set_condition = |r#type: &str, verdict: Verdict| {
+        let status = if verdict.is_ok() { "True" } else { "False" };
+        let (Ok((reason, message)) | Err((reason, message))) = verdict;
+        let condition = json!({
+            "type": r#type, "status": status, "reason": reason, "message": message,
+            "observedGeneration": meta::generation(object), "lastTransitionTime": conditions::time(snapshot.now),
+        });
+        conditions = conditions::merge(&conditions, condition);
+    };
+    for layer in &LAYERS {
+        let replicas = unsigned((layer.replicas)(spec)).unwrap_or(0);
+        let (elected, verdict) = elect(&gateway, layer, replicas, snapshot);
+        set_condition(layer.condition, verdict);
+        for mut endpoint in elected {
+            if spec.expose_type() == EXPOSE_LOAD_BALANCER && endpoint.public_ip.is_empty() {
+                endpoint.public_ip = load_balancer_address(snapshot.services, &endpoint).unwrap_or_default();
+            }
+            if let Some(report) = stored.agents.get(&endpoint.node_name) {
+                fill_in(&mut endpoint, report);
+            }
+            drop_malformed(&mut endpoint, &mut problems);
+            endpoint.config.insert(layer.switch.to_owned(), "true".to_owned());
+            active.push(endpoint);
+        }
+    }
+    active.sort_by(|a, b| a.node_name.cmp(&b.node_name));
+    let nodes = nodes(object, &gateway, &active, snapshot, &mut problems);
+    set_condition(VALID_CONDITION, validity(&gateway, &nodes, snapshot, problems));
+
+    let is_candidate = |node: &String| gateway.candidates(TUNNEL).any(|it| it.node_name == *node);
+    let obsolete = stored.agents.keys().filter(|node| !is_candidate(node));
+    let obsolete: BTreeMap<&String, Value> = obsolete.map(|node| (node, Value::Null)).collect();
+    if nodes == stored.nodes
+        && active == stored.active_endpoints
+        && conditions == stored_conditions
+        && obsolete.is_empty()
+    {
+        return Plan::default();
+    }
+    let mut status = json!({"nodes": nodes, "activeEndpoints": active, "conditions": conditions});
+    if !obsolete.is_empty() {
+        status["agents"] = json!(obsolete);
+    }
+    let mut plan = Plan::from_iter([Action::patch_status(&GATEWAYS, object, status)]);
+    plan.actions
+        .extend(events(object, &stored.active_endpoints, &active));
+    plan
+}
+
+fn elect(
+    gateway: &Gateway,
+    layer: &Layer,
+    replicas: usize,
+    snapshot: &Snapshot<'_>,
+) -> (Vec<Endpoint>, Verdict) {
+    let r#type = layer.r#type;
+    let nobody = |reason, message| (Vec::new(), Err((reason, message)));
+    if !is_enabled(snapshot.switches, layer.switch) {
+        let message = format!(
+            "{} is not \"true\" in ConfigMap {SWITCHES_CONFIG_MAP}",
+            layer.switch
+        );
+        return nobody("Disabled", message);
+    }
+    if replicas == 0 {
+        return nobody("Disabled", format!("spec.{}.Replicas is 0", layer.config));
+    }
+    let (mut eligible, mut obstacles, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for candidate in gateway
+        .candidates(r#type)
+        .filter(|it| seen.insert(it.node_name.clone()))
+    {
+        let name = &candidate.node_name;
+        match snapshot.members.iter().find(|node| meta::name(node) == name) {
+            None => obstacles.push(format!(
+                "no Node {name:?} has the label {GATEWAY_LABEL}={}",
+                gateway.name()
+            )),
+            Some(node) if node["ready"] != true => obstacles.push(format!("Node {name:?} is not ready")),
+            Some(_) => eligible.push(candidate.clone()),
+        }
+    }
+    if seen.is_empty() {
+        obstacles.push(format!("spec.endpoints has no endpoint of type {type}"));
+    }
+    if eligible.is_empty() {
+        return nobody("NoCandidate", obstacles.join("; "));
+    }
+    let liveness = |endpoint: &Endpoint| snapshot.agents.liveness(&endpoint.node_name);
+    eligible.sort_by_key(|candidate| {
+        let is_active = gateway
+            .active(r#type)
+            .any(|it| it.node_name == candidate.node_name);
+        match (is_active, liveness(candidate)) {
+            (true, Liveness::Alive | Liveness::Late | Liveness::Unknown) => 0,
+            (false, Liveness::Alive) => 1,
+            (false, Liveness::Unknown) => 2,
+            // If its standbys are silent too, the region may only have lost the API server, and would not learn of a change.
+            (true, Liveness::Down) => 3,
+            (false, Liveness::Late) => 4,
+            (false, Liveness::Down) => 5,
+        }
+    });
+    eligible.truncate(if r#type == TUNNEL { 1 } else { replicas });
+    let names: BTreeSet<&str> = eligible.iter().map(|it| it.node_name.as_str()).collect();
+    let message = format!("active on {}", Vec::from_iter(names).join(", "));
+    if eligible.iter().all(|it| liveness(it) == Liveness::Down) {
+        let message = format!(
+            "{message}, where the agent has stopped renewing its Lease; no other candidate's agent runs"
+        );
+        return (eligible, Err(("AgentDown", message)));
+    }
+    (eligible, Ok(("Elected", message)))
+}
+
+/// The agent knows its key best. For the rest, what the administrator has written wins.
+fn fill_in(endpoint: &mut Endpoint, report: &AgentReport) {
+    if endpoint.public_ip.is_empty() {
+        endpoint.public_ip.clone_from(&report.public_ip);
+    }
+    if endpoint.r#type != TUNNEL {
+        return;
+    }
+    if endpoint.nat_type.is_empty() {
+        endpoint.nat_type.clone_from(&report.nat_type);
+    }
+    endpoint.public_port = endpoint
+        .public_port
+        .filter(|port| *port != 0)
+        .or(report.public_port);
+    if !report.public_key.is_empty() {
+        endpoint
+            .config
+            .insert(PUBLIC_KEY.to_owned(), report.public_key.clone());
+    }
+}
+
+fn drop_malformed(endpoint: &mut Endpoint, problems: &mut Problems) {
+    let name = &endpoint.node_name;
+    if !endpoint.public_ip.is_empty() && endpoint.public_ip.parse::<IpAddr>().is_err() {
+        let address = std::mem::take(&mut endpoint.public_ip);
+        let message = format!("publicIP {address:?} of endpoint {name:?} is not an IP address");
+        problems.push(("MalformedAddress", message));
+    }
+    let is_key = |text: &String| STANDARD.decode(text.trim()).is_ok_and(|bytes| bytes.len() == 32);
+    if endpoint.config.get(PUBLIC_KEY).is_some_and(|key| !is_key(key)) {
+        endpoint.config.remove(PUBLIC_KEY);
+        // Without the value, which may be a private key that was pasted by mistake.
+        let message = format!("the public key of endpoint {name:?} is not 32 bytes in base64");
+        problems.push(("MalformedKey", message));
+    }
+}
+
+fn nodes(
+    object: &Value,
+    gateway: &Gateway,
+    active: &[Endpoint],
+    snapshot: &Snapshot<'_>,
+    problems: &mut Problems,
+) -> Vec<NodeInfo> {
+    let mut parse = |cidr: &str, source: &str| {
+        let parsed = cidr.parse::<IpNet>().map(|network| network.trunc().to_string());
+        if parsed.is_err() {
+            problems.push(("MalformedSubnet", format!("{cidr:?} in {source} is not a CIDR")));
+        }
+        parsed.ok()
+    };
+    let extra = meta::annotation(object, EXTRA_CIDRS_ANNOTATION).unwrap_or_default();
+    let extra = extra.split(',').map(str::trim).filter(|cidr| !cidr.is_empty());
+    let source = format!("the annotation {EXTRA_CIDRS_ANNOTATION}");
+    let extra: Vec<String> = extra.filter_map(|cidr| parse(cidr, &source)).collect();
+    let blocks = snapshot.blocks.map(blocks_by_node);
+    let describe = |node: &Arc<Value>| {
+        let name = meta::name(node);
+        let calico: Vec<&str> = match &blocks {
+            _ if node["calico"] != true => Vec::new(),
+            Some(blocks) => blocks.get(name).cloned().unwrap_or_default(),
+            // Until Calico's blocks have been listed, a restart of the controller must not change routes.
+            None => {
+                let stored = gateway.nodes().iter().filter(|it| it.node_name == name);
+                let stored = stored.flat_map(|it| &it.subnets).filter(|it| !extra.contains(it));
+                stored.map(String::as_str).collect()
+            }
+        };
+        let own = if calico.is_empty() {
+            items(&node["podCIDRs"]).filter_map(Value::as_str).collect()
+        } else {
+            calico
+        };
+        let source = format!("the subnets of Node {name:?}");
+        let own = own.into_iter().filter(|cidr| !cidr.is_empty());
+        let mut subnets: Vec<String> = own.filter_map(|cidr| parse(cidr, &source)).collect();
+        if active
+            .iter()
+            .any(|it| it.r#type == TUNNEL && it.node_name == name)
+        {
+            subnets.extend(extra.iter().cloned());
+        }
+        NodeInfo {
+            node_name: name.to_owned(),
+            private_ip: node["address"].as_str().unwrap_or_default().to_owned(),
+            subnets,
+        }
+    };
+    snapshot.members.iter().map(describe).collect()
+}
+
+fn validity(
+    gateway: &Gateway,
+    nodes: &[NodeInfo],
+    snapshot: &Snapshot<'_>,
+    mut problems: Problems,
+) -> Verdict {
+    let all = nodes.iter().flat_map(|node| &node.subnets);
+    let own = Subnets {
+        gateway: gateway.name().to_owned(),
+        networks: all.filter_map(|cidr| cidr.parse().ok()).collect(),
+    };
+    for other in snapshot.subnets {
+        if let Some((ours, theirs)) = own.overlap(other) {
+            let message = format!("{ours} overlaps {theirs} of Gateway {:?}", other.gateway);
+            problems.push(("OverlappingSubnets", message));
+        }
+    }
+    let Some((reason, _)) = problems.first() else {
+        return Ok(("Valid", "subnets, addresses and keys are well formed".to_owned()));
+    };
+    let shown = problems.iter().take(SHOWN_PROBLEMS);
+    let mut messages: Vec<String> = shown.map(|(_, message)| message.clone()).collect();
+    if problems.len() > SHOWN_PROBLEMS {
+        messages.push(format!("and {} more", problems.len() - SHOWN_PROBLEMS));
+    }
+    Err((reason, messages.join("; ")))
+}
+
+fn events(gateway: &Value, before: &[Endpoint], after: &[Endpoint]) -> Vec<Action> {
+    let [before, after] =
+        [before, after].map(|all| BTreeSet::from_iter(all.iter().map(|it| (&it.node_name, &it.r#type))));
+    let lost = before.difference(&after).map(|(node, layer)| {
+        let note = format!("Node {node:?} is no longer a {layer} endpoint");
+        Action::warning(gateway, "ActiveEndpointLost", note)
+    });
+    let elected = after.difference(&before).map(|(node, layer)| {
+        let note = format!("Node {node:?} is now a {layer} endpoint");
+        Action::normal(gateway, "ActiveEndpointElected", note)
+    });
+    lost.chain(elected).collect()
+}

@@ -1,0 +1,243 @@
+//! The Services without a selector that lead to active endpoints, and their Endpoints: the [`internal`] one for callers
+//! of the layer 7 proxy, and the [`public`] load balancers for other regions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use edge_api::builtin::{ENDPOINTS, SERVICES};
+use edge_api::gateway::{Endpoint, Gateway, ProxiedPorts};
+use edge_api::raven::{
+    ENABLE_PROXY, ENDPOINT_NODE_LABEL, EXPOSE_LOAD_BALANCER, EXTERNAL_IP_ANNOTATION, GATEWAY_LABEL,
+    GATEWAY_TYPE_LABEL, INTERNAL_SERVICE, PROXY, PROXY_INSECURE_PORT, PROXY_PORT, PROXY_SECURE_PORT, TUNNEL,
+    TUNNEL_PORT, is_enabled,
+};
+use machinery::json::items;
+use machinery::meta;
+use machinery::patch::merge_patch;
+use machinery::reconcile::{Action, Plan};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+/// What the Services follow from, besides Gateways.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshot<'a> {
+    /// The ConfigMap `raven-agent-config`, which has the ports that the agents listen on.
+    pub agent_config: Option<&'a Value>,
+    /// The stored Services: the internal one, or those with the Gateway's label.
+    pub services: &'a [Arc<Value>],
+    /// The stored Endpoints, selected in the same way.
+    pub endpoints: &'a [Arc<Value>],
+    pub namespace: &'a str,
+}
+
+impl Snapshot<'_> {
+    /// The port of an address such as `:10262` in the agents' settings.
+    fn port(&self, key: &str, default: u16) -> u16 {
+        let address = self.agent_config.and_then(|map| map["data"][key].as_str());
+        let port = address.and_then(|address| address.trim().rsplit(':').next()?.parse().ok());
+        port.filter(|port| *port > 0).unwrap_or(default)
+    }
+}
+
+/// A Service and its Endpoints.
+struct Wanted<'a> {
+    /// Without ports.
+    service: Value,
+    ports: Vec<Value>,
+    /// Node names by InternalIP.
+    addresses: BTreeMap<&'a str, &'a str>,
+}
+
+/// The Service in front of the proxy servers, while the proxy is on and a Gateway is exposed.
+pub fn internal(gateways: &[Arc<Gateway>], switches: Option<&Value>, snapshot: &Snapshot<'_>) -> Plan {
+    let exposed: Vec<&Gateway> = gateways
+        .iter()
+        .map(|it| &**it)
+        .filter(|it| it.is_exposed())
+        .collect();
+    if exposed.is_empty() || !is_enabled(switches, ENABLE_PROXY) {
+        return sync(Vec::new(), snapshot);
+    }
+    let proxied = ProxiedPorts::of(exposed.iter().copied());
+    let schemes = [
+        (
+            "http",
+            proxied.http,
+            snapshot.port("proxy-internal-insecure-addr", PROXY_INSECURE_PORT),
+        ),
+        (
+            "https",
+            proxied.https,
+            snapshot.port("proxy-internal-secure-addr", PROXY_SECURE_PORT),
+        ),
+    ];
+    let mut ports = Vec::new();
+    for (scheme, numbers, target) in schemes {
+        let port = |port| json!({"name": format!("{scheme}-{port}"), "protocol": "TCP", "port": port, "targetPort": target});
+        ports.extend(numbers.into_iter().map(port));
+    }
+    ports.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
+    let addresses = exposed
+        .iter()
+        .flat_map(|gateway| gateway.active(PROXY).filter_map(|it| address(gateway, it)));
+    let wanted = Wanted {
+        service: json!({"metadata": {"name": INTERNAL_SERVICE, "labels": {"app": "raven"}}, "spec": {"type": "ClusterIP"}}),
+        ports,
+        addresses: addresses.collect(),
+    };
+    sync(vec![wanted], snapshot)
+}
+
+/// One load balancer for each active endpoint of a Gateway that asks for them; none for one that is gone.
+pub fn public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
+    let asks = |it: &&Gateway| {
+        it.spec
+            .as_ref()
+            .is_some_and(|spec| spec.expose_type == EXPOSE_LOAD_BALANCER)
+    };
+    let Some(gateway) = gateway.filter(asks) else {
+        return sync(Vec::new(), snapshot);
+    };
+    let mut wanted = Vec::new();
+    for (r#type, protocol, key, default) in [
+        (PROXY, "TCP", "proxy-external-addr", PROXY_PORT),
+        (TUNNEL, "UDP", "tunnel-bind-addr", TUNNEL_PORT),
+    ] {
+        for endpoint in gateway.active(r#type) {
+            // A Service keeps its name, and so its load balancer.
+            let name = service_of(snapshot.services, endpoint).map_or_else(
+                || public_name(gateway.name(), endpoint),
+                |it| meta::name(it).to_owned(),
+            );
+            let labels = json!({GATEWAY_LABEL: gateway.name(), GATEWAY_TYPE_LABEL: r#type, ENDPOINT_NODE_LABEL: endpoint.node_name});
+            let port = endpoint.port.filter(|port| (1..=65_535).contains(port));
+            wanted.push(Wanted {
+                service: json!({
+                    "metadata": {"name": name, "labels": labels, "annotations": {"svc.openyurt.io/discard": "true"}},
+                    "spec": {"type": "LoadBalancer", "externalTrafficPolicy": "Local"},
+                }),
+                ports: vec![json!({
+                    "protocol": protocol, "port": port.unwrap_or(default.into()), "targetPort": snapshot.port(key, default),
+                })],
+                addresses: address(gateway, endpoint).into_iter().collect(),
+            });
+        }
+    }
+    sync(wanted, snapshot)
+}
+
+/// Whether a Service or Endpoints with a Gateway's label is one that [`public`] manages.
+pub fn is_public(object: &Value) -> bool {
+    meta::label(object, GATEWAY_TYPE_LABEL).is_some() && meta::label(object, ENDPOINT_NODE_LABEL).is_some()
+}
+
+/// The address of an endpoint's load balancer, among the Services of its Gateway.
+pub(super) fn load_balancer_address(services: &[Arc<Value>], endpoint: &Endpoint) -> Option<String> {
+    let service = service_of(services, endpoint)?;
+    let ingress = || items(&service["status"]["loadBalancer"]["ingress"]).find_map(|it| it["ip"].as_str());
+    let address = meta::annotation(service, EXTERNAL_IP_ANNOTATION).or_else(ingress)?;
+    Some(address.trim().to_owned())
+}
+
+fn service_of<'a>(services: &'a [Arc<Value>], endpoint: &Endpoint) -> Option<&'a Value> {
+    services.iter().map(|it| &**it).find(|service| {
+        meta::label(service, GATEWAY_TYPE_LABEL) == Some(&endpoint.r#type)
+            && meta::label(service, ENDPOINT_NODE_LABEL) == Some(&endpoint.node_name)
+    })
+}
+
+/// A DNS label that follows from the endpoint, so that a retry creates no second load balancer.
+fn public_name(gateway: &str, endpoint: &Endpoint) -> String {
+    let digest = Sha256::digest(format!("{gateway}/{}", endpoint.node_name));
+    let suffix = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
+    let prefix = format!("x-raven-{}-svc-{}", endpoint.r#type, gateway.replace('.', "-"));
+    format!("{prefix:.54}-{suffix:08x}")
+}
+
+fn address<'a>(gateway: &'a Gateway, endpoint: &Endpoint) -> Option<(&'a str, &'a str)> {
+    let node = gateway
+        .nodes()
+        .iter()
+        .find(|it| it.node_name == endpoint.node_name)?;
+    node.private_ip.parse::<IpAddr>().ok()?;
+    Some((&node.private_ip, &node.node_name))
+}
+
+fn sync(wanted: Vec<Wanted<'_>>, snapshot: &Snapshot<'_>) -> Plan {
+    let mut plan = Plan::default();
+    for (resource, stored) in [(&SERVICES, snapshot.services), (&ENDPOINTS, snapshot.endpoints)] {
+        let is_wanted = |name: &str| wanted.iter().any(|it| meta::name(&it.service) == name);
+        let surplus = stored
+            .iter()
+            .filter(|it| !is_wanted(meta::name(it)) && !meta::is_deleting(it));
+        plan.actions
+            .extend(surplus.map(|it| Action::delete(resource, it)));
+    }
+    for mut wanted in wanted {
+        wanted.service["metadata"]["namespace"] = json!(snapshot.namespace);
+        let [service, endpoints] = [snapshot.services, snapshot.endpoints].map(|stored| {
+            let found = stored
+                .iter()
+                .find(|it| meta::name(it) == meta::name(&wanted.service));
+            found.map(|it| &**it)
+        });
+        plan.actions.extend(sync_service(&wanted, service));
+        plan.actions.extend(sync_endpoints(&wanted, endpoints));
+    }
+    plan
+}
+
+fn sync_service(wanted: &Wanted<'_>, stored: Option<&Value>) -> Option<Action> {
+    let mut object = wanted.service.clone();
+    // What the API server has assigned to a port stays.
+    let with_assigned = |port: &Value| {
+        let mut old = stored.into_iter().flat_map(|it| items(&it["spec"]["ports"]));
+        let old = old.find(|it| it["name"] == port["name"]);
+        let mut merged = old.cloned().unwrap_or_default();
+        merge_patch(&mut merged, port);
+        merged
+    };
+    object["spec"]["ports"] = wanted.ports.iter().map(with_assigned).collect();
+    let Some(stored) = stored else {
+        merge_patch(&mut object, &json!({"apiVersion": "v1", "kind": "Service"}));
+        let resource = SERVICES;
+        return Some(Action::Create { resource, object });
+    };
+    let mut patched = stored.clone();
+    merge_patch(&mut patched, &object);
+    object["metadata"]["resourceVersion"] = json!(meta::resource_version(stored));
+    (patched != *stored).then(|| Action::patch(&SERVICES, stored, object))
+}
+
+fn sync_endpoints(wanted: &Wanted<'_>, stored: Option<&Value>) -> Option<Action> {
+    let addresses = wanted.addresses.iter();
+    let addresses: Vec<Value> = addresses
+        .map(|(ip, node)| json!({"ip": ip, "nodeName": node}))
+        .collect();
+    let port = |it: &Value| {
+        let mut port = json!({"protocol": it["protocol"], "port": it["targetPort"]});
+        merge_patch(&mut port, &json!({"name": it["name"]}));
+        port
+    };
+    let ports: Vec<Value> = wanted.ports.iter().map(port).collect();
+    let subsets =
+        Value::from_iter((!addresses.is_empty()).then(|| json!({"addresses": addresses, "ports": ports})));
+    let Some(stored) = stored else {
+        let mut metadata = wanted.service["metadata"].clone();
+        merge_patch(&mut metadata, &json!({"annotations": null}));
+        return Some(Action::Create {
+            resource: ENDPOINTS,
+            object: json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": subsets}),
+        });
+    };
+    // The API server may reorder both lists.
+    let entries = |subsets: &Value| -> BTreeSet<String> {
+        let all = items(subsets).flat_map(|it| items(&it["addresses"]).chain(items(&it["ports"])));
+        let fields = ["ip", "nodeName", "name", "protocol", "port"];
+        all.map(|it| json!(fields.map(|field| &it[field])).to_string())
+            .collect()
+    };
+    (entries(&stored["subsets"]) != entries(&subsets))
+        .then(|| Action::patch(&ENDPOINTS, stored, json!({"subsets": subsets})))
+}

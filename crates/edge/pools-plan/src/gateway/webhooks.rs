@@ -1,0 +1,136 @@
+//! The defaults and the validation of Gateways.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use builtin_kinds::formats::label_value;
+use builtin_kinds::{Field, Problems};
+use edge_api::gateway::{Endpoint, parse_ports};
+use edge_api::raven::{
+    EXPOSE_LOAD_BALANCER, EXPOSE_PUBLIC_IP, GATEWAY_LABEL, GATEWAYS, PROXY, PROXY_PORT, TUNNEL, TUNNEL_PORT,
+};
+use machinery::patch::merge_patch;
+use machinery::{ApiError, meta, names};
+use serde_json::{Value, json};
+
+use crate::admission::{Failure, Handler, Lookups, Operation, Request, Switch, Webhook, invalid};
+
+pub(crate) const MUTATE: Webhook = Webhook {
+    name: "mutate.gateway.v1beta1.raven.openyurt.io",
+    resource: GATEWAYS,
+    operations: &[Operation::Create, Operation::Update],
+    failure: Failure::Fail,
+    switch: Switch::Controller("gatewaypickup"),
+    match_condition: None,
+    rules: &[],
+    handler: Handler::Mutate(|_, _, gateway| {
+        default(gateway);
+        Ok(())
+    }),
+};
+
+pub(crate) const VALIDATE: Webhook = Webhook {
+    name: "validate.gateway.v1beta1.raven.openyurt.io",
+    resource: GATEWAYS,
+    operations: &[Operation::Create, Operation::Update],
+    failure: Failure::Fail,
+    switch: Switch::Controller("gatewaypickup"),
+    match_condition: None,
+    rules: &[],
+    handler: Handler::Validate(validate),
+};
+
+fn default(gateway: &mut Value) {
+    let selector = json!({"spec": {"nodeSelector": {"matchLabels": {GATEWAY_LABEL: meta::name(gateway)}}}});
+    merge_patch(gateway, &selector);
+    let endpoints = gateway
+        .pointer_mut("/spec/endpoints")
+        .and_then(Value::as_array_mut);
+    for endpoint in endpoints.into_iter().flatten() {
+        let port = match Endpoint::view(endpoint).r#type() {
+            PROXY => PROXY_PORT,
+            TUNNEL => TUNNEL_PORT,
+            _ => continue,
+        };
+        if Endpoint::view(endpoint).port().unwrap_or(0) == 0 {
+            endpoint["port"] = json!(port);
+        }
+    }
+}
+
+fn validate(request: &Request, _: &Lookups) -> Result<(), ApiError> {
+    let gateway = &request.object;
+    // A Gateway that was stored before a rule existed can still lose its finalizers.
+    if request.operation == Operation::Update {
+        let mut old = request.old_object.clone();
+        default(&mut old);
+        if old["spec"] == gateway["spec"] {
+            return Ok(());
+        }
+    }
+    let mut problems = Problems::default();
+    problems.check(gateway, None, |gateway| {
+        // The name is the value of its nodes' label.
+        gateway.at("metadata.name").is(label_value);
+        spec(gateway.at("spec"));
+    });
+    invalid(&GATEWAYS, gateway, problems.into_causes())
+}
+
+fn spec(spec: Field) {
+    let expose_type = spec.text_at("exposeType");
+    spec.at("exposeType")
+        .optional()
+        .one_of(&[EXPOSE_PUBLIC_IP, EXPOSE_LOAD_BALANCER]);
+    spec.at("tunnelConfig.Replicas").between(0, 1);
+
+    let (endpoints, mut seen) = (spec.at("endpoints"), BTreeSet::new());
+    let first_is_under_nat = endpoints
+        .list()
+        .first()
+        .is_some_and(|it| Endpoint::view(it).under_nat());
+    for endpoint in endpoints.items() {
+        endpoint
+            .at("nodeName")
+            .required()
+            .is(names::dns1123_subdomain_problems);
+        if expose_type == EXPOSE_LOAD_BALANCER {
+            // It becomes a label of the Service.
+            endpoint.at("nodeName").is(label_value);
+        }
+        endpoint.at("type").required().one_of(&[TUNNEL, PROXY]);
+        endpoint.at("port").between(0, 65_535);
+        endpoint.at("publicPort").between(0, 65_535);
+        let address = endpoint.text_at("publicIP");
+        let is_address = address.is_empty() || address.parse::<IpAddr>().is_ok();
+        endpoint.at("publicIP").must(is_address, "must be an IP address");
+        let under_nat = endpoint.at("underNAT");
+        if under_nat.is_true() && !expose_type.is_empty() {
+            under_nat.invalid("must be false when spec.exposeType is set");
+        } else if under_nat.is_true() != first_is_under_nat {
+            under_nat
+                .with_value(&json!(under_nat.is_true()))
+                .invalid("must be the same for all endpoints");
+        }
+        if !seen.insert((endpoint.text_at("nodeName"), endpoint.text_at("type"))) {
+            endpoint.at("nodeName").duplicate();
+        }
+    }
+
+    let proxies = endpoints
+        .list()
+        .iter()
+        .filter(|it| Endpoint::view(it).r#type() == PROXY)
+        .count();
+    let fits = spec.int_at("proxyConfig.Replicas") <= proxies.max(1) as i64;
+    spec.at("proxyConfig.Replicas").not_negative().must(
+        fits,
+        format!("must not exceed the number of proxy endpoints ({proxies})"),
+    );
+    for path in ["proxyConfig.proxyHTTPPort", "proxyConfig.proxyHTTPSPort"] {
+        if let Some(entry) = parse_ports(spec.text_at(path)).find_map(Result::err) {
+            spec.at(path)
+                .invalid(format!("{entry:?} is not a port between 1 and 65535"));
+        }
+    }
+}

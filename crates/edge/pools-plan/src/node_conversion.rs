@@ -1,0 +1,274 @@
+//! Converts a node into an edge node when it gets a pool label, and reverts it when it loses it. The host steps run in a
+//! Job; this module cordons the node meanwhile, and reports in its condition `YurtNodeConversionFailed`.
+
+mod job;
+
+use std::sync::Arc;
+
+use edge_api::builtin::{JOBS, NODES};
+use edge_api::keys::{
+    EDGE_WORKER_LABEL, NODE_CONVERSION_FAILED_CONDITION, NODE_CONVERSION_FINALIZER, WAS_CORDONED_ANNOTATION,
+};
+use edge_api::node_pool::NodePool;
+use jiff::Timestamp;
+use machinery::json::{items, list};
+use machinery::patch::{merge_diff, merge_patch};
+use machinery::reconcile::{Action, Next, Plan};
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+pub use job::node_of;
+
+use crate::node::pool;
+
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+const RUNNING: &str = "waiting for the conversion Job";
+
+/// What is planned from.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshot<'a> {
+    /// The Node. A plan that writes must be made from one with all its conditions.
+    pub node: Option<&'a Value>,
+    /// Its conversion Job.
+    pub job: Option<&'a Value>,
+    pub pools: &'a [Arc<Value>],
+    /// The namespace of the Job.
+    pub namespace: &'a str,
+    /// The image of the Job. Its entry point is `tombolo` or `tombolo-node`. Without one, nothing is started.
+    pub image: Option<&'a str>,
+    pub now: Timestamp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Convert,
+    Revert,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Running,
+    Succeeded,
+    Failed,
+}
+
+impl Direction {
+    fn reason(self, stage: Stage) -> &'static str {
+        match (self, stage) {
+            (Self::Convert, Stage::Running) => "Converting",
+            (Self::Convert, Stage::Succeeded) => "Converted",
+            (Self::Convert, Stage::Failed) => "ConvertFailed",
+            (Self::Revert, Stage::Running) => "Reverting",
+            (Self::Revert, Stage::Succeeded) => "Reverted",
+            (Self::Revert, Stage::Failed) => "RevertFailed",
+        }
+    }
+}
+
+fn is_edge(node: &Value) -> bool {
+    meta::label(node, EDGE_WORKER_LABEL) == Some("true")
+}
+
+/// What the labels ask for.
+fn asked(node: &Value) -> Option<Direction> {
+    match (pool(node), is_edge(node)) {
+        (Some(_), false) => Some(Direction::Convert),
+        (None, true) => Some(Direction::Revert),
+        (Some(_), true) | (None, false) => None,
+    }
+}
+
+/// The conversion that has cordoned the node and not yet released it.
+fn unfinished(node: &Value) -> Option<Direction> {
+    let condition =
+        items(&node["status"]["conditions"]).find(|it| it["type"] == NODE_CONVERSION_FAILED_CONDITION)?;
+    let has = |direction: Direction, stage| condition["reason"] == direction.reason(stage);
+    [Direction::Convert, Direction::Revert]
+        .into_iter()
+        .find(|&it| has(it, Stage::Running) || has(it, Stage::Failed))
+}
+
+/// Whether a node without a Job needs a plan at all.
+pub fn is_concerned(node: &Value) -> bool {
+    asked(node).is_some() || unfinished(node).is_some()
+}
+
+pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
+    let Some(node) = snapshot.node.filter(|node| !meta::is_deleting(node)) else {
+        return snapshot.job.into_iter().flat_map(remove).collect();
+    };
+    let conversion = Conversion { snapshot, node };
+    match snapshot.job {
+        Some(job) => conversion.follow(job),
+        None => conversion.start(),
+    }
+}
+
+fn remove(job: &Value) -> impl Iterator<Item = Action> + use<> {
+    let deletion = (!meta::is_deleting(job)).then(|| Action::delete(&JOBS, job));
+    release(job).into_iter().chain(deletion)
+}
+
+fn release(job: &Value) -> Option<Action> {
+    Action::remove_finalizer(&JOBS, job, NODE_CONVERSION_FINALIZER)
+}
+
+struct Conversion<'a> {
+    snapshot: &'a Snapshot<'a>,
+    node: &'a Value,
+}
+
+impl Conversion<'_> {
+    fn find_pool(&self, name: &str) -> Option<&Arc<Value>> {
+        self.snapshot.pools.iter().find(|pool| meta::name(pool) == name)
+    }
+
+    /// What the labels ask for, unless the pool is missing or a cloud pool.
+    fn wanted(&self) -> Option<Direction> {
+        let is_edge_pool = |name| {
+            self.find_pool(name)
+                .is_some_and(|pool| NodePool::view(pool).spec().common().r#type() != Some("Cloud"))
+        };
+        asked(self.node).filter(|_| pool(self.node).is_none_or(is_edge_pool))
+    }
+
+    fn start(&self) -> Plan {
+        let node = self.node;
+        match (self.wanted(), unfinished(node)) {
+            (Some(direction), _) => {
+                let Some(image) = self.snapshot.image else {
+                    let note = "the controller has no --image for a Job; run `tombolo join --edge` or `tombolo leave --edge` on the node";
+                    return Plan::from_iter([Action::warning(node, "NoConversionImage", note)]);
+                };
+                let mut plan = self.hold(direction, Stage::Running, RUNNING);
+                let object = job::new(direction, node, self.snapshot.namespace, image);
+                plan.push(Action::Create {
+                    resource: JOBS,
+                    object,
+                });
+                plan
+            }
+            (None, Some(direction)) if is_edge(node) == (direction == Direction::Convert) => {
+                self.finish(direction)
+            }
+            (None, Some(_)) => self.close(json!({}), "Canceled", "the labels no longer ask for a change"),
+            (None, None) => Plan::default(),
+        }
+    }
+
+    /// A Job runs to its end, whatever the labels say meanwhile.
+    fn follow(&self, job: &Value) -> Plan {
+        let name = format!("Job {}/{}", meta::namespace(job), meta::name(job));
+        let Some(direction) = job::direction(job) else {
+            return Plan {
+                actions: Vec::new(),
+                next: Next::Blocked(format!("{name} neither converts nor reverts")),
+            };
+        };
+        // The finalizer keeps the Job until its result is in the Node.
+        let is_unread = meta::has_finalizer(job, NODE_CONVERSION_FINALIZER);
+        let mut plan = match job::stage(job) {
+            Stage::Succeeded if is_unread => self.finish(direction),
+            Stage::Succeeded if is_concerned(self.node) => return remove(job).collect(),
+            Stage::Succeeded => Plan::default(),
+            Stage::Running | Stage::Failed if meta::is_deleting(job) => Plan::default(),
+            Stage::Running => return self.hold(direction, Stage::Running, RUNNING),
+            Stage::Failed if self.wanted() != Some(direction) => return remove(job).collect(),
+            Stage::Failed if is_unread => {
+                let message = format!(
+                    "{name} failed ({}); read its log, and delete it to try again",
+                    job::failure(job)
+                );
+                let mut plan = self.hold(direction, Stage::Failed, &message);
+                plan.push(Action::warning(
+                    self.node,
+                    direction.reason(Stage::Failed),
+                    message,
+                ));
+                plan
+            }
+            Stage::Failed => Plan::default(),
+        };
+        plan.actions.extend(release(job));
+        plan
+    }
+
+    /// Cordons the node. Each write may be the last before a crash, so the condition goes between noting an
+    /// administrator's cordon and setting ours.
+    fn hold(&self, direction: Direction, stage: Stage, message: &str) -> Plan {
+        let is_cordoned = self.node["spec"]["unschedulable"] == true;
+        let note =
+            json!({"metadata": {"annotations": {WAS_CORDONED_ANNOTATION: is_cordoned.then_some("true")}}});
+        let status = if stage == Stage::Failed { "True" } else { "False" };
+        let actions = [
+            self.patch(&note).filter(|_| unfinished(self.node).is_none()),
+            self.report(status, direction.reason(stage), message),
+            self.patch(&json!({"spec": {"unschedulable": true}})),
+        ];
+        actions.into_iter().flatten().collect()
+    }
+
+    fn finish(&self, direction: Direction) -> Plan {
+        let zone = meta::label(self.node, ZONE_LABEL);
+        let (edge, zone, message) = match direction {
+            Direction::Convert => (
+                Some("true"),
+                zone.or(pool(self.node)),
+                "the kubelet uses the edge proxy",
+            ),
+            Direction::Revert => {
+                let zone = zone.filter(|zone| self.find_pool(zone).is_none());
+                (None, zone, "the kubelet uses the API server directly")
+            }
+        };
+        self.close(
+            json!({EDGE_WORKER_LABEL: edge, ZONE_LABEL: zone}),
+            direction.reason(Stage::Succeeded),
+            message,
+        )
+    }
+
+    fn close(&self, labels: Value, reason: &str, message: &str) -> Plan {
+        let mut change = json!({"metadata": {"labels": labels}});
+        if unfinished(self.node).is_some() && meta::annotation(self.node, WAS_CORDONED_ANNOTATION).is_none() {
+            change["spec"] = json!({"unschedulable": null});
+        }
+        let actions = [
+            self.patch(&change),
+            self.report("False", reason, message),
+            self.patch(&json!({"metadata": {"annotations": {WAS_CORDONED_ANNOTATION: null}}})),
+        ];
+        actions.into_iter().flatten().collect()
+    }
+
+    /// The part of a merge patch that changes the node, if any does.
+    fn patch(&self, change: &Value) -> Option<Action> {
+        let mut before = self.node.clone();
+        merge_patch(
+            &mut before,
+            &json!({"metadata": {"labels": {}, "annotations": {}}, "spec": {}}),
+        );
+        let mut after = before.clone();
+        merge_patch(&mut after, change);
+        (after != before).then(|| {
+            let mut patch = merge_diff(&before, &after);
+            patch["metadata"]["resourceVersion"] = json!(meta::resource_version(self.node));
+            Action::patch(&NODES, self.node, patch)
+        })
+    }
+
+    fn report(&self, status: &str, reason: &str, message: &str) -> Option<Action> {
+        let (current, now) = (
+            list(&self.node["status"]["conditions"]),
+            conditions::time(self.snapshot.now),
+        );
+        let merged = conditions::merge(
+            current,
+            json!({
+                "type": NODE_CONVERSION_FAILED_CONDITION, "status": status, "reason": reason, "message": message,
+                "lastHeartbeatTime": now, "lastTransitionTime": now,
+            }),
+        );
+        (merged != current).then(|| Action::patch_status(&NODES, self.node, json!({"conditions": merged})))
+    }
+}

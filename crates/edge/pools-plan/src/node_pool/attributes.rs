@@ -1,0 +1,158 @@
+//! The labels, annotations and taints that a node has from its pool. The node records them in an annotation, so one
+//! patch takes off the old pool's and puts on the new one's.
+
+use std::collections::BTreeMap;
+
+use edge_api::builtin::NODES;
+use edge_api::keys::{
+    DESIRED_NODE_POOL_LABEL, EDGE_WORKER_LABEL, HOST_NETWORK_LABEL, NODE_POOL_LABEL,
+    PREVIOUS_ATTRIBUTES_ANNOTATION,
+};
+use edge_api::node_pool::{CommonSpec, CommonSpecView, NodePool};
+use edge_api::view;
+use machinery::json::{entries, list};
+use machinery::meta;
+use machinery::reconcile::{Action, Plan};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use crate::node;
+
+/// Keys that identify a node, decide its membership or record it: a pool cannot set them.
+pub(super) const RESERVED_KEYS: [&str; 6] = [
+    "kubernetes.io/hostname",
+    NODE_POOL_LABEL,
+    DESIRED_NODE_POOL_LABEL,
+    EDGE_WORKER_LABEL,
+    HOST_NETWORK_LABEL,
+    PREVIOUS_ATTRIBUTES_ANNOTATION,
+];
+
+type Strings = BTreeMap<String, String>;
+
+/// In the form of Yurt-Manager's annotation.
+#[derive(Debug, Default, PartialEq, Serialize)]
+struct Attributes {
+    #[serde(skip_serializing_if = "Strings::is_empty")]
+    labels: Strings,
+    #[serde(skip_serializing_if = "Strings::is_empty")]
+    annotations: Strings,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    taints: Vec<Value>,
+}
+
+impl Attributes {
+    fn of(spec: CommonSpecView<'_>) -> Self {
+        let strings = |map: view::Map<'_, String>| {
+            let allowed = entries(map.json()).filter(|(key, _)| !RESERVED_KEYS.contains(&key.as_str()));
+            allowed
+                .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
+                .collect()
+        };
+        Self {
+            labels: strings(spec.labels()),
+            annotations: strings(spec.annotations()),
+            taints: spec.taints().as_slice().to_vec(),
+        }
+    }
+}
+
+/// The pool that a node is in, or else the one that it asks to join.
+pub fn wanted_pool(node: &Value) -> Option<&str> {
+    node::pool(node).or_else(|| meta::label(node, DESIRED_NODE_POOL_LABEL).filter(|name| !name.is_empty()))
+}
+
+/// Whether two states of a node can give different plans.
+pub fn differs(old: &Value, new: &Value) -> bool {
+    meta::labels(old) != meta::labels(new)
+        || meta::annotations(old) != meta::annotations(new)
+        || old["spec"]["taints"] != new["spec"]["taints"]
+}
+
+/// Gives a node the attributes of `pool`, which is its [`wanted_pool`] if that exists, and no others from a pool.
+pub fn plan(node: &Value, pool: Option<&Value>) -> Plan {
+    let mut plan = Plan::default();
+    let spec = NodePool::view(pool.unwrap_or(&Value::Null)).spec();
+    let wanted = Attributes::of(spec.common());
+    let recorded = meta::annotation(node, PREVIOUS_ATTRIBUTES_ANNOTATION).map(serde_json::from_str::<Value>);
+    let is_unreadable = matches!(recorded, Some(Err(_)));
+    if is_unreadable {
+        let note = format!(
+            "annotation {PREVIOUS_ATTRIBUTES_ANNOTATION} is not JSON; attributes of an earlier pool stay"
+        );
+        plan.push(Action::warning(node, "InvalidPreviousAttributes", note));
+    }
+    let previous = Attributes::of(CommonSpec::view(
+        &recorded.and_then(Result::ok).unwrap_or_default(),
+    ));
+
+    let mut labels = changes(meta::labels(node), &previous.labels, &wanted.labels);
+    let mut annotations = changes(
+        meta::annotations(node),
+        &previous.annotations,
+        &wanted.annotations,
+    );
+    if is_unreadable || previous != wanted {
+        let record = (wanted != Attributes::default()).then(|| json!(wanted).to_string());
+        annotations.insert(PREVIOUS_ATTRIBUTES_ANNOTATION.to_owned(), json!(record));
+    }
+    let name = wanted_pool(node);
+    if node::pool(node) != name {
+        labels.insert(NODE_POOL_LABEL.to_owned(), json!(name));
+    }
+    if let (Some(name), None) = (name, pool) {
+        plan.push(Action::warning(
+            node,
+            "NodePoolNotFound",
+            format!("NodePool {name:?} does not exist"),
+        ));
+    } else {
+        let host_network = spec.is_host_network().then_some("true");
+        if meta::label(node, HOST_NETWORK_LABEL) != host_network {
+            labels.insert(HOST_NETWORK_LABEL.to_owned(), json!(host_network));
+        }
+    }
+
+    let stored_taints = list(&node["spec"]["taints"]);
+    let taints = taints(stored_taints, &previous.taints, &wanted.taints);
+    if labels.is_empty() && annotations.is_empty() && taints == stored_taints {
+        return plan;
+    }
+    let mut patch = json!({"metadata": {
+        "resourceVersion": meta::resource_version(node), "labels": labels, "annotations": annotations,
+    }});
+    if taints != stored_taints {
+        patch["spec"] = json!({"taints": taints});
+    }
+    plan.push(Action::patch(&NODES, node, patch));
+    plan
+}
+
+/// The merge patch of a map of labels or annotations.
+fn changes(stored: Option<&Map<String, Value>>, previous: &Strings, wanted: &Strings) -> Map<String, Value> {
+    let stored = |key: &str| stored.and_then(|map| map.get(key)?.as_str());
+    let keys = previous.keys().chain(wanted.keys());
+    keys.filter(|key| stored(key) != wanted.get(*key).map(String::as_str))
+        .map(|key| (key.clone(), json!(wanted.get(key))))
+        .collect()
+}
+
+/// A taint is identified by its key and effect. Those that stay keep their place and their `timeAdded`.
+fn taints(stored: &[Value], previous: &[Value], wanted: &[Value]) -> Vec<Value> {
+    let is_same = |a: &Value, b: &Value| a["key"] == b["key"] && a["effect"] == b["effect"];
+    let value = |taint: &Value| taint["value"].as_str().unwrap_or_default().to_owned();
+    let mut taints: Vec<Value> = stored
+        .iter()
+        .filter_map(|taint| match wanted.iter().find(|it| is_same(it, taint)) {
+            Some(wanted) if value(wanted) != value(taint) => Some(wanted.clone()),
+            None if previous.iter().any(|it| is_same(it, taint)) => None,
+            Some(_) | None => Some(taint.clone()),
+        })
+        .collect();
+    for taint in wanted {
+        if !taints.iter().any(|it| is_same(it, taint)) {
+            taints.push(taint.clone());
+        }
+    }
+    taints
+}

@@ -1,0 +1,97 @@
+//! The NodeBuckets of a pool: every node in exactly one, and as few writes as possible for a change.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use edge_api::NODE_BUCKETS;
+use edge_api::keys::OWNING_POOL_LABEL;
+use edge_api::node_bucket::NodeBucket;
+use edge_api::view::unsigned;
+use machinery::meta;
+use machinery::reconcile::{Action, Plan};
+use serde_json::{Value, json};
+
+use super::{hash, is_owned_by, owned_by};
+
+/// The pool of a bucket: its owner, or else the one on its label.
+pub fn pool_of(bucket: &Value) -> Option<String> {
+    let owner = meta::controller(bucket).filter(|owner| owner.kind == "NodePool");
+    owner
+        .map(|owner| owner.name)
+        .or_else(|| meta::label(bucket, OWNING_POOL_LABEL).map(str::to_owned))
+}
+
+/// Distributes a pool's nodes over buckets of at most `capacity`. One bucket more than the minimum is tolerated, so
+/// that a node which comes and goes does not move others.
+pub fn plan(pool: &Value, nodes: &[Arc<Value>], buckets: &[Arc<Value>], capacity: usize) -> Plan {
+    if meta::is_deleting(pool) {
+        return Plan::default();
+    }
+    let capacity = capacity.max(1);
+    let mut unplaced: BTreeSet<&str> = nodes.iter().map(|node| meta::name(node)).collect();
+    let mut contents: Vec<(&Value, Vec<&str>)> = Vec::new();
+    for bucket in buckets.iter().filter(|bucket| !meta::is_deleting(bucket)) {
+        let kept = names(bucket).filter(|name| unplaced.remove(name)).take(capacity);
+        contents.push((bucket, kept.collect()));
+    }
+    contents.sort_by_key(|(_, kept)| Reverse(kept.len()));
+    for (_, kept) in contents.iter_mut().skip(nodes.len().div_ceil(capacity) + 1) {
+        unplaced.extend(kept.drain(..));
+    }
+    let mut unplaced = unplaced.into_iter();
+    for (_, kept) in &mut contents {
+        kept.extend(unplaced.by_ref().take(capacity - kept.len()));
+    }
+
+    // New buckets come first and deletions last, so that a node which moves is always listed.
+    let unplaced: Vec<&str> = unplaced.collect();
+    let mut plan = Plan::default();
+    for (members, name) in unplaced.chunks(capacity).zip(free_names(pool, buckets)) {
+        let mut object = fields(pool, members);
+        object["apiVersion"] = json!(NODE_BUCKETS.api_version());
+        object["kind"] = json!(NODE_BUCKETS.kind);
+        object["metadata"]["name"] = json!(name);
+        plan.push(Action::Create {
+            resource: NODE_BUCKETS,
+            object,
+        });
+    }
+    for (bucket, members) in contents {
+        let is_current = names(bucket).eq(members.iter().copied())
+            && unsigned(NodeBucket::view(bucket).num_nodes()) == Some(members.len())
+            && meta::label(bucket, OWNING_POOL_LABEL) == Some(meta::name(pool))
+            && is_owned_by(bucket, pool);
+        if members.is_empty() {
+            plan.push(Action::delete(&NODE_BUCKETS, bucket));
+        } else if !is_current {
+            let mut patch = fields(pool, &members);
+            patch["metadata"]["resourceVersion"] = json!(meta::resource_version(bucket));
+            plan.push(Action::patch(&NODE_BUCKETS, bucket, patch));
+        }
+    }
+    plan
+}
+
+fn names(bucket: &Value) -> impl Iterator<Item = &str> {
+    NodeBucket::view(bucket)
+        .nodes()
+        .iter()
+        .map(|node| node.name().unwrap_or_default())
+}
+
+/// They follow from the pool's name, so a plan that has not seen a new bucket yet fails instead of creating it twice.
+fn free_names<'a>(pool: &'a Value, buckets: &'a [Arc<Value>]) -> impl Iterator<Item = String> + 'a {
+    let pool = meta::name(pool);
+    (0_u32..)
+        .map(move |index| format!("{pool}-{:08x}", hash(pool, &index.to_string())))
+        .filter(|name| buckets.iter().all(|bucket| meta::name(bucket) != name))
+}
+
+fn fields(pool: &Value, members: &[&str]) -> Value {
+    let nodes: Vec<Value> = members.iter().map(|name| json!({"name": name})).collect();
+    json!({
+        "metadata": {"labels": {OWNING_POOL_LABEL: meta::name(pool)}, "ownerReferences": owned_by(pool)},
+        "numNodes": members.len(), "nodes": nodes,
+    })
+}

@@ -1,0 +1,156 @@
+//! The election of a pool's leaders, whose edge proxies watch the pool-scope resources for all its nodes.
+//!
+//! A change of leaders makes every proxy of the pool list again, so the election is sticky: a leader stays while it is
+//! ready, and also while its pool is being cut off, is cut off, or is just coming back.
+
+use std::sync::Arc;
+
+use edge_api::NODE_POOLS;
+use edge_api::node_pool::{Leader, NodePool, SpecView};
+use edge_api::view::{List, unsigned};
+use jiff::{SignedDuration, Timestamp};
+use machinery::reconcile::{Action, Next, Plan};
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+use super::hash;
+use crate::node;
+
+const CONDITION: &str = "LeaderReady";
+/// A leader is replaced once it has been not ready, and another node ready, for this long: the nodes of a pool that
+/// loses or regains its link change one after the other.
+const SETTLING: SignedDuration = SignedDuration::from_secs(30);
+
+/// A node that may lead, ready or not.
+struct Eligible<'a> {
+    name: &'a str,
+    address: &'a str,
+    is_ready: bool,
+    /// What is left of [`SETTLING`], for a node whose readiness has only just changed.
+    settles_in: Option<SignedDuration>,
+}
+
+/// Whether two states of a node can give different plans.
+pub fn differs(old: &Value, new: &Value) -> bool {
+    node::is_ready(old) != node::is_ready(new)
+        || node::internal_ip(old) != node::internal_ip(new)
+        || meta::labels(old) != meta::labels(new)
+        || meta::is_deleting(old) != meta::is_deleting(new)
+}
+
+/// Elects the leaders among a pool's nodes, and reports them in its status.
+pub fn plan(pool: &Value, nodes: &[Arc<Value>], now: Timestamp) -> Plan {
+    let (spec, status) = (NodePool::view(pool).spec(), NodePool::view(pool).status());
+    let stored = status.leader_endpoints();
+    let mut plan = Plan::default();
+    let mut conditions = status.conditions().as_slice().to_vec();
+    let mut leaders = Vec::new();
+    if spec.enable_leader_election() == Some(true) {
+        let seats = unsigned(spec.leader_replicas()).unwrap_or(1_usize).max(1);
+        let mut eligible: Vec<Eligible> = nodes
+            .iter()
+            .filter_map(|node| eligible(spec, node, now))
+            .collect();
+        eligible.sort_by_cached_key(|it| (hash(meta::name(pool), it.name), it.name));
+        let elected = elect(stored, &eligible, seats);
+        if elected.iter().any(|it| !it.is_ready)
+            && let Some(wait) = eligible.iter().filter_map(|it| it.settles_in).min()
+        {
+            plan.next = Next::RequeueAfter(wait.unsigned_abs());
+        }
+        leaders.extend(
+            elected
+                .iter()
+                .map(|it| json!({"nodeName": it.name, "address": it.address})),
+        );
+        conditions = conditions::merge(&conditions, condition(pool, &elected, seats, now));
+    } else {
+        conditions.retain(|condition| condition["type"] != CONDITION);
+    }
+
+    let is_counted = unsigned::<usize>(status.leader_num()).unwrap_or(0) == leaders.len();
+    if leaders == stored.as_slice() && is_counted && conditions == status.conditions().as_slice() {
+        return plan;
+    }
+    let mut patch = json!({"leaderEndpoints": leaders, "leaderNum": leaders.len(), "conditions": conditions});
+    if leaders != stored.as_slice() {
+        patch["leaderLastElectedTime"] = json!(conditions::time(now));
+    }
+    plan.push(Action::patch_status(&NODE_POOLS, pool, patch));
+    plan
+}
+
+fn eligible<'a>(spec: SpecView<'_>, node: &'a Value, now: Timestamp) -> Option<Eligible<'a>> {
+    let mut marks = spec.leader_node_label_selector().iter();
+    let is_marked = marks.all(|(key, value)| meta::label(node, key) == Some(value));
+    if meta::is_deleting(node) || (spec.leader_election_strategy() == Some("mark") && !is_marked) {
+        return None;
+    }
+    let is_ready = node::is_ready(node);
+    let since = node::ready_condition(node)["lastTransitionTime"]
+        .as_str()
+        .and_then(|time| time.parse().ok());
+    // The node's clock may be far ahead of ours.
+    let age = since
+        .map(|since| now.duration_since(since))
+        .filter(|age| age.abs() < SETTLING);
+    Some(Eligible {
+        name: meta::name(node),
+        address: node::internal_ip(node)?,
+        is_ready,
+        settles_in: age.map(|age| SETTLING - age),
+    })
+}
+
+/// The leaders that stay, in their order, and then the new ones.
+fn elect<'a>(stored: List<'_, Leader>, eligible: &'a [Eligible<'a>], seats: usize) -> Vec<&'a Eligible<'a>> {
+    let seat = |node: &Eligible| stored.iter().position(|leader| leader.node_name() == node.name);
+    let is_pool_up = eligible.iter().any(|it| it.is_ready && it.settles_in.is_none());
+    let mut elected: Vec<&Eligible> = eligible
+        .iter()
+        .filter(|it| it.is_ready || (seat(it).is_some() && (!is_pool_up || it.settles_in.is_some())))
+        .collect();
+    elected.sort_by_key(|it| {
+        (
+            seat(it).is_none(),
+            !it.is_ready,
+            seat(it),
+            it.settles_in.is_some(),
+        )
+    });
+    elected.truncate(seats);
+    elected.sort_by_key(|it| seat(it).unwrap_or(usize::MAX));
+    elected
+}
+
+fn condition(pool: &Value, elected: &[&Eligible], seats: usize, now: Timestamp) -> Value {
+    let ready = elected.iter().filter(|it| it.is_ready).count();
+    let (status, reason, message) = if elected.is_empty() {
+        let selected = if NodePool::view(pool).spec().leader_election_strategy() == Some("mark") {
+            " that leaderNodeLabelSelector selects"
+        } else {
+            ""
+        };
+        (
+            "False",
+            "NoCandidate",
+            format!("no node of the pool{selected} is ready and has an InternalIP"),
+        )
+    } else if ready == 0 {
+        (
+            "False",
+            "LeaderNotReady",
+            "the leaders are not ready; they are replaced once that has lasted, and another node has been ready, for 30 s".to_owned(),
+        )
+    } else {
+        (
+            "True",
+            "LeaderElected",
+            format!("{ready} of {seats} leaders are ready"),
+        )
+    };
+    json!({
+        "type": CONDITION, "status": status, "reason": reason, "message": message,
+        "observedGeneration": meta::generation(pool), "lastTransitionTime": conditions::time(now),
+    })
+}

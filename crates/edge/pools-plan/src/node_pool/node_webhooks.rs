@@ -1,0 +1,155 @@
+//! The webhooks for the pool labels of Nodes, and for Pods that avoid host-network pools.
+
+use builtin_kinds::{field_mut, list_mut};
+use edge_api::builtin::{NODES, PODS};
+use edge_api::keys::{
+    EDGE_WORKER_LABEL, EXCLUDE_HOST_NETWORK_POOL_ANNOTATION, HOST_NETWORK_LABEL, NODE_POOL_LABEL,
+};
+use edge_api::node_pool::NodePool;
+use edge_api::{APPS_GROUP, NODE_POOLS, Rule, SERVICE_ACCOUNT};
+use machinery::{ApiError, Cause, meta};
+use serde_json::{Value, json};
+
+use super::attributes::wanted_pool;
+use crate::admission::{Failure, Handler, Lookups, Operation, Request, Switch, Webhook, invalid};
+use crate::node;
+
+/// CEL: whether a write adds, changes or removes one of the labels in a CEL list.
+macro_rules! changes_label {
+    ($keys:literal) => {
+        concat!(
+            $keys,
+            ".exists(key, (has(object.metadata.labels) && key in object.metadata.labels ? [object.metadata.labels[key]] : []) \
+             != (oldObject != null && has(oldObject.metadata.labels) && key in oldObject.metadata.labels \
+             ? [oldObject.metadata.labels[key]] : []))"
+        )
+    };
+}
+
+pub(crate) const MUTATE_NODE: Webhook = Webhook {
+    name: "mutate.core.v1.node.openyurt.io",
+    resource: NODES,
+    operations: &[Operation::Create, Operation::Update],
+    failure: Failure::Ignore,
+    switch: Switch::Independent("node"),
+    match_condition: Some(changes_label!(
+        "['apps.openyurt.io/nodepool', 'apps.openyurt.io/desired-nodepool']"
+    )),
+    rules: &[Rule::new(APPS_GROUP, &["nodepools"], &["get"])],
+    handler: Handler::Mutate(join_pool),
+};
+
+pub(crate) const VALIDATE_NODE: Webhook = Webhook {
+    name: "validate.core.v1.node.openyurt.io",
+    resource: NODES,
+    operations: &[Operation::Update],
+    failure: Failure::Ignore,
+    switch: Switch::Independent("node"),
+    match_condition: Some(changes_label!(
+        "['apps.openyurt.io/nodepool', 'nodepool.openyurt.io/hostnetwork', 'openyurt.io/is-edge-worker']"
+    )),
+    rules: &[],
+    handler: Handler::Validate(validate_labels),
+};
+
+pub(crate) const MUTATE_POD: Webhook = Webhook {
+    name: "mutate.core.v1.pod.openyurt.io",
+    resource: PODS,
+    operations: &[Operation::Create],
+    failure: Failure::Ignore,
+    switch: Switch::Independent("pod"),
+    match_condition: Some(
+        "has(object.metadata.annotations) && 'apps.openyurt.io/exclude-host-network-pool' in object.metadata.annotations",
+    ),
+    rules: &[],
+    handler: Handler::Mutate(avoid_host_network_pools),
+};
+
+/// The controller sets the same labels, but only after the scheduler may have seen the node. A pool that does not exist
+/// yet is no reason to keep a node out of the cluster.
+fn join_pool(request: &Request, lookups: &Lookups, node: &mut Value) -> Result<(), ApiError> {
+    let Some(name) = wanted_pool(&request.object) else {
+        return Ok(());
+    };
+    meta::set_label(node, NODE_POOL_LABEL, name);
+    if lookups
+        .get(&NODE_POOLS, "", name)
+        .is_some_and(|pool| NodePool::view(pool).spec().is_host_network())
+    {
+        meta::set_label(node, HOST_NETWORK_LABEL, "true");
+    }
+    Ok(())
+}
+
+fn validate_labels(request: &Request, _: &Lookups) -> Result<(), ApiError> {
+    let (new, old) = (&request.object, &request.old_object);
+    let changed = |key: &str| meta::label(new, key) != meta::label(old, key);
+    let is_controller = request.user
+        == format!(
+            "system:serviceaccount:{}:{SERVICE_ACCOUNT}",
+            request.working_namespace
+        );
+    let mut causes = Vec::new();
+    let mut forbid =
+        |key: &str, why: &str| causes.push(Cause::forbidden(&format!("metadata.labels[{key}]"), why));
+    // The node's edge proxy is configured with the pool's name.
+    if let (Some(from), Some(to)) = (node::pool(old), node::pool(new))
+        && from != to
+    {
+        forbid(
+            NODE_POOL_LABEL,
+            &format!("cannot change {from:?} to {to:?} in one step; remove the label, then add it"),
+        );
+    }
+    if meta::label(old, HOST_NETWORK_LABEL).is_some()
+        && changed(HOST_NETWORK_LABEL)
+        && !is_controller
+        && node::pool(new).is_some()
+    {
+        forbid(
+            HOST_NETWORK_LABEL,
+            "it follows the node's pool, and is removed when the node leaves the pool",
+        );
+    }
+    if changed(EDGE_WORKER_LABEL)
+        && !is_controller
+        && request.user != format!("system:node:{}", meta::name(new))
+    {
+        forbid(
+            EDGE_WORKER_LABEL,
+            &format!(
+                "only the node itself and the node conversion may change it; add or remove the label {NODE_POOL_LABEL} to convert or revert the node"
+            ),
+        );
+    }
+    invalid(&NODES, new, causes)
+}
+
+fn avoid_host_network_pools(_: &Request, _: &Lookups, pod: &mut Value) -> Result<(), ApiError> {
+    if meta::annotation(pod, EXCLUDE_HOST_NETWORK_POOL_ANNOTATION) != Some("true") {
+        return Ok(());
+    }
+    let path = [
+        "spec",
+        "affinity",
+        "nodeAffinity",
+        "requiredDuringSchedulingIgnoredDuringExecution",
+    ];
+    let required = path.into_iter().try_fold(pod, field_mut);
+    let Some(terms) = required.and_then(|required| list_mut(required, "nodeSelectorTerms")) else {
+        return Ok(());
+    };
+    if terms.is_empty() {
+        terms.push(json!({}));
+    }
+    let exclusion = json!({"key": HOST_NETWORK_LABEL, "operator": "NotIn", "values": ["true"]});
+    for expressions in terms
+        .iter_mut()
+        .filter_map(|term| list_mut(term, "matchExpressions"))
+    {
+        if !expressions.contains(&exclusion) {
+            expressions.push(exclusion.clone());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,365 @@
+//! PlatformAdmin: for each component of EdgeX and for the dock, a YurtAppSet over the listed pools and a Service that
+//! stays within each pool. The entry point is [`plan`].
+
+pub(crate) mod admission;
+mod catalog;
+mod framework;
+mod owned;
+
+use std::sync::Arc;
+
+use edge_api::YURT_APP_SETS;
+use edge_api::app_set::YurtAppSet;
+use edge_api::builtin::{CONFIG_MAPS, SERVICES};
+use edge_api::device::DOCK_ACCOUNT;
+use edge_api::keys::{APP_SET_LABEL, POOL_NAME_LABEL, REVISION_HASH_LABEL, TOPOLOGY_KEYS_ANNOTATION};
+use edge_api::platform_admin::{FRAMEWORK_CONFIG_MAP, GENERATED_LABEL, PLATFORM_ADMINS, PlatformAdmin};
+use jiff::Timestamp;
+use machinery::json::text;
+use machinery::patch::merge_diff;
+use machinery::reconcile::{Action, Plan};
+use machinery::workload::{Counts, desired_replicas};
+use machinery::{ApiResource, conditions, meta};
+use serde_json::{Value, json};
+
+use self::catalog::{DOCK, STANDARD, VERSIONS};
+use self::framework::{Framework, Images};
+use self::owned::Owned;
+use crate::admission::{Lookups, Operation, Request};
+use crate::template::{self, describe, summarize};
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+pub const SERVICE_ACCOUNTS: ApiResource =
+    ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
+pub const ROLE_BINDINGS: ApiResource = ApiResource::namespaced(RBAC, "v1", "rolebindings", "RoleBinding");
+
+/// Yurt-Manager's finalizers. Nothing here needs them: the garbage collector cleans up.
+const ADMIN_FINALIZER: &str = "iot.openyurt.io";
+const FRAMEWORK_FINALIZER: &str = "kubernetes.io/platformadmin-framework";
+
+const CONFIG_MAPS_AVAILABLE: &str = "ConfigmapAvailable";
+const COMPONENTS_AVAILABLE: &str = "ComponentAvailable";
+
+/// A PlatformAdmin and the objects of its namespace.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshot<'a> {
+    pub admin: &'a Value,
+    /// ConfigMaps, as [`project`] leaves them.
+    pub config_maps: &'a [Arc<Value>],
+    /// Services, likewise.
+    pub services: &'a [Arc<Value>],
+    /// YurtAppSets, likewise.
+    pub sets: &'a [Arc<Value>],
+    /// The dock's ServiceAccount, if it exists.
+    pub accounts: &'a [Arc<Value>],
+    /// The dock's RoleBinding, if it exists.
+    pub bindings: &'a [Arc<Value>],
+    /// The Deployments of YurtAppSets, as [`project_deployment`] leaves them.
+    pub deployments: &'a [Arc<Value>],
+    /// The image of this program, for the dock.
+    pub image: Option<&'a str>,
+    pub now: Timestamp,
+}
+
+/// All of an object that a PlatformAdmin has generated or reads; of any other, the name.
+pub fn project(object: Value) -> Value {
+    if meta::label(&object, GENERATED_LABEL).is_some() || meta::name(&object) == FRAMEWORK_CONFIG_MAP {
+        return crate::project::object(object);
+    }
+    json!({"metadata": {"name": meta::name(&object), "namespace": meta::namespace(&object)}})
+}
+
+/// A Deployment's set and pool, and its revision if all of its pods run that and are ready.
+pub fn project_deployment(deployment: Value) -> Value {
+    let counts = Counts::from_status(&deployment["status"]).or_zero();
+    let wanted = desired_replicas(&deployment).unwrap_or(1);
+    let is_ready = counts.observed_generation >= meta::generation(&deployment)
+        && [counts.total, counts.updated, counts.ready] == [wanted; 3];
+    let label = |key| meta::label(&deployment, key);
+    json!({
+        "metadata": {"name": meta::name(&deployment), "namespace": meta::namespace(&deployment)},
+        "set": label(APP_SET_LABEL), "pool": label(POOL_NAME_LABEL), "ready": label(REVISION_HASH_LABEL).filter(|_| is_ready),
+    })
+}
+
+/// The required components, the dock and those that the spec names, each once.
+fn component_names(admin: &Value) -> Vec<&str> {
+    let mut names = Vec::from_iter(
+        STANDARD
+            .iter()
+            .filter(|it| it.is_required)
+            .map(|it| it.name)
+            .chain([DOCK]),
+    );
+    let components = PlatformAdmin::view(admin).spec().components();
+    for name in components.iter().map(|it| it.name()) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names
+}
+
+fn set_name(admin: &Value, component: &str) -> String {
+    format!("{}-{component}", meta::name(admin))
+}
+
+/// A reason and a message.
+type Problem = (&'static str, String);
+
+/// The writes for one PlatformAdmin. The status comes first, so that a write which fails does not hold it back.
+pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
+    let admin = snapshot.admin;
+    let frameworks = snapshot.owned(CONFIG_MAPS, "Framework", snapshot.config_maps);
+    let stored = frameworks.get(FRAMEWORK_CONFIG_MAP);
+    if let Some(action) =
+        stored.and_then(|it| Action::remove_finalizer(&CONFIG_MAPS, it, FRAMEWORK_FINALIZER))
+    {
+        return Plan::from_iter([action]);
+    }
+    if meta::is_deleting(admin) {
+        return Plan::from_iter(Action::remove_finalizer(&PLATFORM_ADMINS, admin, ADMIN_FINALIZER));
+    }
+    let stop = |condition, problem| {
+        Plan::from_iter(snapshot.report(json!({"ready": false}), [(condition, Some(problem))]))
+    };
+    let unsupported = admission::unsupported(PlatformAdmin::view(admin).spec());
+    if !unsupported.is_empty() {
+        return stop(COMPONENTS_AVAILABLE, ("Unsupported", describe(&unsupported)));
+    }
+    let framework = match stored.map_or_else(|| Ok(Framework::standard()), Framework::parse) {
+        Ok(framework) => framework,
+        Err(why) => {
+            let message = format!("ConfigMap {FRAMEWORK_CONFIG_MAP}, key {}: {why}", framework::KEY);
+            return stop(CONFIG_MAPS_AVAILABLE, ("ConfigmapProvisioningFailed", message));
+        }
+    };
+    let fields = stored.map_or_else(
+        || json!({"data": {framework::KEY: framework.to_text()}}),
+        |_| json!({}),
+    );
+    // A framework that the user has created is read all the same, and outlives the PlatformAdmin.
+    let mut writes = Vec::from_iter(
+        frameworks
+            .ensure(FRAMEWORK_CONFIG_MAP, fields)
+            .unwrap_or_default(),
+    );
+    let of_config_maps = snapshot.config_maps(&framework, &mut writes);
+    let (mut status, of_components) = snapshot.components(&framework, &mut writes);
+    let conditions = [
+        (CONFIG_MAPS_AVAILABLE, of_config_maps),
+        (COMPONENTS_AVAILABLE, of_components),
+    ];
+    status["ready"] = json!(conditions.iter().all(|(_, problem)| problem.is_none()));
+    snapshot
+        .report(status, conditions)
+        .into_iter()
+        .chain(writes)
+        .collect()
+}
+
+impl<'a> Snapshot<'a> {
+    fn owned(&self, resource: ApiResource, label: &'static str, live: &'a [Arc<Value>]) -> Owned<'a> {
+        Owned {
+            admin: self.admin,
+            resource,
+            label,
+            live,
+        }
+    }
+
+    fn config_maps(&self, framework: &Framework, writes: &mut Vec<Action>) -> Option<Problem> {
+        let (owned, wanted) = (
+            self.owned(CONFIG_MAPS, "Configmap", self.config_maps),
+            framework.config_maps(),
+        );
+        let (before, mut failures) = (writes.len(), Vec::new());
+        for (name, data) in &wanted {
+            match owned.ensure(name, json!({"data": data})) {
+                Ok(_)
+                    if data
+                        .as_object()
+                        .is_some_and(|it| !it.values().all(Value::is_string)) =>
+                {
+                    failures.push(format!(
+                        "ConfigMap {name:?} of the framework: every value of data must be a string"
+                    ));
+                }
+                Ok(write) => writes.extend(write),
+                Err(why) => failures.push(why),
+            }
+        }
+        let is_written = writes.len() == before;
+        writes.extend(owned.release(|name| wanted.iter().any(|(it, _)| *it == name)));
+        if failures.is_empty() {
+            (!is_written).then(|| ("ConfigmapProvisioning", String::new()))
+        } else {
+            Some(("ConfigmapProvisioningFailed", summarize(failures)))
+        }
+    }
+
+    /// Returns the status fields about components and pools.
+    fn components(&self, framework: &Framework, writes: &mut Vec<Action>) -> (Value, Option<Problem>) {
+        let spec = PlatformAdmin::view(self.admin).spec();
+        let images = Images {
+            version: VERSIONS
+                .iter()
+                .position(|it| spec.version() == Some(it))
+                .unwrap_or_default(),
+            registry: spec.image_registry().unwrap_or_default().trim_end_matches('/'),
+            own: self.image,
+        };
+        let sets = self.owned(YURT_APP_SETS, "Deployment", self.sets);
+        let services = self.owned(SERVICES, "Service", self.services);
+        let (names, pools) = (component_names(self.admin), spec.nodepools().as_slice());
+        // An account or a binding that the user has created serves as well.
+        let subject =
+            json!({"kind": "ServiceAccount", "name": DOCK_ACCOUNT, "namespace": meta::namespace(self.admin)});
+        let binding = json!({"roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": DOCK_ACCOUNT}, "subjects": [subject]});
+        for (resource, live, fields) in [
+            (SERVICE_ACCOUNTS, self.accounts, json!({})),
+            (ROLE_BINDINGS, self.bindings, binding),
+        ] {
+            writes.extend(
+                self.owned(resource, "Account", live)
+                    .ensure(DOCK_ACCOUNT, fields)
+                    .unwrap_or_default(),
+            );
+        }
+        let (mut failures, mut without_service, mut unready) = (Vec::new(), Vec::new(), Vec::new());
+        for &name in &names {
+            let planned = framework.component(name, images).and_then(|component| {
+                without_service.extend(component["service"].is_null().then_some(name));
+                component_writes(&component, &sets, &services)
+            });
+            let is_current = planned.as_ref().is_ok_and(Vec::is_empty);
+            let set = sets.get(&set_name(self.admin, name)).filter(|_| is_current);
+            unready.extend(
+                pools
+                    .iter()
+                    .filter(|pool| !set.is_some_and(|set| self.is_ready(set, pool)))
+                    .map(|pool| (name, pool)),
+            );
+            match planned {
+                Ok(planned) => writes.extend(planned),
+                Err(why) => failures.push(format!("component {name:?}: {why}")),
+            }
+        }
+        writes.extend(sets.release(|set| names.iter().any(|name| set == set_name(self.admin, name))));
+        writes.extend(services.release(|name| names.contains(&name) && !without_service.contains(&name)));
+
+        let unready_in = |pool: &Value| {
+            Vec::from_iter(
+                unready
+                    .iter()
+                    .filter(|(_, it)| *it == pool)
+                    .map(|(name, _)| *name),
+            )
+        };
+        let of_pool = |pool: &Value| match unready_in(pool).as_slice() {
+            [] => json!({"name": pool, "ready": true}),
+            names => json!({"name": pool, "ready": false, "unreadyComponents": names}),
+        };
+        let ready = names
+            .iter()
+            .filter(|name| !pools.is_empty() && unready.iter().all(|(it, _)| it != *name))
+            .count();
+        let status = json!({
+            "readyComponentNum": ready, "unreadyComponentNum": names.len() - ready, "pools": pools.iter().map(of_pool).collect::<Value>(),
+        });
+        let problem = if !failures.is_empty() {
+            Some(("ComponentProvisioningFailed", summarize(failures)))
+        } else if pools.is_empty() {
+            Some(("NoNodePools", "spec.nodepools is empty".to_owned()))
+        } else {
+            let waiting = pools
+                .iter()
+                .filter(|pool| !unready_in(pool).is_empty())
+                .map(Value::to_string);
+            (!unready.is_empty()).then(|| {
+                (
+                    "ComponentProvisioning",
+                    format!("not ready in {}", summarize(waiting)),
+                )
+            })
+        };
+        (status, problem)
+    }
+
+    fn is_ready(&self, set: &Value, pool: &Value) -> bool {
+        let status = YurtAppSet::view(set).status().common();
+        let is_current = |it: &Value| it["ready"] == status.current_revision();
+        status.observed_generation() == Some(meta::generation(set))
+            && self
+                .deployments
+                .iter()
+                .any(|it| it["set"] == meta::name(set) && it["pool"] == *pool && is_current(it))
+    }
+
+    /// The status write, with a warning for each failure that is new.
+    fn report<const N: usize>(&self, fields: Value, problems: [(&str, Option<Problem>); N]) -> Vec<Action> {
+        let stored = PlatformAdmin::view(self.admin).status();
+        let old = Value::Object(stored.json().as_object().cloned().unwrap_or_default());
+        let (mut status, mut merged, mut warnings) =
+            (old.clone(), stored.conditions().as_slice().to_vec(), Vec::new());
+        for (kind, problem) in problems {
+            let mut condition = json!({
+                "type": kind, "status": if problem.is_none() { "True" } else { "False" },
+                "observedGeneration": meta::generation(self.admin), "lastTransitionTime": conditions::time(self.now),
+            });
+            if let Some((reason, message)) = problem {
+                if !reason.ends_with("Provisioning") && merged.iter().all(|it| it["message"] != message) {
+                    warnings.push(Action::warning(self.admin, reason, &message));
+                }
+                condition["reason"] = json!(reason);
+                condition["message"] = json!(message);
+            }
+            merged = conditions::merge(&merged, condition);
+        }
+        machinery::patch::merge_patch(&mut status, &fields);
+        status["initialized"] = json!(true);
+        status["conditions"] = merged.into();
+        let write = (status != old)
+            .then(|| Action::patch_status(&PLATFORM_ADMINS, self.admin, merge_diff(&old, &status)));
+        write.into_iter().chain(warnings).collect()
+    }
+}
+
+/// The writes for a component's YurtAppSet and Service; none at all if the API server would refuse one of them.
+fn component_writes(
+    component: &Value,
+    sets: &Owned<'_>,
+    services: &Owned<'_>,
+) -> Result<Vec<Action>, String> {
+    let name = text(&component["name"]);
+    let template = json!({"metadata": {"labels": {"app": name}}, "spec": component["deployment"]});
+    let set_name = set_name(sets.admin, name);
+    let pools = PlatformAdmin::view(sets.admin).spec().nodepools().as_slice();
+    let set = json!({"spec": {
+        "pools": pools, "revisionHistoryLimit": 10, "workload": {"workloadTemplate": {"deploymentTemplate": template}},
+    }});
+    let mut writes = Vec::from_iter(sets.ensure(&set_name, set.clone())?);
+    if !writes.is_empty() {
+        let request = Request {
+            operation: Operation::Create,
+            user: String::new(),
+            object: sets.object(&set_name, set),
+            old_object: Value::Null,
+            working_namespace: String::new(),
+        };
+        let admitted = crate::app_set::admission::VALIDATE.admit(&request, &Lookups::default());
+        admitted.map_err(|error| error.to_string())?;
+    }
+    if component["service"].is_object() {
+        let mut service = json!({"metadata": {"annotations": {TOPOLOGY_KEYS_ANNOTATION: "openyurt.io/nodepool"}}, "spec": component["service"]});
+        builtin_kinds::default_field(&mut service["spec"], "type", "ClusterIP");
+        let mut whole = services.object(name, service.clone());
+        let causes = template::normalize(&mut whole)
+            .map_or_else(|cause| vec![cause], |()| template::problems(&SERVICES, &whole));
+        if !causes.is_empty() {
+            return Err(format!("its Service is invalid: {}", describe(&causes)));
+        }
+        writes.extend(services.ensure(name, service)?);
+    }
+    Ok(writes)
+}

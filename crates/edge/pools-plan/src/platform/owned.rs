@@ -1,0 +1,129 @@
+//! Creates, updates and releases the objects of a PlatformAdmin. Those of a namespace's PlatformAdmins are shared, and
+//! the garbage collector removes one with its last owner.
+
+use std::sync::Arc;
+
+use edge_api::YURT_APP_SETS;
+use edge_api::builtin::SERVICES;
+use edge_api::platform_admin::GENERATED_LABEL;
+use machinery::ApiResource;
+use machinery::json::list;
+use machinery::meta::{self, OwnerReference};
+use machinery::patch::merge_diff;
+use machinery::reconcile::Action;
+use serde_json::{Value, json};
+
+/// The objects of one resource in the namespace.
+pub(super) struct Owned<'a> {
+    pub(super) admin: &'a Value,
+    pub(super) resource: ApiResource,
+    /// The value of their label.
+    pub(super) label: &'static str,
+    pub(super) live: &'a [Arc<Value>],
+}
+
+/// Whether `live` has all of `wanted`, besides what the API server has added.
+fn covers(live: &Value, wanted: &Value) -> bool {
+    match wanted {
+        Value::Object(fields) => fields.iter().all(|(field, value)| covers(&live[field], value)),
+        Value::Array(items) => {
+            items.len() == list(live).len()
+                && list(live)
+                    .iter()
+                    .zip(items)
+                    .all(|(live, item)| covers(live, item))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => live == wanted,
+    }
+}
+
+impl Owned<'_> {
+    pub(super) fn get(&self, name: &str) -> Option<&Value> {
+        self.live.iter().map(|it| &**it).find(|it| meta::name(it) == name)
+    }
+
+    fn is_mine(&self, reference: &Value) -> bool {
+        reference["uid"] == meta::uid(self.admin)
+    }
+
+    fn reference(&self) -> Value {
+        let mut reference = OwnerReference::controller_of(self.admin).to_value();
+        if let Some(fields) = reference
+            .as_object_mut()
+            .filter(|_| self.resource != YURT_APP_SETS)
+        {
+            fields.retain(|field, _| field != "controller" && field != "blockOwnerDeletion");
+        }
+        reference
+    }
+
+    /// The whole object with these fields.
+    pub(super) fn object(&self, name: &str, mut fields: Value) -> Value {
+        fields["apiVersion"] = json!(self.resource.api_version());
+        fields["kind"] = json!(self.resource.kind);
+        meta::set_label(&mut fields, GENERATED_LABEL, self.label);
+        fields["metadata"]["name"] = json!(name);
+        fields["metadata"]["namespace"] = json!(meta::namespace(self.admin));
+        fields["metadata"]["ownerReferences"] = json!([self.reference()]);
+        fields
+    }
+
+    /// The write that gives an object these top-level fields and this owner; an error if it is somebody else's.
+    pub(super) fn ensure(&self, name: &str, fields: Value) -> Result<Option<Action>, String> {
+        let Some(live) = self.get(name) else {
+            return Ok(Some(Action::Create {
+                resource: self.resource.clone(),
+                object: self.object(name, fields),
+            }));
+        };
+        let is_controlled_by_other = meta::controller(live).is_some_and(|it| it.uid != meta::uid(self.admin));
+        if meta::label(live, GENERATED_LABEL) != Some(self.label)
+            || (is_controlled_by_other && self.resource == YURT_APP_SETS)
+        {
+            return Err(format!(
+                "{} {name:?} exists and does not belong to this PlatformAdmin",
+                self.resource.kind
+            ));
+        }
+        let mut patch = json!({});
+        for (field, wanted) in fields.as_object().into_iter().flatten() {
+            let is_equal = live[field] == *wanted || (live[field].is_null() && *wanted == json!({}));
+            if self.resource == SERVICES || field == "metadata" {
+                if !covers(&live[field], wanted) {
+                    patch[field] = wanted.clone();
+                }
+            } else if !is_equal {
+                patch[field] = merge_diff(&live[field], wanted);
+            }
+        }
+        let owners = list(&live["metadata"]["ownerReferences"]);
+        if !owners.iter().any(|it| self.is_mine(it)) {
+            patch["metadata"]["ownerReferences"] = owners.iter().cloned().chain([self.reference()]).collect();
+        }
+        Ok((patch != json!({})).then(|| self.patch(live, patch)))
+    }
+
+    fn patch(&self, live: &Value, mut patch: Value) -> Action {
+        patch["metadata"]["resourceVersion"] = json!(meta::resource_version(live));
+        Action::patch(&self.resource, live, patch)
+    }
+
+    /// Gives up its objects that are not `wanted`: deletes them, unless they have another owner.
+    pub(super) fn release(&self, wanted: impl Fn(&str) -> bool) -> Vec<Action> {
+        let is_generated = |it: &&Arc<Value>| meta::label(it, GENERATED_LABEL) == Some(self.label);
+        let unwanted = self
+            .live
+            .iter()
+            .filter(is_generated)
+            .filter(|it| !wanted(meta::name(it)) && !meta::is_deleting(it));
+        let release = |live: &Arc<Value>| {
+            let owners = list(&live["metadata"]["ownerReferences"]);
+            match Vec::from_iter(owners.iter().filter(|it| !self.is_mine(it))).as_slice() {
+                others if others.len() == owners.len() => None,
+                [] => Some(Action::delete(&self.resource, live)),
+                others => Some(self.patch(live, json!({"metadata": {"ownerReferences": others}}))),
+            }
+        };
+        unwanted.filter_map(release).collect()
+    }
+}

@@ -1,0 +1,127 @@
+//! A static pod's manifest, its hash, and the ConfigMap that carries both to the nodes.
+
+use builtin_kinds::{default_field, items_mut};
+use edge_api::builtin::CONFIG_MAPS;
+use edge_api::keys::STATIC_POD_HASH_ANNOTATION;
+use edge_api::static_set::YurtStaticSet;
+use machinery::json::list;
+use machinery::meta::{self, OwnerReference};
+use machinery::patch::merge_diff;
+use machinery::reconcile::Action;
+use serde_json::{Value, json};
+
+use crate::template;
+use crate::upgrade::owners_with;
+
+pub fn config_map_name(set: &str) -> String {
+    format!("yurt-static-set-{set}")
+}
+
+/// What decides whether two pods or templates are the same: labels, annotations but the hash, and spec, with defaults.
+fn essence(pod: &Value) -> Value {
+    let metadata = &pod["metadata"];
+    let mut essence = json!({"metadata": {"labels": metadata["labels"], "annotations": metadata["annotations"]}, "spec": pod["spec"]});
+    meta::ensure_annotations(&mut essence).remove(STATIC_POD_HASH_ANNOTATION);
+    template::canonical_pod(&essence)
+}
+
+/// Yurt-Manager's webhook sets a missing `imagePullPolicy` to `Always`. Applying the same file again drops that, and is
+/// no change of the template.
+fn with_pull_policies_of(saved: &Value, template: &Value) -> Value {
+    let mut template = template.clone();
+    for field in ["containers", "initContainers"] {
+        for (container, saved) in items_mut(&mut template, &["spec", field]).zip(list(&saved["spec"][field]))
+        {
+            default_field(container, "imagePullPolicy", saved["imagePullPolicy"].clone());
+        }
+    }
+    template
+}
+
+/// The hash of a set's template, and the write that its ConfigMap needs. A ConfigMap that has the same pod keeps its
+/// hash, whoever computed it: taking over from Yurt-Manager upgrades no node.
+pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<Action>) {
+    let spec = YurtStaticSet::view(set).spec();
+    let pod = spec.template();
+    let wanted = essence(pod);
+    let saved = config_map.and_then(|config_map| {
+        let hash = meta::annotation(config_map, STATIC_POD_HASH_ANNOTATION)?;
+        let mut texts = config_map["data"].as_object()?.values().filter_map(Value::as_str);
+        let is_same = |saved: Value| {
+            let its = essence(&saved);
+            meta::annotation(&saved, STATIC_POD_HASH_ANNOTATION) == Some(hash)
+                && (its == wanted
+                    || (hash != template::digest(&its)
+                        && its == essence(&with_pull_policies_of(&saved, pod))))
+        };
+        let text = texts.find(|text| codec::yaml::parse_one(text).is_ok_and(is_same))?;
+        Some((hash.to_owned(), text.to_owned()))
+    });
+    let (hash, text) = saved.unwrap_or_else(|| {
+        let hash = template::digest(&wanted);
+        let mut manifest =
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": pod["metadata"], "spec": pod["spec"]});
+        meta::set_text(&mut manifest, "name", meta::name(set));
+        meta::set_text(&mut manifest, "namespace", meta::namespace(set));
+        meta::set_annotation(&mut manifest, STATIC_POD_HASH_ANNOTATION, &hash);
+        (hash, codec::yaml::to_string(&manifest))
+    });
+    let data = json!({spec.static_pod_manifest(): text});
+    let action = match config_map {
+        None => Some(Action::Create {
+            resource: CONFIG_MAPS,
+            object: json!({
+                "apiVersion": "v1", "kind": "ConfigMap", "data": data,
+                "metadata": {
+                    "name": config_map_name(meta::name(set)), "namespace": meta::namespace(set),
+                    "annotations": {STATIC_POD_HASH_ANNOTATION: hash},
+                    "ownerReferences": [OwnerReference::controller_of(set).to_value()],
+                },
+            }),
+        }),
+        Some(live) => {
+            let mut wanted = live.clone();
+            wanted["data"] = data;
+            meta::set_annotation(&mut wanted, STATIC_POD_HASH_ANNOTATION, &hash);
+            if meta::controller(live).is_none() {
+                wanted["metadata"]["ownerReferences"] = owners_with(live, set);
+            }
+            (wanted != *live).then(|| {
+                let mut patch = merge_diff(live, &wanted);
+                patch["metadata"]["resourceVersion"] = json!(meta::resource_version(live));
+                Action::patch(&CONFIG_MAPS, live, patch)
+            })
+        }
+    };
+    (hash, action)
+}
+
+/// Whether a mirror pod is of the set's template. One without a hash is, if it has all that the template says.
+pub(super) fn is_current(mirror: &Value, set: &Value, hash: &str) -> bool {
+    match meta::annotation(mirror, STATIC_POD_HASH_ANNOTATION) {
+        Some(its) => its == hash,
+        None => is_within(
+            &essence(YurtStaticSet::view(set).spec().template()),
+            &essence(&mirror["unhashed"]),
+        ),
+    }
+}
+
+fn is_within(wanted: &Value, actual: &Value) -> bool {
+    match wanted {
+        Value::Null => true,
+        Value::Object(fields) => fields.iter().all(|(key, wanted)| match key.as_str() {
+            // The kubelet adds one of its own.
+            "tolerations" => list(wanted).iter().all(|it| list(&actual[key]).contains(it)),
+            _ => is_within(wanted, &actual[key]),
+        }),
+        Value::Array(wanted) => {
+            wanted.len() == list(actual).len()
+                && wanted
+                    .iter()
+                    .zip(list(actual))
+                    .all(|(wanted, actual)| is_within(wanted, actual))
+        }
+        Value::Bool(_) | Value::Number(_) | Value::String(_) => wanted == actual,
+    }
+}

@@ -1,0 +1,287 @@
+//! The YurtStaticSet controller: upgrades a static pod on the nodes that have it. It deploys none.
+
+mod access;
+pub(crate) mod admission;
+mod manifest;
+mod worker;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use edge_api::YURT_STATIC_SETS;
+use edge_api::builtin::PODS;
+use edge_api::keys::{POD_NEED_UPGRADE_CONDITION, STATIC_POD_HASH_ANNOTATION, UPGRADE_CONFIRMED_ANNOTATION};
+use edge_api::static_set::YurtStaticSet;
+use edge_api::view::unsigned;
+use jiff::Timestamp;
+use machinery::reconcile::{Action, Plan};
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+pub use self::access::{Access, ROLES};
+pub use self::manifest::config_map_name;
+pub use self::worker::Image;
+use crate::template::{describe, summarize};
+use crate::upgrade::{self, Strategy, condition, holds, is_controlled_by, new_condition, node_of};
+
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+const UPGRADED: &str = "Upgraded";
+
+/// What one reconcile of a set looks at.
+#[derive(Clone, Copy)]
+pub struct Snapshot<'a> {
+    pub set: &'a Value,
+    pub config_map: Option<&'a Value>,
+    /// Its RBAC objects, if they can be read.
+    pub access: Option<&'a Access>,
+    /// The pods of its namespace, after [`project_pod`].
+    pub pods: &'a [Arc<Value>],
+    /// Whether the node of a name exists and is ready.
+    pub is_node_ready: &'a dyn Fn(&str) -> bool,
+    pub image: Option<Image<'a>>,
+    pub now: Timestamp,
+}
+
+/// What an informer keeps of a pod: next to nothing, unless it is a mirror pod or a worker.
+pub fn project_pod(mut pod: Value) -> Value {
+    let has_hash = meta::annotation(&pod, STATIC_POD_HASH_ANNOTATION).is_some();
+    if !has_hash && meta::annotation(&pod, MIRROR_ANNOTATION).is_none() {
+        return json!({"metadata": {"name": meta::name(&pod), "namespace": meta::namespace(&pod)}});
+    }
+    let metadata = &pod["metadata"];
+    let unhashed = (!has_hash).then(|| json!({"metadata": {"labels": metadata["labels"], "annotations": metadata["annotations"]}, "spec": pod["spec"]}));
+    let keys = [
+        MIRROR_ANNOTATION,
+        STATIC_POD_HASH_ANNOTATION,
+        UPGRADE_CONFIRMED_ANNOTATION,
+    ];
+    let mut projected = upgrade::project_pod(&mut pod, &keys);
+    projected["unhashed"] = json!(unhashed);
+    let ended = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
+    if pod["status"]["phase"] == "Failed" && ended.is_object() && ended["reason"] != "ContainerStatusUnknown"
+    {
+        let message = ended["message"].as_str().and_then(|text| text.lines().last());
+        projected["failure"] =
+            json!(message.map_or_else(|| format!("exit code {}", ended["exitCode"]), str::to_owned));
+    }
+    projected
+}
+
+/// The name of the set that a mirror pod or a worker belongs to, if such a set exists.
+pub fn set_of(pod: &Value) -> Option<String> {
+    if meta::annotation(pod, MIRROR_ANNOTATION).is_some() {
+        return Some(
+            meta::name(pod)
+                .strip_suffix(node_of(pod))?
+                .strip_suffix('-')?
+                .to_owned(),
+        );
+    }
+    meta::controller(pod)
+        .filter(|owner| owner.kind == "YurtStaticSet")
+        .map(|owner| owner.name)
+}
+
+/// A node that has the static pod, or a worker.
+#[derive(Default)]
+struct Site<'a> {
+    mirror: Option<&'a Value>,
+    is_current: bool,
+    workers: Vec<&'a Value>,
+}
+
+impl Site<'_> {
+    fn is_ready(&self) -> bool {
+        self.mirror.is_some_and(|pod| holds(pod, "Ready"))
+    }
+
+    /// Offers an OTA upgrade. An offer is withdrawn when the strategy changes.
+    fn offer(&self, is_ota: bool, now: Timestamp) -> Option<Action> {
+        let pod = self
+            .mirror
+            .filter(|pod| is_ota || holds(pod, POD_NEED_UPGRADE_CONDITION))?;
+        let offer = new_condition(
+            POD_NEED_UPGRADE_CONDITION,
+            is_ota && !self.is_current,
+            "",
+            "",
+            now,
+        );
+        upgrade::set_pod_condition(pod, offer)
+    }
+}
+
+/// Keeps the ConfigMap, upgrades or marks the static pods, and writes the status.
+pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
+    let Snapshot { set: stored, now, .. } = *snapshot;
+    // The set may have been stored without the webhooks.
+    let mut set = stored.clone();
+    admission::default(&mut set);
+    let problems = admission::problems(&set);
+    if !problems.is_empty() {
+        return report(
+            stored,
+            reported_counts(stored),
+            new_condition(UPGRADED, false, "InvalidSpec", &describe(&problems), now),
+        );
+    }
+    let (hash, write) = manifest::plan(&set, snapshot.config_map);
+    if write.is_some() {
+        // Nodes learn of an upgrade only once its manifest is there.
+        return Plan::from_iter(write);
+    }
+    let mut sites: BTreeMap<&str, Site> = BTreeMap::new();
+    for pod in snapshot
+        .pods
+        .iter()
+        .filter(|pod| set_of(pod).is_some_and(|name| name == meta::name(&set)))
+    {
+        if is_controlled_by(pod, &set) {
+            sites.entry(node_of(pod)).or_default().workers.push(pod);
+        } else if meta::annotation(pod, MIRROR_ANNOTATION).is_some() && !meta::is_deleting(pod) {
+            let site = sites.entry(node_of(pod)).or_default();
+            (site.mirror, site.is_current) = (Some(pod.as_ref()), manifest::is_current(pod, &set, &hash));
+        }
+    }
+    let mut plan = Plan::default();
+    let failures = tend_workers(&sites, &hash, &mut plan);
+    let upgrade_strategy = YurtStaticSet::view(&set).spec().upgrade_strategy();
+    let is_ota = Strategy::parse(upgrade_strategy.r#type()) == Some(Strategy::Ota);
+    let waiting = sites
+        .iter()
+        .filter(|(_, site)| is_ota && site.mirror.is_some() && !site.is_current);
+    let waiting: Vec<&str> = waiting.map(|(node, _)| *node).collect();
+    // First, so that a node which sees the offer can read the manifest.
+    plan.actions.extend(
+        snapshot
+            .access
+            .into_iter()
+            .flat_map(|live| access::plan(stored, live, &waiting)),
+    );
+    plan.actions
+        .extend(sites.values().filter_map(|site| site.offer(is_ota, now)));
+    if let Some(image) = snapshot.image.filter(|_| !is_ota && failures.is_empty()) {
+        let limit = upgrade::max_unavailable(upgrade_strategy.max_unavailable(), sites.len()).unwrap_or(1);
+        plan.actions.extend(
+            next_nodes(&sites, limit, snapshot.is_node_ready).map(|node| Action::Create {
+                resource: PODS,
+                object: worker::pod(&set, node, &hash, image),
+            }),
+        );
+    }
+    let count = |holds: &dyn Fn(&Site) -> bool| sites.values().filter(|site| holds(site)).count() as u64;
+    let counts = [
+        count(&|_| true),
+        count(&|site| site.is_ready()),
+        count(&|site| site.is_current),
+    ];
+    let left = sites
+        .iter()
+        .filter(|(_, site)| !site.is_current || !site.workers.is_empty());
+    let upgraded = match summarize(left.map(|(node, _)| format!("{node:?}"))).as_str() {
+        _ if !failures.is_empty() => {
+            let message = format!(
+                "the upgrade has stopped; change the template, or delete the worker to retry: {}",
+                summarize(failures)
+            );
+            new_condition(UPGRADED, false, "WorkerFailed", &message, now)
+        }
+        _ if sites.is_empty() => new_condition(
+            UPGRADED,
+            false,
+            "NoStaticPod",
+            "no node runs a static pod of this name in this namespace",
+            now,
+        ),
+        "" => new_condition(UPGRADED, true, "AllNodesUpgraded", "", now),
+        _ if !is_ota && snapshot.image.is_none() => new_condition(
+            UPGRADED,
+            false,
+            "NoWorkerImage",
+            "start the controllers with --image or --node-servant-image",
+            now,
+        ),
+        nodes => new_condition(
+            UPGRADED,
+            false,
+            if is_ota { "AwaitingOTA" } else { "InProgress" },
+            &format!("nodes left: {nodes}"),
+            now,
+        ),
+    };
+    plan.actions.extend(report(stored, counts, upgraded).actions);
+    plan
+}
+
+/// Confirms and deletes workers, and describes those that have failed.
+fn tend_workers(sites: &BTreeMap<&str, Site>, hash: &str, plan: &mut Plan) -> Vec<String> {
+    let mut failures = Vec::new();
+    for (node, site) in sites {
+        for worker in site.workers.iter().filter(|worker| !meta::is_deleting(worker)) {
+            let is_outdated = meta::annotation(worker, STATIC_POD_HASH_ANNOTATION) != Some(hash);
+            let has_ended = matches!(worker["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+            if let (false, Some(why)) = (is_outdated, worker["failure"].as_str()) {
+                failures.push(format!("pod {:?} on node {node:?}: {why}", meta::name(worker)));
+            } else if is_outdated || has_ended {
+                // One that failed before its container ran has changed nothing, and is replaced.
+                plan.push(Action::delete(&PODS, worker));
+            } else if site.is_current
+                && site.is_ready()
+                && meta::annotation(worker, UPGRADE_CONFIRMED_ANNOTATION).is_none()
+            {
+                let patch = json!({"metadata": {"annotations": {UPGRADE_CONFIRMED_ANNOTATION: hash}}});
+                plan.push(Action::patch(&PODS, worker, patch));
+            }
+        }
+    }
+    failures
+}
+
+/// The nodes that get a worker now. A worker counts against the limit even on a node that is not ready, which it may
+/// have caused.
+fn next_nodes<'a>(
+    sites: &BTreeMap<&'a str, Site>,
+    limit: usize,
+    is_node_ready: &dyn Fn(&str) -> bool,
+) -> impl Iterator<Item = &'a str> {
+    let (mut busy, mut waiting) = (0, Vec::new());
+    for (node, site) in sites {
+        if !site.workers.is_empty() || (site.is_current && !site.is_ready() && is_node_ready(node)) {
+            busy += 1;
+        } else if !site.is_current && is_node_ready(node) {
+            waiting.push((site.is_ready(), *node));
+        }
+    }
+    // Where the pod is down already, an upgrade costs nothing.
+    waiting.sort_unstable();
+    waiting
+        .into_iter()
+        .take(limit.saturating_sub(busy))
+        .map(|(_, node)| node)
+}
+
+/// Returns the numbers of all, ready and upgraded pods in a set's status.
+fn reported_counts(set: &Value) -> [u64; 3] {
+    let status = YurtStaticSet::view(set).status();
+    [
+        status.total_number(),
+        status.ready_number(),
+        status.upgraded_number(),
+    ]
+    .map(|count| unsigned(count).unwrap_or_default())
+}
+
+fn report(set: &Value, [total, ready, upgraded]: [u64; 3], mut new: Value) -> Plan {
+    let text = |field: &str| new[field].as_str().unwrap_or_default();
+    let is_new_problem = ["InvalidSpec", "WorkerFailed"].contains(&text("reason"))
+        && condition(set, UPGRADED)["reason"] != new["reason"];
+    let warning = is_new_problem.then(|| Action::warning(set, text("reason"), text("message")));
+    new["observedGeneration"] = json!(meta::generation(set));
+    let stored = YurtStaticSet::view(set).status();
+    let status = json!({
+        "totalNumber": total, "readyNumber": ready, "upgradedNumber": upgraded, "observedGeneration": meta::generation(set),
+        "conditions": conditions::merge(stored.conditions().as_slice(), new),
+    });
+    let write = (*stored.json() != status).then(|| Action::patch_status(&YURT_STATIC_SETS, set, status));
+    write.into_iter().chain(warning).collect()
+}

@@ -1,0 +1,128 @@
+//! Templates of built-in kinds inside our own: their canonical form, defaults, validation and digests.
+
+use builtin_kinds::Problems;
+use codec::protobuf::{self, Quantities, Stage};
+use machinery::quantity::Quantity;
+use machinery::{ApiResource, Cause, Gvk};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+const POD_TEMPLATES: ApiResource = ApiResource::namespaced("", "v1", "podtemplates", "PodTemplate");
+
+const QUANTITIES: Quantities = Quantities {
+    single: |value| Some(Quantity::from_json(value).ok()?.to_string()),
+    in_resource_list: |value| Some(Quantity::from_json(value).ok()?.rounded_to_milli().to_string()),
+};
+
+/// Gives an object the form that Go's types would, so that equal objects compare equal whoever wrote them. Unknown
+/// fields stay. Fails for a value of the wrong type.
+pub(crate) fn normalize(object: &mut Value) -> Result<(), Cause> {
+    protobuf::normalize(object, QUANTITIES, Stage::Stored).map_err(|error| {
+        if let protobuf::Error::Field {
+            path,
+            expected: wanted,
+        } = &error
+        {
+            let pointer = format!("/{}", path.replace(['.', '['], "/").replace(']', ""));
+            match object.pointer(&pointer) {
+                Some(value) => Cause::invalid(path, value, wanted),
+                None => Cause::forbidden(path, wanted),
+            }
+        } else {
+            Cause::forbidden("spec", &error.to_string())
+        }
+    })
+}
+
+/// An object as the API server would store it. One that cannot be normalized is returned as it is.
+pub(crate) fn with_defaults(resource: &ApiResource, mut object: Value) -> Value {
+    if normalize(&mut object).is_ok()
+        && let Some(default) = builtin_kinds::for_resource(&resource.group, &resource.plural).default
+    {
+        default(&mut object);
+    }
+    object
+}
+
+/// Why the API server would refuse a new, normalized object.
+pub(crate) fn problems(resource: &ApiResource, object: &Value) -> Vec<Cause> {
+    let mut problems = Problems::default();
+    problems.check(&with_defaults(resource, object.clone()), None, |object| {
+        object.at("metadata.labels").labels();
+        object.at("metadata.annotations").annotations();
+        if let Some(validate) = builtin_kinds::for_resource(&resource.group, &resource.plural).validate {
+            validate(object);
+        }
+    });
+    problems.into_causes()
+}
+
+/// The paths of the fields that the API server would drop from an object.
+pub(crate) fn unknown_fields(resource: &ApiResource, object: &Value) -> Vec<String> {
+    let schema = machinery::builtin::schema(&Gvk::new(&resource.api_version(), &resource.kind));
+    schema
+        .map(|schema| schema.unknown_fields(object))
+        .unwrap_or_default()
+}
+
+/// The same for a pod template, in paths that begin with `template`.
+pub(crate) fn unknown_pod_fields(template: &Value) -> Vec<String> {
+    unknown_fields(&POD_TEMPLATES, &wrap(template))
+}
+
+fn wrap(template: &Value) -> Value {
+    json!({"apiVersion": "v1", "kind": "PodTemplate", "template": template})
+}
+
+/// A pod template in its canonical form, with defaults.
+pub(crate) fn canonical_pod(template: &Value) -> Value {
+    with_defaults(&POD_TEMPLATES, wrap(template))["template"].take()
+}
+
+/// What is wrong with a pod template, in paths that begin with `template`.
+pub(crate) fn pod_problems(template: &Value) -> Vec<Cause> {
+    let mut object = wrap(template);
+    match normalize(&mut object) {
+        Ok(()) => problems(&POD_TEMPLATES, &object),
+        Err(cause) => vec![cause],
+    }
+}
+
+/// Ten hexadecimal digits that stand for a value.
+pub(crate) fn digest(value: &Value) -> String {
+    let hash = Sha256::digest(value.to_string());
+    hash[..5].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// `STEM-SUFFIX`, with the stem cut so that the name has at most `limit` characters.
+pub(crate) fn name_within(limit: usize, stem: &str, suffix: &str) -> String {
+    let stem: String = stem
+        .chars()
+        .take(limit.saturating_sub(suffix.len() + 1))
+        .collect();
+    format!("{}-{suffix}", stem.trim_end_matches(['-', '.']))
+}
+
+/// Problems as one line for a condition.
+pub(crate) fn describe(causes: &[Cause]) -> String {
+    let each = causes
+        .iter()
+        .map(|cause| format!("{}: {}", cause.field, cause.message));
+    summarize(each)
+}
+
+/// The first few items, and how many more there are.
+pub(crate) fn summarize(items: impl IntoIterator<Item = impl Into<String>>) -> String {
+    let mut items = items.into_iter();
+    let mut text = items
+        .by_ref()
+        .take(5)
+        .map(Into::into)
+        .collect::<Vec<_>>()
+        .join(", ");
+    let more = items.count();
+    if more > 0 {
+        text += &format!(" and {more} more");
+    }
+    text
+}

@@ -1,0 +1,51 @@
+//! Service topology. YurtHub filters an Endpoints or EndpointSlice object when that object changes, so a change of its
+//! Service's topology must cause a write to it. The object records the topology that it was last written for.
+
+use edge_api::keys::{APPLIED_TOPOLOGY_ANNOTATION, TOPOLOGY_KEYS_ANNOTATION, UPDATE_TRIGGER_ANNOTATION};
+use jiff::Timestamp;
+use machinery::reconcile::{Action, Plan};
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
+
+/// The topology of a Service, if it has one.
+pub fn topology(service: &Value) -> Option<&str> {
+    meta::annotation(service, TOPOLOGY_KEYS_ANNOTATION).filter(|keys| !keys.is_empty())
+}
+
+/// What [`plan`] reads of an Endpoints object, with the name of its Service as `service`.
+pub fn project_endpoints(endpoints: Value) -> Value {
+    project(&endpoints, Some(meta::name(&endpoints)))
+}
+
+/// The same of an EndpointSlice. A mirrored one has no `service`: it gets its annotations from the Endpoints object.
+pub fn project_slice(slice: Value) -> Value {
+    let manager = meta::label(&slice, "endpointslice.kubernetes.io/managed-by");
+    let service = meta::label(&slice, "kubernetes.io/service-name");
+    project(
+        &slice,
+        service.filter(|_| manager != Some("endpointslicemirroring-controller.k8s.io")),
+    )
+}
+
+fn project(object: &Value, service: Option<&str>) -> Value {
+    json!({
+        "metadata": {"namespace": meta::namespace(object), "name": meta::name(object), "uid": meta::uid(object)},
+        "service": service.filter(|_| !meta::is_deleting(object)),
+        "applied": meta::annotation(object, APPLIED_TOPOLOGY_ANNOTATION),
+    })
+}
+
+/// Writes to a projected object if the topology of its Service is not the recorded one.
+pub fn plan(resource: &ApiResource, object: &Value, service: &Value, now: Timestamp) -> Plan {
+    let wanted = topology(service);
+    Plan::from_iter((object["applied"].as_str() != wanted).then(|| {
+        let annotations = json!({
+            APPLIED_TOPOLOGY_ANNOTATION: wanted, UPDATE_TRIGGER_ANNOTATION: now.as_second().to_string(),
+        });
+        Action::patch(
+            resource,
+            object,
+            json!({"metadata": {"annotations": annotations}}),
+        )
+    }))
+}

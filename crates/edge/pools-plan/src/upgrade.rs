@@ -1,0 +1,149 @@
+//! What the upgrades of static pods and of DaemonSets share: strategies, `maxUnavailable` and conditions.
+
+use edge_api::builtin::PODS;
+use jiff::Timestamp;
+use machinery::json::{items, list};
+use machinery::reconcile::Action;
+use machinery::{conditions, meta};
+use serde_json::{Map, Value, json};
+
+/// Who starts the upgrade of a pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Strategy {
+    /// The node's owner, through the edge proxy.
+    Ota,
+    /// The controller, on nodes that are ready.
+    Rolling,
+}
+
+impl Strategy {
+    pub(crate) const NAMES: [&str; 2] = ["OTA", "AdvancedRollingUpdate"];
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut known = Self::NAMES.into_iter().zip([Self::Ota, Self::Rolling]);
+        known.find_map(|(name, strategy)| name.eq_ignore_ascii_case(text).then_some(strategy))
+    }
+}
+
+/// How many of `total` may be unavailable, rounded up. Absent or zero is 10%. `None` if it is no number or percentage.
+pub(crate) fn max_unavailable(amount: &Value, total: usize) -> Option<usize> {
+    let text = amount
+        .as_str()
+        .map_or_else(|| amount.to_string(), |text| text.trim().to_owned());
+    let percent = |percent: usize| (percent <= 100).then(|| (total * percent).div_ceil(100));
+    match (text.strip_suffix('%'), text.as_str()) {
+        _ if amount.is_null() => percent(10),
+        (_, "0" | "0%") => percent(10),
+        (Some(number), _) => percent(number.parse().ok()?),
+        (None, number) => number.parse().ok(),
+    }
+}
+
+/// An object's condition of a type, or null.
+pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
+    let found = items(&object["status"]["conditions"]).find(|condition| condition["type"] == kind);
+    found.unwrap_or(&Value::Null)
+}
+
+pub(crate) fn holds(object: &Value, kind: &str) -> bool {
+    condition(object, kind)["status"] == "True"
+}
+
+/// A condition to be merged into a list. An empty reason or message is left out, as the API server would.
+pub(crate) fn new_condition(kind: &str, holds: bool, reason: &str, message: &str, now: Timestamp) -> Value {
+    let status = if holds { "True" } else { "False" };
+    let mut condition = json!({"type": kind, "status": status, "lastTransitionTime": conditions::time(now)});
+    for (field, text) in [("reason", reason), ("message", message)] {
+        if !text.is_empty() {
+            condition[field] = json!(text);
+        }
+    }
+    condition
+}
+
+/// The write that gives a pod a condition, unless it has it.
+pub(crate) fn set_pod_condition(pod: &Value, condition: Value) -> Option<Action> {
+    let old = list(&pod["status"]["conditions"]);
+    let new = conditions::merge(old, condition);
+    (new != old).then(|| Action::patch_status(&PODS, pod, json!({"conditions": new})))
+}
+
+/// What the informers of upgrades keep of a pod: its identity, the given labels and annotations, its node and its
+/// conditions.
+pub(crate) fn project_pod(pod: &mut Value, keys: &[&str]) -> Value {
+    let metadata = meta::ensure_metadata(pod);
+    let kept = [
+        "name",
+        "namespace",
+        "uid",
+        "resourceVersion",
+        "deletionTimestamp",
+        "ownerReferences",
+    ];
+    let mut projected: Map<String, Value> = kept
+        .iter()
+        .filter_map(|key| metadata.remove_entry(*key))
+        .collect();
+    for field in ["labels", "annotations"] {
+        if let Some(Value::Object(mut entries)) = metadata.remove(field) {
+            entries.retain(|key, _| keys.contains(&key.as_str()));
+            if !entries.is_empty() {
+                projected.insert(field.to_owned(), entries.into());
+            }
+        }
+    }
+    // Until it is scheduled, a DaemonSet's pod names its node in its affinity.
+    let required = &pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    let mut fields = items(&required["nodeSelectorTerms"]).flat_map(|term| items(&term["matchFields"]));
+    let wanted = fields.find(|field| field["key"] == "metadata.name" && field["operator"] == "In");
+    let node = pod["spec"]
+        .get("nodeName")
+        .or(wanted.map(|field| &field["values"][0]));
+    json!({
+        "metadata": projected, "spec": {"nodeName": node},
+        "status": {"phase": pod["status"]["phase"], "conditions": pod["status"]["conditions"]},
+    })
+}
+
+/// The node of a pod, empty if it has none.
+pub(crate) fn node_of(pod: &Value) -> &str {
+    pod["spec"]["nodeName"].as_str().unwrap_or_default()
+}
+
+pub(crate) fn is_controlled_by(object: &Value, owner: &Value) -> bool {
+    items(&object["metadata"]["ownerReferences"])
+        .any(|reference| reference["controller"] == true && reference["uid"] == meta::uid(owner))
+}
+
+/// An object's owner references with one more, for a merge patch.
+pub(crate) fn owners_with(object: &Value, owner: &Value) -> Value {
+    let others = items(&object["metadata"]["ownerReferences"]).filter(|it| it["uid"] != meta::uid(owner));
+    let controller = meta::OwnerReference::controller_of(owner).to_value();
+    others.cloned().chain([controller]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn max_unavailable_is_rounded_up_and_never_zero() {
+        let of_ten = |amount: Value| max_unavailable(&amount, 10);
+        let texts = ["0", "0%", "10%", "20%", "90%", "95%", "100%", "3", " 3\n"];
+        assert_eq!(
+            texts.map(|text| of_ten(json!(text))),
+            [1, 1, 1, 2, 9, 10, 10, 3, 3].map(Some)
+        );
+        assert_eq!([Value::Null, json!(0), json!(4)].map(of_ten), [1, 1, 4].map(Some));
+        for bad in [
+            json!("many"),
+            json!("101%"),
+            json!(-1),
+            json!("-5%"),
+            json!(1.5),
+            json!(""),
+        ] {
+            assert_eq!(of_ten(bad.clone()), None, "{bad}");
+        }
+    }
+}

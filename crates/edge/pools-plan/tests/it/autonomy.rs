@@ -1,0 +1,531 @@
+//! Pod binding, the endpoint webhooks and the node lifecycle.
+
+use std::time::Duration;
+
+use edge_api::builtin::{ENDPOINT_SLICES, ENDPOINTS, NODES, PODS};
+use edge_api::keys::{
+    AUTONOMY_ANNOTATION, AUTONOMY_DURATION_ANNOTATION, BINDING_ANNOTATION, EDGE_WORKER_LABEL,
+    ORIGINAL_NOT_READY_TOLERATION_ANNOTATION, ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION,
+};
+use jiff::Timestamp;
+use machinery::json::items;
+use machinery::reconcile::{Action, Next, Plan};
+use machinery::{ApiResource, meta};
+use pools_plan::admission::{Lookups, Operation, Request, WEBHOOKS};
+use pools_plan::autonomy::monitor::{self, Monitor, Settings};
+use pools_plan::autonomy::{Autonomy, binding, lifecycle};
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use crate::node_pools::{after, seeded};
+use crate::objects::merged;
+
+const TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+const SAVED: [&str; 2] = [
+    ORIGINAL_NOT_READY_TOLERATION_ANNOTATION,
+    ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION,
+];
+
+fn edge_node(annotations: Value) -> Value {
+    json!({"metadata": {"name": "n", "labels": {EDGE_WORKER_LABEL: "true"}, "annotations": annotations}})
+}
+
+fn lasting(duration: &str) -> Value {
+    edge_node(json!({AUTONOMY_DURATION_ANNOTATION: duration}))
+}
+
+fn toleration(key: &str, seconds: Option<i64>) -> Value {
+    merged(
+        json!({"key": key, "operator": "Exists", "effect": "NoExecute"}),
+        json!({"tolerationSeconds": seconds}),
+    )
+}
+
+fn pod(tolerations: &[Value]) -> Value {
+    json!({"metadata": {"namespace": "shop", "name": "p", "uid": "u"}, "spec": {"nodeName": "n", "tolerations": tolerations}})
+}
+
+fn usual_pod() -> Value {
+    pod(&TAINTS.map(|key| toleration(key, Some(300))))
+}
+
+fn plan_now<'a>(node: &Value, pods: impl IntoIterator<Item = &'a Value>) -> Plan {
+    binding::plan(node, pods, Timestamp::UNIX_EPOCH)
+}
+
+fn bound(node: &Value, pod: &Value) -> Value {
+    let projected = Some(binding::project(pod.clone())).filter(|it| it["spec"]["nodeName"] == "n");
+    after(&PODS, pod, plan_now(node, projected.as_ref()))
+}
+
+/// After how long Kubernetes evicts a Pod for each taint; `None` is never.
+fn evicted_after(pod: &Value) -> [Option<i64>; 2] {
+    TAINTS.map(|taint| {
+        let matches = |it: &&Value| (it["key"] == taint || it["key"] == "") && it["effect"] != "NoSchedule";
+        items(&pod["spec"]["tolerations"])
+            .find(matches)
+            .map_or(Some(0), |it| it["tolerationSeconds"].as_i64())
+    })
+}
+
+#[test]
+fn one_rule_says_which_nodes_are_autonomous() {
+    for (node, expected) in [
+        (edge_node(json!({})), Autonomy::Off),
+        (
+            edge_node(json!({AUTONOMY_ANNOTATION: "true"})),
+            Autonomy::Unlimited,
+        ),
+        (edge_node(json!({AUTONOMY_ANNOTATION: "false"})), Autonomy::Off),
+        (
+            edge_node(json!({BINDING_ANNOTATION: "true", AUTONOMY_DURATION_ANNOTATION: "5s"})),
+            Autonomy::Unlimited,
+        ),
+        (lasting("1h30m"), Autonomy::Seconds(5400)),
+        (lasting("0"), Autonomy::Unlimited),
+        (lasting("-5s"), Autonomy::Unlimited),
+        (lasting(""), Autonomy::Off),
+        (lasting("7d"), Autonomy::Seconds(7 * 86_400)),
+        (lasting("1.5d"), Autonomy::Seconds(36 * 3600)),
+        (lasting("1d12h30m"), Autonomy::Seconds(36 * 3600 + 1800)),
+        (lasting("0d"), Autonomy::Unlimited),
+        (lasting("-1d1h"), Autonomy::Unlimited),
+        (lasting("7 days"), Autonomy::Invalid),
+        (lasting("1h2d"), Autonomy::Invalid),
+        (lasting("1d-1h"), Autonomy::Invalid),
+        (lasting("1d2d"), Autonomy::Invalid),
+        (lasting("d"), Autonomy::Invalid),
+        (lasting("99999999999999999999d"), Autonomy::Invalid),
+        (
+            merged(lasting("0s"), json!({"metadata": {"labels": null}})),
+            Autonomy::NotEdge,
+        ),
+    ] {
+        assert_eq!(Autonomy::of(&node), expected, "{node}");
+        let down = merged(
+            node,
+            json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}),
+        );
+        assert_eq!(lifecycle::outage(&down).is_none(), expected.is_on(), "{down}");
+        assert_eq!(
+            evicted_after(&bound(&down, &usual_pod())) != [Some(300); 2],
+            expected.is_on(),
+            "{down}"
+        );
+        assert_eq!(
+            stays_an_endpoint(&down, Some(silenced_pod()), json!({})),
+            expected.is_on(),
+            "{down}"
+        );
+    }
+}
+
+#[test]
+fn binding_sets_the_tolerations_and_saves_the_pods_own() {
+    for (node, seconds) in [
+        (lasting("100s"), Some(100)),
+        (lasting("0s"), None),
+        (edge_node(json!({BINDING_ANNOTATION: "true"})), None),
+    ] {
+        let pod = bound(&node, &usual_pod());
+        assert_eq!(evicted_after(&pod), [seconds; 2]);
+        assert_eq!(SAVED.map(|key| meta::annotation(&pod, key)), [Some("300"); 2]);
+    }
+}
+
+#[test]
+fn a_pod_that_tolerates_for_ever_is_left_alone() {
+    let own = pod(&TAINTS.map(|key| toleration(key, None)));
+    assert!(!plan_now(&lasting("100s"), [&binding::project(own)]).has_writes());
+}
+
+#[test]
+fn daemon_set_pods_and_static_pods_are_left_alone() {
+    let owner =
+        json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "d", "uid": "d", "controller": true});
+    for metadata in [
+        json!({"ownerReferences": [owner]}),
+        json!({"annotations": {"kubernetes.io/config.mirror": "x"}}),
+    ] {
+        let pod = bound(&lasting("0"), &merged(usual_pod(), json!({"metadata": metadata})));
+        assert_eq!(evicted_after(&pod), [Some(300); 2]);
+    }
+}
+
+#[test]
+fn an_annotation_without_effect_is_reported_and_changes_no_pod() {
+    let unlabelled = |node| merged(node, json!({"metadata": {"labels": null}}));
+    for (node, why) in [
+        (unlabelled(lasting("48h")), EDGE_WORKER_LABEL),
+        (
+            unlabelled(edge_node(json!({AUTONOMY_ANNOTATION: "true"}))),
+            EDGE_WORKER_LABEL,
+        ),
+    ] {
+        let plan = plan_now(&node, [&binding::project(usual_pod())]);
+        assert!(
+            matches!(&plan.actions[..], [Action::Event { note, .. }] if note.contains(why)),
+            "{plan:?}"
+        );
+    }
+    assert!(
+        plan_now(&unlabelled(edge_node(json!({}))), None)
+            .actions
+            .is_empty()
+    );
+}
+
+#[test]
+fn a_duration_that_cannot_be_parsed_is_reported_and_evicts_nothing() {
+    let node = lasting("1w");
+    assert_eq!(evicted_after(&bound(&node, &usual_pod())), [None; 2]);
+    let plan = plan_now(&node, None);
+    assert!(
+        matches!(&plan.actions[..], [Action::Event { note, .. }] if note.contains("\"1w\"")),
+        "{plan:?}"
+    );
+}
+
+#[test]
+fn a_limit_that_changes_during_an_outage_is_lifted_first_so_that_kubernetes_schedules_the_eviction_anew() {
+    let outages = [
+        json!({"spec": {"taints": [{"key": TAINTS[1], "effect": "NoExecute"}]}}),
+        json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}),
+    ];
+    for (old, new, seconds) in [
+        ("1h", "7d", 604_800),
+        ("", "1h", 3600),
+        ("1h", "1m", 60),
+        ("1h", "", 300),
+    ] {
+        for outage in &outages {
+            let down = |duration| merged(lasting(duration), outage.clone());
+            let before = bound(&lasting(old), &usual_pod());
+            assert_eq!(
+                plan_now(&down(old), [&binding::project(before.clone())]),
+                Plan::default()
+            );
+            let mut pod = before.clone();
+            for (second, limit, again) in [
+                (0, None, 30),
+                (29, None, 1),
+                (30, Some(seconds), 0),
+                (31, Some(seconds), 0),
+            ] {
+                let now = Timestamp::from_second(second).unwrap();
+                let plan = binding::plan(&down(new), [&binding::project(pod.clone())], now);
+                let next = if again == 0 {
+                    Next::Done
+                } else {
+                    Next::RequeueAfter(Duration::from_secs(again))
+                };
+                assert_eq!(plan.next, next);
+                pod = after(&PODS, &pod, plan);
+                assert_eq!(
+                    evicted_after(&pod),
+                    [limit; 2],
+                    "{old} to {new}, after {second} s"
+                );
+            }
+            assert_eq!(pod, bound(&lasting(new), &before));
+            // The outage ends in between.
+            assert_eq!(pod, bound(&lasting(new), &bound(&down(new), &before)));
+        }
+    }
+}
+
+#[test]
+fn replacing_the_node_lifecycle_controller_is_warned_against_below_1_33() {
+    for (minor, warns) in [
+        ("30", true),
+        ("32+", true),
+        ("33", false),
+        ("34+", false),
+        ("", false),
+    ] {
+        let problem = lifecycle::version_problem(&json!({"major": "1", "minor": minor}));
+        assert_eq!(
+            problem.map(|it| it.contains("--controllers=-nodelifecycle,*")),
+            warns.then_some(true)
+        );
+    }
+}
+
+fn any_toleration() -> impl Strategy<Value = Value> {
+    let key = prop::sample::select(&[TAINTS[0], TAINTS[1], "", "other"][..]);
+    (key, prop::option::of(0..500_i64), 0..4).prop_map(|(key, seconds, effect)| match effect {
+        0 => json!({"key": key, "operator": "Exists", "effect": "NoSchedule"}),
+        _ => toleration(key, seconds),
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 512, ..seeded() })]
+
+    #[test]
+    fn binding_converges_and_is_undone_when_autonomy_ends(
+        tolerations in prop::collection::vec(any_toleration(), 0..4),
+        durations in prop::collection::vec(0..3_i64, 1..4),
+    ) {
+        let own = evicted_after(&pod(&tolerations));
+        let mut pod = pod(&tolerations);
+        for minutes in durations {
+            let node = lasting(&format!("{minutes}m"));
+            pod = bound(&node, &pod);
+            let expected = own.map(|own| own.and((minutes > 0).then_some(minutes * 60)));
+            prop_assert_eq!(evicted_after(&pod), expected);
+            prop_assert!(!plan_now(&node, [&binding::project(pod.clone())]).has_writes());
+        }
+        let plain = edge_node(json!({}));
+        pod = bound(&plain, &pod);
+        prop_assert_eq!(evicted_after(&pod), own);
+        prop_assert_eq!(SAVED.map(|key| meta::annotation(&pod, key)), [None; 2]);
+        prop_assert!(!plan_now(&plain, [&binding::project(pod)]).has_writes());
+    }
+}
+
+/// A Pod that was ready when its node went silent.
+fn silenced_pod() -> Value {
+    let conditions =
+        json!([{"type": "Ready", "status": "False"}, {"type": "ContainersReady", "status": "True"}]);
+    merged(usual_pod(), json!({"status": {"conditions": conditions}}))
+}
+
+fn mutated(resource: &ApiResource, lookups: &Lookups, body: Value) -> Value {
+    let head = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": {"namespace": "shop", "name": "s"}});
+    let request = Request {
+        operation: Operation::Update,
+        user: String::new(),
+        object: merged(head, body),
+        old_object: Value::Null,
+        working_namespace: String::new(),
+    };
+    WEBHOOKS
+        .iter()
+        .find(|it| it.resource == *resource)
+        .unwrap()
+        .admit(&request, lookups)
+        .unwrap()
+}
+
+/// What both webhooks, which must agree, do with an endpoint that is not ready.
+fn stays_an_endpoint(node: &Value, pod: Option<Value>, change: Value) -> bool {
+    let lookups = pod
+        .into_iter()
+        .fold(Lookups::default().with(&NODES, node.clone()), |all, pod| {
+            all.with(&PODS, pod)
+        });
+    let target = json!({"kind": "Pod", "namespace": "shop", "name": "p", "uid": "u"});
+    let (address, other) = (
+        merged(json!({"nodeName": "n", "targetRef": target}), change),
+        json!({"ip": "10.0.0.9"}),
+    );
+
+    let endpoint = merged(
+        address.clone(),
+        json!({"conditions": {"ready": false, "serving": false}}),
+    );
+    let slice = mutated(&ENDPOINT_SLICES, &lookups, json!({"endpoints": [endpoint]}));
+    let stays = slice["endpoints"][0]["conditions"]["ready"] == true;
+    assert_eq!(slice["endpoints"][0]["conditions"]["serving"], stays);
+
+    let subset = json!({"addresses": [other], "notReadyAddresses": [address]});
+    let expected = if stays {
+        json!({"addresses": [other, address]})
+    } else {
+        subset.clone()
+    };
+    assert_eq!(
+        mutated(&ENDPOINTS, &lookups, json!({"subsets": [subset]}))["subsets"],
+        json!([expected])
+    );
+    stays
+}
+
+#[test]
+fn only_a_pod_that_its_kubelet_found_ready_stays_an_endpoint() {
+    let node = lasting("0");
+    assert!(stays_an_endpoint(&node, Some(silenced_pod()), json!({})));
+    assert!(!stays_an_endpoint(&node, None, json!({})));
+    for change in [
+        json!({"status": {"conditions": [{"type": "ContainersReady", "status": "False"}]}}),
+        json!({"status": {"conditions": null}}),
+        json!({"spec": {"readinessGates": [{"conditionType": "example.com/warm"}]}}),
+        json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+        json!({"metadata": {"uid": "successor"}}),
+    ] {
+        assert!(
+            !stays_an_endpoint(&node, Some(merged(silenced_pod(), change.clone())), json!({})),
+            "{change}"
+        );
+    }
+    for change in [
+        json!({"nodeName": null}),
+        json!({"nodeName": "gone"}),
+        json!({"targetRef": null}),
+    ] {
+        assert!(
+            !stays_an_endpoint(&node, Some(silenced_pod()), change.clone()),
+            "{change}"
+        );
+    }
+}
+
+#[test]
+fn a_terminating_endpoint_stays_as_it_is() {
+    let lookups = Lookups::default()
+        .with(&NODES, lasting("0"))
+        .with(&PODS, silenced_pod());
+    let endpoints = json!([{
+        "nodeName": "n", "targetRef": {"kind": "Pod", "name": "p"}, "conditions": {"ready": false, "terminating": true},
+    }]);
+    assert_eq!(
+        mutated(&ENDPOINT_SLICES, &lookups, json!({"endpoints": endpoints}))["endpoints"],
+        endpoints
+    );
+}
+
+/// Nodes, their heartbeats, and the lifecycle applied to them.
+struct Cluster {
+    nodes: Vec<Value>,
+    silent: Vec<bool>,
+    beats: Vec<u32>,
+    monitor: Monitor,
+    now: Duration,
+}
+
+impl Cluster {
+    fn of(zones: &[(&str, usize)]) -> Self {
+        let nodes = zones.iter().flat_map(|&(zone, size)| {
+            (0..size).map(move |index| json!({
+            "metadata": {"name": format!("{zone}-{index}"), "labels": {"topology.kubernetes.io/zone": zone}},
+            "spec": {"taints": [{"key": "own", "effect": "NoExecute"}]},
+        }))
+        });
+        let nodes: Vec<Value> = nodes.collect();
+        let (silent, beats) = (vec![false; nodes.len()], vec![0; nodes.len()]);
+        let mut cluster = Self {
+            nodes,
+            silent,
+            beats,
+            monitor: Monitor::default(),
+            now: Duration::ZERO,
+        };
+        cluster.run(5);
+        cluster
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds / monitor::PERIOD.as_secs() {
+            self.now += monitor::PERIOD;
+            for index in (0..self.nodes.len()).filter(|&index| !self.silent[index]) {
+                self.beats[index] += 1;
+                self.nodes[index]["status"] = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+            }
+            let observed: Vec<_> = self
+                .nodes
+                .iter()
+                .zip(self.beats.iter().map(u32::to_string))
+                .collect();
+            self.monitor.observe(&Settings::default(), self.now, &observed);
+            for node in &mut self.nodes {
+                let verdict = self.monitor.verdict(meta::name(node));
+                for step in 0.. {
+                    let plan = lifecycle::plan(node, &verdict, Timestamp::UNIX_EPOCH);
+                    if !plan.has_writes() {
+                        break;
+                    }
+                    assert!(step < 2, "planning after applying asks for {plan:?}");
+                    *node = after(&NODES, node, plan);
+                }
+            }
+        }
+    }
+
+    fn taints(&self, index: usize) -> Vec<String> {
+        let text = |taint: &Value| format!("{}:{}", taint["key"], taint["effect"]).replace(['"'], "");
+        items(&self.nodes[index]["spec"]["taints"])
+            .map(|it| text(it).replace("node.kubernetes.io/", ""))
+            .collect()
+    }
+
+    fn evicting(&self) -> usize {
+        (0..self.nodes.len())
+            .filter(|&index| self.taints(index).contains(&"unreachable:NoExecute".to_owned()))
+            .count()
+    }
+}
+
+#[test]
+fn a_silent_node_is_tainted_after_the_grace_period_until_it_returns() {
+    let mut cluster = Cluster::of(&[("a", 3)]);
+    cluster.silent[0] = true;
+    cluster.run(40);
+    assert_eq!(cluster.taints(0), ["own:NoExecute"]);
+    cluster.run(10);
+    assert_eq!(
+        cluster.taints(0),
+        ["own:NoExecute", "unreachable:NoSchedule", "unreachable:NoExecute"]
+    );
+    assert_eq!(
+        cluster.nodes[0]["status"]["conditions"][0]["reason"],
+        "NodeStatusUnknown"
+    );
+    cluster.silent[0] = false;
+    cluster.run(5);
+    assert_eq!(cluster.taints(0), ["own:NoExecute"]);
+}
+
+#[test]
+fn the_rate_of_tainting_follows_the_health_of_the_zone() {
+    for (size, down, tainted_in_a_minute) in [(20, 10, 6), (20, 11, 0), (60, 40, 1), (20, 20, 6), (3, 2, 2)] {
+        let mut cluster = Cluster::of(&[("edge", size), ("cloud", 1)]);
+        cluster.silent[..down].fill(true);
+        cluster.run(45 + 60);
+        assert_eq!(cluster.evicting(), tainted_in_a_minute, "{down} of {size}");
+    }
+}
+
+#[test]
+fn no_node_is_tainted_for_eviction_while_all_are_down() {
+    let mut cluster = Cluster::of(&[("a", 1), ("b", 1)]);
+    cluster.silent[0] = true;
+    cluster.run(60);
+    assert_eq!(cluster.evicting(), 1);
+    cluster.silent[1] = true;
+    cluster.run(120);
+    assert_eq!(cluster.evicting(), 0);
+    cluster.silent[1] = false;
+    cluster.run(40);
+    assert_eq!(cluster.evicting(), 0, "the other node gets a new grace period");
+    cluster.run(15);
+    assert_eq!(cluster.evicting(), 1);
+}
+
+#[test]
+fn conditions_and_a_cordon_become_taints() {
+    let mut cluster = Cluster::of(&[("a", 2)]);
+    cluster.silent[0] = true;
+    cluster.nodes[0]["spec"]["unschedulable"] = json!(true);
+    cluster.nodes[0]["status"]["conditions"] =
+        json!([{"type": "Ready", "status": "False"}, {"type": "DiskPressure", "status": "True"}]);
+    cluster.run(5);
+    let expected = [
+        "own:NoExecute",
+        "not-ready:NoSchedule",
+        "disk-pressure:NoSchedule",
+        "unschedulable:NoSchedule",
+        "not-ready:NoExecute",
+    ];
+    assert_eq!(cluster.taints(0), expected);
+    cluster.run(45);
+    assert_eq!(
+        cluster.taints(0),
+        [
+            "own:NoExecute",
+            "unschedulable:NoSchedule",
+            "unreachable:NoSchedule",
+            "unreachable:NoExecute"
+        ]
+    );
+}

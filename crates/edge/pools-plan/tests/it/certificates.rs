@@ -1,0 +1,288 @@
+//! Which certificate requests are approved.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use edge_api::builtin::CSRS;
+use edge_api::keys::EDGE_WORKER_LABEL;
+use jiff::Timestamp;
+use machinery::reconcile::{Action, Plan};
+use pools_plan::csr::{self, CLIENT_SIGNER, SERVING_SIGNER, Snapshot};
+use serde_json::{Value, json};
+
+use crate::node_pools::after;
+
+const PROXY: &str = "O=openyurt:yurthub O=system:nodes CN=system:node:n1";
+const SERVER: &str = "O=system:nodes CN=system:node:n1";
+const NODE: &str = "system:node:n1 system:nodes";
+const OTHER_NODE: &str = "system:node:n2 system:nodes";
+const TOKEN: &str = "system:bootstrap:abcdef system:bootstrappers";
+const RAVEN: &str = "system:serviceaccount:kube-system:raven-agent-account";
+
+fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let body = parts.concat();
+    let length = match u16::try_from(body.len()).unwrap().to_be_bytes() {
+        [0, short @ ..0x80] => vec![short],
+        [0, low] => vec![0x81, low],
+        [high, low] => vec![0x82, high, low],
+    };
+    [&[tag][..], &length, &body].concat()
+}
+
+/// A request with any subject, which certificate libraries do not allow, and with no valid key or signature.
+fn pem(words: &str) -> String {
+    let (mut subject, mut names) = (Vec::new(), Vec::new());
+    for (kind, value) in words.split(' ').map(|word| word.split_once('=').unwrap()) {
+        let attribute = |id| {
+            der(
+                0x31,
+                &[&der(0x30, &[&[6, 3, 0x55, 4, id], &der(12, &[value.as_bytes()])])],
+            )
+        };
+        match (kind, value.parse()) {
+            ("CN", _) => subject.extend(attribute(3)),
+            ("O", _) => subject.extend(attribute(10)),
+            ("IP", Ok(std::net::IpAddr::V4(ip))) => names.extend(der(0x87, &[&ip.octets()])),
+            ("IP", Ok(std::net::IpAddr::V6(ip))) => names.extend(der(0x87, &[&ip.octets()])),
+            ("URI", _) => names.extend(der(0x86, &[value.as_bytes()])),
+            _ => names.extend(der(0x82, &[value.as_bytes()])),
+        }
+    }
+    let alternative_names = der(
+        0x30,
+        &[&[6, 3, 0x55, 0x1d, 0x11], &der(4, &[&der(0x30, &[&names])])],
+    );
+    let extension_request = [6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14];
+    let attribute = der(
+        0x30,
+        &[
+            &extension_request,
+            &der(0x31, &[&der(0x30, &[&alternative_names])]),
+        ],
+    );
+    let attributes = der(0xa0, &[if names.is_empty() { &[] } else { &attribute }]);
+    let (ed25519, bits) = ([0x30, 5, 6, 3, 0x2b, 0x65, 0x70], der(3, &[&[0; 33]]));
+    let info = der(
+        0x30,
+        &[
+            &[2, 1, 0],
+            &der(0x30, &[&subject]),
+            &der(0x30, &[&ed25519, &bits]),
+            &attributes,
+        ],
+    );
+    let body = STANDARD.encode(der(0x30, &[&info, &ed25519, &bits]));
+    format!("-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n")
+}
+
+/// `requester` is a user name and then groups.
+fn request(signer: &str, requester: &str, words: &str) -> Value {
+    let usage = if signer == CLIENT_SIGNER {
+        "client auth"
+    } else {
+        "server auth"
+    };
+    let requester: Vec<&str> = requester.split(' ').collect();
+    json!({"metadata": {"name": "csr"}, "spec": {
+        "signerName": signer, "username": requester[0], "groups": requester[1..], "request": STANDARD.encode(pem(words)),
+        "usages": ["key encipherment", usage, "digital signature"],
+    }})
+}
+
+fn node(name: &str, is_edge: bool, addresses: &[&str]) -> Value {
+    let addresses: Vec<Value> = addresses.iter().map(|it| json!({"address": it})).collect();
+    json!({"metadata": {"name": name, "labels": {EDGE_WORKER_LABEL: is_edge.to_string()}}, "status": {"addresses": addresses}})
+}
+
+fn plan(request: &Value, own: Option<&Value>) -> Plan {
+    let snapshot = Snapshot {
+        node: own,
+        nodes: &[
+            node("master", false, &["10.0.0.2"]),
+            node("far", true, &["192.168.1.9"]),
+        ]
+        .map(Arc::new),
+        api_service: Some(&json!({"spec": {"clusterIP": "10.96.0.1"}})),
+        gateways: &[
+            json!({"spec": {"exposeType": "PublicIP", "endpoints": [{"nodeName": "master", "type": "proxy"}, {"nodeName": "vpn", "type": "tunnel"}]}}),
+            json!({"spec": {"endpoints": [{"nodeName": "far", "type": "proxy"}]}}),
+        ],
+        working_namespace: "kube-system",
+        now: Timestamp::UNIX_EPOCH,
+    };
+    csr::plan(request, &snapshot)
+}
+
+/// `approved`, `ignored`, or a part of why not.
+#[track_caller]
+fn check(request: &Value, own: Option<&Value>, expected: &str) {
+    let planned = plan(request, own);
+    let outcome = match &planned.actions[..] {
+        [] => "ignored".to_owned(),
+        [Action::Event { note, .. }] => note.replace("approved", ""),
+        _ => {
+            let approved = after(&CSRS, request, planned);
+            assert_eq!(approved["status"]["conditions"][0]["reason"], "AutoApproved");
+            assert_eq!(plan(&approved, own), Plan::default());
+            "approved".to_owned()
+        }
+    };
+    assert!(outcome.contains(expected), "{outcome:?}, expected {expected:?}");
+}
+
+#[test]
+fn a_client_certificate_goes_to_its_node_or_to_a_bootstrap_token() {
+    let tenant = format!("{PROXY} O=openyurt:tenant:shop");
+    for (requester, words, expected) in [
+        (NODE, PROXY, "approved"),
+        (TOKEN, PROXY, "approved"),
+        (TOKEN, &tenant, "approved"),
+        (&format!("{NODE} openyurt:tenant:shop"), &tenant, "approved"),
+        (NODE, &tenant, "not in the group \"openyurt:tenant:shop\""),
+        (
+            OTHER_NODE,
+            PROXY,
+            "the requester \"system:node:n2\" is not the node \"system:node:n1\"",
+        ),
+        ("system:node:n1", PROXY, "is not the node"),
+        (
+            "system:serviceaccount:shop:default system:serviceaccounts",
+            PROXY,
+            "is not the node",
+        ),
+        (TOKEN, &format!("{PROXY} DNS=n1"), "alternative names"),
+        (TOKEN, &format!("{PROXY} O=system:masters"), "ignored"),
+        (TOKEN, &format!("{PROXY} CN=admin"), "ignored"),
+        (TOKEN, "O=openyurt:yurthub O=system:nodes CN=admin", "ignored"),
+        (TOKEN, SERVER, "ignored"),
+    ] {
+        check(&request(CLIENT_SIGNER, requester, words), None, expected);
+    }
+}
+
+#[test]
+fn a_serving_certificate_has_only_the_names_of_its_node_and_of_the_proxy() {
+    let registered = node("n1", true, &["192.168.1.5", "2001:db8::5", "n1.example.com"]);
+    let proxy = "DNS=kubernetes DNS=kubernetes.default.svc.cluster.local IP=10.96.0.1 IP=169.254.2.1 IP=fd00::2:1 IP=127.0.0.1";
+    for (requester, own, names, expected) in [
+        (NODE, Some(&registered), "DNS=n1", "approved"),
+        (
+            NODE,
+            Some(&registered),
+            &format!("{proxy} IP=192.168.1.5 IP=2001:db8:0::5 DNS=N1.example.com"),
+            "approved",
+        ),
+        (
+            NODE,
+            Some(&registered),
+            "IP=192.168.1.6",
+            "192.168.1.6 is not in status.addresses of Node \"n1\"",
+        ),
+        (
+            NODE,
+            Some(&registered),
+            "DNS=n1 DNS=shop.example.com",
+            "\"shop.example.com\" is not a name",
+        ),
+        (NODE, Some(&registered), "DNS=n1 URI=spiffe://n1", "ignored"),
+        (OTHER_NODE, Some(&registered), "DNS=n1", "is not the node"),
+        (TOKEN, None, "DNS=n1", "is not the node"),
+        (NODE, None, &format!("{proxy} IP=192.168.1.9"), "approved"),
+        (
+            NODE,
+            None,
+            "IP=192.168.1.5 IP=192.168.1.6",
+            "192.168.1.6 is not in status.addresses",
+        ),
+        (
+            NODE,
+            None,
+            "IP=10.0.0.2",
+            "10.0.0.2 is the address of Node \"master\"",
+        ),
+    ] {
+        check(
+            &request(SERVING_SIGNER, requester, &format!("{SERVER} {names}")),
+            own,
+            expected,
+        );
+    }
+    check(&request(SERVING_SIGNER, NODE, SERVER), None, "ignored");
+}
+
+#[test]
+fn ravens_certificates_go_to_its_service_account() {
+    let server = "O=system:nodes CN=system:node:tunnel-proxy-server IP=203.0.113.7";
+    for (signer, words) in [
+        (CLIENT_SIGNER, "O=openyurt:yurttunnel CN=tunnel-proxy-client"),
+        (
+            CLIENT_SIGNER,
+            "O=openyurt:yurttunnel CN=tunnel-agent-client DNS=n1",
+        ),
+        (SERVING_SIGNER, server),
+    ] {
+        check(&request(signer, RAVEN, words), None, "approved");
+        check(&request(signer, NODE, words), None, "raven-agent-account");
+    }
+    for name in ["DNS=kubernetes.default.svc", "DNS=*.default.svc", "IP=10.96.0.1"] {
+        check(
+            &request(SERVING_SIGNER, RAVEN, &format!("{server} {name}")),
+            None,
+            "the API server",
+        );
+    }
+}
+
+#[test]
+fn a_raven_agent_gets_only_the_certificates_of_its_own_node() {
+    let agent = "O=openyurt:yurttunnel CN=tunnel-agent-client DNS=far";
+    let user = "O=openyurt:yurttunnel CN=tunnel-proxy-client";
+    let server = "O=system:nodes CN=system:node:tunnel-proxy-server IP=203.0.113.7";
+    for (node, signer, words, expected) in [
+        ("far", CLIENT_SIGNER, agent, "approved"),
+        ("master", CLIENT_SIGNER, agent, "asks for the name \"far\""),
+        ("master", CLIENT_SIGNER, user, "approved"),
+        ("master", SERVING_SIGNER, server, "approved"),
+        ("far", CLIENT_SIGNER, user, "not a proxy endpoint"),
+        ("vpn", CLIENT_SIGNER, user, "not a proxy endpoint"),
+        ("far", SERVING_SIGNER, server, "not a proxy endpoint"),
+    ] {
+        let mut request = request(signer, RAVEN, words);
+        request["spec"]["extra"] = json!({"authentication.kubernetes.io/node-name": [node]});
+        check(&request, None, expected);
+    }
+}
+
+#[test]
+fn decided_malformed_and_foreign_requests_are_ignored() {
+    let two_blocks = STANDARD.encode(pem(PROXY) + &pem(PROXY));
+    for (change, expected) in [
+        (
+            json!({"spec": {"usages": ["digital signature", "client auth"]}}),
+            "approved",
+        ),
+        (
+            json!({"spec": {"usages": ["digital signature", "client auth", "server auth"]}}),
+            "ignored",
+        ),
+        (json!({"spec": {"signerName": "example.com/signer"}}), "ignored"),
+        (
+            json!({"status": {"conditions": [{"type": "Approved", "status": "True"}]}}),
+            "ignored",
+        ),
+        (
+            json!({"spec": {"request": STANDARD.encode("not PEM")}}),
+            "ignored",
+        ),
+        (json!({"spec": {"request": two_blocks}}), "ignored"),
+        (
+            json!({"status": {"conditions": [{"type": "Denied", "status": "True"}]}}),
+            "ignored",
+        ),
+    ] {
+        let mut csr = request(CLIENT_SIGNER, NODE, PROXY);
+        machinery::patch::merge_patch(&mut csr, &change);
+        check(&csr, None, expected);
+    }
+}

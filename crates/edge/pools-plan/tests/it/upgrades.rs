@@ -1,0 +1,613 @@
+//! Upgrades of static pods and DaemonSets, and image preheat.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use edge_api::YURT_STATIC_SETS;
+use edge_api::builtin::{CONFIG_MAPS, JOBS, PODS};
+use edge_api::keys::{
+    MAX_UNAVAILABLE_ANNOTATION, STATIC_POD_HASH_ANNOTATION, UPDATE_STRATEGY_ANNOTATION,
+    UPGRADE_CONFIRMED_ANNOTATION,
+};
+use jiff::Timestamp;
+use machinery::json::items;
+use machinery::meta::{self, OwnerReference};
+use machinery::reconcile::{Action, Next, Plan};
+use pools_plan::daemon_set::{self, preheat};
+use pools_plan::platform::ROLE_BINDINGS;
+use pools_plan::static_set::{self, Image, ROLES};
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use crate::app_sets::{admit, warnings};
+use crate::node_pools::seeded;
+use crate::objects::{Objects, merged};
+
+const NAMESPACE: &str = "kube-system";
+const NOTHING: [&str; 0] = [];
+
+fn now() -> Timestamp {
+    "2027-01-01T00:00:00Z".parse().unwrap()
+}
+
+fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
+    items(&object["status"]["conditions"])
+        .find(|it| it["type"] == kind)
+        .unwrap_or(&Value::Null)
+}
+
+fn pod_template() -> Value {
+    json!({"metadata": {"labels": {"app": "hub"}}, "spec": {"containers": [{"name": "hub", "image": "hub:2", "args": ["-v"]}]}})
+}
+
+fn pod(name: &str, node: &str, is_ready: bool) -> Value {
+    let ready = json!({"type": "Ready", "status": if is_ready { "True" } else { "False" }, "lastTransitionTime": "2026-12-31T23:59:50Z"});
+    json!({"metadata": {"name": name, "namespace": NAMESPACE, "uid": name}, "spec": {"nodeName": node}, "status": {"conditions": [ready]}})
+}
+
+fn projected(objects: &Objects, project: fn(Value) -> Value) -> Vec<Arc<Value>> {
+    objects
+        .list(&PODS)
+        .iter()
+        .map(|it| Arc::new(project((**it).clone())))
+        .collect()
+}
+
+/// Nodes whose names begin with `off` are not ready.
+fn is_node_ready(name: &str) -> bool {
+    !name.starts_with("off")
+}
+
+fn static_set(spec: Value) -> Value {
+    json!({
+        "apiVersion": "apps.openyurt.io/v1alpha1", "kind": "YurtStaticSet",
+        "metadata": {"name": "hub", "namespace": NAMESPACE, "uid": "set"},
+        "spec": merged(json!({"staticPodManifest": "yurthub", "template": pod_template()}), spec),
+    })
+}
+
+struct Statics(Objects);
+
+impl Statics {
+    fn new(spec: Value) -> Self {
+        let mut statics = Self(Objects::default());
+        statics.0.insert(&YURT_STATIC_SETS, static_set(spec));
+        statics.converge();
+        statics
+    }
+
+    fn set(&self) -> &Value {
+        self.0.get(&YURT_STATIC_SETS, NAMESPACE, "hub").unwrap()
+    }
+
+    fn config_map(&self) -> Option<&Value> {
+        self.0.get(&CONFIG_MAPS, NAMESPACE, "yurt-static-set-hub")
+    }
+
+    fn hash(&self) -> String {
+        meta::annotation(self.config_map().unwrap(), STATIC_POD_HASH_ANNOTATION)
+            .unwrap()
+            .to_owned()
+    }
+
+    fn mirror(&mut self, node: &str, hash: &str, is_ready: bool) {
+        let annotations = json!({"kubernetes.io/config.mirror": "x", STATIC_POD_HASH_ANNOTATION: hash});
+        self.0.insert(
+            &PODS,
+            merged(
+                pod(&format!("hub-{node}"), node, is_ready),
+                json!({"metadata": {"annotations": annotations}}),
+            ),
+        );
+    }
+
+    fn workers(&self) -> Vec<Arc<Value>> {
+        self.0
+            .list(&PODS)
+            .into_iter()
+            .filter(|pod| meta::controller(pod).is_some())
+            .collect()
+    }
+
+    fn end_worker(&mut self, status: Value) {
+        self.0.insert(
+            &PODS,
+            merged((*self.workers()[0]).clone(), json!({"status": status})),
+        );
+    }
+
+    /// Reconciles until nothing is written, and returns the nodes that have a worker.
+    fn converge(&mut self) -> Vec<String> {
+        for _ in 0..6 {
+            let plan = static_set::plan(&static_set::Snapshot {
+                set: self.set(),
+                config_map: self.config_map(),
+                access: Some(&[ROLES, ROLE_BINDINGS].map(|it| self.0.list(&it).pop())),
+                pods: &projected(&self.0, static_set::project_pod),
+                is_node_ready: &is_node_ready,
+                image: Some(Image::Own("tombolo")),
+                now: now(),
+            });
+            if !plan.has_writes() {
+                return self
+                    .workers()
+                    .iter()
+                    .map(|it| it["spec"]["nodeName"].as_str().unwrap().to_owned())
+                    .collect();
+            }
+            self.0.apply(plan);
+        }
+        panic!("planning after applying still asks for writes");
+    }
+
+    fn counts(&self) -> [u64; 3] {
+        ["totalNumber", "readyNumber", "upgradedNumber"].map(|it| self.set()["status"][it].as_u64().unwrap())
+    }
+}
+
+#[test]
+fn nodes_are_never_bound_to_somebody_elses_role() {
+    for resource in [ROLES, ROLE_BINDINGS] {
+        let mut statics = Statics::new(json!({"upgradeStrategy": {"type": "OTA"}}));
+        let foreign = json!({"metadata": {"name": "yurt-static-set-hub", "namespace": NAMESPACE}});
+        statics.0.insert(&resource, foreign);
+        let rbac = |statics: &Statics| [ROLES, ROLE_BINDINGS].map(|it| statics.0.list(&it));
+        let before = rbac(&statics);
+        for hash in ["old".to_owned(), statics.hash()] {
+            statics.mirror("a", &hash, true);
+            statics.converge();
+            assert_eq!(rbac(&statics), before);
+        }
+    }
+}
+
+#[test]
+fn static_sets_are_defaulted_and_validated() {
+    let strategy = |strategy: Value| json!({"upgradeStrategy": strategy});
+    for (spec, field) in [
+        (json!({"staticPodManifest": null}), "spec.staticPodManifest"),
+        (
+            json!({"staticPodManifest": "../kubelet"}),
+            "spec.staticPodManifest",
+        ),
+        (json!({"staticPodManifest": ".hidden"}), "spec.staticPodManifest"),
+        (json!({"staticPodManifest": "hub.yaml"}), "spec.staticPodManifest"),
+        (
+            strategy(json!({"type": "InvalidStrategyType"})),
+            "spec.upgradeStrategy.type",
+        ),
+        (
+            strategy(json!({"maxUnavailable": "half"})),
+            "spec.upgradeStrategy.maxUnavailable",
+        ),
+        (
+            json!({"template": {"spec": {"containers": []}}}),
+            "spec.template.spec.containers",
+        ),
+        (
+            json!({"template": {"spec": {"hostNetwork": "yes"}}}),
+            "spec.template.spec.hostNetwork",
+        ),
+    ] {
+        let error = admit(static_set(spec.clone()), Value::Null)
+            .unwrap_err()
+            .to_value();
+        assert_eq!(error["details"]["causes"][0]["field"], field, "{error}");
+        admit(static_set(json!({})), static_set(spec.clone())).unwrap();
+        let stored = Statics::new(spec);
+        assert_eq!(
+            (
+                &condition(stored.set(), "Upgraded")["reason"],
+                stored.config_map()
+            ),
+            (&json!("InvalidSpec"), None)
+        );
+    }
+    let defaulted = |spec| admit(static_set(spec), Value::Null).unwrap()["spec"]["upgradeStrategy"].take();
+    assert_eq!(
+        defaulted(json!({})),
+        json!({"type": "AdvancedRollingUpdate", "maxUnavailable": "10%"})
+    );
+    assert_eq!(
+        defaulted(strategy(json!({"type": "ota"}))),
+        json!({"type": "ota"})
+    );
+    assert_eq!(warnings(static_set(json!({})), Value::Null), NOTHING);
+    assert_eq!(
+        warnings(
+            static_set(json!({"template": {"spec": {"hostNetwrk": true}}})),
+            Value::Null
+        ),
+        [r#"unknown field "spec.template.spec.hostNetwrk""#]
+    );
+}
+
+#[test]
+fn static_pods_are_upgraded_on_ready_nodes_and_confirmed_when_ready() {
+    let mut statics = Statics::new(json!({}));
+    let hash = statics.hash();
+    for node in ["n1", "n2", "off"] {
+        statics.mirror(node, "old", true);
+    }
+    // The static pod of the set `hub-cloud`.
+    let other = merged(
+        pod("hub-cloud-n1", "n1", true),
+        json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}),
+    );
+    statics.0.insert(&PODS, other);
+    assert_eq!(
+        (statics.converge(), statics.counts()),
+        (vec!["n1".to_owned()], [3, 3, 0])
+    );
+    for is_ready in [false, true] {
+        statics.mirror("n1", &hash, is_ready);
+        assert_eq!(statics.converge(), ["n1"]);
+        assert_eq!(
+            meta::annotation(&statics.workers()[0], UPGRADE_CONFIRMED_ANNOTATION),
+            is_ready.then_some(hash.as_str())
+        );
+    }
+    statics.end_worker(json!({"phase": "Succeeded"}));
+    assert_eq!(statics.converge(), ["n2"]);
+    statics.mirror("n2", &hash, true);
+    statics.end_worker(json!({"phase": "Succeeded"}));
+    assert_eq!((statics.converge(), statics.counts()), (vec![], [3, 3, 2]));
+    assert_eq!(
+        condition(statics.set(), "Upgraded")["message"],
+        r#"nodes left: "off""#
+    );
+}
+
+#[test]
+fn only_finished_workers_are_deleted_and_only_ready_nodes_get_one() {
+    let mut statics = Statics::new(json!({"upgradeStrategy": {"maxUnavailable": "100%"}}));
+    let hash = statics.hash();
+    for node in ["n1", "n2", "n3", "off"] {
+        statics.mirror(node, "old", false);
+    }
+    assert_eq!(statics.converge(), ["n1", "n2", "n3"]);
+    statics.mirror("n1", &hash, true);
+    statics.mirror("n4", &hash, false);
+    statics.end_worker(json!({"phase": "Succeeded"}));
+    assert_eq!(statics.converge(), ["n2", "n3"]);
+    assert_eq!(statics.counts(), [5, 1, 2]);
+}
+
+#[test]
+fn a_failed_worker_stops_the_upgrade_until_the_template_changes() {
+    let mut statics = Statics::new(json!({"upgradeStrategy": {"maxUnavailable": 2}}));
+    statics.mirror("n1", "old", true);
+    statics.converge();
+    statics.end_worker(json!({"phase": "Failed", "reason": "DeadlineExceeded"}));
+    assert_eq!(statics.converge(), ["n1"]);
+    assert!(
+        statics.workers()[0]["status"].is_null(),
+        "one that never ran is replaced"
+    );
+    let ended = json!({"terminated": {"exitCode": 1, "message": "starting\nerror: restored\n"}});
+    statics.end_worker(json!({"phase": "Failed", "containerStatuses": [{"state": ended}]}));
+    statics.mirror("n2", "old", true);
+    assert_eq!(statics.converge(), ["n1"]);
+    let upgraded = condition(statics.set(), "Upgraded");
+    assert!(
+        upgraded["message"]
+            .as_str()
+            .unwrap()
+            .ends_with(r#"on node "n1": error: restored"#),
+        "{upgraded}"
+    );
+    let fixed = merged(
+        statics.set().clone(),
+        json!({"spec": {"template": {"spec": {"hostNetwork": true}}}}),
+    );
+    statics.0.insert(&YURT_STATIC_SETS, fixed);
+    assert_eq!(statics.converge(), ["n1", "n2"]);
+}
+
+#[test]
+fn ota_offers_the_upgrade_to_static_pods_that_differ() {
+    let mut statics = Statics::new(json!({"upgradeStrategy": {"type": "OTA"}}));
+    let (hash, container) = (
+        statics.hash(),
+        |fields: Value| json!({"spec": {"containers": [merged(pod_template()["spec"]["containers"][0].clone(), fields)]}}),
+    );
+    let annotated = |hash: &str| json!({"metadata": {"annotations": {STATIC_POD_HASH_ANNOTATION: hash}}});
+    for (difference, needs_upgrade) in [
+        (annotated(&hash), "False"),
+        (annotated("other"), "True"),
+        (
+            json!({"spec": {"priority": 0, "tolerations": [{"operator": "Exists"}]}}),
+            "False",
+        ),
+        (container(json!({"image": "hub:1"})), "True"),
+        (container(json!({"args": null})), "True"),
+        (container(json!({"args": ["-v", "-x"]})), "True"),
+        (json!({"metadata": {"labels": {"app": "other"}}}), "True"),
+    ] {
+        let mirror = merged(
+            merged(pod("hub-n1", "n1", true), pod_template()),
+            json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}),
+        );
+        statics.0.insert(&PODS, merged(mirror, difference.clone()));
+        assert_eq!(statics.converge(), NOTHING);
+        let mirror = statics.0.get(&PODS, NAMESPACE, "hub-n1").unwrap();
+        assert_eq!(
+            (
+                &condition(mirror, "PodNeedUpgrade")["status"],
+                &condition(mirror, "Ready")["status"]
+            ),
+            (&json!(needs_upgrade), &json!("True")),
+            "{difference}"
+        );
+    }
+}
+
+#[test]
+fn the_hash_of_yurt_manager_is_kept_while_the_template_is_the_same() {
+    let mut statics = Statics::new(json!({}));
+    let annotations = json!({STATIC_POD_HASH_ANNOTATION: "5d8f"});
+    let go = json!({"metadata": {"name": "hub", "annotations": annotations}, "spec": {"dnsPolicy": "ClusterFirst"}, "status": {}});
+    let mut manifest = merged(pod_template(), go);
+    manifest["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+    let text = codec::yaml::to_string(&manifest);
+    let theirs = json!({"metadata": {"name": "yurt-static-set-hub", "namespace": NAMESPACE, "annotations": annotations}, "data": {"old-name": text}});
+    statics.0.insert(&CONFIG_MAPS, theirs);
+    statics.mirror("n1", "5d8f", true);
+    assert_eq!((statics.converge(), statics.counts()), (vec![], [1, 1, 1]));
+    assert_eq!(statics.config_map().unwrap()["data"], json!({"yurthub": text}));
+    assert_eq!(
+        meta::controller(statics.config_map().unwrap()).unwrap().uid,
+        "set"
+    );
+}
+
+#[test]
+fn dropping_a_pull_policy_that_the_user_set_is_a_change() {
+    let mut template = pod_template();
+    template["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+    let mut statics = Statics::new(json!({"template": template}));
+    let before = statics.hash();
+    statics.0.insert(&YURT_STATIC_SETS, static_set(json!({})));
+    statics.converge();
+    assert_ne!(statics.hash(), before);
+}
+
+struct Daemons {
+    set: Value,
+    objects: Objects,
+    deleted: BTreeSet<String>,
+}
+
+impl Daemons {
+    /// With one pod for each `(node, hash, is ready)`. The hash of the template is `new`.
+    fn new(strategy: &str, max_unavailable: &str, pods: &[(&str, &str, bool)]) -> Self {
+        let annotations =
+            json!({UPDATE_STRATEGY_ANNOTATION: strategy, MAX_UNAVAILABLE_ANNOTATION: max_unavailable});
+        let set = json!({
+            "apiVersion": "apps/v1", "kind": "DaemonSet",
+            "metadata": {"name": "hub", "namespace": NAMESPACE, "uid": "set", "annotations": annotations},
+            "spec": {"template": pod_template(), "updateStrategy": {"type": "OnDelete"}},
+            "status": {"desiredNumberScheduled": pods.len()},
+        });
+        let mut objects = Objects::default();
+        for (node, hash, is_ready) in pods {
+            objects.insert(&PODS, merged(pod(node, node, *is_ready), owned(&set, hash)));
+        }
+        Self {
+            set,
+            objects,
+            deleted: BTreeSet::new(),
+        }
+    }
+
+    fn revisions(&self) -> Vec<Arc<Value>> {
+        // The newest is of another template: the informer has not seen the rollback yet.
+        let other = merged(pod_template(), json!({"spec": {"hostNetwork": true}}));
+        let revision = |(number, hash, template): (u32, &str, Value)| {
+            let data = json!({"spec": {"template": merged(template, json!({"$patch": "replace"}))}});
+            Arc::new(daemon_set::project_revision(merged(
+                owned(&self.set, hash),
+                json!({"revision": number, "data": data}),
+            )))
+        };
+        [(1, "new", pod_template()), (2, "old", other)]
+            .map(revision)
+            .into()
+    }
+
+    fn plan(&self) -> Plan {
+        daemon_set::plan(&daemon_set::Snapshot {
+            set: &self.set,
+            revisions: &self.revisions(),
+            pods: &projected(&self.objects, daemon_set::project_pod),
+            deleted: &self.deleted,
+            is_node_ready: &is_node_ready,
+            now: now(),
+        })
+    }
+
+    fn deletions(&self) -> Vec<String> {
+        let actions = self.plan().actions.into_iter();
+        actions
+            .filter_map(|action| {
+                if let Action::Delete { target, .. } = action {
+                    Some(target.name)
+                } else {
+                    None
+                }
+            })
+            .collect()
+    }
+
+    fn preheat(&mut self, job_pods: &[Arc<Value>]) {
+        let plan = preheat::plan(&preheat::Snapshot {
+            set: &self.set,
+            revisions: &self.revisions(),
+            pods: &projected(&self.objects, daemon_set::project_pod),
+            jobs: &self.objects.list(&JOBS),
+            job_pods,
+            now: now(),
+        });
+        self.objects.apply(plan);
+    }
+
+    fn condition(&self, pod: &str, kind: &str) -> &Value {
+        condition(self.objects.get(&PODS, NAMESPACE, pod).unwrap(), kind)
+    }
+}
+
+fn owned(owner: &Value, hash: &str) -> Value {
+    json!({"metadata": {"labels": {"controller-revision-hash": hash}, "ownerReferences": [OwnerReference::controller_of(owner).to_value()]}})
+}
+
+const ROLLING: &str = "advancedrollingupdate";
+
+#[test]
+fn a_rolling_update_skips_nodes_that_are_not_ready() {
+    let (old, new) = (
+        |node| (node, "old", true),
+        |node, is_ready| (node, "new", is_ready),
+    );
+    for (limit, pods, expected) in [
+        ("1", vec![("off", "old", false), old("a"), old("b")], &["a"][..]),
+        ("50%", vec![old("a"), old("b"), old("c")], &["a", "b"]),
+        ("1", vec![old("a"), new("b", false)], &[]),
+        ("1", vec![old("a"), new("off", false), new("b", true)], &["a"]),
+        (
+            "1",
+            vec![old("a"), ("b", "old", false), ("c", "old", false)],
+            &["b", "c"],
+        ),
+    ] {
+        assert_eq!(
+            Daemons::new(ROLLING, limit, &pods).deletions(),
+            expected,
+            "{pods:?}"
+        );
+    }
+}
+
+#[test]
+fn a_rolling_update_waits_for_its_deletions_and_for_min_ready_seconds() {
+    let mut daemons = Daemons::new(
+        ROLLING,
+        "1",
+        &[("a", "old", true), ("b", "old", true), ("c", "new", true)],
+    );
+    daemons.deleted.insert("b".to_owned());
+    assert_eq!(daemons.deletions(), NOTHING);
+    daemons.deleted.clear();
+    daemons.set["spec"]["minReadySeconds"] = json!(25);
+    daemons
+        .objects
+        .insert(&PODS, merged(pod("a", "off", true), owned(&daemons.set, "old")));
+    assert_eq!(daemons.plan().next, Next::RequeueAfter(Duration::from_secs(15)));
+}
+
+#[test]
+fn a_wrong_annotation_is_a_warning_and_deletes_nothing() {
+    for (strategy, limit, expected) in [("Sideways", "1", "\"Sideways\""), (ROLLING, "most", "\"most\"")] {
+        let plan = Daemons::new(strategy, limit, &[("a", "old", true)]).plan();
+        assert!(
+            matches!(&plan.actions[..], [Action::Event { note, .. }] if note.contains(expected)),
+            "{plan:?}"
+        );
+    }
+}
+
+#[test]
+fn ota_marks_old_pods_and_preheat_reports_the_pull() {
+    let pulled = json!({"metadata": {"ownerReferences": [{"uid": "job", "controller": true}]}, "status": {"containerStatuses": [{"imageID": "sha256:1"}]}});
+    for (job_condition, job_pods, reason) in [
+        ("Complete", vec![], "PullImageSuccess"),
+        ("Failed", vec![], "PullImageFail"),
+        ("Failed", vec![Arc::new(pulled)], "PullImageSuccess"),
+    ] {
+        let mut daemons = Daemons::new(
+            "OTA",
+            "1",
+            &[("a", "old", true), ("off", "old", false), ("c", "new", true)],
+        );
+        daemons.objects.apply(daemons.plan());
+        assert!(!daemons.plan().has_writes());
+        assert_eq!(
+            ["a", "off", "c"].map(|pod| &daemons.condition(pod, "PodNeedUpgrade")["status"]),
+            ["True", "True", "False"]
+        );
+        let offer = daemons.condition("a", "PodNeedUpgrade").clone();
+        assert_eq!(offer["message"], "controllerrevision: new");
+
+        let request = json!({"type": "PodImageReady", "status": "False", "message": offer["message"]});
+        let asking = merged(
+            daemons.objects.get(&PODS, NAMESPACE, "a").unwrap().clone(),
+            json!({"status": {"conditions": [offer, request]}}),
+        );
+        daemons.objects.insert(&PODS, asking);
+        daemons.preheat(&[]);
+        daemons.preheat(&[]);
+        let job = daemons
+            .objects
+            .get(&JOBS, NAMESPACE, "image-pre-pull-a-new")
+            .unwrap()
+            .clone();
+        let spec = &job["spec"]["template"]["spec"];
+        assert_eq!(
+            (&spec["nodeName"], &spec["containers"][0]["image"]),
+            (&json!("a"), &json!("hub:2"))
+        );
+        let ended = json!({"metadata": {"uid": "job"}, "status": {"conditions": [{"type": job_condition, "status": "True"}]}});
+        daemons.objects.insert(&JOBS, merged(job, ended));
+        daemons.preheat(&job_pods);
+        daemons.preheat(&[]);
+        assert_eq!(
+            (
+                &daemons.condition("a", "PodImageReady")["reason"],
+                daemons.objects.list(&JOBS).len()
+            ),
+            (&json!(reason), 0)
+        );
+    }
+}
+
+/// For each node: its name, whether its pod is current, and whether that is ready.
+fn any_nodes() -> impl Strategy<Value = Vec<(String, bool, bool)>> {
+    prop::collection::vec(any::<(bool, bool, bool)>(), 0..8).prop_map(|nodes| {
+        let named = |(index, (is_on, is_current, is_ready))| {
+            (
+                format!("{}{index}", if is_on { "on" } else { "off" }),
+                is_current,
+                is_ready,
+            )
+        };
+        nodes.into_iter().enumerate().map(named).collect()
+    })
+}
+
+proptest! {
+    #![proptest_config(seeded())]
+
+    #[test]
+    fn a_rolling_update_stays_within_its_limit_and_then_asks_for_nothing(nodes in any_nodes(), limit in 1..4_usize) {
+        let pods: Vec<_> = nodes.iter().map(|(node, is_current, is_ready)| (node.as_str(), if *is_current { "new" } else { "old" }, *is_ready)).collect();
+        let mut daemons = Daemons::new(ROLLING, &limit.to_string(), &pods);
+        let deleted = daemons.deletions();
+        let down = |deleted: &[String]| nodes.iter().filter(|(node, _, is_ready)| is_node_ready(node) && (!is_ready || deleted.contains(node))).count();
+        prop_assert!(down(&deleted) <= limit.max(down(&[])));
+        prop_assert!(deleted.iter().all(|node| is_node_ready(node)));
+        daemons.objects.apply(daemons.plan());
+        prop_assert!(!daemons.plan().has_writes());
+    }
+
+    #[test]
+    fn workers_stay_within_their_limit(nodes in any_nodes(), limit in 1..4_usize) {
+        let mut statics = Statics::new(json!({"upgradeStrategy": {"maxUnavailable": limit}}));
+        let hash = statics.hash();
+        for (node, is_current, is_ready) in &nodes {
+            statics.mirror(node, if *is_current { &hash } else { "old" }, *is_ready);
+        }
+        let workers = statics.converge();
+        prop_assert!(workers.len() <= limit);
+        prop_assert!(nodes.iter().all(|(node, is_current, _)| !workers.contains(node) || (is_node_ready(node) && !is_current)));
+    }
+}

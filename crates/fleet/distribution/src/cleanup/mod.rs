@@ -1,0 +1,5 @@
+//! What is deleted on the hub, and what holds up a deletion.
+
+pub mod description;
+pub mod payload;
+pub mod protection;

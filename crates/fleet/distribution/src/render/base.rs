@@ -1,0 +1,642 @@
+//! Renders a Base into Descriptions: the objects that one cluster receives for one Subscription.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use fleet_api::apps::Description;
+use fleet_api::chart_values::SealedValues;
+use fleet_api::entry::{self, Entry};
+use fleet_api::teams::{self, Tenancy};
+use fleet_api::{annotations, apps, finalizers, payloads, reasons, stateful};
+use machinery::meta::{self, OwnerReference};
+use serde_json::{Value, json};
+
+use crate::action::{Action, Next, Plan, add_finalizer, remove_finalizers, update_patch};
+use crate::dividing::division::{self, Division};
+use crate::dividing::min_available;
+use crate::feed::{self, Feed};
+use crate::labels as names;
+use crate::overrides::{self, Applied, OverrideError, Overrides, values_from};
+use crate::render::kept;
+use crate::render::pack::{self, Item, PackError, Packing, TooLarge};
+use crate::render::release;
+use crate::render::team;
+use crate::rollout::version::Version;
+
+/// The maximum length in bytes of a Base's blocked reason and of a Description's list of overrides.
+const TEXT_LIMIT: usize = 500;
+/// The annotations that are kept in sync on a Description.
+const SYNCED_ANNOTATIONS: [&str; 4] = [
+    annotations::MOVED_OBJECTS,
+    annotations::VERSION,
+    annotations::OVERRIDES,
+    annotations::DROPPED_OVERRIDES,
+];
+
+/// The source of a Base's content.
+#[derive(Clone)]
+pub enum Content<'a> {
+    /// The current templates, when no Rollout manages the Base.
+    Current,
+    /// The version that a Rollout assigned.
+    Version(&'a Version),
+    /// The existing Descriptions, unchanged for now, with a human-readable reason.
+    Held(String),
+    /// The same while another Subscription must go first. The status reports this reason, and a deletion waits too.
+    Waiting(String),
+}
+
+/// The inputs of [`plan`].
+#[derive(Clone)]
+pub struct View<'a> {
+    pub base: &'a Value,
+    pub content: Content<'a>,
+    /// Looks up a feed's template.
+    pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
+    /// The Descriptions that are labelled with the Base's UID or have one of its Description names. The member can edit
+    /// labels, but names are immutable.
+    pub descriptions: &'a [Arc<Value>],
+    pub overrides: &'a Overrides<'a>,
+    pub packing: &'a Packing<'a>,
+    pub tenancy: &'a Tenancy,
+}
+
+/// The two kinds of Descriptions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Deployer {
+    Helm,
+    Generic,
+}
+
+impl Deployer {
+    const ALL: [Self; 2] = [Self::Helm, Self::Generic];
+
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Helm => "-helm",
+            Self::Generic => "-generic",
+        }
+    }
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Helm => "Helm",
+            Self::Generic => "Generic",
+        }
+    }
+
+    fn name(self, base: &str) -> String {
+        format!("{base}{}", self.suffix())
+    }
+}
+
+/// Returns the names of a Base's Descriptions, whether or not they exist.
+pub fn description_names(base: &str) -> impl Iterator<Item = String> {
+    Deployer::ALL.into_iter().map(move |deployer| deployer.name(base))
+}
+
+/// Returns the name of the Base that a Description belongs to.
+pub fn base_name(description: &str) -> Option<&str> {
+    Deployer::ALL
+        .into_iter()
+        .find_map(|deployer| description.strip_suffix(deployer.suffix()))
+}
+
+/// Reconciles a Base.
+pub fn plan(view: &View<'_>) -> Plan {
+    plan_without(view, &[])
+}
+
+/// Reconciles a Base, leaving out the feeds that its cluster must not receive yet.
+pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
+    let base = view.base;
+    if meta::is_deleting(base) {
+        return plan_deletion(view);
+    }
+    let mut plan = Plan::default();
+    let mut patch = add_finalizer(base, finalizers::APP).unwrap_or_else(|| json!({"metadata": {}}));
+    if meta::label(base, meta::uid(base)).is_none() {
+        patch["metadata"]["labels"] = json!({meta::uid(base): apps::BASES.kind});
+    }
+    if matches!(view.content, Content::Current) {
+        for key in [
+            annotations::VERSION,
+            annotations::WAITING_SINCE,
+            annotations::LAST_HEARTBEAT,
+            annotations::WAITING_FOR,
+        ] {
+            if meta::annotation(base, key).is_some() {
+                patch["metadata"]["annotations"][key] = Value::Null;
+            }
+        }
+    }
+    let mut rest = Plan::default();
+    let blocked = sync_descriptions(view, withheld, &mut rest).err().map(truncate);
+    if meta::annotation(base, annotations::BLOCKED) != blocked.as_deref() {
+        patch["metadata"]["annotations"][annotations::BLOCKED] = json!(blocked);
+    }
+    if patch != json!({"metadata": {}}) {
+        plan.push(Action::patch(&apps::BASES, base, patch));
+    }
+    plan.actions.append(&mut rest.actions);
+    plan.next = rest.next;
+    plan
+}
+
+/// Plans the writes that bring a Base's Descriptions up to date.
+///
+/// # Errors
+/// Why they cannot be updated now. [`Content::Held`] is not an error.
+fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), String> {
+    let base = view.base;
+    let feeds = Feed::all_from_spec(base);
+    team::admit(view.tenancy, base, &feeds, view.overrides.clusters)
+        .inspect_err(|refusal| plan.next = Next::Blocked(refusal.clone()))?;
+    let found: Vec<(&Feed, Option<Arc<Value>>)> =
+        feeds.iter().map(|feed| (feed, (view.template)(feed))).collect();
+    if let Some(division) = view.overrides.division {
+        division::plan_localizations(base, division, view.overrides.localizations, plan);
+        if let Division::Unknown { reason, message } = division {
+            plan.next = Next::Blocked(message.clone());
+            let Some(reason) = reason else {
+                return Ok(());
+            };
+            plan.push(Action::warning(base, reason, message.clone()));
+            return Err(message.clone());
+        }
+    }
+    let result = match &view.content {
+        Content::Current => templates(base, &found, plan)
+            .and_then(|templates| render_and_sync(view, templates, withheld, plan)),
+        Content::Version(version) => {
+            let overrides = Overrides {
+                globalizations: version.globalizations(),
+                ..*view.overrides
+            };
+            let templates: Vec<(&Feed, &Value)> = version.templates().collect();
+            let view = View {
+                overrides: &overrides,
+                ..view.clone()
+            };
+            render_and_sync(&view, templates, withheld, plan)
+        }
+        Content::Waiting(message) => Err(message.clone()),
+        Content::Held(message) => {
+            plan.next = Next::Blocked(message.clone());
+            Ok(())
+        }
+    };
+    if let Err(message) = &result {
+        plan.next = Next::Blocked(message.clone());
+    }
+    result
+}
+
+/// Copies a Subscription's sync request and health rules to its Descriptions.
+pub fn plan_sync(subscription: &Value, descriptions: &[Arc<Value>]) -> Plan {
+    let copied = |it: &Value| {
+        Value::from_iter(
+            [annotations::SYNC, annotations::HEALTH_CHECKS].map(|key| (key, meta::annotation(it, key))),
+        )
+    };
+    let desired = copied(subscription);
+    let outdated = descriptions.iter().filter(|it| copied(it) != desired);
+    outdated
+        .map(|it| {
+            Action::patch(
+                &apps::DESCRIPTIONS,
+                it,
+                json!({"metadata": {"annotations": desired}}),
+            )
+        })
+        .collect()
+}
+
+/// Gives the Descriptions that a plan creates their Subscription's health rules, so that no report is judged without them.
+pub fn add_health_checks(plan: &mut Plan, subscription: &Value) {
+    for action in &mut plan.actions {
+        if let Action::Create { resource, object } = action
+            && *resource == apps::DESCRIPTIONS
+            && let Some(rules) = meta::annotation(subscription, annotations::HEALTH_CHECKS)
+        {
+            meta::set_annotation(object, annotations::HEALTH_CHECKS, rules);
+        }
+    }
+}
+
+/// Returns the only Description that a plan writes, as it will be stored, if the Base needs no reconcile after that.
+pub fn final_description(
+    plan: &Plan,
+    subscription: &Value,
+    descriptions: &[Arc<Value>],
+) -> Option<Arc<Value>> {
+    let mut writes = plan.actions.iter().filter(|action| match action {
+        Action::Create { resource, .. }
+        | Action::Apply { resource, .. }
+        | Action::Patch { resource, .. }
+        | Action::Delete { resource, .. } => *resource == apps::DESCRIPTIONS,
+        Action::Event { .. } => false,
+    });
+    let written = Arc::new(match (writes.next()?, writes.next(), &plan.next) {
+        (Action::Create { object, .. }, None, Next::Done) => object.clone(),
+        (Action::Patch { target, patch, .. }, None, Next::Done) => {
+            let mut object = Value::clone(descriptions.iter().find(|it| meta::name(it) == target.name)?);
+            machinery::patch::merge_patch(&mut object, patch);
+            object
+        }
+        _ => return None,
+    });
+    // A payload may be collected before the Description that references it is seen.
+    let is_final = entry::digests(&written).next().is_none()
+        && !plan_sync(subscription, std::slice::from_ref(&written)).has_writes();
+    is_final.then_some(written)
+}
+
+/// Truncates a message so that it fits in an annotation.
+fn truncate(mut message: String) -> String {
+    if message.len() > TEXT_LIMIT {
+        message.truncate(message.floor_char_boundary(TEXT_LIMIT));
+        message.push('…');
+    }
+    message
+}
+
+/// Deletes the Descriptions and, once they are gone, removes the Base's finalizer.
+fn plan_deletion(view: &View<'_>) -> Plan {
+    let mut plan = Plan::default();
+    if !view.descriptions.is_empty() {
+        let waiting = if let Content::Waiting(message) = &view.content {
+            Some(message.as_str())
+        } else {
+            None
+        };
+        if meta::annotation(view.base, annotations::BLOCKED) != waiting {
+            plan.push(Action::patch(
+                &apps::BASES,
+                view.base,
+                json!({"metadata": {"annotations": {annotations::BLOCKED: waiting}}}),
+            ));
+        }
+        for description in view
+            .descriptions
+            .iter()
+            .filter(|it| waiting.is_none() && !meta::is_deleting(it))
+        {
+            delete_description(view, description, &mut plan);
+        }
+        plan.next = Next::Blocked(format!(
+            "waiting for {} Description(s) to be deleted",
+            view.descriptions.len()
+        ));
+        return plan;
+    }
+    if let Some(patch) = remove_finalizers(view.base, &[finalizers::APP]) {
+        plan.push(Action::patch(&apps::BASES, view.base, patch));
+    }
+    plan
+}
+
+/// Returns all templates, or why the Base is blocked. One missing feed blocks all of them.
+fn templates<'a>(
+    base: &Value,
+    found: &'a [(&'a Feed, Option<Arc<Value>>)],
+    plan: &mut Plan,
+) -> Result<Vec<(&'a Feed, &'a Value)>, String> {
+    let mut templates = Vec::new();
+    let mut problems = Vec::new();
+    for (feed, template) in found {
+        if let Some(blocker) = feed::blocker(feed, template.as_deref()) {
+            plan.push(blocker.event(base));
+            problems.push(blocker.note);
+        } else if let Some(template) = template.as_deref() {
+            templates.push((*feed, template));
+        }
+    }
+    if problems.is_empty() {
+        Ok(templates)
+    } else {
+        Err(problems.join("; "))
+    }
+}
+
+/// Renders the templates and plans the writes to the Base's Descriptions.
+///
+/// # Errors
+/// Why the templates cannot be rendered.
+fn render_and_sync(
+    view: &View<'_>,
+    mut templates: Vec<(&Feed, &Value)>,
+    withheld: &[Feed],
+    plan: &mut Plan,
+) -> Result<(), String> {
+    templates.retain(|(feed, _)| !withheld.contains(feed));
+    let Rendered {
+        descriptions: desired,
+        chunks,
+        too_large,
+    } = render(view, &templates).map_err(|error| {
+        let message = error.to_string();
+        let reason = reasons::FAILED_APPLYING_OVERRIDES;
+        plan.push(Action::warning(view.base, reason, message.clone()));
+        message
+    })?;
+    let charts = desired.iter().find(|it| Description::view(it).is_helm());
+    let digest = charts.map(release::digest);
+    if meta::annotation(view.base, annotations::CHARTS_DIGEST) != digest.as_deref() {
+        let patch = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest}}});
+        plan.push(Action::patch(&apps::BASES, view.base, patch));
+    }
+    // Payloads are created before the Description that references them.
+    for object in chunks {
+        let resource = payloads::PAYLOADS;
+        plan.push(Action::Create { resource, object });
+    }
+    for object in &desired {
+        sync_description(view, object, plan);
+    }
+    for description in view.descriptions {
+        let is_desired = desired
+            .iter()
+            .any(|object| meta::name(object) == meta::name(description));
+        if !is_desired && !meta::is_deleting(description) {
+            delete_description(view, description, plan);
+        }
+    }
+    if too_large.is_empty() {
+        return Ok(());
+    }
+    let message: Vec<String> = too_large.iter().map(ToString::to_string).collect();
+    let message = message.join("; ");
+    plan.push(Action::warning(
+        view.base,
+        reasons::FAILED_SYNCING_DESCRIPTION,
+        message.clone(),
+    ));
+    Err(message)
+}
+
+fn delete_description(view: &View<'_>, description: &Value, plan: &mut Plan) {
+    let kept = kept::annotation(description, &Value::Null, view.template);
+    if meta::annotation(description, kept::ANNOTATION) != kept.as_deref() {
+        let patch = json!({"metadata": {"annotations": {kept::ANNOTATION: kept}}});
+        plan.push(Action::patch(&apps::DESCRIPTIONS, description, patch));
+    }
+    plan.push(Action::delete(&apps::DESCRIPTIONS, description));
+}
+
+fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
+    let name = meta::namespaced_name(object);
+    let Some(current) = view
+        .descriptions
+        .iter()
+        .find(|current| meta::name(current) == meta::name(object))
+    else {
+        plan.push(Action::Create {
+            resource: apps::DESCRIPTIONS,
+            object: object.clone(),
+        });
+        let note = format!("Description {name} created");
+        plan.push(Action::routine(view.base, reasons::DESCRIPTION_CREATED, note));
+        return;
+    };
+    if meta::is_deleting(current) {
+        plan.next = Next::Blocked(format!("waiting for Description {name} to be deleted"));
+        return;
+    }
+    let mut patch = update_patch(current, object, &object["spec"]);
+    if let Some(patch) = patch.as_mut().filter(|it| it.get("spec").is_some()) {
+        let kept = kept::annotation(current, &object["spec"], view.template);
+        if meta::annotation(current, kept::ANNOTATION) != kept.as_deref() {
+            patch["metadata"]["annotations"][kept::ANNOTATION] = json!(kept);
+        }
+    }
+    for key in SYNCED_ANNOTATIONS {
+        let text = meta::annotation(object, key);
+        if meta::annotation(current, key) != text {
+            let patch = patch.get_or_insert_with(|| json!({"metadata": {}}));
+            patch["metadata"]["annotations"][key] = json!(text);
+        }
+    }
+    if let Some(patch) = patch {
+        plan.push(Action::patch(&apps::DESCRIPTIONS, current, patch));
+        let note = format!("Description {name} updated");
+        plan.push(Action::routine(view.base, reasons::DESCRIPTION_UPDATED, note));
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RenderError {
+    #[error(transparent)]
+    Override(#[from] OverrideError),
+    #[error(transparent)]
+    Pack(#[from] PackError),
+    #[error("{0} cannot be delivered: it would be mistaken for a payload reference or an encrypted object")]
+    ReservedKind(Feed),
+    #[error("{0}")]
+    Team(String),
+}
+
+/// Returns the feeds that would be added, changed or removed if the Descriptions were rendered from `templates`.
+pub fn changed_feeds(view: &View<'_>, templates: &[(&Feed, &Value)]) -> BTreeSet<Feed> {
+    let current = entries(view.descriptions.iter().map(|it| &**it));
+    let Ok(rendered) = render(view, templates) else {
+        return current.into_keys().collect();
+    };
+    let desired = entries(rendered.descriptions.iter());
+    let differs = |feed: &&Feed| current.get(feed) != desired.get(feed);
+    current
+        .keys()
+        .chain(desired.keys())
+        .filter(differs)
+        .cloned()
+        .collect()
+}
+
+/// Returns the raw entries of Descriptions, by feed.
+fn entries<'a>(descriptions: impl Iterator<Item = &'a Value>) -> BTreeMap<Feed, [&'a Value; 2]> {
+    let mut entries = BTreeMap::new();
+    for description in descriptions {
+        let spec = Description::view(description).spec();
+        for (index, chart) in spec.charts().iter().enumerate() {
+            entries.insert(chart.feed(), [spec.raw().at(index), spec.chart_raw().at(index)]);
+        }
+        if !Description::view(description).is_helm() {
+            let objects = spec.raw().iter();
+            let objects = objects.filter_map(|raw| Some((Entry::read(raw).ok()?.feed(), raw)));
+            entries.extend(objects.map(|(feed, raw)| (feed, [raw, &Value::Null])));
+        }
+    }
+    entries
+}
+
+/// The result of rendering a Base.
+#[derive(Default)]
+struct Rendered {
+    descriptions: Vec<Value>,
+    /// The payload chunks that the Descriptions need and that are not stored yet.
+    chunks: Vec<Value>,
+    /// The objects that were left out or not updated.
+    too_large: Vec<TooLarge>,
+}
+
+fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, RenderError> {
+    // A Rollout's version may have other feeds than the Base.
+    let feeds = templates.iter().map(|(feed, _)| *feed);
+    let owner =
+        team::admit(view.tenancy, view.base, feeds, view.overrides.clusters).map_err(RenderError::Team)?;
+    let (mut charts, mut manifests) = (Vec::new(), Vec::new());
+    for (feed, template) in templates {
+        if feed.is_chart() {
+            charts.push((*feed, *template));
+        } else {
+            manifests.push((*feed, *template));
+        }
+    }
+    let mut rendered = Rendered::default();
+    if !charts.is_empty() {
+        let (mut names, mut raw, mut chart_raw) = (Vec::new(), Vec::new(), Vec::new());
+        let mut applied = Applied::default();
+        for (feed, template) in charts {
+            names.push(json!({"namespace": feed.namespace, "name": feed.name}));
+            let (values, chart) = overrides::chart(view.overrides, feed, template, &mut applied)?;
+            if let Some(bounds) = owner.bounds() {
+                team::check_chart(bounds, feed, &chart).map_err(RenderError::Team)?;
+            }
+            raw.push(encode_values(view, feed, template, &values)?);
+            chart_raw.push(encode(&chart));
+        }
+        let spec = json!({"charts": names, "raw": raw, "chartRaw": chart_raw});
+        rendered
+            .descriptions
+            .push(description(view, Deployer::Helm, spec, &applied));
+    }
+    if !manifests.is_empty() {
+        let (mut items, mut applied, mut moved) = (Vec::new(), Applied::default(), Vec::new());
+        for (feed, manifest) in manifests {
+            let object = overrides::manifest(view.overrides, feed, manifest, &mut applied)?;
+            let rendered_feed = Feed::from_object(&object);
+            if entry::is_document(&rendered_feed) {
+                return Err(RenderError::ReservedKind(rendered_feed));
+            }
+            let original = Feed::from_object(&manifest["template"]);
+            moved.extend(
+                team::check_identity(view.tenancy, &owner, &original, &rendered_feed)
+                    .map_err(RenderError::Team)?,
+            );
+            let division = view.overrides.division;
+            let must_inline = min_available::reports_readiness(feed)
+                || feed.kind == "DaemonSet"
+                || object["spec"]["replicas"].is_u64()
+                || stateful::is_stateful_object(&object)
+                || division.is_some_and(|it| it.share(feed).is_some());
+            items.push(Item { object, must_inline });
+        }
+        let name = Deployer::Generic.name(meta::name(view.base));
+        let current = view.descriptions.iter().find(|it| meta::name(it) == name);
+        let clusters = view.overrides.clusters;
+        let packed = pack::pack(
+            items,
+            clusters.first().map(|it| &**it),
+            current.map(|it| &**it),
+            view.packing,
+        )?;
+        (rendered.chunks, rendered.too_large) = (packed.chunks, packed.too_large);
+        let spec = json!({"raw": packed.raw});
+        let mut generic = description(view, Deployer::Generic, spec, &applied);
+        if !moved.is_empty() {
+            meta::set_annotation(
+                &mut generic,
+                annotations::MOVED_OBJECTS,
+                &truncate(moved.join("\n")),
+            );
+        }
+        rendered.descriptions.push(generic);
+    }
+    if let Some(bounds) = owner.team() {
+        for description in &mut rendered.descriptions {
+            meta::set_label(description, teams::LABEL, &bounds.team);
+        }
+    }
+    Ok(rendered)
+}
+
+/// Returns a chart's element of `spec.raw`, which is encrypted if any of its values come from a Secret.
+fn encode_values(view: &View<'_>, feed: &Feed, template: &Value, values: &str) -> Result<Value, RenderError> {
+    let policies = overrides::policies(view.overrides, feed)?;
+    let sources = Vec::from_iter(policies.iter().flat_map(|it| values_from::secret_sources(it)));
+    if sources.is_empty() {
+        if values.starts_with('[') {
+            return Err(RenderError::ReservedKind(feed.clone()));
+        }
+        // The CRD's format `byte` rejects an empty string, so empty values are one space, as in Clusternet.
+        return Ok(json!(BASE64.encode(if values.is_empty() { " " } else { values })));
+    }
+    let globalizations = &Vec::from_iter(
+        view.overrides
+            .globalizations
+            .iter()
+            .map(values_from::without_secrets),
+    );
+    let (public, _) = overrides::chart(
+        &Overrides {
+            globalizations,
+            ..*view.overrides
+        },
+        feed,
+        template,
+        &mut Applied::default(),
+    )?;
+    let [public, values] = [&public, values].map(|it| serde_json::from_str::<Value>(it).unwrap_or_default());
+    let current = view
+        .descriptions
+        .iter()
+        .find(|it| Description::view(it).is_helm())
+        .map(|it| &**it);
+    let cluster = view.overrides.clusters.first().map(|it| &**it);
+    let sealed = pack::seal_values(feed, &values, cluster, current, view.packing)?;
+    Ok(SealedValues {
+        public,
+        sources,
+        sealed,
+    }
+    .to_raw())
+}
+
+fn encode(object: &Value) -> Value {
+    json!(BASE64.encode(object.to_string()))
+}
+
+fn description(view: &View<'_>, deployer: Deployer, mut spec: Value, applied: &Applied) -> Value {
+    let base = view.base;
+    spec["deployer"] = json!(deployer.as_str());
+    let mut owner = OwnerReference::controller_of(base);
+    owner.api_version = apps::BASES.api_version();
+    owner.kind = apps::BASES.kind.to_string();
+    let mut object = json!({
+        "apiVersion": apps::DESCRIPTIONS.api_version(), "kind": apps::DESCRIPTIONS.kind,
+        "metadata": {
+            "namespace": meta::namespace(base), "name": deployer.name(meta::name(base)),
+            "labels": names::inherited(&apps::BASES, base), "finalizers": [finalizers::APP],
+            "ownerReferences": [owner.to_value()],
+        },
+        "spec": spec,
+    });
+    if let Content::Version(version) = view.content {
+        meta::set_annotation(&mut object, annotations::VERSION, version.name());
+    }
+    if !applied.dropped().is_empty() {
+        let dropped = truncate(applied.dropped().join("\n"));
+        meta::set_annotation(&mut object, annotations::DROPPED_OVERRIDES, &dropped);
+    }
+    let applied = applied.to_string();
+    if !applied.is_empty() {
+        meta::set_annotation(&mut object, annotations::OVERRIDES, &truncate(applied));
+    }
+    object
+}
+
+#[cfg(test)]
+#[path = "base_tests.rs"]
+mod tests;

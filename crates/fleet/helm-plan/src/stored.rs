@@ -1,0 +1,243 @@
+//! A revision as Helm records it in the cluster: a Secret `sh.helm.release.v1.NAME.vN` whose key `release` holds JSON,
+//! gzipped and in base64. Reading that takes no Helm process.
+
+use std::io::{Read as _, Write as _};
+
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use fleet_api::{annotations, secret};
+use machinery::json::items;
+use machinery::meta;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::manifest;
+use crate::spec::Target;
+use crate::workload::{self, Workload};
+
+/// The limit on a revision's unpacked size. Its Secret holds at most 1 MiB.
+const UNPACKED_LIMIT: u64 = 32 << 20;
+
+/// A Secret that does not contain a valid Helm release.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("Secret {0} does not contain a Helm release")]
+pub struct DecodeError(String);
+
+/// A revision of a release.
+#[derive(Clone)]
+pub struct StoredRevision {
+    pub secret: Value,
+    pub revision: i64,
+    pub info: Info,
+    pub chart: Metadata,
+    /// The user-supplied values, always an object.
+    pub values: Value,
+    /// The workloads in its manifest.
+    pub workloads: Vec<Workload>,
+    manifest: String,
+}
+
+/// Helm's status record of a revision.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Info {
+    /// `deployed`, `failed`, `pending-install`, `pending-upgrade`, `pending-rollback`, `uninstalling` or `uninstalled`.
+    pub status: String,
+    /// RFC 3339.
+    pub first_deployed: String,
+    /// RFC 3339.
+    pub last_deployed: String,
+    /// What was done.
+    pub description: String,
+    /// The chart's rendered notes.
+    pub notes: String,
+}
+
+/// The fields read from `Chart.yaml`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Metadata {
+    pub name: String,
+    pub version: String,
+}
+
+#[derive(Deserialize)]
+struct Record {
+    version: i64,
+    info: Info,
+    chart: Chart,
+    config: Option<Value>,
+    #[serde(default)]
+    manifest: String,
+}
+
+#[derive(Deserialize)]
+struct Chart {
+    metadata: Metadata,
+}
+
+/// The label selector of the Secrets of all revisions of a release.
+pub fn history_selector(target: &Target) -> String {
+    format!("owner=helm,name={}", target.name)
+}
+
+/// Returns the label selector for the Secrets that can hold a release's newest revision.
+pub fn selector(target: &Target) -> String {
+    format!("{},status!=superseded", history_selector(target))
+}
+
+impl StoredRevision {
+    /// Returns the newest revision among the Secrets that [`selector`] selects.
+    ///
+    /// # Errors
+    /// If its Secret cannot be decoded.
+    pub fn newest(secrets: Vec<Value>) -> Result<Option<Self>, DecodeError> {
+        let revision = |secret: &Value| meta::label(secret, "version")?.parse::<i64>().ok();
+        secrets
+            .into_iter()
+            .max_by_key(revision)
+            .map(Self::from_secret)
+            .transpose()
+    }
+
+    /// Decodes the revision in a Secret.
+    ///
+    /// # Errors
+    /// If the Secret does not contain a valid release.
+    pub fn from_secret(secret: Value) -> Result<Self, DecodeError> {
+        let record: Record = unpack(&secret)?;
+        Ok(Self {
+            revision: record.version,
+            info: record.info,
+            chart: record.chart.metadata,
+            values: record.config.unwrap_or_else(|| json!({})),
+            workloads: workload::from_manifest(&record.manifest, meta::namespace(&secret)),
+            manifest: record.manifest,
+            secret,
+        })
+    }
+
+    /// Returns the release that the revision belongs to.
+    pub fn target(&self) -> Target {
+        Target {
+            namespace: meta::namespace(&self.secret).to_owned(),
+            name: meta::label(&self.secret, "name").unwrap_or_default().to_owned(),
+        }
+    }
+
+    /// The objects that an uninstall deletes. Those without a namespace get the release's, whatever their scope.
+    pub fn objects(&self) -> Vec<Value> {
+        let documents = self.manifest.split(manifest::SEPARATOR);
+        documents
+            .flat_map(|text| manifest::objects(text, meta::namespace(&self.secret)))
+            .collect()
+    }
+
+    /// The Secret with some objects removed from its manifest, so that an uninstall leaves them alone.
+    ///
+    /// # Errors
+    /// If the Secret cannot be decoded.
+    pub fn without_objects(&self, is_kept: impl Fn(&Value) -> bool) -> Result<Value, DecodeError> {
+        let mut record: Value = unpack(&self.secret)?;
+        record["manifest"] = json!(manifest::without(
+            &self.manifest,
+            meta::namespace(&self.secret),
+            is_kept
+        ));
+        let mut secret = self.secret.clone();
+        secret["data"]["release"] = pack(&record);
+        Ok(secret)
+    }
+
+    /// Whether a hook runs after an upgrade, and may complete the release's objects.
+    pub fn has_post_upgrade_hook(&self) -> bool {
+        let record: Value = unpack(&self.secret).unwrap_or_default();
+        items(&record["hooks"])
+            .flat_map(|it| items(&it["events"]))
+            .any(|it| it == "post-upgrade")
+    }
+
+    /// Whether Helm refuses to touch the release because an operation has not finished.
+    pub fn is_pending(&self) -> bool {
+        self.info.status.starts_with("pending-")
+    }
+
+    /// The [`inputs`](crate::spec::DesiredRelease::inputs) that this revision is annotated with. Helm copies no
+    /// annotation to a new revision, so one that another tool created has none.
+    pub fn inputs(&self) -> Option<&str> {
+        meta::annotation(&self.secret, annotations::RELEASE_INPUTS)
+    }
+
+    /// Returns the Secret with its status set to `failed`, from which Helm can upgrade.
+    ///
+    /// # Errors
+    /// If the Secret cannot be decoded.
+    pub fn unlocked(&self) -> Result<Value, DecodeError> {
+        let mut record: Value = unpack(&self.secret)?;
+        let info = meta::ensure_map(&mut record, "info");
+        info.insert("status".to_owned(), json!("failed"));
+        info.insert(
+            "description".to_owned(),
+            json!(format!("Interrupted in {}", self.info.status)),
+        );
+        let mut secret = self.secret.clone();
+        meta::set_label(&mut secret, "status", "failed");
+        secret["data"]["release"] = pack(&record);
+        Ok(secret)
+    }
+}
+
+fn unpack<T: for<'a> Deserialize<'a>>(object: &Value) -> Result<T, DecodeError> {
+    let read = || {
+        let packed = secret::decode(&json!(secret::text(object, "release")?))?;
+        let mut text = Vec::new();
+        GzDecoder::new(packed.as_slice())
+            .take(UNPACKED_LIMIT)
+            .read_to_end(&mut text)
+            .ok()?;
+        serde_json::from_slice(&text).ok()
+    };
+    read().ok_or_else(|| DecodeError(meta::namespaced_name(object)))
+}
+
+/// Encodes a revision as the value of its Secret's key `release`.
+pub fn pack(record: &Value) -> Value {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    let written = encoder.write_all(record.to_string().as_bytes());
+    let packed = written
+        .and_then(|()| encoder.finish())
+        .expect("writing into memory does not fail");
+    json!(secret::encode(secret::encode(packed)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{revision, stored};
+
+    #[test]
+    fn the_newest_revision_has_the_largest_number() {
+        let secrets = [9, 10, 2].map(|number| revision(number, "deployed")).to_vec();
+        assert_eq!(StoredRevision::newest(secrets).unwrap().unwrap().revision, 10);
+        assert!(StoredRevision::newest(Vec::new()).unwrap().is_none());
+        let mut broken = revision(1, "deployed");
+        broken["data"]["release"] = json!(secret::encode("?"));
+        let error = StoredRevision::newest(vec![broken]).err().unwrap();
+        assert_eq!(
+            error.to_string(),
+            "Secret shop/web.v1 does not contain a Helm release"
+        );
+    }
+
+    #[test]
+    fn unlocking_changes_the_status_and_keeps_the_rest() {
+        let pending = stored(2, "pending-upgrade");
+        let secret = pending.unlocked().unwrap();
+        assert_eq!(meta::label(&secret, "status"), Some("failed"));
+        let mut expected: Value = unpack(&pending.secret).unwrap();
+        expected["info"]["status"] = json!("failed");
+        expected["info"]["description"] = json!("Interrupted in pending-upgrade");
+        assert_eq!(unpack::<Value>(&secret).unwrap(), expected);
+    }
+}

@@ -1,0 +1,64 @@
+//! The writes that controllers request.
+
+use k8s_client::ObjectKey;
+use machinery::ApiResource;
+use serde_json::Value;
+
+use crate::snapshot::{PODS, name, namespace, uid};
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Action {
+    /// Makes an object; one of that name being there already is fine.
+    Create {
+        resource: &'static ApiResource,
+        /// Its namespace, `None` for cluster-scoped objects.
+        namespace: Option<String>,
+        object: Value,
+    },
+    /// A merge patch of the object, or of a subresource.
+    Patch {
+        resource: &'static ApiResource,
+        /// Its namespace, `None` for cluster-scoped objects.
+        namespace: Option<String>,
+        name: String,
+        /// `status`, or the object itself.
+        subresource: Option<&'static str>,
+        patch: Value,
+    },
+    /// Gives a pod to a node.
+    Bind {
+        namespace: String,
+        name: String,
+        node: String,
+    },
+    /// Removes an object, if it still has this uid.
+    Delete {
+        resource: &'static ApiResource,
+        namespace: String,
+        name: String,
+        uid: String,
+        /// Whether it goes at once, without a grace period.
+        immediate: bool,
+    },
+}
+
+impl Action {
+    pub(crate) fn delete_pod(pod: &Value, immediate: bool) -> Self {
+        Self::Delete {
+            resource: &PODS,
+            namespace: namespace(pod).to_owned(),
+            name: name(pod).to_owned(),
+            uid: uid(pod).to_owned(),
+            immediate,
+        }
+    }
+
+    pub(crate) fn created_pod(&self) -> Option<ObjectKey> {
+        match self {
+            Self::Create { resource, object, .. } if **resource == PODS => {
+                Some(ObjectKey::from_object(object))
+            }
+            Self::Create { .. } | Self::Patch { .. } | Self::Bind { .. } | Self::Delete { .. } => None,
+        }
+    }
+}
