@@ -1,4 +1,4 @@
-//! Maps the arguments of `status` and `clusters` to the options of `commands`.
+//! Maps the arguments of `status` and `clusters` to the options of `cli`.
 
 use std::io::Write;
 

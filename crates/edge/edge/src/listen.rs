@@ -1,4 +1,4 @@
-//! The proxy's listeners. Those with TLS are `rest`'s; plain HTTP is served here.
+//! The proxy's listeners. Those with TLS are `kube-http`'s; plain HTTP is served here.
 
 use std::borrow::Borrow;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Keeps one node pool's device objects and its EdgeX in step, in place of YurtIoTDock: the shell around `twin`. The
+//! Keeps one node pool's device objects and its EdgeX in step, in place of YurtIoTDock: the shell around `iot-plan`. The
 //! entry type is [`Dock`]. It does not know how EdgeX is deployed.
 //!
 //! Lists and system events only say which names to reconcile. Each reconcile reads that one name from EdgeX, so no

@@ -1,4 +1,4 @@
-//! Reconciles one EdgeX name: reads it, executes `twin`'s steps on both sides, and writes the status.
+//! Reconciles one EdgeX name: reads it, executes `iot-plan`'s steps on both sides, and writes the status.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,4 +1,4 @@
-//! Helpers that this crate's plans share, on top of the actions in `reconcile`.
+//! Helpers that this crate's plans share, on top of the actions in `machinery::reconcile`.
 
 use fleet_api::{apps, finalizers, reasons, teams};
 use machinery::meta;

@@ -2,7 +2,7 @@
 //! controllers (`Push`) both use this crate.
 //!
 //! [`Helm`] wraps the binary with its limits and a chart cache, and [`Releases`] is the controller for one cluster. The
-//! `charts` crate decides what to run and what to report. This crate does not build clients or decide who deploys: the
+//! `helm-plan` crate decides what to run and what to report. This crate does not build clients or decide who deploys: the
 //! caller passes that as a [`Mode`].
 
 mod error;

@@ -123,7 +123,7 @@ const COLUMNS: [Column; 8] = [
 const HEAD: &str = "\
 # The rules of each built-in kind
 
-Generated from the records in `crates/kube/builtin-kinds` by `UPDATE_EXPECT=1 cargo test -p strategy`; do not edit.
+Generated from the records in `crates/kube/builtin-kinds` by `UPDATE_EXPECT=1 cargo test -p builtin-kinds`; do not edit.
 
 `done`: the embedded API server has such rules for the kind. `-`: Kubernetes 1.34, with its default feature gates, has
 none. `not done`: Kubernetes has them, but they are not implemented. `tests/differential` checks that the responses are

@@ -1,4 +1,4 @@
-//! The listeners for callers: HTTP/1.1 with upgrades, with or without TLS. Unlike `rest`'s, they pass on the server name
+//! The listeners for callers: HTTP/1.1 with upgrades, with or without TLS. Unlike `kube-http`'s, they pass on the server name
 //! that the caller asked for.
 
 use std::convert::Infallible;

@@ -1,3 +1,3 @@
-//! The integration tests of `api`.
+//! The integration tests of `fleet-api`.
 
 mod crds;

@@ -1,4 +1,4 @@
-//! The integration tests of `members`.
+//! The integration tests of `fake-nodes`.
 
 mod fuzz_replay;
 mod workloads;
