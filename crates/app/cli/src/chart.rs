@@ -120,9 +120,8 @@ async fn warn_of_second_release(hub: &Hub, spec: &Value) {
         .await
         .unwrap_or_default();
     if let Some(other) = all.items.iter().find(|it| {
-        ["chart", "targetNamespace"]
-            .iter()
-            .all(|field| it["spec"][field] == spec[field])
+        let [other, own] = [&it["spec"], spec].map(fleet_api::apps::HelmChartSpec::view);
+        other.options().chart() == own.options().chart() && other.target_namespace() == own.target_namespace()
     }) {
         hub.warn(&format!("this installs a second release beside HelmChart {}, and takes over neither its objects nor its data", machinery::meta::namespaced_name(other)));
     }

@@ -198,7 +198,7 @@ async fn follow_mode(
         mode_tx.send_if_modified(|current| std::mem::replace(current, mode) != mode);
         chart_mode_tx.send_replace(match mode {
             Some(Mode::Deploy) => Some(helm::Mode::Deploy),
-            Some(Mode::Release) => Some(helm::Mode::Uninstall),
+            Some(Mode::Finalize) => Some(helm::Mode::Uninstall),
             Some(Mode::Observe | Mode::Prune) | None => None,
         });
         changes.next().await;
@@ -211,7 +211,7 @@ fn deployer_mode(config: &Config, cluster: Option<&Value>) -> Mode {
     match sync::deployer(mode, Some(config.gates.app_pusher)) {
         sync::Deployer::Agent => Mode::Deploy,
         sync::Deployer::Hub => Mode::Observe,
-        sync::Deployer::Blocked(_) => Mode::Release,
+        sync::Deployer::Blocked(_) => Mode::Finalize,
     }
 }
 
@@ -229,7 +229,7 @@ mod tests {
             (SyncMode::Push, None, true, Mode::Observe),
             (SyncMode::Push, Some("Pull"), true, Mode::Deploy),
             (SyncMode::Pull, Some("Push"), true, Mode::Observe),
-            (SyncMode::Pull, Some("Push"), false, Mode::Release),
+            (SyncMode::Pull, Some("Push"), false, Mode::Finalize),
             (SyncMode::Pull, Some("Dual"), true, Mode::Observe),
             (SyncMode::Pull, Some("Dual"), false, Mode::Deploy),
             (SyncMode::Push, Some("?"), true, Mode::Observe),

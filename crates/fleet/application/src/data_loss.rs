@@ -1,4 +1,4 @@
-//! Finds the data that an edit of Subscriptions would delete in member clusters, for the [prompt](crate::confirm).
+//! Finds the data that an edit of Subscriptions would delete in member clusters, for the [prompt](crate::Observer::confirm).
 //!
 //! The estimate uses only the hub's objects. The deployer decides, and may keep more, such as an object that existed
 //! before.

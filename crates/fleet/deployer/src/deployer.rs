@@ -51,7 +51,7 @@ pub enum Mode {
     /// Only reports status. Another deployer applies and removes objects.
     Observe,
     /// No deployer applies. Reports status and finalizes deleted Descriptions.
-    Release,
+    Finalize,
     /// Only prunes objects that a Description no longer lists. Another deployer does everything else.
     Prune,
 }
@@ -254,8 +254,8 @@ impl Deployer {
             }
             Some(description) => match (mode, meta::is_deleting(&description)) {
                 (Mode::Deploy, false) => self.deploy(&key, &description).await,
-                (Mode::Deploy | Mode::Release, true) => self.remove(&key, &description).await,
-                (Mode::Observe | Mode::Release, false) => self.observe(&key, &description).await,
+                (Mode::Deploy | Mode::Finalize, true) => self.remove(&key, &description).await,
+                (Mode::Observe | Mode::Finalize, false) => self.observe(&key, &description).await,
                 (Mode::Prune, false) => self.prune_only(&key, &description).await,
                 (Mode::Observe | Mode::Prune, true) => Ok(Outcome::Done),
             },

@@ -356,9 +356,9 @@ impl<'a> Pass<'a> {
         });
         if !is_forced(self.source) {
             // A commit elsewhere in the repository must not cancel a rollback.
-            if ["settingsDigest", "renderedDigest"]
-                .iter()
-                .all(|it| revision[it] == self.state.revision[it])
+            let [new, applied] = [&revision, &self.state.revision].map(Revision::view);
+            if new.settings_digest() == applied.settings_digest()
+                && new.rendered_digest() == applied.rendered_digest()
                 && self.verify().await?
             {
                 machinery::patch::merge_patch(&mut self.state.revision, &revision);

@@ -281,7 +281,8 @@ impl fmt::Display for Target {
 
 /// How long Helm may wait in one step of an operation.
 pub fn timeout(spec: &Value) -> Duration {
-    let seconds = spec["timeoutSeconds"].as_u64().filter(|seconds| *seconds > 0);
+    let seconds = fleet_api::view::unsigned::<u64>(HelmOptions::view(spec).timeout_seconds())
+        .filter(|seconds| *seconds > 0);
     Duration::from_secs(seconds.unwrap_or(DEFAULT_TIMEOUT).min(u32::MAX.into()))
 }
 

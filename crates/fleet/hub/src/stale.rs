@@ -6,6 +6,7 @@ use std::time::Duration;
 use clock::Env;
 use distribution::Feed;
 use distribution::labels::is_reference_label;
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{AVAILABLE_DETAILS, SUBSCRIPTIONS};
 use fleet_api::kubernetes::LEASES;
 use fleet_api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
@@ -29,7 +30,7 @@ impl Marker {
     /// Marks the users of an edited Manifest. Its labels only select them, because a template's author can add labels.
     pub(crate) async fn mark_users(&self, manifest: &Value) -> Result<(), Error> {
         const MESSAGE: &str = "a template was edited, and the controllers have not seen that yet";
-        let edited = Feed::from_object(&manifest["template"]);
+        let edited = Feed::from_object(Manifest::view(manifest).template());
         let is_user = |it: &Value| Feed::all_from_spec(it).iter().any(|it| it.is_same(&edited));
         for (uid, kind) in meta::labels(manifest).into_iter().flatten() {
             if *kind == *SUBSCRIPTIONS.kind && is_reference_label(uid, kind) {

@@ -8,6 +8,7 @@ use clock::MutexExt as _;
 use distribution::Feed;
 use distribution::rollout::version::Version;
 use distribution::status::{self, template};
+use fleet_api::apps::Manifest;
 use fleet_api::{apps, clusters, kstatus, reasons};
 use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
@@ -111,7 +112,7 @@ impl Deployer {
         else {
             return Outcome::Done;
         };
-        let feed = Feed::from_object(&manifest["template"]);
+        let feed = Feed::from_object(Manifest::view(&manifest).template());
         let mut users = self.indexes().subscriptions.find(&feed_key(&feed));
         users.retain(|it| {
             !meta::is_deleting(it)

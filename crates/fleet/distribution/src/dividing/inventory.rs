@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{FeedInventory, Subscription};
 use fleet_api::{annotations, apps, labels, reasons, stateful};
 use machinery::meta::{self, OwnerReference};
@@ -119,9 +120,11 @@ fn feeds(view: &View<'_>) -> Result<(Value, Option<String>), (&'static str, Stri
                 format!("{feed} does not exist"),
             ));
         };
-        let entry = entry(&feed, &template["template"], view.custom_kinds);
+        let entry = entry(&feed, Manifest::view(&template).template(), view.custom_kinds);
         let entry = entry.map_err(|message| (reasons::UNPARSEABLE_FEEDS, message))?;
-        if !entry["desiredReplicas"].is_null() && stateful::is_annotated(&template["template"]) {
+        if fleet_api::apps::FeedOrder::view(&entry).is_divided()
+            && stateful::is_annotated(Manifest::view(&template).template())
+        {
             stateful.push(feed.key());
         }
         feeds.push(entry);

@@ -14,6 +14,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use fleet_api::annotations::{MIN_AVAILABLE, VERSION};
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{FeedInventory, Subscription};
 use fleet_api::stateful;
 use machinery::{meta, resource};
@@ -221,7 +222,7 @@ fn undivided_hold(
         .unwrap_or(current);
     let desired = match version.iter().find(|(it, _)| it.is_same(feed)) {
         _ if listed.is_some() || !is_dividing => sum,
-        Some((_, it)) => crate::dividing::replicas::count(&it["template"], path).unwrap_or(sum),
+        Some((_, it)) => crate::dividing::replicas::count(Manifest::view(it).template(), path).unwrap_or(sum),
         // If the version cannot be read, there is no evidence that the other clusters have taken over.
         None => sum.saturating_add(current),
     };

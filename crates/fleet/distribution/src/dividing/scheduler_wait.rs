@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{FeedInventory, Subscription};
 use fleet_api::spec_hash;
 use serde_json::{Value, json};
@@ -67,7 +68,7 @@ fn wait_reason(view: &View<'_>) -> Option<WaitReason> {
         };
         if let Some(template) = view.template.and_then(|template| template(&feed)) {
             let path = entry.replica_json_path().unwrap_or_default();
-            let in_template = crate::dividing::replicas::count(&template["template"], path);
+            let in_template = crate::dividing::replicas::count(Manifest::view(&template).template(), path);
             if in_template.is_some_and(|in_template| in_template != desired) {
                 let message = format!("the FeedInventory still has {desired} replica(s) of {feed}");
                 return Some(WaitReason::Stale(message));

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use fleet_api::apps::Manifest;
 use fleet_api::stateful;
 use serde_json::Value;
 
@@ -62,7 +63,7 @@ pub fn delay(
     };
     let mut delayed = Vec::new();
     for (feed, template) in templates {
-        let object = &template["template"];
+        let object = Manifest::view(template).template();
         if !is_stateful(context.inventory, feed, object) {
             continue;
         }

@@ -7,6 +7,7 @@
 //!
 //! For example, with 10 replicas, 2 + none + none becomes 2 + 4 + 4, and 0 + 6 + 1 becomes 3 + 6 + 1.
 
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{FeedInventory, Subscription};
 use serde_json::Value;
 
@@ -40,7 +41,7 @@ pub fn fill_missing_shares(
         if shares.iter().any(|share| share.feed.is_same(feed)) {
             continue;
         }
-        let object = &template["template"];
+        let object = Manifest::view(template).template();
         let path = match inventory.entry(feed) {
             Some(entry) if entry.is_divided() => entry.replica_json_path().map(str::to_owned),
             Some(_) => None,

@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use fleet_api::annotations::{COMPLETED_CHANGE_SETS, FROZEN_BY};
+use fleet_api::apps::Manifest;
 use fleet_api::apps::Subscription;
 use fleet_api::change_set::{UNFINISHED, command_of, completed, count, from_object};
 use fleet_api::{apps, reasons};
@@ -118,7 +119,7 @@ pub fn state(
 
 /// Returns an object's kind and name for messages. A Manifest is named after its template.
 fn display_name(object: &Value) -> String {
-    let template = &object["template"];
+    let template = Manifest::view(object).template();
     let object = if template.is_object() { template } else { object };
     match (meta::kind(object), meta::namespace(object), meta::name(object)) {
         (kind, "", name) => format!("{kind} {name}"),

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::annotations::{OVERRIDES_IN_FORCE, OVERRIDES_REVISION, WAITING_OVERRIDES};
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{Globalization, OverridePolicy};
 use fleet_api::{annotations, apps, kubernetes, labels};
 use machinery::meta;
@@ -176,7 +177,7 @@ fn template_digest(subscription: &Value, feed: &Feed, template: &Value) -> Strin
     let content = if feed.is_chart() {
         chart::frozen(template)["spec"].take()
     } else {
-        let mut object = template["template"].clone();
+        let mut object = Manifest::view(template).template().clone();
         overrides::strip(&mut object);
         object
     };

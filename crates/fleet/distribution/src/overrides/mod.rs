@@ -14,6 +14,7 @@ pub mod values_from;
 use std::fmt;
 use std::sync::Arc;
 
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{Globalization, HelmChartSpec, OverrideConfigView, OverrideType};
 
 use fleet_api::annotations::CHANGE_SET;
@@ -132,7 +133,7 @@ pub fn manifest(
     manifest: &Value,
     applied: &mut Applied,
 ) -> Result<Value, OverrideError> {
-    let mut document = manifest["template"].clone();
+    let mut document = Manifest::view(manifest).template().clone();
     for policy in policies(overrides, feed)? {
         apply_scoped(&mut document, policy, overrides)?;
         let mut ineffective = Vec::new();

@@ -155,10 +155,15 @@ pub fn check<'a>(object: &Value, feeds: &'a [Feed]) -> Result<&'a Feed, String> 
     }
 }
 
+/// Returns why an Override could not be resolved. [`resolve`] adds this field, which is not in the CRD.
+pub(crate) fn problem(resolved: &Value) -> Option<&str> {
+    resolved["spec"]["problem"].as_str()
+}
+
 /// Applies a resolved Override to an object, or to a chart's values.
 pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Value>]) -> Result<(), String> {
     let spec = Override::view(resolved).spec();
-    if let Some(problem) = spec.json()["problem"].as_str() {
+    if let Some(problem) = problem(resolved) {
         return Err(problem.to_owned());
     }
     let data = clusters.first().map_or(json!({}), |it| template_data(it));

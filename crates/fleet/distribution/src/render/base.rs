@@ -6,6 +6,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use fleet_api::apps::Description;
+use fleet_api::apps::Manifest;
 use fleet_api::chart_values::SealedValues;
 use fleet_api::entry::{self, Entry};
 use fleet_api::teams::{self, Tenancy};
@@ -65,12 +66,12 @@ pub struct View<'a> {
 
 /// The two kinds of Descriptions.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Deployer {
+enum DescriptionKind {
     Helm,
     Generic,
 }
 
-impl Deployer {
+impl DescriptionKind {
     const ALL: [Self; 2] = [Self::Helm, Self::Generic];
 
     fn suffix(self) -> &'static str {
@@ -94,12 +95,14 @@ impl Deployer {
 
 /// Returns the names of a Base's Descriptions, whether or not they exist.
 pub fn description_names(base: &str) -> impl Iterator<Item = String> {
-    Deployer::ALL.into_iter().map(move |deployer| deployer.name(base))
+    DescriptionKind::ALL
+        .into_iter()
+        .map(move |deployer| deployer.name(base))
 }
 
 /// Returns the name of the Base that a Description belongs to.
 pub fn base_name(description: &str) -> Option<&str> {
-    Deployer::ALL
+    DescriptionKind::ALL
         .into_iter()
         .find_map(|deployer| description.strip_suffix(deployer.suffix()))
 }
@@ -510,7 +513,7 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
         let spec = json!({"charts": names, "raw": raw, "chartRaw": chart_raw});
         rendered
             .descriptions
-            .push(description(view, Deployer::Helm, spec, &applied));
+            .push(description(view, DescriptionKind::Helm, spec, &applied));
     }
     if !manifests.is_empty() {
         let (mut items, mut applied, mut moved) = (Vec::new(), Applied::default(), Vec::new());
@@ -520,7 +523,7 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
             if entry::is_document(&rendered_feed) {
                 return Err(RenderError::ReservedKind(rendered_feed));
             }
-            let original = Feed::from_object(&manifest["template"]);
+            let original = Feed::from_object(Manifest::view(manifest).template());
             moved.extend(
                 team::check_identity(view.tenancy, &owner, &original, &rendered_feed)
                     .map_err(RenderError::Team)?,
@@ -533,7 +536,7 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
                 || division.is_some_and(|it| it.share(feed).is_some());
             items.push(Item { object, must_inline });
         }
-        let name = Deployer::Generic.name(meta::name(view.base));
+        let name = DescriptionKind::Generic.name(meta::name(view.base));
         let current = view.descriptions.iter().find(|it| meta::name(it) == name);
         let clusters = view.overrides.clusters;
         let packed = pack::pack(
@@ -544,7 +547,7 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
         )?;
         (rendered.chunks, rendered.too_large) = (packed.chunks, packed.too_large);
         let spec = json!({"raw": packed.raw});
-        let mut generic = description(view, Deployer::Generic, spec, &applied);
+        let mut generic = description(view, DescriptionKind::Generic, spec, &applied);
         if !moved.is_empty() {
             meta::set_annotation(
                 &mut generic,
@@ -608,7 +611,7 @@ fn encode(object: &Value) -> Value {
     json!(BASE64.encode(object.to_string()))
 }
 
-fn description(view: &View<'_>, deployer: Deployer, mut spec: Value, applied: &Applied) -> Value {
+fn description(view: &View<'_>, deployer: DescriptionKind, mut spec: Value, applied: &Applied) -> Value {
     let base = view.base;
     spec["deployer"] = json!(deployer.as_str());
     let mut owner = OwnerReference::controller_of(base);

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleet_api::annotations::{HELM_RESOURCE_POLICY, KEEP};
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{Deployer, Description, DescriptionSpec, DescriptionSpecView};
 use fleet_api::entry::Entry;
 use machinery::json::items;
@@ -43,8 +44,13 @@ pub(crate) fn annotation(
     let mut kept: BTreeSet<Feed> = listed(current).into_iter().filter(|_| !is_applied).collect();
     for (feed, is_rendered) in removed_entries(description.spec(), desired) {
         let is_template_annotated = || {
-            template(&feed)
-                .is_some_and(|it| is_annotated(if feed.is_chart() { &it } else { &it["template"] }))
+            template(&feed).is_some_and(|it| {
+                is_annotated(if feed.is_chart() {
+                    &it
+                } else {
+                    Manifest::view(&it).template()
+                })
+            })
         };
         let may_be_unseen = match is_rendered {
             Some(true) => !is_applied,

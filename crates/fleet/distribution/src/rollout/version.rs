@@ -105,7 +105,7 @@ impl Version {
             Some(format!(
                 "{}: {}",
                 overrides::display_name(it),
-                it["spec"]["problem"].as_str()?
+                overrides::scoped::problem(it)?
             ))
         }));
         if !problems.is_empty() {

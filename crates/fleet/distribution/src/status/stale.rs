@@ -3,7 +3,6 @@
 use fleet_api::kstatus::Health;
 use fleet_api::reasons::{APPLIED, AVAILABLE, STALE};
 use jiff::Timestamp;
-use machinery::json::items;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
@@ -11,8 +10,8 @@ use super::causes;
 
 /// Returns the status patch that turns `Applied` and `Available` from `True` to `Unknown`, if either is `True`.
 pub fn mark_stale(subscription: &Value, message: &str, now: Timestamp) -> Option<Value> {
-    let status = &subscription["status"];
-    let mut all = Vec::from_iter(items(&status["conditions"]).cloned());
+    let status = fleet_api::apps::Subscription::view(subscription).status();
+    let mut all = Vec::from_iter(status.conditions().iter().cloned());
     let mut cause = None;
     for condition in &mut all {
         if let Some(kind @ (APPLIED | AVAILABLE)) = condition["type"].as_str()
@@ -27,7 +26,7 @@ pub fn mark_stale(subscription: &Value, message: &str, now: Timestamp) -> Option
     // `Stalled` and `Reconciling` have a more specific cause.
     if conditions::condition(subscription, fleet_api::reasons::READY).is_some_and(|it| it["status"] == "True")
     {
-        let generation = status["observedGeneration"].as_i64().unwrap_or_default();
+        let generation = status.observed_generation().unwrap_or_default();
         Health::Reconciling.set(&mut all, &cause, generation, now);
     }
     Some(

@@ -3,6 +3,7 @@
 //! The result is the status of the worst cluster, with replica counts that relate to the template's `spec.replicas`.
 
 use fleet_api::apps::Description;
+use fleet_api::apps::Manifest;
 use fleet_api::cause::Reason;
 use fleet_api::kstatus::{self, Health, RECONCILING, STALLED};
 use fleet_api::{annotations, apps};
@@ -130,7 +131,7 @@ fn in_cluster(member: &Member<'_>, feed: &Feed, objects: usize, is_rendered: boo
 /// Folds a template's status over a Subscription's clusters. `is_rendered` tells whether the Descriptions in a cluster
 /// namespace have the current templates.
 pub fn fold(view: &View<'_>, manifest: &Value, is_rendered: &dyn Fn(&str) -> bool) -> Folded {
-    let (template, mut aggregate) = (&manifest["template"], Aggregate::default());
+    let (template, mut aggregate) = (Manifest::view(manifest).template(), Aggregate::default());
     let feed = Feed::from_object(template);
     let members = aggregate.add_clusters(view, Some(&feed));
     let objects = object_count(&Feed::all_from_spec(view.subscription));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use fleet_api::apps::Manifest;
 use fleet_api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAMESPACE, CONFIG_VERSION};
 use k8s_client::Discovered;
 use machinery::json::list;
@@ -286,7 +287,7 @@ pub(crate) fn is_crd(object: &Value) -> bool {
 /// Reduces a Manifest to what the catalog needs: its template's kind and, for a CRD template, everything but the
 /// schemas.
 pub(crate) fn summary(manifest: Value) -> Value {
-    let (metadata, object) = (&manifest["metadata"], &manifest["template"]);
+    let (metadata, object) = (&manifest["metadata"], Manifest::view(&manifest).template());
     let label = |key| meta::label(&manifest, key).unwrap_or_default();
     let name = meta::name(&manifest);
     let plural = name.split_once('.').map_or("", |(plural, _)| plural);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use fleet_api::apps::Manifest;
 use http::{Response, StatusCode};
 use kube_http::Body;
 use kube_http::options::{DeleteOptions, ListOptions};
@@ -118,7 +119,8 @@ impl Shadow {
         };
         // A scoped endpoint never deletes what another Subscription delivers.
         if ctx.scope().is_none() {
-            self.authorize_scale_or_delete(ctx, &manifest["template"]).await?;
+            self.authorize_scale_or_delete(ctx, Manifest::view(manifest).template())
+                .await?;
         }
         if !ctx.is_endpoint() {
             return delete().await;
@@ -176,6 +178,9 @@ impl Shadow {
                 outcome => return outcome.map(|_| Value::Null),
             }
         }
-        Err(conflict(ctx.resource(), meta::name(&manifest["template"])))
+        Err(conflict(
+            ctx.resource(),
+            meta::name(Manifest::view(manifest).template()),
+        ))
     }
 }

@@ -8,6 +8,7 @@
 
 use clock::fnv1a;
 use fleet_api::annotations::KUBECTL_LAST_APPLIED;
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::feed::Feed;
 use kube_http::UserInfo;
@@ -48,7 +49,7 @@ impl Scope {
             || self
                 .subscription
                 .iter()
-                .any(|it| has_feed(it, &manifest["template"]))
+                .any(|it| has_feed(it, Manifest::view(manifest).template()))
     }
 
     /// A template that has lost its feed is hidden, so that applying it again restores the feed. Those of a deleted
@@ -58,8 +59,8 @@ impl Scope {
             && (self
                 .subscription
                 .iter()
-                .all(|it| has_feed(it, &manifest["template"]))
-                || is_release_or_apply_set(&manifest["template"])
+                .all(|it| has_feed(it, Manifest::view(manifest).template()))
+                || is_release_or_apply_set(Manifest::view(manifest).template())
                 || meta::is_deleting(manifest))
     }
 
@@ -97,7 +98,7 @@ fn has_feed(subscription: &Value, template: &Value) -> bool {
 
 /// Returns the part of a template that is delivered.
 fn content(manifest: &Value) -> Value {
-    let mut template = manifest["template"].clone();
+    let mut template = Manifest::view(manifest).template().clone();
     meta::ensure_annotations(&mut template).remove(KUBECTL_LAST_APPLIED);
     meta::ensure_metadata(&mut template)
         .retain(|field, _| !matches!(field.as_str(), "uid" | "managedFields"));
@@ -156,7 +157,7 @@ impl Shadow {
     }
 
     pub(super) async fn subscribe(&self, ctx: &Context<'_>, manifest: &Value) -> Result<(), ApiError> {
-        let template = &manifest["template"];
+        let template = Manifest::view(manifest).template();
         let scope = ctx.scope().filter(|scope| scope.needs_feed(template));
         let Some(subscription) = scope.and_then(|scope| scope.subscription.as_ref()) else {
             return Ok(());
@@ -186,7 +187,7 @@ impl Shadow {
                 .is_none_or(|scope| scope.key == meta::namespaced_name(it))
         };
         let (affected, others): (Vec<Value>, _) = self
-            .subscribers(&manifest["template"])
+            .subscribers(Manifest::view(manifest).template())
             .await?
             .into_iter()
             .partition(is_affected);
@@ -203,7 +204,7 @@ impl Shadow {
         subscription: &Value,
         manifest: &Value,
     ) -> Result<(), ApiError> {
-        let feed = Feed::from_object(&manifest["template"]);
+        let feed = Feed::from_object(Manifest::view(manifest).template());
         self.edit_feeds(user, subscription, |feeds| {
             feeds.retain(|it| !feed.is_same_as_json(it));
         })

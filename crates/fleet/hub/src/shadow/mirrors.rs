@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clock::MutexExt as _;
 use fleet_api::apps::MANIFESTS;
+use fleet_api::apps::Manifest;
 use fleet_api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
 use fleet_api::labels::CONFIG_GROUP;
 use k8s_client::{Cache, CacheOptions, Client};
@@ -174,7 +175,7 @@ impl Mirrors {
     /// immediately.
     pub(crate) async fn wait_for_kind(&self, mirror: &Mirror, manifest: &Value) {
         let is_unknown = mirror.source == Source::Unknown;
-        if !is_unknown && !catalog::is_crd(&manifest["template"]) {
+        if !is_unknown && !catalog::is_crd(Manifest::view(manifest).template()) {
             return;
         }
         let mut catalogs = self.catalog.subscribe();

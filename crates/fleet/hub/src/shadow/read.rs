@@ -1,5 +1,6 @@
 //! Getting and listing templates.
 
+use fleet_api::apps::Manifest;
 use fleet_api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE};
 use http::{Response, StatusCode};
 use kube_http::Body;
@@ -68,7 +69,7 @@ pub(super) fn matches_fields(manifest: &Value, fields: &FieldSelector) -> bool {
         let value = requirement
             .path
             .split('.')
-            .fold(&manifest["template"], |value, key| &value[key]);
+            .fold(Manifest::view(manifest).template(), |value, key| &value[key]);
         let is_equal = match value {
             Value::Null => requirement.value.is_empty(),
             Value::String(text) => *text == requirement.value,

@@ -1,5 +1,6 @@
 //! The `scale` subresource: an `autoscaling/v1 Scale` over a template's replicas.
 
+use fleet_api::apps::Manifest;
 use http::Response;
 use kube_http::{Body, identity};
 use machinery::{ApiError, meta};
@@ -38,7 +39,8 @@ impl Shadow {
         change: impl Fn(&Value) -> Result<Value, ApiError> + Sync,
     ) -> Result<Response<Body>, ApiError> {
         let manifest = self.manifest(ctx).await?;
-        self.authorize_scale_or_delete(ctx, &manifest["template"]).await?;
+        self.authorize_scale_or_delete(ctx, Manifest::view(&manifest).template())
+            .await?;
         let stored = self
             .change(
                 ctx,

@@ -1,6 +1,7 @@
 //! Converts between objects and Manifests.
 
 use fleet_api::annotations::FEED_PROTECTION;
+use fleet_api::apps::Manifest;
 use fleet_api::labels::{
     CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE, CONFIG_VERSION, CREATED_BY, CREATED_BY_HUB,
 };
@@ -153,7 +154,7 @@ pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, ol
 
 /// Returns the object as the shadow API shows it: the template with the Manifest's metadata.
 pub(crate) fn to_object(manifest: &Value) -> Value {
-    let mut object = manifest["template"].clone();
+    let mut object = Manifest::view(manifest).template().clone();
     let metadata = meta::ensure_metadata(&mut object);
     for field in MANIFEST_METADATA.into_iter().chain(["uid"]) {
         match manifest["metadata"].get(field) {
@@ -173,7 +174,7 @@ pub(crate) fn to_object(manifest: &Value) -> Value {
 
 /// Returns whether a Manifest stores this object. The name alone is ambiguous when groups share a plural.
 pub(crate) fn is_manifest_of(manifest: &Value, resource: &ApiResource, namespace: &str, name: &str) -> bool {
-    let template = &manifest["template"];
+    let template = Manifest::view(manifest).template();
     meta::gvk(template).group == *resource.group
         && meta::kind(template) == &*resource.kind
         && meta::name(template) == name

@@ -6,6 +6,7 @@
 //! the API server knows more: kinds with no local schema, fields of a newer Kubernetes, and RBAC escalation.
 
 use fleet_api::annotations::SKIP_VALIDATING;
+use fleet_api::apps::Manifest;
 use http::header::WARNING;
 use http::{HeaderValue, Response};
 use kube_http::Body;
@@ -139,7 +140,7 @@ impl Shadow {
         let Some(manifest) = self.find_manifest(&bound, role_namespace, role_name).await? else {
             return outcome;
         };
-        let template = &manifest["template"];
+        let template = Manifest::view(&manifest).template();
         let is_namespaced = resource.namespaced && template["aggregationRule"].is_null();
         let scope = if is_namespaced { ROLES } else { CLUSTER_ROLES };
         let role = json!({
