@@ -200,6 +200,13 @@ impl ApplyPlan {
         for step in &plan.steps {
             if let Some(subscribe) = &options.subscribe {
                 failures.record(step.check_not_shared(subscribe, subscriptions))?;
+                if step.is_change() {
+                    for warning in
+                        shared_feed::side_effects(&subscribe.name, &step.dry_run_result.object, subscriptions)
+                    {
+                        hub.warn(&warning);
+                    }
+                }
             }
             failures.record(dangling::check_target(
                 hub,

@@ -125,11 +125,31 @@ fn one_application_cannot_change_the_templates_of_another() {
         0,
         &[],
     );
+    let foreign = "{apiVersion: apps.tombolo.io/v1alpha1, kind: Override, metadata: {name: o}, \
+        spec: {subscription: prod, target: {kind: Deployment, name: web}, patch: {spec: {replicas: 1}}}}";
+    std::fs::write(up.folder.path().join("foreign.yaml"), foreign).unwrap();
+    for (verb, code) in [("plan", 2), ("apply", 1)] {
+        let line = format!("{verb} -f prod.yaml -f foreign.yaml --subscription staging");
+        expect(
+            &up,
+            &line,
+            code,
+            &["names default/prod, but --subscription is default/staging"],
+        );
+    }
     expect(
         &up,
         "apply -f staging.yaml",
         0,
         &["deployment.apps/web configured"],
+    );
+    expect(&up, "apply -f staging.yaml --subscription staging", 0, &[]);
+    expect(&up, "rollout undo staging --to-revision 1", 1, &refusal);
+    expect(
+        &up,
+        "get deployment web -n shop -o yaml",
+        0,
+        &["image: nginx:2\n"],
     );
 }
 

@@ -18,7 +18,7 @@ use crate::applied::{self, is_override};
 use crate::data_loss::DataLoss;
 use crate::desired::DesiredObject;
 use crate::hold::{self, Hold, PlannedWrites};
-use crate::{DryRunMode, Error, Observer, write};
+use crate::{DryRunMode, Error, Observer, shared_feed, write};
 
 /// Returns the id under which a rollback to a revision holds the Subscription.
 pub(super) fn undo_command(subscription: &Value, number: u64) -> String {
@@ -59,10 +59,18 @@ impl Rollback<'_> {
         let pruned = applied::exclusive_overrides(hub, &all, subscription, &dropped, &desired).await?;
         hold::prune(hub, &pruned, DryRunMode::Server).await?;
         let after = self.restore(DryRunMode::Server).await?;
-        let changed = objects(content).filter(|it| find(live_content, it) != Some(it));
-        let changed: Vec<&Value> = changed
-            .chain((after["spec"] != subscription["spec"]).then_some(&after))
-            .collect();
+        let mut changed = Vec::from_iter(objects(content).filter(|it| find(live_content, it) != Some(it)));
+        // Sources may differ in a Namespace that they share.
+        let is_source = meta::annotation(subscription, fleet_api::sources::MANAGED).is_some();
+        for object in changed
+            .iter()
+            .filter(|it| !(is_source && meta::kind(it) == "Namespace"))
+        {
+            if let Some(live) = applied::get(hub, self.discovery, &Feed::from_object(object)).await? {
+                shared_feed::check_unchanged(&name, &normalize(live), object, &all)?;
+            }
+        }
+        changed.extend((after["spec"] != subscription["spec"]).then_some(&after));
         let mut losses = DataLoss::new(&all);
         for object in &changed {
             losses.write(find(live_content, object), object);

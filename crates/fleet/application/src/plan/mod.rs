@@ -94,6 +94,15 @@ pub async fn plan(
     if intent == Intent::Apply {
         confinement.check(&all, options.subscribe.as_ref()).await?;
         let files = Vec::from_iter(all.iter().flatten().map(|it| &it.object));
+        if let Some(subscribe) = &options.subscribe {
+            let owner = subscribe.empty_object().object;
+            for object in files
+                .iter()
+                .filter(|it| !fleet_api::overrides::belongs_to(it, &owner))
+            {
+                failures.record(crate::dangling::check_target(hub, object, Some(&owner), &[]))?;
+            }
+        }
         crate::dangling::warn_of_other_overrides(hub, &files, &applied::subscriptions(hub, None).await?, &[])
             .await;
     }
