@@ -11,7 +11,9 @@ use application::write::Tracking;
 
 use crate::objects::read_selected;
 use crate::terminal::Terminal;
-use crate::{Confirm, Error, Format, Hub, Selection, Source, SubscriptionName};
+use crate::{Confirm, Error, Format, Source};
+use fleet_client::resolve::Selection;
+use fleet_client::{Hub, SubscriptionName};
 
 /// The options that `apply` and `create` share.
 #[derive(Clone, Debug, Default, PartialEq)]

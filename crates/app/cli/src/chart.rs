@@ -11,8 +11,9 @@ use machinery::ApiResource;
 use serde_json::{Value, json};
 
 use crate::objects::read_error;
-use crate::{Error, Hub, Source, SubscriptionName};
+use crate::{Error, Source};
 use fleet_client::resolve::ObjectRef;
+use fleet_client::{Hub, SubscriptionName};
 use fleet_client::{Namespaces, Scope};
 
 /// A chart that is named on the command line.

@@ -15,7 +15,8 @@ use serde_json::Value;
 use crate::error::Failures;
 use crate::output::{print_objects, print_table};
 use crate::terminal::Terminal;
-use crate::{Confirm, Error, Format, Hub, metadata};
+use crate::{Confirm, Error, Format, metadata};
+use fleet_client::Hub;
 
 /// Which clusters are printed, and how.
 #[derive(Debug, Clone, Default)]

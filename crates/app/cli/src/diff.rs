@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use similar::{Algorithm, ChangeTag, capture_diff_slices};
 
 use crate::objects::read_desired;
-use crate::{Error, Hub, Source};
+use crate::{Error, Source};
+use fleet_client::Hub;
 
 /// Shows what [`apply`](crate::apply()) would change, as a line diff of the YAML. Secrets are masked.
 ///

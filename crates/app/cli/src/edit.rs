@@ -8,8 +8,10 @@ use application::manifest::parse;
 use machinery::meta;
 use serde_json::Value;
 
+use crate::Error;
 use crate::objects::read_error;
-use crate::{Error, Hub, Selection};
+use fleet_client::Hub;
+use fleet_client::resolve::Selection;
 
 /// Opens each template in an editor in turn, and stores the result. `editor` is a shell command that takes a file name
 /// as its last argument.

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use application::failures::Collect;
+
 /// The reason that a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -31,7 +33,7 @@ pub enum Error {
     #[error("cannot write the output")]
     Output(#[from] std::io::Error),
     /// Several objects failed; each is reported on its own line.
-    #[error("{}", lines(.0))]
+    #[error("{}", Self::lines(.0))]
     Several(Vec<Self>),
     /// `diff` found differences; exit code 1, with no message.
     #[error("there are differences")]
@@ -70,43 +72,17 @@ impl From<application::Error> for Error {
     }
 }
 
-/// Formats each error with its causes on its own line. The caller prints the prefix of the first line.
-fn lines(errors: &[Error]) -> String {
-    let line = |error: &Error| runtime::Chain(error).to_string();
-    errors.iter().map(line).collect::<Vec<_>>().join("\nerror: ")
-}
-
-/// Collects the errors of a command over many objects. As with kubectl, one failure does not block the other objects.
-#[derive(Default)]
-pub(crate) struct Failures(Vec<Error>);
-
-impl Failures {
-    /// Records the result for one object.
-    ///
-    /// # Errors
-    /// Returns [`Error::Output`] immediately, since there is no point in continuing if nobody reads the output.
-    pub(crate) fn record(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
-        match outcome {
-            Ok(()) => {}
-            Err(error @ Error::Output(_)) => return Err(error),
-            Err(error) => self.0.push(error),
-        }
-        Ok(())
+impl Collect for Error {
+    fn is_fatal(&self) -> bool {
+        matches!(self, Self::Output(_))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns the combined result.
-    pub(crate) fn finish(mut self) -> Result<(), Error> {
-        match self.0.len() {
-            0 => Ok(()),
-            1 => Err(self.0.remove(0)),
-            _ => Err(Error::Several(self.0)),
-        }
+    fn several(errors: Vec<Self>) -> Self {
+        Self::Several(errors)
     }
 }
+
+pub(crate) type Failures = application::failures::Failures<Error>;
 
 impl Error {
     pub(crate) fn hub(context: impl Into<String>) -> impl FnOnce(k8s_client::Error) -> Self {

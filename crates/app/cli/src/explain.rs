@@ -11,7 +11,8 @@ use placement::{Config, Subscription};
 use serde_json::{Value, json};
 
 use crate::output::{print_objects, print_table};
-use crate::{Error, Format, Hub};
+use crate::{Error, Format};
+use fleet_client::Hub;
 
 /// Prints for each cluster whether a scheduler with this configuration selects it for a Subscription, why, and what
 /// would change that.

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 
 use crate::error::Failures;
 use crate::output::{Columns, TableView, custom_rows, print_objects, print_table};
-use crate::{Error, Format, Hub, Target};
+use crate::{Error, Format};
+use fleet_client::Hub;
+use fleet_client::resolve::Target;
 use fleet_client::resolve::{ResourceType, SHADOW, resolve_types};
 
 /// The delay before restarting a watch that the hub closed.

@@ -9,7 +9,8 @@ use machinery::json::{strings, text};
 use serde_json::Value;
 
 use crate::output::{print_objects, print_table};
-use crate::{Error, Format, Hub};
+use crate::{Error, Format};
+use fleet_client::Hub;
 
 /// Prints the revisions of a Subscription.
 pub(crate) async fn print(

@@ -17,8 +17,9 @@ use machinery::meta;
 pub use self::preflight::check_version;
 pub(crate) use self::token::TOKEN_TYPE;
 use self::token::Token;
+use crate::Error;
 use crate::manifests::print;
-use crate::{Error, Hub};
+use fleet_client::Hub;
 
 /// The hub's address as the member cluster sees it: an HTTPS URL with a host.
 #[derive(Debug, Clone, PartialEq, Eq)]

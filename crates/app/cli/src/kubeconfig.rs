@@ -16,8 +16,10 @@ use hub::shadow::endpoint_path;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
-use crate::{Error, Hub, SubscriptionArgs};
+use crate::Error;
+use application::subscription::SubscriptionArgs;
 use fleet_client::Endpoint;
+use fleet_client::Hub;
 use fleet_client::clusters::find;
 
 const TOKEN_LIFETIME_SECS: u32 = 3_600;

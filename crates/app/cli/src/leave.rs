@@ -15,7 +15,8 @@ use machinery::{ApiResource, meta};
 use serde_json::Value;
 
 use crate::join::TOKEN_TYPE;
-use crate::{Confirm, Error, Hub};
+use crate::{Confirm, Error};
+use fleet_client::Hub;
 
 /// The namespace of bootstrap tokens.
 const TOKENS_NAMESPACE: &str = "kube-system";

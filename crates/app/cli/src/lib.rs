@@ -34,15 +34,6 @@ mod sync;
 mod terminal;
 mod version;
 
-pub use application::apply::Prune;
-pub use application::clusters::Scheduling;
-pub use application::delete::Cascade;
-pub use application::metadata::{ExistingValues, MetadataChanges, MetadataField};
-pub use application::plan::{Intent, PlanOptions};
-pub use application::rollout::RolloutOperation;
-pub use application::subscription::{ClusterSelector, SubscriptionArgs};
-pub use application::write::Tracking;
-pub use application::{DryRunMode, decode_text};
 pub use apply::{ApplyOptions, DeleteFlags, WriteOptions, apply, create, delete};
 pub use chart::ChartOptions;
 pub use clusters::{ClusterListOptions, clusters, label_clusters};
@@ -55,9 +46,6 @@ pub use find::{
     Coverage, FindOptions, History as FindHistory, Mode as FindMode, Output as FindOutput, find,
     search_kubeconfig,
 };
-pub use fleet_client::clusters::tunnels;
-pub use fleet_client::resolve::{SelectBy, Selection, Target};
-pub use fleet_client::{Hub, HubLocation, Lister, Namespaces, Objects, SubscriptionName};
 pub use get::{GetOptions, api_resources, get};
 pub use import_test::{ImportFiles, import_test};
 pub use join::{HubUrl, JoinOptions, check_version, join};

@@ -4,8 +4,9 @@ use std::io::Write;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 
+use crate::Error;
 use crate::kubeconfig::kubeconfig;
-use crate::{Error, Hub};
+use fleet_client::Hub;
 
 /// Runs `kubectl VERB ARGS…` against a member, and returns kubectl's exit code.
 ///

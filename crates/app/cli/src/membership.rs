@@ -15,7 +15,8 @@ use k8s_client::{DeleteOptions, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::{Confirm, DeliveredObjects, Error, Hub, Lister as _};
+use crate::{Confirm, DeliveredObjects, Error};
+use fleet_client::{Hub, Lister as _};
 
 /// The number of polls, and the interval between them, before a removal is left to finish in the background.
 const REMOVAL_POLL_ATTEMPTS: u32 = 240;

@@ -57,7 +57,7 @@ pub(crate) fn message(error: &Error) -> String {
 ///
 /// # Errors
 /// If it is no label selector, is empty, or has an operator that a Subscription lacks.
-pub fn parse_selector(text: &str) -> Result<crate::ClusterSelector, crate::Error> {
+pub fn parse_selector(text: &str) -> Result<application::subscription::ClusterSelector, crate::Error> {
     Ok(text.parse()?)
 }
 

@@ -6,7 +6,9 @@ use application::metadata::{Edited, ExistingValues, MetadataChanges, MetadataErr
 
 use crate::error::Failures;
 use crate::output::ResultPrinter;
-use crate::{Error, Format, Hub, Selection};
+use crate::{Error, Format};
+use fleet_client::Hub;
+use fleet_client::resolve::Selection;
 
 /// Sets and removes labels or annotations of templates.
 ///

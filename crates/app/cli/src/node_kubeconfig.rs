@@ -10,7 +10,8 @@ use k8s_client::{BoxError, Client, Patch};
 use kube_http::pki::{CertificateAuthority, Credential, Identity, Kubeconfig, LEAF_LIFETIME};
 use serde_json::json;
 
-use crate::{Error, Hub, HubLocation, Namespaces};
+use crate::Error;
+use fleet_client::{Hub, HubLocation, Namespaces};
 
 const NODES_GROUP: &str = "system:nodes";
 /// How long a cluster may take to sign.

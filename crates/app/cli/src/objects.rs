@@ -7,7 +7,8 @@ use application::desired::{DesiredObject, resolve};
 use application::manifest::parse;
 use serde_json::Value;
 
-use crate::{Error, Hub, KubectlArgs};
+use crate::{Error, KubectlArgs};
+use fleet_client::Hub;
 
 /// Where objects come from (`-f`).
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,7 +16,8 @@ use serde_json::Value;
 
 use crate::output::{print_objects, print_table};
 use crate::terminal::Terminal;
-use crate::{Confirm, Error, Format, Hub, history};
+use crate::{Confirm, Error, Format, history};
+use fleet_client::Hub;
 
 /// Whether to wait until a Rollout has finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use crate::error::Failures;
 use crate::output::ResultPrinter;
-use crate::{Error, Format, Hub, Selection};
+use crate::{Error, Format};
+use fleet_client::Hub;
+use fleet_client::resolve::Selection;
 
 /// Sets the number of replicas of templates.
 ///

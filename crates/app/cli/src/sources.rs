@@ -8,9 +8,10 @@ use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
 
-use crate::{Error, Hub, SubscriptionName};
+use crate::Error;
 pub use application::source::{Application, Operation, of_subscription};
 use fleet_client::sanitize;
+use fleet_client::{Hub, SubscriptionName};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

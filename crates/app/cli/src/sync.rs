@@ -5,7 +5,8 @@ use std::io::Write;
 use application::sync::{SyncRequest, request};
 use jiff::Timestamp;
 
-use crate::{Error, Hub};
+use crate::Error;
+use fleet_client::Hub;
 
 /// Asks a Subscription's clusters to repair drift and retry failures, once and without backoff.
 ///

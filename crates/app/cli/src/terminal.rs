@@ -10,7 +10,8 @@ use fleet_api::change_set;
 use machinery::meta;
 
 use crate::output::ResultPrinter;
-use crate::{Confirm, DeleteFlags, Error, Hub, WriteOptions};
+use crate::{Confirm, DeleteFlags, Error, WriteOptions};
+use fleet_client::Hub;
 
 /// The observer of a command.
 pub(crate) struct Terminal<'a> {

@@ -2,7 +2,8 @@
 
 use std::io::Write;
 
-use crate::{Error, Hub};
+use crate::Error;
+use fleet_client::Hub;
 
 /// Prints this program's version and that of the hub's API server.
 ///

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use ::console::{Config, Console, HubAccess, Tls, request_login};
 use anyhow::Context as _;
-use cli::HubLocation;
 use clock::Env;
+use fleet_client::HubLocation;
 use standalone::{CONSOLE_FILE, ConsoleAccess};
 use tokio::net::TcpListener;
 use tombolo_node::process::shutdown_on_signal;

@@ -64,18 +64,22 @@ pub(crate) async fn kubeconfig(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Failure> {
     if let Some(node) = &args.node {
-        let location = cli::HubLocation::from(&args.hub);
+        let location = fleet_client::HubLocation::from(&args.hub);
         return Ok(cli::node_kubeconfig(&location, node, &Env::system(), out).await?);
     }
     let hub = hub(&args.hub).await?;
     hub.qualify(args.subscription.as_mut()).await?;
-    let to = args.to.or(args.to_all.then(cli::ClusterSelector::all));
-    let subscribe = args.subscription.map(|name| cli::SubscriptionArgs {
-        source_metadata: None,
-        name,
-        to,
-        depends_on: None,
-    });
+    let to = args
+        .to
+        .or(args.to_all.then(application::subscription::ClusterSelector::all));
+    let subscribe = args
+        .subscription
+        .map(|name| application::subscription::SubscriptionArgs {
+            source_metadata: None,
+            name,
+            to,
+            depends_on: None,
+        });
     Ok(match args.cluster.as_deref() {
         _ if args.templates => cli::templates_kubeconfig(&hub, subscribe.as_ref(), out).await,
         Some(cluster) if !args.search => cli::kubeconfig(&hub, cluster, out).await,

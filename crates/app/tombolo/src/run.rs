@@ -3,13 +3,14 @@
 use std::io::Write;
 use std::time::Duration;
 
-use cli::{
-    DeleteFlags, DeliveredObjects, ExistingValues, Follow, GetOptions, Hub, HubLocation, ImportFiles, Intent,
-    JoinOptions, KubectlArgs, MetadataChanges, MetadataField, Namespaces, PlanOptions, RolloutOperation,
-    SelectBy, Selection, Source, Target,
-};
+use application::metadata::{ExistingValues, MetadataChanges, MetadataField};
+use application::plan::{Intent, PlanOptions};
+use application::rollout::RolloutOperation;
+use cli::{DeleteFlags, DeliveredObjects, Follow, GetOptions, ImportFiles, JoinOptions, KubectlArgs, Source};
 use clock::Env;
 use fleet_api::install::{GroupResources, MemberOptions};
+use fleet_client::resolve::{SelectBy, Selection, Target};
+use fleet_client::{Hub, HubLocation, Namespaces};
 use jiff::SignedDuration;
 use sim::{SimConfig, SimFailure};
 use standalone::UpConfig;
@@ -442,12 +443,16 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         custom_kinds: args.replica_path,
         siblings: Vec::new(),
         now: Some(Env::system().now()),
-        subscribe: args.subscription.map(|name| cli::SubscriptionArgs {
-            source_metadata: None,
-            name,
-            depends_on: args.depends_on,
-            to: args.to.or(args.to_all.then(cli::ClusterSelector::all)),
-        }),
+        subscribe: args
+            .subscription
+            .map(|name| application::subscription::SubscriptionArgs {
+                source_metadata: None,
+                name,
+                depends_on: args.depends_on,
+                to: args
+                    .to
+                    .or(args.to_all.then(application::subscription::ClusterSelector::all)),
+            }),
     };
     let intent = if args.delete {
         Intent::Delete

@@ -3,9 +3,11 @@
 use std::io::Write;
 use std::sync::Arc;
 
+use application::subscription::ClusterSelector;
+use cli::GetOptions;
 use cli::sources::Operation;
-use cli::{ClusterSelector, GetOptions, Target};
 use clock::Env;
+use fleet_client::resolve::Target;
 use gitops::LocalRepositories;
 
 use crate::args::{SourceCommand, SourceControllerArgs};

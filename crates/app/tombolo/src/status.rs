@@ -2,11 +2,11 @@
 
 use std::io::Write;
 
-use cli::{
-    ClusterListOptions, DeliveredObjects, ExistingValues, MetadataChanges, Namespaces, Scheduling,
-    StatusOptions,
-};
+use application::clusters::Scheduling;
+use application::metadata::{ExistingValues, MetadataChanges};
+use cli::{ClusterListOptions, DeliveredObjects, StatusOptions};
 use clock::Env;
+use fleet_client::Namespaces;
 
 use crate::args::{ClustersArgs, ClustersCommand, StatusArgs};
 use crate::run::{Failure, hub, hub_in};

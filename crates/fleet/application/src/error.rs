@@ -6,6 +6,7 @@ use fleet_api::feed::Feed;
 use fleet_client::SubscriptionName;
 
 use crate::ObserverError;
+use crate::failures::Collect;
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +22,7 @@ pub enum Error {
     #[error(transparent)]
     Explain(#[from] crate::explain::ExplainError),
     /// Several objects failed, or one did and a note follows. Each has its own line.
-    #[error("{}", lines(.0))]
+    #[error("{}", Self::lines(.0))]
     Several(Vec<Self>),
     /// The note after the rejections of an apply.
     #[error("nothing was changed")]
@@ -176,40 +177,14 @@ impl Error {
     }
 }
 
-/// Formats each error with its causes on its own line. The caller prints the prefix of the first line.
-fn lines(errors: &[Error]) -> String {
-    let line = |error: &Error| runtime::Chain(error).to_string();
-    errors.iter().map(line).collect::<Vec<_>>().join("\nerror: ")
-}
-
-/// Collects the errors of an operation over many objects. As with kubectl, one failure does not block the others.
-#[derive(Debug, Default)]
-pub(crate) struct Failures(Vec<Error>);
-
-impl Failures {
-    /// Records the result for one object.
-    ///
-    /// # Errors
-    /// Returns [`Error::Observer`] immediately.
-    pub(crate) fn record(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
-        match outcome {
-            Ok(()) => {}
-            Err(error @ Error::Observer(_)) => return Err(error),
-            Err(error) => self.0.push(error),
-        }
-        Ok(())
+impl Collect for Error {
+    fn is_fatal(&self) -> bool {
+        matches!(self, Self::Observer(_))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns the combined result.
-    pub(crate) fn finish(mut self) -> Result<(), Error> {
-        match self.0.len() {
-            0 => Ok(()),
-            1 => Err(self.0.remove(0)),
-            _ => Err(Error::Several(self.0)),
-        }
+    fn several(errors: Vec<Self>) -> Self {
+        Self::Several(errors)
     }
 }
+
+pub(crate) type Failures = crate::failures::Failures<Error>;

@@ -13,6 +13,7 @@ pub mod delete;
 pub mod desired;
 mod error;
 pub mod explain;
+pub mod failures;
 pub mod history;
 mod hold;
 mod kept_objects;

@@ -6,7 +6,7 @@ use find::{CLUSTER_ANNOTATION, take_items};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{HubLocation, Namespaces};
+use fleet_client::{HubLocation, Namespaces};
 
 const KUBECONFIG: &str = "{clusters: [{name: a, cluster: {server: 'http://127.0.0.1:1'}}], users: [{name: a, user: {}}], \
     contexts: [{name: a, context: {cluster: a, user: a}}], current-context: a}";

@@ -11,7 +11,8 @@ use k8s_client::{Client, Connection, Trust};
 use runtime::Chain;
 
 use super::JoinOptions;
-use crate::{Error, Hub};
+use crate::Error;
+use fleet_client::Hub;
 
 /// How long one connection to the hub's URL may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);

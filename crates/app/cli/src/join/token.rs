@@ -13,7 +13,8 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::JoinOptions;
-use crate::{Error, Hub};
+use crate::Error;
+use fleet_client::Hub;
 
 /// The type of a bootstrap token's Secret.
 pub(crate) const TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";

@@ -11,7 +11,8 @@ use serde_json::Value;
 use self::report::Report;
 use crate::objects::read_selected;
 use crate::output::print_objects;
-use crate::{Error, Format, Hub, Source};
+use crate::{Error, Format, Source};
+use fleet_client::Hub;
 
 /// Prints what an edit would change for each affected Subscription: its clusters, replica counts and object fields.
 ///

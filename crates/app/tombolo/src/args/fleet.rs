@@ -2,9 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use application::subscription::ClusterSelector;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
-use cli::{ClusterSelector, Format, HubLocation, HubUrl, Namespaces, SelectBy, SubscriptionName};
+use cli::{Format, HubUrl};
+use fleet_client::resolve::SelectBy;
+use fleet_client::{HubLocation, Namespaces, SubscriptionName};
 use k8s_client::ConfigOverrides;
 
 use super::SummaryArgs;
@@ -359,14 +362,14 @@ pub(crate) struct PlanArgs {
     /// Also plan the change to this Subscription that `apply --subscription` or `delete --subscription` would make.
     /// For the Subscription of a Source, -f is a checkout, which is read as the Source reads it.
     #[arg(long, value_name = "[NAMESPACE/]NAME")]
-    pub(crate) subscription: Option<cli::SubscriptionName>,
+    pub(crate) subscription: Option<fleet_client::SubscriptionName>,
     /// The clusters that the Subscription would select, as a label selector [default: its current selector].
     #[arg(
         long,
         value_name = "SELECTOR",
         requires = "subscription",
         conflicts_with = "delete", value_parser = cli::parse_selector)]
-    pub(crate) to: Option<cli::ClusterSelector>,
+    pub(crate) to: Option<application::subscription::ClusterSelector>,
     /// The Subscription would select every cluster.
     #[arg(long, requires = "subscription", conflicts_with_all = ["to", "delete"])]
     pub(crate) to_all: bool,

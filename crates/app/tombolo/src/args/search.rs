@@ -109,7 +109,7 @@ impl SearchArgs {
     pub(crate) fn config(&self) -> anyhow::Result<SearchConfig> {
         let read = |path: &PathBuf| {
             let storage = || {
-                let text = cli::decode_text(&std::fs::read(path)?).map_err(anyhow::Error::msg)?;
+                let text = application::decode_text(&std::fs::read(path)?).map_err(anyhow::Error::msg)?;
                 Ok::<_, anyhow::Error>(catalog::StorageConfig::parse(&text, &|name| {
                     std::env::var(name).ok()
                 })?)

@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use application::subscription::ClusterSelector;
 use clap::{Args, Subcommand};
-use cli::{ClusterSelector, SubscriptionName};
+use fleet_client::SubscriptionName;
 use serde_json::{Value, json};
 
 use super::fleet::{HubArgs, NamespaceArgs, NamespacesArgs, OutputArgs};

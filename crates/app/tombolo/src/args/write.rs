@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use application::DryRunMode;
+use application::apply::Prune;
+use application::delete::Cascade;
+use application::subscription::{ClusterSelector, SubscriptionArgs};
 use clap::{ArgAction, Args, Parser, ValueEnum};
-use cli::{
-    ApplyOptions, Cascade, ChartOptions, ClusterSelector, Confirm, DryRunMode, Format, Prune, Source,
-    SubscriptionArgs, SubscriptionName, WriteOptions,
-};
+use cli::{ApplyOptions, ChartOptions, Confirm, Format, Source, WriteOptions};
+use fleet_client::SubscriptionName;
 use jiff::SignedDuration;
 use k8s_client::FieldValidation;
 
@@ -171,7 +173,7 @@ impl SourceArgs {
     /// Returns the sources besides those of `-f`.
     pub(crate) async fn sources(
         self,
-        hub: &mut cli::Hub,
+        hub: &mut fleet_client::Hub,
         subscription: Option<&SubscriptionName>,
     ) -> Result<Vec<Source>, cli::Error> {
         let kubectl = self.kubectl.kubectl;
@@ -276,11 +278,11 @@ impl ApplyArgs {
     }
 
     /// Returns how the applied fields are tracked.
-    fn tracking(&self) -> cli::Tracking {
+    fn tracking(&self) -> application::write::Tracking {
         if !self.server_side {
-            return cli::Tracking::Annotation;
+            return application::write::Tracking::Annotation;
         }
-        cli::Tracking::FieldManager {
+        application::write::Tracking::FieldManager {
             manager: self.field_manager.clone(),
             force: self.force_conflicts,
         }
