@@ -42,9 +42,10 @@ impl ChartOptions {
             .to_owned();
         // `--namespace` becomes a default, because it would reject these objects if the Subscription is elsewhere.
         hub.scope = Scope::new(Namespaces::FromContext, target.clone());
+        let own = hub.for_application(subscription);
         let live = async |resource| {
             applied::read(
-                hub,
+                &own,
                 &ObjectRef {
                     resource,
                     ..subscription.object_ref()
@@ -68,7 +69,7 @@ impl ChartOptions {
             )));
         }
         let spec = json!({"repo": repo, "chart": chart, "version": self.version, "targetNamespace": target});
-        if live(HELM_CHARTS).await?.is_none() {
+        if current.is_none() {
             warn_of_second_release(hub, &spec).await;
         }
         let overriding = if self.values.is_empty() {

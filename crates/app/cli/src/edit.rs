@@ -26,12 +26,9 @@ pub async fn edit(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
-    for object in crate::output::find_or_report(hub, &discovery, selection, out).await? {
-        let title = object.title();
-        let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
-        let live = hub
-            .client
-            .get(resource, namespace, name)
+    for (object, hub) in crate::output::find_or_report(hub, &discovery, selection, out).await? {
+        let (hub, title) = (&hub?, object.title());
+        let live = application::applied::read_existing(hub, &object)
             .await
             .map_err(Error::hub(format!("cannot get {title}")))?;
         let Some(edited) = run_editor(editor, &live, &|warning| hub.warn(warning))? else {
@@ -39,10 +36,7 @@ pub async fn edit(
             continue;
         };
         // The object has the resource version that was read, so concurrent changes are not overwritten.
-        let stored = hub
-            .client
-            .replace(resource, namespace, name, &edited.object)
-            .await;
+        let stored = application::write::replace(hub, &object, &live, &edited.object).await;
         if let Err(source) = stored {
             let context = format!(
                 "cannot update {title}; your changes are saved in {}",

@@ -1,6 +1,7 @@
 //! Words the errors of `application` for the command line, where a remedy is a flag.
 
 use application::Error;
+use application::ownership::OwnershipError;
 use application::subscription::Problem;
 
 /// Returns the message of an error that wraps no others.
@@ -14,8 +15,8 @@ pub(crate) fn message(error: &Error) -> String {
         Error::ForeignOverride { object, named, owner } => {
             format!("{object}: spec.subscription names {named}, but --subscription is {owner}")
         }
-        Error::SharedFeed { .. } => {
-            format!("{error}; to change it for both, apply it without --subscription")
+        Error::Ownership(problem) if matches!(**problem, OwnershipError::Ambiguous { .. }) => {
+            format!("{error}; choose one with --subscription")
         }
         Error::Subscription { name, problem } => match problem {
             Problem::AmongTheObjects => format!("{error}: remove it there, or leave out --subscription"),

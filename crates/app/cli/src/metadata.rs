@@ -25,10 +25,10 @@ pub async fn edit_metadata(
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
     let (mut failures, mut results) = (Failures::default(), ResultPrinter::new(output));
-    for object in crate::output::find_or_report(hub, &discovery, selection, out).await? {
-        let edited = changes.write(hub, &object, field, existing).await;
+    for (object, hub) in crate::output::find_or_report(hub, &discovery, selection, out).await? {
+        let edited = async { Ok::<_, Error>(changes.write(&hub?, &object, field, existing).await?) }.await;
         let report = |it: Edited| results.add(out, &result_line(&it, field), it.object);
-        failures.record(edited.map_err(Error::from).and_then(report))?;
+        failures.record(edited.and_then(report))?;
     }
     results.finish(out)?;
     failures.finish()

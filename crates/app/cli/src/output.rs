@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::io::Write;
 use std::str::FromStr;
 
+use application::ownership::Contents;
 use fleet_client::Hub;
 use fleet_client::resolve::{ApiDiscovery, ObjectRef, Selection};
 use fleet_client::sanitize;
@@ -125,12 +126,28 @@ pub(crate) async fn find_or_report(
     discovery: &ApiDiscovery,
     selection: &Selection,
     out: &mut (dyn Write + Send),
-) -> Result<Vec<ObjectRef>, Error> {
-    let found = ObjectRef::find(hub, discovery, selection).await?;
+) -> Result<Vec<(ObjectRef, Result<Hub, Error>)>, Error> {
+    let mut found = ObjectRef::find(hub, discovery, selection).await?;
+    let is_needed = hub.application().is_some()
+        || found
+            .iter()
+            .any(|it| application::applied::is_template(&it.resource));
+    let contents = if is_needed {
+        Contents::read(hub).await?
+    } else {
+        Contents::default()
+    };
+    if !selection.has_names() {
+        contents.retain_own(hub, &mut found);
+    }
     if found.is_empty() && !selection.is_empty() {
         writeln!(out, "No resources found")?;
     }
-    Ok(found)
+    let connect = |object| {
+        let hub = contents.connect(hub, &object).map_err(Error::from);
+        (object, hub)
+    };
+    Ok(found.into_iter().map(connect).collect())
 }
 
 /// The options for showing a server-side table.

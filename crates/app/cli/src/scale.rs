@@ -25,8 +25,8 @@ pub async fn scale(
 ) -> Result<(), Error> {
     let discovery = hub.discover().await?;
     let (mut failures, mut results) = (Failures::default(), ResultPrinter::new(output));
-    for object in crate::output::find_or_report(hub, &discovery, selection, out).await? {
-        let scaled = scale_one(hub, &object, replicas, output).await;
+    for (object, hub) in crate::output::find_or_report(hub, &discovery, selection, out).await? {
+        let scaled = async { scale_one(&hub?, &object, replicas, output).await }.await;
         let line = format!("{} scaled", object.title());
         failures.record(scaled.and_then(|scaled| results.add(out, &line, scaled)))?;
     }

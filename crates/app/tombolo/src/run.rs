@@ -237,7 +237,10 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
         ClientCommand::Edit(args) => {
             let selection = Selection::parse(&args.targets, SelectBy::ObjectRef, "edit")?;
             let hub = hub_in(&args.hub, &args.namespace).await?;
-            let hub = hub.with_validation((&args.validate).into());
+            let hub = args
+                .application
+                .connect(hub.with_validation((&args.validate).into()))
+                .await?;
             cli::edit(&hub, &selection, args.editor(), out).await?;
         }
         ClientCommand::Diff(args) => {
@@ -246,7 +249,10 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
         }
         ClientCommand::Get(args) => {
             let targets = Target::parse(&args.targets)?;
-            let hub = hub_in(&args.hub, &args.namespaces).await?;
+            let hub = args
+                .application
+                .connect(hub_in(&args.hub, &args.namespaces).await?)
+                .await?;
             let options = GetOptions {
                 selector: args.selector,
                 format: args.output.output,
@@ -258,7 +264,10 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
         ClientCommand::Delete(args) => delete(args, out).await?,
         ClientCommand::Scale(args) => {
             let selection = Selection::parse(&args.targets, SelectBy::from(&args.selection), "scale")?;
-            let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
+            let hub = args
+                .application
+                .connect(hub_in(&args.hub, &args.selection.namespaces).await?)
+                .await?;
             cli::scale(&hub, &selection, args.replicas, args.print.output.as_ref(), out).await?;
         }
         ClientCommand::Label(args) => edit_metadata(&args, "label", MetadataField::Labels, out).await?,
@@ -626,7 +635,10 @@ async fn edit_metadata(
     let (pairs, names): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_change);
     let selection = Selection::parse(&names, SelectBy::from(&args.selection), verb)?;
     let changes = MetadataChanges::parse(&pairs).map_err(cli::Error::from)?;
-    let hub = hub_in(&args.hub, &args.selection.namespaces).await?;
+    let hub = args
+        .application
+        .connect(hub_in(&args.hub, &args.selection.namespaces).await?)
+        .await?;
     let existing = if args.overwrite {
         ExistingValues::Replace
     } else {

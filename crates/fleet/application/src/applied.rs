@@ -1,10 +1,10 @@
-//! Tracks the objects that were applied with a Subscription, in its [`APPLIED_OBJECTS`] annotation.
+//! Tracks the objects that were applied with a Subscription, in its [`APPLIED_OBJECTS`](fleet_api::annotations::APPLIED_OBJECTS) annotation.
 //!
 //! An override is listed until it is dropped from the files, which deletes it. A template, HelmChart or Rollout is
 //! listed until the application is deleted.
 
-use fleet_api::annotations::APPLIED_OBJECTS;
 use fleet_api::apps::{self, GLOBALIZATIONS, Globalization, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
+use fleet_api::copies;
 use fleet_api::feed::Feed;
 use fleet_api::overrides::{OVERRIDES, belongs_to};
 use fleet_api::rollouts::ROLLOUTS;
@@ -14,13 +14,14 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use crate::Error;
+use crate::charts::Chart;
 use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW, for_object};
 use fleet_client::{Hub, SubscriptionName};
 
 /// The maximum size of the list: half of the limit on an object's annotations.
 const MAX_ANNOTATION_BYTES: usize = 128 << 10;
 
-fn is_kind(feed: &Feed, resource: &ApiResource) -> bool {
+pub(crate) fn is_kind(feed: &Feed, resource: &ApiResource) -> bool {
     feed.kind == resource.kind && feed.api_version == resource.api_version()
 }
 
@@ -62,15 +63,10 @@ pub fn feed_of(object: &Value) -> Feed {
 
 /// Returns the objects that were applied with a Subscription, oldest first.
 pub fn objects_of(subscription: &Value) -> Vec<Feed> {
-    let text = meta::annotation(subscription, APPLIED_OBJECTS).unwrap_or_default();
-    let entries: Vec<[String; 4]> = serde_json::from_str(text).unwrap_or_default();
-    let feed = |[api_version, kind, namespace, name]: [String; 4]| Feed {
-        kind,
-        api_version,
-        namespace,
-        name,
-    };
-    entries.into_iter().map(feed).filter(can_belong).collect()
+    copies::applied_objects(subscription)
+        .into_iter()
+        .filter(can_belong)
+        .collect()
 }
 
 /// Returns the annotation value with `added` appended and `removed` left out. Beyond [`MAX_ANNOTATION_BYTES`], the
@@ -92,18 +88,12 @@ pub fn updated_annotation(subscription: &Value, added: &[Feed], removed: &[Feed]
     format!("[{}]", entries.join(","))
 }
 
-/// Returns the Subscription in `all` that has an object as a feed, or that an override was applied with.
+/// Returns the Subscription in `all` that reads a feed's shared template, or that an override was applied with.
 pub fn find_user<'a>(mut all: impl Iterator<Item = &'a Value>, feed: &Feed) -> Option<&'a Value> {
-    all.find(|it| {
-        contains_feed(
-            &if is_override(feed) {
-                objects_of(it)
-            } else {
-                Feed::all_from_spec(it)
-            },
-            feed,
-        )
-    })
+    if is_override(feed) {
+        return all.find(|it| contains_feed(&objects_of(it), feed));
+    }
+    all.find(|it| copies::wants(it, feed) && !copies::owns(it, feed))
 }
 
 /// Returns the Subscription in `all` whose feed an override targets, and which therefore depends on the override's
@@ -112,7 +102,9 @@ pub fn find_override_user<'a>(mut all: impl Iterator<Item = &'a Value>, live: &V
     if fleet_api::overrides::is_override(live) {
         return all.find(|it| belongs_to(live, it));
     }
-    find_user(all, &Globalization::view(live).target()).filter(|_| is_override(&feed_of(live)))
+    let target = Globalization::view(live).target();
+    all.find(|it| apps::Subscription::view(it).has_feed(&target))
+        .filter(|_| is_override(&feed_of(live)))
 }
 
 /// Returns the overrides that were applied with a Subscription and are not in `desired`.
@@ -156,7 +148,7 @@ pub async fn exclusive_overrides(
     Ok(found)
 }
 
-fn to_ref(resource: ApiResource, feed: &Feed) -> ObjectRef {
+pub(crate) fn to_ref(resource: ApiResource, feed: &Feed) -> ObjectRef {
     ObjectRef {
         namespace: resource.namespaced.then(|| feed.namespace.clone()),
         name: feed.name.clone(),
@@ -176,12 +168,56 @@ pub fn locate(discovery: &ApiDiscovery, feed: &Feed) -> Result<ObjectRef, Error>
     ))
 }
 
+/// Returns the name of an object in the API: for the copy of a HelmChart, that of the stored one.
+pub fn stored_name(
+    resource: &ApiResource,
+    namespace: Option<&str>,
+    name: &str,
+    owner: Option<&str>,
+) -> String {
+    let feed = Feed {
+        kind: resource.kind.to_string(),
+        api_version: resource.api_version(),
+        namespace: namespace.unwrap_or_default().to_owned(),
+        name: name.to_owned(),
+    };
+    owner
+        .filter(|_| *resource == apps::HELM_CHARTS)
+        .map_or_else(|| name.to_owned(), |it| copies::name(it, &feed))
+}
+
+/// Gets an object, as the application of `hub` sees it.
 pub async fn read(hub: &Hub, object: &ObjectRef) -> Result<Option<Value>, Error> {
-    let found = hub
-        .client
-        .get_opt(&object.resource, object.namespace.as_deref(), &object.name)
-        .await;
-    found.map_err(Error::hub(format!("cannot get {}", object.title())))
+    read_raw(hub, object)
+        .await
+        .map_err(Error::hub(format!("cannot get {}", object.title())))
+}
+
+pub(crate) async fn read_raw(hub: &Hub, object: &ObjectRef) -> Result<Option<Value>, k8s_client::Error> {
+    match Chart::of(hub, object).await? {
+        Some(chart) => chart.read().await,
+        None => {
+            hub.client
+                .get_opt(&object.resource, object.namespace.as_deref(), &object.name)
+                .await
+        }
+    }
+}
+
+/// Like [`read`], but a missing object is the hub's error.
+pub async fn read_existing(hub: &Hub, object: &ObjectRef) -> Result<Value, k8s_client::Error> {
+    let ObjectRef {
+        resource,
+        namespace,
+        name,
+    } = object;
+    match Chart::of(hub, object).await? {
+        Some(chart) => chart
+            .read()
+            .await?
+            .ok_or_else(|| machinery::ApiError::not_found(&resource.group, &resource.plural, name).into()),
+        None => hub.client.get(resource, namespace.as_deref(), name).await,
+    }
 }
 
 pub async fn get(hub: &Hub, discovery: &ApiDiscovery, feed: &Feed) -> Result<Option<Value>, Error> {
@@ -195,19 +231,32 @@ pub fn is_template(resource: &ApiResource) -> bool {
 
 /// Lists the Subscriptions that are not being deleted. A user who may not list them gets only the `named` one.
 pub async fn subscriptions(hub: &Hub, named: Option<&SubscriptionName>) -> Result<Vec<Value>, Error> {
+    let mut all = list_subscriptions(hub, named)
+        .await
+        .map_err(Error::hub("cannot list subscriptions"))?;
+    all.retain(|it| !meta::is_deleting(it));
+    Ok(all)
+}
+
+pub(crate) async fn list_subscriptions(
+    hub: &Hub,
+    named: Option<&SubscriptionName>,
+) -> Result<Vec<Value>, k8s_client::Error> {
     let options = ListOptions {
         omit: apps::AVAILABLE_DETAILS,
         ..ListOptions::default()
     };
-    let mut all = match hub.client.list_all(&SUBSCRIPTIONS, None, &options).await {
-        Err(error) if error.is_forbidden() || error.is_not_found() => match named {
-            Some(name) => Vec::from_iter(read(hub, &name.object_ref()).await?),
+    match hub.client.list_all(&SUBSCRIPTIONS, None, &options).await {
+        Err(error) if error.is_forbidden() || error.is_not_found() => Ok(match named {
+            Some(it) => Vec::from_iter(
+                hub.client
+                    .get_opt(&SUBSCRIPTIONS, Some(&it.namespace), &it.name)
+                    .await?,
+            ),
             None => Vec::new(),
-        },
-        listed => listed.map_err(Error::hub("cannot list subscriptions"))?.items,
-    };
-    all.retain(|it| !meta::is_deleting(it));
-    Ok(all)
+        }),
+        listed => Ok(listed?.items),
+    }
 }
 
 #[cfg(test)]
@@ -219,7 +268,7 @@ mod tests {
     }
 
     fn annotated(text: &str) -> Value {
-        json!({"metadata": {"annotations": {APPLIED_OBJECTS: text}}})
+        json!({"metadata": {"annotations": {fleet_api::annotations::APPLIED_OBJECTS: text}}})
     }
 
     #[test]

@@ -18,9 +18,10 @@ use crate::error::Failures;
 use crate::history::HistoryRecorder;
 use crate::hold::{self, Hold, PlannedWrites};
 use crate::observer::{Event, Observer};
+use crate::ownership::Fence;
 use crate::subscription::SubscriptionArgs;
 use crate::write::{Tracking, WriteResult, comparable_content, write};
-use crate::{DryRunMode, Error, shared_feed};
+use crate::{DryRunMode, Error};
 use fleet_client::Hub;
 use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind};
 
@@ -54,13 +55,14 @@ pub async fn apply(
     options: &Apply,
     observer: &mut dyn Observer,
 ) -> Result<(), Error> {
+    let name = options.subscribe.as_ref().map(|it| &it.name);
+    let hub = &hub.for_application_if(name);
     let all = resolve(&hub.discover().await?, &hub.scope, objects);
     let mut failures = Failures::default();
-    let name = options.subscribe.as_ref().map(|it| &it.name);
     let confinement = Confinement::read(hub, name).await?;
     let all = confinement.skip_namespaces(all);
     confinement.check(&all, options.subscribe.as_ref()).await?;
-    let subscriptions = applied::subscriptions(hub, name).await?;
+    let mut subscriptions = applied::subscriptions(hub, name).await?;
     let owner = name.and_then(|it| it.find(&subscriptions));
     let mut plan = ApplyPlan::new(hub, all, options, &subscriptions, owner, &mut failures, observer).await?;
     if options.dry_run != DryRunMode::No {
@@ -79,9 +81,14 @@ pub async fn apply(
     }
     plan.losses(&subscriptions).confirm(hub, observer).await?;
     // The objects are listed before they are written, so that an undo finds them if this command is killed.
-    let owner = match owner {
-        Some(owner) => Some(hold::record_applied(hub, owner, &plan.objects, &[]).await?),
-        None => None,
+    let owner = match (owner, &options.subscribe) {
+        (Some(owner), _) => Some(hold::record_applied(hub, owner, &plan.objects, &[]).await?),
+        // One that is being deleted exists, and is not listed.
+        (None, Some(subscribe)) if plan.is_new() => {
+            subscriptions.push(subscribe.announce(hub, &plan.command(), &plan.objects).await?);
+            subscriptions.last().cloned()
+        }
+        (None, _) => None,
     };
     let history = HistoryRecorder::start(hub, name, &subscriptions, &plan.objects).await;
     let hold = Hold::begin(hub, &subscriptions, &plan.writes(owner.as_ref(), options.prune)).await?;
@@ -105,6 +112,8 @@ struct Step {
     desired: DesiredObject,
     live: Option<Value>,
     dry_run_result: WriteResult,
+    /// Whether the result is a template that the hub has not seen.
+    is_local: bool,
 }
 
 impl Step {
@@ -112,17 +121,6 @@ impl Step {
         self.live
             .as_ref()
             .is_none_or(|live| comparable_content(live) != comparable_content(&self.dry_run_result.object))
-    }
-
-    /// Refuses a change that would reach another Subscription's clusters.
-    fn check_not_shared(&self, subscribe: &SubscriptionArgs, subscriptions: &[Value]) -> Result<(), Error> {
-        let Some(live) = self.live.as_ref().filter(|_| self.is_change()) else {
-            return Ok(());
-        };
-        if subscribe.source_metadata.is_some() {
-            return crate::source::check_exclusive(&subscribe.name, Some(live), subscriptions);
-        }
-        shared_feed::check_unchanged(&subscribe.name, live, &self.dry_run_result.object, subscriptions)
     }
 }
 
@@ -197,16 +195,16 @@ impl ApplyPlan {
         if options.prune == Prune::Yes {
             dangling::warn_of_other_overrides(hub, &written, subscriptions, &plan.dropped).await;
         }
+        let fence = options
+            .subscribe
+            .as_ref()
+            .map(|it| Fence::new(hub, &it.name, subscriptions));
+        if let Some((fence, named)) = fence.as_ref().zip(named) {
+            fence.warn_of_policies(named).await;
+        }
         for step in &plan.steps {
-            if let Some(subscribe) = &options.subscribe {
-                failures.record(step.check_not_shared(subscribe, subscriptions))?;
-                if step.is_change() {
-                    for warning in
-                        shared_feed::side_effects(&subscribe.name, &step.dry_run_result.object, subscriptions)
-                    {
-                        hub.warn(&warning);
-                    }
-                }
+            if let Some(fence) = fence.as_ref().filter(|_| !step.is_local) {
+                failures.record(fence.check(step.live.as_ref(), &step.dry_run_result.object).await)?;
             }
             failures.record(dangling::check_target(
                 hub,
@@ -256,11 +254,14 @@ impl ApplyPlan {
             .find(|it| role["kind"] == it.kind && role["name"] == it.name);
         let binds_own_role =
             own_role.is_some_and(|it| earlier(&it.kind, &it.name).is_none_or(Step::is_change));
+        let mut is_local =
+            desired.crd.is_some() || dry_run == DryRunMode::Client && applied::is_template(&desired.resource);
         let dry_run_result = match write(hub, &desired, live.as_ref(), Some(tracking), dry_run).await {
             // The hub can check whether the user may bind a role only once the role is stored.
             Err(Error::Client(fleet_client::Error::Hub { source, .. }))
                 if binds_own_role && (source.is_forbidden() || source.is_not_found()) =>
             {
+                is_local = true;
                 write(hub, &desired, live.as_ref(), Some(tracking), DryRunMode::Client).await?
             }
             dry_run_result => dry_run_result?,
@@ -269,7 +270,19 @@ impl ApplyPlan {
             desired,
             live,
             dry_run_result,
+            is_local,
         })
+    }
+
+    /// Whether the apply creates its Subscription.
+    fn is_new(&self) -> bool {
+        self.subscription
+            .as_ref()
+            .is_some_and(|it| it.action == "created")
+    }
+
+    fn command(&self) -> String {
+        hold::command_id("apply", self.objects.iter().map(Feed::to_string))
     }
 
     fn losses<'a>(&self, subscriptions: &'a [Value]) -> DataLoss<'a> {
@@ -295,7 +308,7 @@ impl ApplyPlan {
         let exempt = in_files
             .filter(|it| it.resource == SUBSCRIPTIONS && change_set::from_object(&it.object).is_some());
         PlannedWrites {
-            command: hold::command_id("apply", self.objects.iter().map(Feed::to_string)),
+            command: self.command(),
             changes: written.chain(self.pruned.iter().map(|it| &it.1)).collect(),
             owner,
             is_full_apply: prune == Prune::Yes,
@@ -343,6 +356,9 @@ impl ApplyPlan {
         let mut written = subscribe
             .write(hub, &self.feeds, DryRunMode::No, observer)
             .await?;
+        if self.is_new() {
+            written.action = "created";
+        }
         written.object = hold::record_applied(hub, &written.object, &self.objects, &self.dropped).await?;
         report_subscription(observer, Some((subscribe, written)), &self.pruned)
     }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleet_api::annotations::KEEP;
 use fleet_api::apps::{HelmChart, Subscription};
 use fleet_api::clusters::{self, MANAGED_CLUSTERS};
+use fleet_api::copies;
 use fleet_api::data::needs_confirmation;
 use fleet_api::feed::Feed;
 use fleet_api::teams::Tenancy;
@@ -20,7 +21,7 @@ use serde_json::Value;
 use crate::Error;
 use crate::Observer;
 use crate::applied::{self, contains_feed};
-use fleet_client::Hub;
+use fleet_client::{Hub, SubscriptionName};
 
 /// The maximum number of clusters that a line names.
 const MAX_NAMED_CLUSTERS: usize = 3;
@@ -34,6 +35,8 @@ pub struct DataLoss<'a> {
     pub after: Vec<Value>,
     /// Feeds whose objects are deleted, whichever Subscription has them.
     removed: Vec<Feed>,
+    /// Those that only one Subscription loses, because it has a copy.
+    removed_copies: Vec<(String, Feed)>,
     /// The ManagedClusters whose labels change, with the new labels.
     relabeled: Vec<Value>,
     tenancy: Tenancy,
@@ -45,6 +48,7 @@ impl<'a> DataLoss<'a> {
             before,
             after: before.to_vec(),
             removed: Vec::new(),
+            removed_copies: Vec::new(),
             relabeled: Vec::new(),
             tenancy: Tenancy::default(),
         }
@@ -63,7 +67,10 @@ impl<'a> DataLoss<'a> {
         } else if feed.is_chart()
             && live.is_some_and(|it| HelmChart::view(it).spec().target_namespace() != target_namespace)
         {
-            self.removed.push(feed);
+            match meta::annotation(object, copies::OWNER) {
+                Some(owner) => self.removed_copies.push((owner.to_owned(), feed)),
+                None => self.removed.push(feed),
+            }
         } else if feed.kind == MANAGED_CLUSTERS.kind
             && live.is_some_and(|it| meta::labels(it) != meta::labels(object))
         {
@@ -132,19 +139,27 @@ impl<'a> DataLoss<'a> {
         relabeled.any(|it| namespaced_name(it) == cluster && self.is_outside_team(subscription, it))
     }
 
+    /// Whether a Subscription loses the objects of a feed that it keeps.
+    fn is_removed(&self, subscription: &Value, feed: &Feed) -> bool {
+        self.removed_copies
+            .iter()
+            .any(|it| it.0 == namespaced_name(subscription) && it.1.is_same(feed))
+            || contains_feed(&self.removed, feed) && !copies::owns(subscription, feed)
+    }
+
     /// Returns the feeds that hold data, each with the clusters where no Subscription delivers it afterwards.
     fn lost(&self, clusters: &[Value]) -> BTreeMap<Feed, BTreeSet<String>> {
         let data =
             |it: &Value| Vec::from_iter(Feed::all_from_spec(it).into_iter().filter(needs_confirmation));
         let after: Vec<_> = (self.after.iter())
-            .map(|it| (data(it), self.clusters_after(it, clusters)))
+            .map(|it| (data(it), self.clusters_after(it, clusters), it))
             .collect();
         let mut lost: BTreeMap<Feed, BTreeSet<String>> = BTreeMap::new();
         for subscription in self.before {
             for feed in data(subscription) {
                 let users = after
                     .iter()
-                    .filter(|it| contains_feed(&it.0, &feed) && !contains_feed(&self.removed, &feed));
+                    .filter(|it| contains_feed(&it.0, &feed) && !self.is_removed(it.2, &feed));
                 let users: Vec<_> = users.map(|it| &it.1).collect();
                 for cluster in bound(subscription).filter(|it| !users.iter().any(|names| names.contains(it)))
                 {
@@ -181,8 +196,20 @@ impl<'a> DataLoss<'a> {
             ..self.clone()
         };
         for (feed, clusters) in losses.lost(&clusters.unwrap_or_default().items) {
-            let template = applied::get(hub, &discovery, &feed).await;
-            if template.is_ok_and(|it| it.as_ref().is_some_and(is_kept)) {
+            // Each of those that have it in these clusters may have its own content.
+            let mut is_protected = true;
+            for user in self.before.iter().filter(|it| {
+                Subscription::view(it).has_feed(&feed) && bound(it).any(|it| clusters.contains(&it))
+            }) {
+                let template = applied::get(
+                    &hub.for_application(&SubscriptionName::of(user)),
+                    &discovery,
+                    &feed,
+                )
+                .await;
+                is_protected = is_protected && template.is_ok_and(|it| it.as_ref().is_some_and(is_kept));
+            }
+            if is_protected {
                 continue;
             }
             let names = clusters.iter().filter_map(|it| it.rsplit('/').next());

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::DryRunMode;
 use crate::applied::{self, contains_feed, feed_of};
+use crate::charts::Chart;
 use crate::confinement::Confinement;
 use crate::data_loss::{DataLoss, is_kept};
 use crate::desired::resolve;
@@ -70,6 +71,11 @@ pub async fn delete(
     flags: &Delete,
     observer: &mut dyn Observer,
 ) -> Result<(), Error> {
+    // A mistyped name must not hide that other Subscriptions use the objects.
+    let hub = &match &flags.subscription {
+        Some(name) if applied::read(hub, &name.object_ref()).await?.is_some() => hub.for_application(name),
+        Some(_) | None => hub.clone(),
+    };
     let has_objects = !objects.is_empty();
     let discovery = hub.discover().await?;
     let (mut rejections, mut missing, mut named) = (Failures::default(), Failures::default(), Vec::new());
@@ -91,11 +97,7 @@ pub async fn delete(
     let command = hold::command_id("delete", named.iter().map(ObjectRef::title));
     let mut plan = DeletePlan::new(hub, flags).await?;
     for object in named {
-        match hub
-            .client
-            .get(&object.resource, object.namespace.as_deref(), &object.name)
-            .await
-        {
+        match applied::read_existing(hub, &object).await {
             Ok(live) => plan.add(object, live),
             Err(error) if error.is_not_found() && flags.ignore_not_found => {}
             Err(error) if error.is_not_found() => missing.record(Err(delete_error(&object)(error)))?,
@@ -126,6 +128,8 @@ struct DeletePlan<'a> {
     objects: Vec<(ObjectRef, Value)>,
     /// Templates that were dropped from the files. They are deleted first, because only the Subscription records them.
     leftovers: Vec<(ObjectRef, Value)>,
+    /// The application's copies, which the controllers delete with its Subscription.
+    copies: Vec<ObjectRef>,
 }
 
 impl<'a> DeletePlan<'a> {
@@ -136,6 +140,7 @@ impl<'a> DeletePlan<'a> {
             subscriptions: applied::subscriptions(hub, flags.subscription.as_ref()).await?,
             objects: Vec::new(),
             leftovers: Vec::new(),
+            copies: Vec::new(),
         })
     }
 
@@ -182,7 +187,12 @@ impl<'a> DeletePlan<'a> {
                     let Ok(object) = applied::locate(discovery, &feed) else {
                         continue;
                     };
-                    if self.contains(&feed) || user(&feed).is_some() {
+                    let is_copy = fleet_api::copies::owns(subscription, &feed);
+                    if self.contains(&feed) || !is_copy && user(&feed).is_some() {
+                        continue;
+                    }
+                    if is_copy {
+                        self.copies.push(object);
                         continue;
                     }
                     let is_leftover = applied::is_template(&object.resource) && !contains_feed(&feeds, &feed);
@@ -209,6 +219,13 @@ impl<'a> DeletePlan<'a> {
                 .warn(&format!("subscription {:?} not found", name.to_string())),
         }
         for (object, live) in std::mem::take(&mut self.objects) {
+            if subscription
+                .as_ref()
+                .is_some_and(|it| fleet_api::copies::owns(it, &feed_of(&live)))
+            {
+                self.copies.push(object);
+                continue;
+            }
             let user = user(&feed_of(&live)).or_else(|| applied::find_override_user(remaining.iter(), &live));
             match user.map(namespaced_name) {
                 Some(user) => observer.notify(Event::Kept {
@@ -331,6 +348,12 @@ impl<'a> DeletePlan<'a> {
             } else {
                 Error::Several(vec![error, Error::RestNotDeleted])
             });
+        }
+        for object in self.copies.iter().rev() {
+            observer.notify(Event::Deleted {
+                object,
+                name: &discovery.name_of(object),
+            })?;
         }
         let planned = PlannedWrites {
             command,
@@ -506,7 +529,9 @@ pub(crate) async fn send_delete(
     object: &ObjectRef,
     mode: DryRunMode,
 ) -> Result<(), k8s_client::Error> {
-    let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
+    let chart = Chart::of(hub, object).await?;
+    let stored = chart.as_ref().map_or_else(|| object.clone(), Chart::stored);
+    let (resource, namespace, name) = (&stored.resource, stored.namespace.as_deref(), &stored.name);
     let dry_run = match mode {
         DryRunMode::Client => return hub.client.get(resource, namespace, name).await.map(drop),
         DryRunMode::No => DryRun::No,
@@ -516,7 +541,11 @@ pub(crate) async fn send_delete(
         dry_run,
         ..DeleteOptions::background()
     };
-    hub.client.delete(resource, namespace, name, &options).await
+    hub.client.delete(resource, namespace, name, &options).await?;
+    match chart.filter(|_| mode == DryRunMode::No) {
+        Some(chart) => chart.forget_copy().await,
+        None => Ok(()),
+    }
 }
 
 /// Describes what blocks the deletion of a terminating object.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::Error;
 use fleet_client::Hub;
 use fleet_client::Scope;
-use fleet_client::resolve::{ApiDiscovery, SHADOW, by_kind, for_object};
+use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind, for_object};
 
 /// Metadata that an API server sets. `kubectl get -o yaml` prints it; sent back, it would act as a precondition.
 const SERVER_METADATA: [&str; 8] = [
@@ -73,6 +73,7 @@ impl DesiredObject {
             // The hub does this too, but it sees only patches, and does not look into the last-applied annotation.
             fleet_api::exported::strip(&mut object);
         }
+        fleet_api::copies::unmark(&mut object);
         let metadata = meta::ensure_metadata(&mut object);
         metadata.retain(|field, _| !SERVER_METADATA.contains(&field.as_str()));
         match &namespace {
@@ -98,9 +99,16 @@ impl DesiredObject {
         format!("{kind}{dot}{group}/{}", self.name())
     }
 
+    pub(crate) fn object_ref(&self) -> ObjectRef {
+        ObjectRef {
+            resource: self.resource.clone(),
+            namespace: self.namespace.clone(),
+            name: self.name().to_owned(),
+        }
+    }
+
     pub async fn live(&self, hub: &Hub) -> Result<Option<Value>, Error> {
-        hub.client
-            .get_opt(&self.resource, self.namespace.as_deref(), self.name())
+        crate::applied::read_raw(hub, &self.object_ref())
             .await
             .map_err(Error::hub(format!("cannot get {}", self.title())))
     }

@@ -67,12 +67,8 @@ pub enum Error {
         named: String,
         owner: String,
     },
-    /// The object differs from the one that another Subscription delivers.
-    #[error(
-        "{feed} differs from the one that subscription {user:?} delivers, and the hub stores it once: use another name \
-         or namespace, or an Override"
-    )]
-    SharedFeed { feed: Box<Feed>, user: String },
+    #[error(transparent)]
+    Ownership(#[from] Box<crate::ownership::OwnershipError>),
     #[error("an empty selector matches every cluster")]
     EmptySelector,
     /// The Subscription that is applied cannot be written.
@@ -147,7 +143,7 @@ impl Error {
             | Self::OutsideTeam(_)
             | Self::NoTeamCluster { .. }
             | Self::ForeignOverride { .. }
-            | Self::SharedFeed { .. }
+            | Self::Ownership(_)
             | Self::Source(_)
             | Self::CannotOrphan { .. }
             | Self::ManagedBySource(_)

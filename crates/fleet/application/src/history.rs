@@ -15,7 +15,7 @@ mod undo;
 use machinery::meta;
 use serde_json::Value;
 
-pub(crate) use self::content::read_content;
+pub(crate) use self::content::{normalize, read_content};
 pub(crate) use self::log::changes;
 pub use self::log::{ObjectChange, revision_changes, revision_log};
 pub(crate) use self::record::HistoryRecorder;

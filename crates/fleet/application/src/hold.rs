@@ -11,6 +11,7 @@ use std::time::Duration;
 use fleet_api::annotations::{APPLIED_OBJECTS, CHANGE_SET, FROZEN_BY, OVERRIDES_REVISION};
 use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::change_set::{self, held_by};
+use fleet_api::copies;
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use k8s_client::Patch;
@@ -26,8 +27,8 @@ use fleet_client::resolve::ObjectRef;
 
 /// How long the controllers get to acknowledge a write. If they are down, they will start with all writes in their
 /// caches.
-const ACK_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(15);
+pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
 /// Identifies a command by its objects, so that a rerun is recognized even with corrected files.
 pub(crate) fn command_id(verb: &str, objects: impl Iterator<Item = String>) -> String {
@@ -86,12 +87,22 @@ impl PlannedWrites<'_> {
                     && fleet_api::rollouts::Rollout::view(it).spec().subscription()
                         == meta::name(subscription)
             }
-            feed => is_this_subscription(it) || contains_feed(&feeds, &feed),
+            feed => {
+                let reads = || {
+                    meta::annotation(it, copies::OWNER)
+                        .map_or_else(|| !copies::owns(subscription, &feed), |owner| owner == key)
+                };
+                is_this_subscription(it) || contains_feed(&feeds, &feed) && reads()
+            }
         };
         self.changes.iter().filter(|it| concerns(it)).count()
     }
 
     fn decide(&self, subscription: &Value) -> Decision {
+        // No write reaches another application, whose own interrupted command may have the same ID.
+        if self.owner.is_some() && !self.is_owner(subscription) && copies::is_application(subscription) {
+            return Decision::Skip;
+        }
         let superseded = self.owner.filter(|_| self.is_full_apply).and_then(held_by);
         match held_by(subscription) {
             Some(other) if other == self.command || Some(other) == superseded => return Decision::Hold,
@@ -165,7 +176,9 @@ impl Hold {
             wait(hub, &object_ref(subscription), deadline, is_acknowledged).await?;
         }
         // An interrupted command may have written the overrides already.
-        let must_apply = |it: &&Value| plan.changes_overrides_of(it) || held_by(it).is_some();
+        let has_feeds = |it: &Value| !Feed::all_from_spec(it).is_empty();
+        let must_apply =
+            |it: &&Value| plan.changes_overrides_of(it) || held_by(it).is_some() && has_feeds(it);
         let overridden = plan.owner.filter(must_apply).cloned();
         Ok(Self { held, overridden })
     }
@@ -304,6 +317,32 @@ pub(crate) async fn annotate(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_apply_neither_holds_nor_releases_another_application() {
+        let maps = ["a", "b"]
+            .map(|name| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}));
+        let feeds = maps.each_ref().map(|it| Feed::from_object(it).to_value());
+        let subscription = |name: &str, annotations: Value| json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"feeds": feeds}});
+        let staging = subscription("staging", json!({APPLIED_OBJECTS: "[]"}));
+        let plan = PlannedWrites {
+            command: "apply-1".into(),
+            changes: maps.iter().collect(),
+            owner: Some(&staging),
+            ..PlannedWrites::default()
+        };
+        for (annotations, expected) in [
+            (json!({}), Decision::Hold),
+            (json!({APPLIED_OBJECTS: "[]"}), Decision::Skip),
+            (
+                json!({APPLIED_OBJECTS: "[]", CHANGE_SET: change_set::hold("apply-1", "uid")}),
+                Decision::Skip,
+            ),
+        ] {
+            let other = subscription("other", annotations);
+            assert_eq!(plan.decide(&other), expected, "{other}");
+        }
+    }
 
     #[test]
     fn holds_for_several_writes_and_releases_only_what_it_completes() {

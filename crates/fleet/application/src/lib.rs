@@ -5,6 +5,7 @@
 
 pub mod applied;
 pub mod apply;
+mod charts;
 pub mod clusters;
 pub mod confinement;
 mod dangling;
@@ -20,11 +21,12 @@ mod kept_objects;
 pub mod manifest;
 pub mod metadata;
 mod observer;
+pub mod ownership;
 pub mod plan;
 pub mod preview;
 pub mod rollout;
 pub mod scale;
-mod shared_feed;
+
 pub mod source;
 pub mod subscription;
 pub mod sync;

@@ -145,12 +145,9 @@ impl MetadataChanges {
             MetadataField::Labels => "labels",
             MetadataField::Annotations => "annotations",
         };
-        let (resource, namespace, name) = (&object.resource, object.namespace.as_deref(), &object.name);
-        let title = object.title();
+        let (target, title) = (object, object.title());
         let failed = || Error::hub(format!("cannot update the {field} of {title}"));
-        let mut object = hub
-            .client
-            .get(resource, namespace, name)
+        let mut object = crate::applied::read_existing(hub, target)
             .await
             .map_err(failed())?;
         let change = self.change(&object, field, existing);
@@ -162,10 +159,8 @@ impl MetadataChanges {
         let is_changed = !change.is_empty();
         if is_changed {
             let patch = json!({"metadata": {field: change}});
-            let patched = hub
-                .client
-                .patch(resource, namespace, name, None, Patch::Merge, &patch)
-                .await;
+            let patched =
+                crate::write::patch_object(hub, target, Patch::Merge, &patch, crate::DryRunMode::No).await;
             object = patched.map_err(failed())?;
         }
         Ok(Edited {

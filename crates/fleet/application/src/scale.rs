@@ -1,16 +1,17 @@
 //! Sets the replicas of a template.
 
 use fleet_api::feed::Feed;
-use fleet_client::Hub;
 use fleet_client::resolve::{ObjectRef, SHADOW};
+use fleet_client::{Hub, SubscriptionName};
 use k8s_client::Patch;
 use machinery::ApiResource;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{Error, applied};
 
 /// The template of a feed that has replicas.
 pub struct ScalableTemplate {
+    hub: Hub,
     object: ObjectRef,
     pub replicas: u64,
 }
@@ -18,12 +19,19 @@ pub struct ScalableTemplate {
 impl ScalableTemplate {
     /// # Errors
     /// Returns an [`Error`] if the template is missing or cannot be read.
-    pub async fn read(hub: &Hub, feed: &Feed) -> Result<Self, Error> {
+    pub async fn read(hub: &Hub, subscription: &Value, feed: &Feed) -> Result<Self, Error> {
+        let name =
+            fleet_api::copies::is_application(subscription).then(|| SubscriptionName::of(subscription));
+        let hub = &hub.for_application_if(name.as_ref());
         let object = applied::locate(&hub.discover().await?, feed)?;
         let template = applied::read(hub, &object).await?;
         let template = template.ok_or_else(|| Error::NoTemplate(Box::new(feed.clone())))?;
         let replicas = template["spec"]["replicas"].as_u64().unwrap_or(1);
-        Ok(Self { object, replicas })
+        Ok(Self {
+            hub: hub.clone(),
+            object,
+            replicas,
+        })
     }
 
     /// The subresource that [`Self::scale`] patches, for a workload of the group `apps`.
@@ -36,8 +44,8 @@ impl ScalableTemplate {
 
     /// # Errors
     /// Returns an [`Error`] if the hub rejects it.
-    pub async fn scale(&self, hub: &Hub, replicas: u32) -> Result<(), Error> {
-        set_replicas(hub, &self.object, replicas).await
+    pub async fn scale(&self, replicas: u32) -> Result<(), Error> {
+        set_replicas(&self.hub, &self.object, replicas).await
     }
 }
 

@@ -3,8 +3,9 @@
 
 use std::str::FromStr;
 
-use fleet_api::annotations::DEPENDS_ON;
+use fleet_api::annotations::{APPLIED_OBJECTS, CHANGE_SET, DEPENDS_ON};
 use fleet_api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
+use fleet_api::change_set;
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::feed::Feed;
 use fleet_client::SubscriptionName;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use crate::desired::DesiredObject;
 use crate::observer::{Event, Observer, Unattended};
 use crate::write::{WriteResult, patch, post};
-use crate::{DryRunMode, Error};
+use crate::{DryRunMode, Error, applied};
 use fleet_client::Hub;
 use fleet_client::resolve::SHADOW;
 
@@ -186,7 +187,7 @@ impl SubscriptionArgs {
         };
         let listed = hub.client.list(&MANAGED_CLUSTERS, None, &matching).await;
         if listed.is_ok_and(|listed| listed.items.is_empty() && listed.continue_token.is_empty()) {
-            let rest = if live.is_some() {
+            let rest = if live.is_some_and(|it| !Feed::all_from_spec(it).is_empty()) {
                 "; it stays in the clusters that it is in"
             } else {
                 ""
@@ -234,6 +235,47 @@ impl SubscriptionArgs {
         Err(self.error(Problem::OtherSelector(description)))
     }
 
+    /// Creates the Subscription without feeds, held by `command`, and with the `objects` that are about to be written. Other
+    /// applies then see which templates it uses, and it can list its copies.
+    pub(crate) async fn announce(&self, hub: &Hub, command: &str, objects: &[Feed]) -> Result<Value, Error> {
+        let mut desired = self.desired(None, &[])?.0;
+        // It has no UID yet, and two Subscriptions must not complete each other's change set.
+        let id = format!("{:x}", clock::fnv1a(self.name.to_string().bytes()));
+        meta::set_annotation(&mut desired.object, CHANGE_SET, &change_set::hold(command, &id));
+        meta::set_annotation(
+            &mut desired.object,
+            APPLIED_OBJECTS,
+            &applied::updated_annotation(&Value::Null, objects, &[]),
+        );
+        post(hub, &desired, &desired.object, DryRunMode::No)
+            .await
+            .map_err(self.write_error())
+    }
+
+    fn write_error(&self) -> impl FnOnce(k8s_client::Error) -> Error + use<> {
+        Error::hub(format!(
+            "subscription {:?} cannot be applied",
+            self.name.to_string()
+        ))
+    }
+
+    /// Returns the Subscription with these feeds, and the merge patch of its metadata.
+    fn desired(&self, live: Option<&Value>, feeds: &[Value]) -> Result<(DesiredObject, Value), Error> {
+        let mut desired = self.empty_object();
+        desired.object["spec"] = self.spec(live, feeds)?;
+        let mut change = json!({"metadata": self.source_metadata.clone().unwrap_or_else(|| json!({}))});
+        if let Some(listed) = &self.depends_on {
+            change["metadata"]["annotations"][DEPENDS_ON] =
+                json!(Some(listed.join(",")).filter(|it| !it.is_empty()));
+        }
+        merge_patch(&mut desired.object, &change);
+        // This marks an application.
+        if live.is_none() {
+            meta::set_annotation(&mut desired.object, APPLIED_OBJECTS, "[]");
+        }
+        Ok((desired, change))
+    }
+
     pub(crate) async fn write(
         &self,
         hub: &Hub,
@@ -270,22 +312,12 @@ impl SubscriptionArgs {
         dry_run: DryRunMode,
         observer: &mut dyn Observer,
     ) -> Result<WriteResult, Error> {
-        let mut desired = self.empty_object();
-        desired.object["spec"] = self.spec(live.as_ref(), feeds)?;
-        let mut change = json!({"metadata": self.source_metadata.clone().unwrap_or_else(|| json!({}))});
-        if let Some(listed) = &self.depends_on {
-            change["metadata"]["annotations"][DEPENDS_ON] =
-                json!(Some(listed.join(",")).filter(|it| !it.is_empty()));
-        }
-        merge_patch(&mut desired.object, &change);
+        let (desired, mut change) = self.desired(live.as_ref(), feeds)?;
         self.warn_about_mistakes(hub, live.as_ref(), &desired.object, observer)
             .await?;
-        let failed = Error::hub(format!(
-            "subscription {:?} cannot be applied",
-            self.name.to_string()
-        ));
+        let failed = self.write_error();
         let Some(mut object) = live else {
-            let created = post(&hub.client, &desired, &desired.object, dry_run).await;
+            let created = post(hub, &desired, &desired.object, dry_run).await;
             return Ok(WriteResult {
                 object: created.map_err(failed)?,
                 action: "created",
@@ -304,7 +336,7 @@ impl SubscriptionArgs {
             merge_patch(&mut object, &change);
             meta::ensure_metadata(&mut object).remove("managedFields");
         } else {
-            object = patch(&hub.client, &desired, Patch::Merge, &change, dry_run)
+            object = patch(hub, &desired, Patch::Merge, &change, dry_run)
                 .await
                 .map_err(failed)?;
         }

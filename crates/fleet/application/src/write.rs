@@ -3,12 +3,14 @@
 use fleet_api::feed::Feed;
 use fleet_api::overrides::OVERRIDES;
 use fleet_client::Hub;
+use fleet_client::resolve::ObjectRef;
 use k8s_client::{Client, Patch};
 use machinery::meta;
 use machinery::patch::merge_diff;
 use serde_json::{Value, json};
 
 use crate::Error;
+use crate::charts::Chart;
 use crate::desired::{DesiredObject, reject_null_selectors};
 use crate::three_way::{Merge, with_last_applied};
 
@@ -55,7 +57,7 @@ pub(crate) async fn write(
     let (object, action) = match tracking {
         None => {
             let dry_run = effective_dry_run(hub, desired, dry_run)?;
-            let created = post(&hub.client, desired, &desired.object, dry_run).await;
+            let created = post(hub, desired, &desired.object, dry_run).await;
             let failed = Error::hub(format!("cannot create {}", desired.title()));
             (created.map_err(failed)?, "created")
         }
@@ -68,7 +70,7 @@ pub(crate) async fn write(
             let object = match effective_dry_run(hub, desired, dry_run)? {
                 DryRunMode::Client => Ok(desired.object.clone()),
                 dry_run @ (DryRunMode::No | DryRunMode::Server) => {
-                    patch(&hub.client, desired, apply, &desired.object, dry_run).await
+                    patch(hub, desired, apply, &desired.object, dry_run).await
                 }
             };
             (object.map_err(apply_error(desired))?, "serverside-applied")
@@ -86,7 +88,7 @@ pub async fn apply_client_side(
 ) -> Result<WriteResult, Error> {
     let dry_run = effective_dry_run(hub, desired, dry_run)?;
     let Some(live) = live else {
-        let created = post(&hub.client, desired, &with_last_applied(&desired.object), dry_run).await;
+        let created = post(hub, desired, &with_last_applied(&desired.object), dry_run).await;
         return Ok(WriteResult {
             object: created.map_err(apply_error(desired))?,
             action: "created",
@@ -99,7 +101,7 @@ pub async fn apply_client_side(
     let object = if merge.is_empty() || dry_run == DryRunMode::Client {
         merge.merged
     } else {
-        send_merge(&hub.client, desired, live, &merge, dry_run)
+        send_merge(hub, desired, live, &merge, dry_run)
             .await
             .map_err(apply_error(desired))?
     };
@@ -142,12 +144,28 @@ fn apply_error(desired: &DesiredObject) -> impl FnOnce(k8s_client::Error) -> Err
 }
 
 pub async fn post(
-    client: &Client,
+    hub: &Hub,
     desired: &DesiredObject,
     object: &Value,
     dry_run: DryRunMode,
 ) -> Result<Value, k8s_client::Error> {
-    let (resource, namespace) = (&desired.resource, desired.namespace.as_deref());
+    let target = desired.object_ref();
+    match Chart::of(hub, &target)
+        .await?
+        .filter(|_| dry_run != DryRunMode::Client)
+    {
+        Some(chart) => chart.create(object, None, dry_run).await,
+        None => send_post(&hub.client, &target, object, dry_run).await,
+    }
+}
+
+pub(crate) async fn send_post(
+    client: &Client,
+    target: &ObjectRef,
+    object: &Value,
+    dry_run: DryRunMode,
+) -> Result<Value, k8s_client::Error> {
+    let (resource, namespace) = (&target.resource, target.namespace.as_deref());
     match dry_run {
         DryRunMode::No => client.create(resource, namespace, object).await,
         DryRunMode::Server => client.dry_run_create(resource, namespace, object).await,
@@ -156,7 +174,7 @@ pub async fn post(
 }
 
 pub async fn patch(
-    client: &Client,
+    hub: &Hub,
     desired: &DesiredObject,
     patch_type: Patch,
     body: &Value,
@@ -165,7 +183,7 @@ pub async fn patch(
     let (resource, namespace, name) = (&desired.resource, desired.namespace.as_deref(), desired.name());
     // A null in an Override removes a field in the members, and a merge patch cannot store one.
     let (patch_type, body) = if *resource == OVERRIDES && patch_type == Patch::Merge {
-        let mut merged = client.get(resource, namespace, name).await?;
+        let mut merged = hub.client.get(resource, namespace, name).await?;
         machinery::patch::merge_patch(&mut merged, body);
         for field in ["patch", "values"] {
             if let Some(content) = desired.object["spec"].get(field) {
@@ -182,6 +200,54 @@ pub async fn patch(
     } else {
         (patch_type, body)
     };
+    patch_object(hub, &desired.object_ref(), patch_type, body, dry_run).await
+}
+
+/// Patches an object, as the application of `hub` sees it.
+pub(crate) async fn patch_object(
+    hub: &Hub,
+    target: &ObjectRef,
+    patch_type: Patch,
+    body: &Value,
+    dry_run: DryRunMode,
+) -> Result<Value, k8s_client::Error> {
+    match Chart::of(hub, target).await? {
+        Some(chart) => chart.patch(patch_type, body, dry_run).await,
+        None => send_patch(&hub.client, target, patch_type, body, dry_run).await,
+    }
+}
+
+/// Replaces the `live` object with an `edited` one, unless that has an outdated resource version.
+pub async fn replace(
+    hub: &Hub,
+    target: &ObjectRef,
+    live: &Value,
+    edited: &Value,
+) -> Result<Value, k8s_client::Error> {
+    let Some(chart) = Chart::of(hub, target).await? else {
+        return hub
+            .client
+            .replace(
+                &target.resource,
+                target.namespace.as_deref(),
+                &target.name,
+                edited,
+            )
+            .await;
+    };
+    let mut patch = merge_diff(&comparable_content(live), &comparable_content(edited));
+    patch["metadata"]["resourceVersion"] = edited["metadata"]["resourceVersion"].clone();
+    chart.patch(Patch::Merge, &patch, DryRunMode::No).await
+}
+
+pub(crate) async fn send_patch(
+    client: &Client,
+    target: &ObjectRef,
+    patch_type: Patch,
+    body: &Value,
+    dry_run: DryRunMode,
+) -> Result<Value, k8s_client::Error> {
+    let (resource, namespace, name) = (&target.resource, target.namespace.as_deref(), &target.name);
     match dry_run {
         DryRunMode::No => {
             client
@@ -199,19 +265,19 @@ pub async fn patch(
 /// Sends a merge. Clusternet's hub has no types for templates and rejects strategic patches, so it gets a JSON merge
 /// patch.
 async fn send_merge(
-    client: &Client,
+    hub: &Hub,
     desired: &DesiredObject,
     live: &Value,
     merge: &Merge,
     dry_run: DryRunMode,
 ) -> Result<Value, k8s_client::Error> {
-    let sent = patch(client, desired, merge.patch_type.clone(), &merge.patch, dry_run).await;
+    let sent = patch(hub, desired, merge.patch_type.clone(), &merge.patch, dry_run).await;
     match &sent {
         Err(k8s_client::Error::Api(error))
             if merge.patch_type == Patch::Strategic && matches!(error.code, 400 | 415) =>
         {
             patch(
-                client,
+                hub,
                 desired,
                 Patch::Merge,
                 &merge_diff(live, &merge.merged),
@@ -276,7 +342,7 @@ mod tests {
                 },
             ));
             let merge = Merge::new(&desired.object, &live).unwrap();
-            let sent = send_merge(&client, &desired, &live, &merge, DryRunMode::No).await;
+            let sent = send_merge(&Hub::from_client(client), &desired, &live, &merge, DryRunMode::No).await;
             assert_eq!(content_types.lock().unwrap().len(), attempts, "{status_code}");
             assert_eq!(sent.is_ok(), attempts == 2, "{status_code}");
             if let Ok(stored) = sent {

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use distribution::render::base::base_name;
 use fleet_api::annotations::{KEEP, VERSION};
 use fleet_api::feed::Feed;
-use fleet_api::labels;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::teams::{Owner, Tenancy};
+use fleet_api::{copies, labels};
 use futures::future::BoxFuture;
 use k8s_client::ObjectKey;
 use machinery::meta;
@@ -144,11 +144,16 @@ impl Snapshot {
     pub(crate) fn new(subscriptions: &[Value], charts: &[Value], tenancy: Tenancy) -> Self {
         let charts: BTreeMap<ObjectKey, &Value> =
             charts.iter().map(|it| (ObjectKey::from_object(it), it)).collect();
-        let id = |feed: &Feed| {
+        let id = |subscription: &Value, feed: &Feed| {
             if !feed.is_chart() {
                 return Some(ObjectId::from_feed(feed));
             }
-            let chart = charts.get(&ObjectKey::new(&*feed.namespace, &*feed.name))?;
+            let copy = copies::owns(subscription, feed)
+                .then(|| copies::name(&meta::namespaced_name(subscription), feed));
+            let chart = charts.get(&ObjectKey::new(
+                &*feed.namespace,
+                copy.as_deref().unwrap_or(&feed.name),
+            ))?;
             Some(release::for_chart(&feed.name, chart))
         };
         let mut interner = placement::KeyInterner::default();
@@ -173,7 +178,7 @@ impl Snapshot {
                     keep: meta::annotation(object, KEEP) == Some("true"),
                     objects: Feed::all_from_spec(object)
                         .iter()
-                        .filter_map(id)
+                        .filter_map(|it| id(object, it))
                         .map(|it| it.to_json())
                         .filter(|it| tenancy.may_hold(meta::namespace(object), &Feed::from_value(it)))
                         .collect(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_api::{finalizers, reasons};
+use fleet_api::{copies, finalizers, reasons};
 use machinery::meta;
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ pub(crate) fn blocker(feed: &Feed, template: Option<&Value>) -> Option<Blocker> 
 /// An index of Manifests and HelmCharts by feed. The caller updates it from the events of both informers.
 #[derive(Debug, Default)]
 pub struct FeedIndex {
-    /// If a feed has several templates, which should not happen, the first by namespace and name wins.
+    /// If a feed has several shared templates, which should not happen, the first by namespace and name wins.
     templates: BTreeMap<Feed, Templates>,
 }
 
@@ -83,16 +83,39 @@ impl FeedIndex {
         }
     }
 
-    /// Returns a feed's template. A chart's API version is ignored.
-    pub fn get(&self, feed: &Feed) -> Option<&Arc<Value>> {
-        if feed.is_chart() {
-            let chart = Feed {
+    /// Returns a feed's shared template.
+    pub fn shared(&self, feed: &Feed) -> Option<&Arc<Value>> {
+        self.all(feed).find(|it| copies::owner(it).is_none())
+    }
+
+    /// Returns the template that a Subscription reads for a feed: its own copy if it lists one, or else the shared one.
+    pub fn get(&self, subscription: &Value, feed: &Feed) -> Option<&Arc<Value>> {
+        if !copies::owns(subscription, feed) {
+            return self.shared(feed);
+        }
+        let key = meta::namespaced_name(subscription);
+        self.all(feed).find(|it| copies::owner(it) == Some(&key))
+    }
+
+    /// Returns a feed's shared template and its copies. A chart's API version is ignored.
+    pub fn all(&self, feed: &Feed) -> impl Iterator<Item = &Arc<Value>> + use<'_> {
+        let found = if feed.is_chart() {
+            self.templates.get(&Feed {
                 api_version: fleet_api::apps::HELM_CHARTS.api_version(),
                 ..feed.clone()
-            };
-            return self.templates.get(&chart)?.values().next();
-        }
-        self.templates.get(feed)?.values().next()
+            })
+        } else {
+            self.templates.get(feed)
+        };
+        found.into_iter().flat_map(Templates::values)
+    }
+
+    /// Returns all copies of the Subscription `NAMESPACE/NAME`. It visits every template.
+    pub fn copies_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a Arc<Value>> {
+        self.templates
+            .values()
+            .flat_map(Templates::values)
+            .filter(move |it| copies::owner(it) == Some(owner))
     }
 }
 
@@ -135,13 +158,16 @@ mod tests {
         let mut index = FeedIndex::default();
         index.insert(&manifest);
         index.insert(&chart);
-        assert_eq!(index.get(&feed("apps/v1 Deployment shop/web")), Some(&manifest));
         assert_eq!(
-            index.get(&feed("apps.clusternet.io/v9 HelmChart shop/mysql")),
+            index.shared(&feed("apps/v1 Deployment shop/web")),
+            Some(&manifest)
+        );
+        assert_eq!(
+            index.shared(&feed("apps.clusternet.io/v9 HelmChart shop/mysql")),
             Some(&chart)
         );
-        assert_eq!(index.get(&feed("apps/v1 Deployment other/web")), None);
+        assert_eq!(index.shared(&feed("apps/v1 Deployment other/web")), None);
         index.remove(&manifest);
-        assert_eq!(index.get(&feed("apps/v1 Deployment shop/web")), None);
+        assert_eq!(index.shared(&feed("apps/v1 Deployment shop/web")), None);
     }
 }

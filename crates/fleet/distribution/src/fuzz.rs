@@ -53,7 +53,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             subscription: &sub,
             namespace: &|name| (*name == namespace).then(|| Arc::clone(&a_base)),
             bases: &bases,
-            template: &|feed| feeds.get(feed).cloned(),
+            template: &|feed| feeds.shared(feed).cloned(),
             hold_reason: &|base| {
                 let mut context = context;
                 context.namespace = machinery::meta::namespace(base);
@@ -67,7 +67,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             tenancy: &fleet_api::teams::Tenancy::default(),
             base: &a_base,
             content: base::Content::Current,
-            template: &|feed| feeds.get(feed).cloned(),
+            template: &|feed| feeds.shared(feed).cloned(),
             descriptions: &descriptions,
             overrides: &overrides,
             packing: &pack::Packing {
@@ -93,7 +93,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
         inventory::plan(&inventory::View {
             subscription: &sub,
             inventory: Some(&a_base),
-            template: &|feed| feeds.get(feed).cloned(),
+            template: &|feed| feeds.shared(feed).cloned(),
             custom_kinds: &CustomKinds::default(),
         }),
         protection::plan(&protection::View {
@@ -113,7 +113,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             dependency_problem: None,
             is_outdated: &|_| false,
             cluster: &|_, _| clusters.first().cloned(),
-            template: &|feed| feeds.get(feed).cloned(),
+            template: &|feed| feeds.shared(feed).cloned(),
             generation: status::observed_generation(&sub, None, &[]),
             now: jiff::Timestamp::UNIX_EPOCH,
         }),

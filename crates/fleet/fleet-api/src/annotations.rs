@@ -51,6 +51,8 @@ pub const FROZEN_BY: &str = "apps.tombolo.io/frozen-by";
 /// On a Subscription, set by `apply --subscription`: the objects that were applied with it, as a JSON list of
 /// `[apiVersion, kind, namespace, name]`.
 pub const APPLIED_OBJECTS: &str = "apps.tombolo.io/applied-objects";
+/// On a Subscription, set by the controllers: the comma-separated features that clients may rely on.
+pub const CONTROLLER_FEATURES: &str = "apps.tombolo.io/controller-features";
 /// On a ManagedCluster, set by the controllers: the most recent transitions of its `Ready` condition.
 pub const READY_TRANSITIONS: &str = "clusters.tombolo.io/ready-turns";
 /// A label of a ManagedCluster, because the member cannot write labels: `true` declares that the cluster, which is not

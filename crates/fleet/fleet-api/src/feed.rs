@@ -73,7 +73,13 @@ impl Feed {
     /// Returns the feed that refers to a HelmChart or a Manifest, or `None` if the Manifest lacks its labels.
     pub fn from_template(object: &Value) -> Option<Self> {
         if meta::kind(object) == HELM_CHART {
-            return Some(Self::from_object(object));
+            let mut feed = Self::from_object(object);
+            if let Some(name) =
+                crate::copies::owner(object).and(meta::annotation(object, labels::CONFIG_NAME))
+            {
+                name.clone_into(&mut feed.name);
+            }
+            return Some(feed);
         }
         let label = |key: &str| meta::label(object, key).unwrap_or_default();
         // A name that is not a valid label value is in the annotation of the same key; the label then holds a digest.
@@ -86,7 +92,7 @@ impl Feed {
             kind: kind.to_owned(),
             api_version: resource::join_api_version(
                 label(labels::CONFIG_GROUP),
-                label(labels::CONFIG_VERSION),
+                full(labels::CONFIG_VERSION),
             ),
             namespace: full(labels::CONFIG_NAMESPACE).to_owned(),
             name: name.to_owned(),
@@ -138,6 +144,17 @@ impl Feed {
     /// Like [`Self::is_same`] for the JSON of a feed, and cheap where the names differ.
     pub fn is_same_as_json(&self, json: &Value) -> bool {
         json["name"] == self.name && Self::from_value(json).is_same(self)
+    }
+
+    /// Returns a text that is equal for the feeds that are [the same](Self::is_same). Names of stored copies derive from it.
+    pub fn identity_text(&self) -> String {
+        format!(
+            "{}/{}/{}/{}",
+            self.distinct_group(),
+            self.kind,
+            self.namespace,
+            self.name
+        )
     }
 
     fn identity(&self) -> Identity<'_> {

@@ -11,6 +11,7 @@ pub mod change_set;
 pub mod chart_values;
 pub mod chart_version;
 pub mod clusters;
+pub mod copies;
 mod crd_spec;
 pub mod data;
 pub mod descriptions;

@@ -13,6 +13,7 @@ use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use crate::Error;
+use crate::SubscriptionName;
 use crate::resolve::ApiDiscovery;
 use crate::sanitize;
 use crate::scope::{Namespaces, Scope};
@@ -82,6 +83,7 @@ pub struct Hub {
     pub selector: LabelSelector,
     /// `NAMESPACE/NAME` of the Subscription that the kubeconfig is scoped to; commands do not use that scope.
     pub scoped_to: Option<String>,
+    application: Option<SubscriptionName>,
     warn: Option<Warnings>,
 }
 
@@ -160,6 +162,7 @@ impl Hub {
             source: None,
             selector: LabelSelector::everything(),
             scoped_to: None,
+            application: None,
             validation: FieldValidation::Warn,
             warn: None,
         }
@@ -171,6 +174,33 @@ impl Hub {
             scope: Scope::new(Namespaces::All, "default".to_owned()),
             ..self
         }
+    }
+
+    /// Returns a connection that reads and writes the templates of one application, which may be its
+    /// [copies](fleet_api::copies).
+    #[must_use]
+    pub fn for_application(&self, name: &SubscriptionName) -> Self {
+        let is_template = |_: &_, path: &str| path.contains("/apis/shadow/v1alpha1/");
+        Self {
+            client: self.client.clone().with_parameter(
+                fleet_api::copies::PARAMETER,
+                &name.to_string(),
+                is_template,
+            ),
+            application: Some(name.clone()),
+            ..self.clone()
+        }
+    }
+
+    /// Like [`Self::for_application`], if there is one.
+    #[must_use]
+    pub fn for_application_if(&self, name: Option<&SubscriptionName>) -> Self {
+        name.map_or_else(|| self.clone(), |it| self.for_application(it))
+    }
+
+    /// Returns the application that this connection acts for.
+    pub fn application(&self) -> Option<&SubscriptionName> {
+        self.application.as_ref()
     }
 
     /// Returns a connection that acts as another user, in all namespaces.

@@ -91,6 +91,11 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// Whether objects are named, and not selected by label or all.
+    pub fn has_names(&self) -> bool {
+        self.targets.iter().any(|it| it.name.is_some())
+    }
+
     /// Returns whether it names no type, and so selects nothing.
     pub fn is_empty(&self) -> bool {
         self.targets.is_empty()
@@ -381,6 +386,7 @@ pub fn for_object(discovery: &ApiDiscovery, kind: &Gvk, has_namespace: bool) -> 
 }
 
 /// A reference to one object on the hub.
+#[derive(Debug, Clone)]
 pub struct ObjectRef {
     pub resource: ApiResource,
     pub namespace: Option<String>,
@@ -429,7 +435,21 @@ impl ObjectRef {
             namespace: resource.namespaced.then(|| meta::namespace(object).to_owned()),
             name: meta::name(object).to_owned(),
         };
-        Ok(listed.items.iter().map(named).collect())
+        let mut found = Vec::new();
+        for mut object in listed.items {
+            // The copies of a HelmChart are stored under other names.
+            let is_copy = fleet_api::copies::owner(&object).is_some();
+            fleet_api::copies::show_chart(&mut object);
+            let object = named(&object);
+            found.extend(
+                (!(is_copy
+                    && found
+                        .iter()
+                        .any(|it: &Self| (&it.namespace, &it.name) == (&object.namespace, &object.name))))
+                .then_some(object),
+            );
+        }
+        Ok(found)
     }
 
     /// Returns `kind/name`, for messages.

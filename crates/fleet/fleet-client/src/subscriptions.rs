@@ -36,6 +36,14 @@ impl FromStr for SubscriptionName {
 }
 
 impl SubscriptionName {
+    pub fn of(subscription: &Value) -> Self {
+        Self {
+            namespace: meta::namespace(subscription).to_owned(),
+            name: meta::name(subscription).to_owned(),
+            is_bare: false,
+        }
+    }
+
     pub fn object_ref(&self) -> ObjectRef {
         ObjectRef {
             resource: SUBSCRIPTIONS,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use clock::Env;
 use distribution::Feed;
 use distribution::labels::is_reference_label;
-use fleet_api::apps::Manifest;
 use fleet_api::apps::{AVAILABLE_DETAILS, SUBSCRIPTIONS};
+use fleet_api::apps::{Manifest, Subscription};
 use fleet_api::kubernetes::LEASES;
 use fleet_api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
 use k8s_client::{Client, Error, ListOptions, Patch};
@@ -16,6 +16,7 @@ use runtime::Chain;
 use serde_json::Value;
 use tokio::time::Instant;
 
+const EDITED: &str = "a template was edited, and the controllers have not seen that yet";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of attempts at a write that conflicts with the controllers' or the scheduler's.
 const ATTEMPTS: usize = 5;
@@ -29,15 +30,22 @@ pub(crate) struct Marker {
 impl Marker {
     /// Marks the users of an edited Manifest. Its labels only select them, because a template's author can add labels.
     pub(crate) async fn mark_users(&self, manifest: &Value) -> Result<(), Error> {
-        const MESSAGE: &str = "a template was edited, and the controllers have not seen that yet";
         let edited = Feed::from_object(Manifest::view(manifest).template());
-        let is_user = |it: &Value| Feed::all_from_spec(it).iter().any(|it| it.is_same(&edited));
+        let is_user =
+            |it: &Value| Subscription::view(it).has_feed(&edited) && fleet_api::copies::reads(it, manifest);
         for (uid, kind) in meta::labels(manifest).into_iter().flatten() {
             if *kind == *SUBSCRIPTIONS.kind && is_reference_label(uid, kind) {
-                self.mark(uid, is_user, MESSAGE).await?;
+                self.mark(uid, is_user, EDITED).await?;
             }
         }
         Ok(())
+    }
+
+    /// Marks a Subscription that has got a new copy of a template.
+    pub(crate) async fn mark_edited(&self, subscription: Value) {
+        if let Err(error) = self.mark_one(subscription, EDITED).await {
+            tracing::warn!(error = %Chain(&error), "cannot mark the status of a Subscription as stale");
+        }
     }
 
     async fn mark(

@@ -1,4 +1,4 @@
-//! Server-side field validation, and the warnings that a server sends with its responses.
+//! Query parameters for all requests of a client, such as field validation, and the warnings that a server sends with its responses.
 
 use std::sync::Arc;
 
@@ -27,10 +27,30 @@ impl Client {
             FieldValidation::Warn => "Warn",
             FieldValidation::Ignore => "Ignore",
         };
+        self.with_parameter("fieldValidation", value, |method, _| {
+            [Method::POST, Method::PUT, Method::PATCH].contains(method)
+        })
+    }
+
+    /// Adds a query parameter to the requests that `applies` selects by method and path, unless they have it. Of two calls
+    /// for one key, the later wins.
+    #[must_use]
+    pub fn with_parameter(self, key: &str, value: &str, applies: fn(&Method, &str) -> bool) -> Self {
+        let prefix = format!("{key}=");
+        let pair = crate::query_string(&[(key, value)])
+            .get(1..)
+            .unwrap_or(&prefix)
+            .to_owned();
         let transport = self.transport().with_middleware(move |mut request, send| {
-            if [Method::POST, Method::PUT, Method::PATCH].contains(request.method()) {
-                let separator = if request.uri().query().is_some() { '&' } else { '?' };
-                match Uri::try_from(format!("{}{separator}fieldValidation={value}", request.uri())) {
+            let query = request.uri().query();
+            if applies(request.method(), request.uri().path())
+                && !query
+                    .unwrap_or_default()
+                    .split('&')
+                    .any(|it| it.starts_with(&prefix))
+            {
+                let separator = if query.is_some() { '&' } else { '?' };
+                match Uri::try_from(format!("{}{separator}{pair}", request.uri())) {
                     Ok(uri) => *request.uri_mut() = uri,
                     Err(error) => return Box::pin(std::future::ready(Err(error.into()))),
                 }

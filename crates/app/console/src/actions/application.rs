@@ -222,7 +222,9 @@ impl<'a> Application<'a> {
             .find(|it| chosen.is_empty() || it.to_string() == chosen);
         let feed = feed
             .ok_or_else(|| conflict("the application has no such Deployment, StatefulSet or ReplicaSet"))?;
-        let template = ScalableTemplate::read(hub, feed).await.map_err(command_error)?;
+        let template = ScalableTemplate::read(hub, &self.subscription, feed)
+            .await
+            .map_err(command_error)?;
         let mut plan = Plan::new(
             "Scale",
             format!("Scale {feed}"),
@@ -291,7 +293,7 @@ impl<'a> Application<'a> {
         }
         self.warn_of_source(&mut plan);
         self.warn_of_sharing(&mut plan, std::slice::from_ref(feed)).await;
-        Ok(plan.writing(async move { template.scale(hub, replicas).await }))
+        Ok(plan.writing(async move { template.scale(replicas).await }))
     }
 
     fn steer_source(self, verb: &str) -> Result<Plan<'a>, ApiError> {

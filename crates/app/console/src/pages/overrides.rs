@@ -181,7 +181,10 @@ pub(super) fn blocks(
     entries.sort_by_key(|((namespace, _), it)| (it.feed, !namespace.is_empty(), it.stack.len()));
     let table = |entries: &[&((String, String), AppliedOverride<'_>)]| {
         let rows = entries.iter().map(|((_, title), it)| {
-            let template = snapshot.templates.as_ref().and_then(|all| all.get(it.feed));
+            let template = snapshot
+                .templates
+                .as_ref()
+                .and_then(|all| all.get(subscription, it.feed));
             let clusters = names(it.clusters.iter().map(|it| it.link()));
             [
                 title.clone().into(),

@@ -157,7 +157,10 @@ fn check_unmatched(snapshot: &Snapshot, templates: &FeedIndex, problems: &mut Ve
     for ((kind, feed), names) in groups {
         // An override applies regardless of the API version that its feed names.
         let versions = used.iter().filter(|it| it.is_same(&feed));
-        if versions.chain([&feed]).any(|it| templates.get(it).is_some()) {
+        if versions
+            .chain([&feed])
+            .any(|it| templates.all(it).next().is_some())
+        {
             continue;
         }
         let similarity = |it: &Feed| {

@@ -13,6 +13,22 @@ use k8s_client::ConfigOverrides;
 use super::SummaryArgs;
 use super::write::{PrintArgs, RecursiveArgs, SourceArgs, ValidateArgs};
 
+/// The application whose templates a command reads or changes.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ApplicationArgs {
+    /// Only the templates and HelmCharts of this Subscription. A change then reaches no other application.
+    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    subscription: Option<SubscriptionName>,
+}
+
+impl ApplicationArgs {
+    pub(crate) async fn connect(&self, hub: fleet_client::Hub) -> Result<fleet_client::Hub, cli::Error> {
+        let mut name = self.subscription.clone();
+        hub.qualify(name.as_mut()).await?;
+        Ok(hub.for_application_if(name.as_ref()))
+    }
+}
+
 /// The flags that select the hub.
 #[derive(Debug, Args)]
 pub(crate) struct HubArgs {
@@ -175,6 +191,8 @@ pub(crate) struct EditArgs {
     #[command(flatten)]
     pub(crate) validate: ValidateArgs,
     #[command(flatten)]
+    pub(crate) application: ApplicationArgs,
+    #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
 
@@ -224,6 +242,8 @@ pub(crate) struct GetArgs {
     #[command(flatten)]
     pub(crate) output: OutputArgs,
     #[command(flatten)]
+    pub(crate) application: ApplicationArgs,
+    #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
 
@@ -240,6 +260,8 @@ pub(crate) struct ScaleArgs {
     #[command(flatten)]
     pub(crate) selection: SelectionArgs,
     #[command(flatten)]
+    pub(crate) application: ApplicationArgs,
+    #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
 
@@ -255,6 +277,8 @@ pub(crate) struct MetadataArgs {
     pub(crate) print: PrintArgs,
     #[command(flatten)]
     pub(crate) selection: SelectionArgs,
+    #[command(flatten)]
+    pub(crate) application: ApplicationArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }

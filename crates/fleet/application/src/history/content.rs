@@ -3,8 +3,8 @@
 use fleet_api::annotations::FEED_PROTECTION;
 use fleet_api::apps::Globalization;
 use fleet_api::feed::Feed;
-use fleet_client::Hub;
 use fleet_client::resolve::ApiDiscovery;
+use fleet_client::{Hub, SubscriptionName};
 use futures::{StreamExt as _, TryStreamExt as _};
 use machinery::json::items;
 use machinery::meta;
@@ -17,7 +17,8 @@ use crate::applied::{self, is_override};
 const CONCURRENCY: usize = 8;
 
 /// Returns a template or override without the fields that servers and controllers add.
-pub(super) fn normalize(mut template: Value) -> Value {
+pub(crate) fn normalize(mut template: Value) -> Value {
+    fleet_api::copies::unmark(&mut template);
     let feed = Feed::from_object(&template);
     let is_fleet_kind = feed.is_chart() || is_override(&feed);
     let overridden = Globalization::view(&template).target().kind;
@@ -69,6 +70,7 @@ pub(crate) async fn read_content(
     discovery: &ApiDiscovery,
     subscription: &Value,
 ) -> Result<Value, Error> {
+    let hub = &hub.for_application(&SubscriptionName::of(subscription));
     let mut overrides = applied::objects_of(subscription);
     overrides.retain(is_override);
     overrides.sort();

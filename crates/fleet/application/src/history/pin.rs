@@ -19,9 +19,12 @@ pub(super) async fn resolutions(hub: &Hub, subscription: &Value) -> Result<Value
         .into_iter()
         .filter(Feed::is_chart)
     {
+        let owner = fleet_api::copies::owns(subscription, &feed).then(|| meta::namespaced_name(subscription));
+        let name =
+            crate::applied::stored_name(&HELM_CHARTS, Some(&feed.namespace), &feed.name, owner.as_deref());
         let found = hub
             .client
-            .get_opt(&HELM_CHARTS, Some(&feed.namespace), &feed.name)
+            .get_opt(&HELM_CHARTS, Some(&feed.namespace), &name)
             .await;
         let it = found
             .map_err(Error::hub(format!("cannot get {feed}")))?

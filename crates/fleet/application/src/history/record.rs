@@ -40,7 +40,10 @@ impl HistoryRecorder {
         objects: &[Feed],
     ) -> Self {
         let mut names = Vec::from_iter(named.map(|it| (it.namespace.clone(), it.name.clone())));
-        for subscription in all {
+        for subscription in all
+            .iter()
+            .filter(|it| named.is_none() || !fleet_api::copies::is_application(it))
+        {
             let key = (
                 meta::namespace(subscription).to_owned(),
                 meta::name(subscription).to_owned(),

@@ -18,7 +18,8 @@ use crate::applied::{self, is_override};
 use crate::data_loss::DataLoss;
 use crate::desired::DesiredObject;
 use crate::hold::{self, Hold, PlannedWrites};
-use crate::{DryRunMode, Error, Observer, shared_feed, write};
+use crate::ownership::Fence;
+use crate::{DryRunMode, Error, Observer, write};
 
 /// Returns the id under which a rollback to a revision holds the Subscription.
 pub(super) fn undo_command(subscription: &Value, number: u64) -> String {
@@ -52,24 +53,17 @@ impl Rollback<'_> {
             content,
             ..
         } = *self;
-        let name: SubscriptionName = meta::namespaced_name(subscription).parse()?;
+        let name = SubscriptionName::of(subscription);
         let all = applied::subscriptions(hub, Some(&name)).await?;
         let desired: Vec<Feed> = objects(content).map(Feed::from_object).collect();
         let dropped = applied::dropped_overrides(subscription, &desired);
         let pruned = applied::exclusive_overrides(hub, &all, subscription, &dropped, &desired).await?;
         hold::prune(hub, &pruned, DryRunMode::Server).await?;
-        let after = self.restore(DryRunMode::Server).await?;
+        let after = self
+            .restore(DryRunMode::Server, Some(&Fence::new(hub, &name, &all)))
+            .await?;
         let mut changed = Vec::from_iter(objects(content).filter(|it| find(live_content, it) != Some(it)));
-        // Sources may differ in a Namespace that they share.
-        let is_source = meta::annotation(subscription, fleet_api::sources::MANAGED).is_some();
-        for object in changed
-            .iter()
-            .filter(|it| !(is_source && meta::kind(it) == "Namespace"))
-        {
-            if let Some(live) = applied::get(hub, self.discovery, &Feed::from_object(object)).await? {
-                shared_feed::check_unchanged(&name, &normalize(live), object, &all)?;
-            }
-        }
+
         changed.extend((after["spec"] != subscription["spec"]).then_some(&after));
         let mut losses = DataLoss::new(&all);
         for object in &changed {
@@ -84,8 +78,14 @@ impl Rollback<'_> {
                 Chain(&error)
             ));
         }
-        let overrides: Vec<Feed> = desired.into_iter().filter(is_override).collect();
-        let owner = hold::record_applied(hub, subscription, &overrides, &[]).await?;
+        // The other feeds may have been added by hand, and are then not the application's to delete.
+        let feeds = Feed::all_from_spec(subscription);
+        let added = Vec::from_iter(
+            desired
+                .into_iter()
+                .filter(|it| !applied::contains_feed(&feeds, it)),
+        );
+        let owner = hold::record_applied(hub, subscription, &added, &[]).await?;
         let planned = PlannedWrites {
             command: undo_command(subscription, number),
             changes: changed.into_iter().chain(pruned.iter().map(|it| &it.1)).collect(),
@@ -96,7 +96,7 @@ impl Rollback<'_> {
         let hold = Hold::begin(hub, &all, &planned).await?;
         let writes = async {
             hold::prune(hub, &pruned, DryRunMode::No).await?;
-            self.restore(DryRunMode::No).await.map(drop)
+            self.restore(DryRunMode::No, None).await.map(drop)
         };
         hold.release(hub, writes.await).await?;
         let mut after = hold::record_applied(hub, &owner, &[], &dropped).await?;
@@ -105,7 +105,7 @@ impl Rollback<'_> {
     }
 
     /// Writes the objects and then the feeds. Returns the Subscription.
-    async fn restore(&self, dry_run: DryRunMode) -> Result<Value, Error> {
+    async fn restore(&self, dry_run: DryRunMode, fence: Option<&Fence<'_>>) -> Result<Value, Error> {
         let hub = self.hub;
         for object in objects(self.content) {
             let feed = Feed::from_object(object);
@@ -121,19 +121,13 @@ impl Rollback<'_> {
                 object: object.clone(),
                 crd: None,
             };
-            let result = match desired.live(hub).await?.map(normalize) {
+            let live = desired.live(hub).await?;
+            let result = match live.clone().map(normalize) {
                 Some(live) if live == *object => continue,
                 Some(live) => {
-                    write::patch(
-                        &hub.client,
-                        &desired,
-                        Patch::Merge,
-                        &restore_patch(live, object),
-                        dry_run,
-                    )
-                    .await
+                    write::patch(hub, &desired, Patch::Merge, &restore_patch(live, object), dry_run).await
                 }
-                None => write::post(&hub.client, &desired, object, dry_run).await,
+                None => write::post(hub, &desired, object, dry_run).await,
             };
             match result {
                 Err(error) if error.is_not_found() && is_override(&feed) => {
@@ -141,7 +135,12 @@ impl Rollback<'_> {
                         "{feed} is not restored: its cluster's namespace is gone"
                     ));
                 }
-                result => drop(result.map_err(Error::hub(format!("cannot restore {feed}")))?),
+                result => {
+                    let restored = result.map_err(Error::hub(format!("cannot restore {feed}")))?;
+                    if let Some(fence) = fence {
+                        fence.check(live.as_ref(), &restored).await?;
+                    }
+                }
             }
         }
         if self.content["feeds"] == self.live_content["feeds"] {
@@ -154,7 +153,7 @@ impl Rollback<'_> {
             crd: None,
         };
         let feeds = json!({"spec": {"feeds": self.content["feeds"]}});
-        let patched = write::patch(&hub.client, &desired, Patch::Merge, &feeds, dry_run).await;
+        let patched = write::patch(hub, &desired, Patch::Merge, &feeds, dry_run).await;
         let key = meta::namespaced_name(self.subscription);
         patched.map_err(Error::hub(format!(
             "cannot restore the feeds of Subscription {key}"

@@ -1,7 +1,7 @@
 //! Chooses the revision to roll back to, and previews or performs the rollback.
 
 use fleet_api::change_set::held_by;
-use fleet_client::Hub;
+use fleet_client::{Hub, SubscriptionName};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
@@ -109,7 +109,7 @@ pub async fn undo(
     let number = target.number;
     let content = content_to_restore(hub, subscription, target, &live_content).await?;
     let rollback = Rollback {
-        hub,
+        hub: &hub.for_application(&SubscriptionName::of(subscription)),
         discovery: &discovery,
         subscription,
         live_content: &live_content,

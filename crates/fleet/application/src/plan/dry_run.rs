@@ -208,13 +208,15 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<Note> {
         fleet_api::overrides::belongs_to(it, after)
             || super::uses(&feeds, &[fleet_api::apps::Globalization::view(it).target()])
     });
-    let own_templates = feeds.iter().filter_map(|feed| hub_objects.templates.get(feed));
+    let own_templates = feeds
+        .iter()
+        .filter_map(|feed| hub_objects.templates.get(after, feed));
     let related: Vec<Arc<Value>> = own_templates.chain(own_policies).cloned().collect();
     let objects_in_set = |set: &str| {
         let templates = hub_objects
             .feeds
             .iter()
-            .filter_map(|feed| hub_objects.templates.get(feed));
+            .flat_map(|feed| hub_objects.templates.all(feed));
         let all = templates.chain(policies()).chain(&hub_objects.subscriptions);
         all.filter(|it| fleet_api::change_set::from_object(it) == Some(set))
             .cloned()
@@ -246,7 +248,7 @@ fn inventory_after(
     let plan = inventory::plan(&inventory::View {
         subscription: after,
         inventory: live.inventory.as_ref(),
-        template: &|feed| hub_objects.templates.get(feed).cloned(),
+        template: &|feed| hub_objects.templates.get(after, feed).cloned(),
         custom_kinds: &custom_kinds,
     });
     if let Next::Blocked(reason) = &plan.next {
@@ -495,7 +497,7 @@ fn bases_after(after: &Value, live: &LiveState, hub_objects: &HubObjects) -> Vec
         subscription: after,
         namespace: &|name| namespaces.get(name).cloned(),
         bases: &live.bases,
-        template: &|feed| hub_objects.templates.get(feed).cloned(),
+        template: &|feed| hub_objects.templates.get(after, feed).cloned(),
         // Show the final state, however long a move is held.
         hold_reason: &|_| None,
         is_taken: &|_, _| false,
@@ -558,7 +560,7 @@ fn descriptions_after(
             base: object,
             // Show the final state, whichever wave a cluster waits for.
             content: base::Content::Current,
-            template: &|feed| hub_objects.templates.get(feed).cloned(),
+            template: &|feed| hub_objects.templates.get(after, feed).cloned(),
             descriptions: &current,
             overrides: &overrides,
             packing: &Packing::default(),
@@ -588,7 +590,7 @@ fn effective_overrides(
     let feeds = Feed::all_from_spec(base);
     let templates = feeds
         .iter()
-        .filter_map(|it| Some((it, &**hub_objects.templates.get(it)?)));
+        .filter_map(|it| Some((it, &**hub_objects.templates.get(after, it)?)));
     deferred::plan(&deferred::View {
         base,
         subscription: after,

@@ -96,7 +96,7 @@ impl Fleet {
         if let Some(old) = self
             .hub_objects
             .templates
-            .get(&Feed::from_object(object))
+            .shared(&Feed::from_object(object))
             .cloned()
         {
             self.hub_objects.templates.remove(&old);
@@ -292,7 +292,7 @@ fn a_missing_feed_blocks_all_changes() {
     let gone = fleet
         .hub_objects
         .templates
-        .get(&Feed::from_object(&secret("")))
+        .shared(&Feed::from_object(&secret("")))
         .cloned()
         .unwrap();
     fleet.hub_objects.templates.remove(&gone);

@@ -29,7 +29,7 @@ use fleet_api::apps::{
 };
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::overrides::{OVERRIDES, belongs_to};
-use fleet_api::{annotations, finalizers, kubernetes, labels, names};
+use fleet_api::{annotations, copies, finalizers, kubernetes, labels, names};
 use fleet_client::Hub;
 use fleet_client::resolve::{ObjectRef, SHADOW};
 use k8s_client::{DeleteOptions, DryRun, ListOptions};
@@ -41,9 +41,10 @@ use self::dry_run::{HubObjects, LiveState, SimulationConfig, simulate};
 use crate::confinement::Confinement;
 use crate::desired::{DesiredObject, resolve};
 use crate::error::Failures;
+use crate::ownership::Fence;
 use crate::subscription::SubscriptionArgs;
 use crate::write::apply_client_side;
-use crate::{DryRunMode, Error, Unattended, applied, shared_feed};
+use crate::{DryRunMode, Error, Unattended, applied};
 
 /// The operation to plan for the objects in the files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,9 +88,11 @@ pub async fn plan(
     intent: Intent,
     options: &PlanOptions,
 ) -> Result<Plan, Error> {
+    let name = options.subscribe.as_ref().map(|it| &it.name);
+    let hub = &hub.for_application_if(name);
     let (mut failures, mut edits) = (Failures::default(), Vec::new());
     let all = last_of_each(resolve(&hub.discover().await?, &hub.scope, objects));
-    let confinement = Confinement::read(hub, options.subscribe.as_ref().map(|it| &it.name)).await?;
+    let confinement = Confinement::read(hub, name).await?;
     let all = confinement.skip_namespaces(all);
     if intent == Intent::Apply {
         confinement.check(&all, options.subscribe.as_ref()).await?;
@@ -111,27 +114,54 @@ pub async fn plan(
         edits.extend(Edit::for_subscription(hub, subscribe, &feeds, intent).await?);
         edits.extend(Edit::for_dropped_overrides(hub, subscribe, &all).await?);
     }
-    for desired in all {
-        let edit = async { Edit::new(hub, &desired?, intent).await };
+    let subscriptions = match name {
+        Some(_) => applied::subscriptions(hub, name).await?,
+        None => Vec::new(),
+    };
+    // A copy goes with its Subscription, and what another application reads stays.
+    let stays = |desired: &DesiredObject| {
+        let feed = Feed::from_object(&desired.object);
+        name.is_some_and(|name| {
+            name.find(&subscriptions)
+                .is_some_and(|it| copies::owns(it, &feed))
+                || crate::ownership::rival(name, &subscriptions, &feed).is_some()
+        })
+    };
+    for desired in all
+        .into_iter()
+        .filter(|it| intent == Intent::Apply || !it.as_ref().is_ok_and(stays))
+    {
+        let edit = async {
+            let desired = desired?;
+            if let Some(name) =
+                name.filter(|_| intent == Intent::Apply && desired.resource == fleet_api::rollouts::ROLLOUTS)
+                && let live = desired.live(hub).await?
+                && let written = apply_client_side(hub, &desired, live.as_ref(), DryRunMode::Client).await?
+            {
+                Fence::new(hub, name, &subscriptions)
+                    .check(live.as_ref(), &written.object)
+                    .await?;
+            }
+            let edit = Edit::new(hub, &desired, intent).await?;
+            // The hub does not see an object whose CRD is in the files.
+            if desired.crd.is_none()
+                && let (
+                    Some(name),
+                    Some(Edit {
+                        before,
+                        after: Some(after),
+                        ..
+                    }),
+                    Intent::Apply,
+                ) = (name, &edit, intent)
+            {
+                Fence::new(hub, name, &subscriptions)
+                    .check(before.as_ref(), after)
+                    .await?;
+            }
+            Ok(edit)
+        };
         failures.record(edit.await.map(|edit| edits.extend(edit)))?;
-    }
-    let by_command = options
-        .subscribe
-        .as_ref()
-        .filter(|it| it.source_metadata.is_none());
-    if let Some(subscribe) = by_command.filter(|_| intent == Intent::Apply) {
-        let subscriptions = applied::subscriptions(hub, Some(&subscribe.name)).await?;
-        for (live, next) in edits
-            .iter()
-            .filter_map(|it| it.before.as_ref().zip(it.after.as_ref()))
-        {
-            failures.record(shared_feed::check_unchanged(
-                &subscribe.name,
-                live,
-                next,
-                &subscriptions,
-            ))?;
-        }
     }
     failures.finish()?;
     if edits.is_empty() {
@@ -316,6 +346,23 @@ impl Edit {
         self.resource != SUBSCRIPTIONS && !self.is_override()
     }
 
+    /// Returns the Subscription whose copy the edit writes.
+    fn owner(&self) -> Option<&str> {
+        meta::annotation(self.after.as_ref()?, copies::OWNER).filter(|_| self.resource != MANIFESTS)
+    }
+
+    /// Whether the edit changes what a Subscription delivers. `application` is the one that is applied.
+    fn affects(&self, changed: &[Feed], subscription: &Value, application: Option<String>) -> bool {
+        let key = meta::namespaced_name(subscription);
+        let reads = || match self.owner() {
+            Some(owner) => owner == key,
+            None if application.is_some_and(|it| it != key) && copies::is_application(subscription) => false,
+            None => !changed.iter().any(|it| copies::owns(subscription, it)),
+        };
+        self.is_override_of(subscription)
+            || uses(&Feed::all_from_spec(subscription), changed) && (!self.is_template() || reads())
+    }
+
     /// Returns the feeds whose objects the edit changes.
     fn feeds(&self) -> Vec<Feed> {
         let feed_of = |object: &Value| {
@@ -375,6 +422,15 @@ impl Edits {
                     live.render(before.unwrap_or(subscription), unedited);
                 }
                 let mut subscription = Value::clone(subscription);
+                let key = meta::namespaced_name(&subscription);
+                for feed in self
+                    .0
+                    .iter()
+                    .filter(|it| it.owner() == Some(&key))
+                    .flat_map(Edit::feeds)
+                {
+                    meta::set_annotation(&mut subscription, &copies::annotation(&feed), "true");
+                }
                 // The overrides that are applied with a Subscription release all of its waiting overrides.
                 let owner = options.subscribe.as_ref().map(|it| &it.name);
                 if owner.is_some_and(|it| it.find(std::slice::from_ref(&subscription)).is_some())
@@ -383,17 +439,24 @@ impl Edits {
                     meta::set_annotation(&mut subscription, annotations::OVERRIDES_REVISION, "planned");
                 }
                 let mut plan = simulate(&subscription, &live, &hub_objects, &config)?;
-                for (name, feeds) in options
-                    .siblings
+                // What another Subscription delivers to the same cluster is not removed.
+                for other in hub_objects
+                    .subscriptions
                     .iter()
-                    .filter(|it| it.0 != meta::namespaced_name(&subscription))
+                    .filter(|it| !meta::is_deleting(it))
                 {
-                    for sibling in hub_objects
-                        .subscriptions
-                        .iter()
-                        .filter(|it| meta::namespaced_name(it) == *name)
-                    {
-                        compare::mark_moves(&mut plan.clusters, sibling, feeds);
+                    let name = meta::namespaced_name(other);
+                    if name != meta::namespaced_name(&subscription) {
+                        let sibling = options
+                            .siblings
+                            .iter()
+                            .find(|it| it.0 == name)
+                            .map(|it| it.1.clone());
+                        compare::mark_moves(
+                            &mut plan.clusters,
+                            other,
+                            &sibling.unwrap_or_else(|| Feed::all_from_spec(other)),
+                        );
                     }
                 }
                 plans.push(plan);
@@ -432,26 +495,22 @@ impl Edits {
         if changes.is_empty() {
             return Ok(affected);
         }
+        let application = || options.subscribe.as_ref().map(|it| it.name.to_string());
         let same =
             |a: &Value, b: &Value| meta::namespace(a) == meta::namespace(b) && meta::name(a) == meta::name(b);
         for subscription in list(hub, &SUBSCRIPTIONS, None, "").await? {
             if affected.iter().any(|it| same(it, &subscription)) {
                 continue;
             }
-            let feeds = Feed::all_from_spec(&subscription);
-            let uses = |(edit, changed): &(&Edit, Vec<Feed>)| {
-                uses(&feeds, changed) || edit.is_override_of(&subscription)
-            };
+            let uses =
+                |(edit, changed): &(&Edit, Vec<Feed>)| edit.affects(changed, &subscription, application());
             if !meta::is_deleting(&subscription) && changes.iter().any(uses) {
                 affected.push(Value::clone(&subscription));
             }
         }
         let mut is_new_and_unused = false;
         for (edit, changed) in &changes {
-            if !affected
-                .iter()
-                .any(|it| uses(&Feed::all_from_spec(it), changed) || edit.is_override_of(it))
-            {
+            if !affected.iter().any(|it| edit.affects(changed, it, application())) {
                 notes.push(Note::Remark(format!("No Subscription uses {}.", edit.title)));
                 is_new_and_unused |= edit.is_template() && edit.before.is_none();
             }
@@ -539,7 +598,7 @@ impl Edits {
         let mut users: Vec<Arc<Value>> = users.into_iter().map(Arc::new).collect();
         for edit in self.0.iter().filter(|edit| edit.is_template()) {
             let feeds = edit.feeds();
-            let template = feeds.iter().find_map(|feed| hub_objects.templates.get(feed));
+            let template = feeds.iter().find_map(|feed| hub_objects.templates.shared(feed));
             let Some(template) = template.filter(|template| meta::is_deleting(template)) else {
                 continue;
             };
@@ -568,13 +627,12 @@ impl Edits {
     /// Applies the edits to the objects of one resource.
     fn apply_to(&self, resource: &ApiResource, mut objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
         for edit in self.0.iter().filter(|edit| edit.resource == *resource) {
-            let is_edited = |object: &Value| {
-                edit.states().any(|it| {
-                    meta::namespace(it) == meta::namespace(object) && meta::name(it) == meta::name(object)
-                })
-            };
-            objects.retain(|object| !is_edited(object));
             let mut after = edit.after.clone();
+            if let Some((after, owner)) = after.as_mut().zip(edit.owner()) {
+                copies::store_chart(after, owner);
+            }
+            let edited = after.as_ref().or(edit.before.as_ref()).map(meta::namespaced_name);
+            objects.retain(|it| Some(meta::namespaced_name(it)) != edited);
             // A planned override is previewed whatever its policy; a note says when it takes effect.
             if let Some(after) = after.as_mut().filter(|_| edit.is_override()) {
                 after["spec"]["overridePolicy"] = json!("ApplyNow");
@@ -604,11 +662,14 @@ fn mark_deleting(object: &Value) -> Value {
 /// Replaces a template's Manifest with the one that the edit would produce.
 fn apply_template_edit(edit: &Edit, templates: &mut FeedIndex) {
     let feeds = edit.states().map(Feed::from_object);
-    let old = feeds.filter_map(|feed| templates.get(&feed).cloned()).next();
+    let old = feeds
+        .flat_map(|feed| templates.all(&feed))
+        .find(|it| copies::owner(it) == edit.owner())
+        .cloned();
     if let Some(old) = &old {
         templates.remove(old);
     }
-    let new = match (&edit.after, &old) {
+    let mut new = match (&edit.after, &old) {
         (Some(after), old) => {
             let gvk = meta::gvk(after);
             let resource = ApiResource {
@@ -626,6 +687,11 @@ fn apply_template_edit(edit: &Edit, templates: &mut FeedIndex) {
         (None, Some(old)) if meta::finalizers(old).next().is_some() => mark_deleting(old),
         (None, _) => return,
     };
+    if let Some(owner) = edit.owner() {
+        let name = copies::name(owner, &Feed::from_object(&new));
+        meta::set_text(&mut new, "name", &name);
+        copies::mark_manifest(&mut new, owner);
+    }
     templates.insert(&Arc::new(new));
 }
 
@@ -717,16 +783,16 @@ mod tests {
     fn converts_a_template_to_a_manifest_like_the_hub() {
         let mut templates = FeedIndex::default();
         apply_template_edit(&edit(None, Some(config_map("1"))), &mut templates);
-        let created = templates.get(&feed()).cloned().expect("it is created");
+        let created = templates.shared(&feed()).cloned().expect("it is created");
         assert_eq!(created["template"]["data"], json!({"a": "1"}));
         assert_eq!(created["template"]["metadata"]["resourceVersion"], json!(null));
         let change = edit(Some(config_map("1")), Some(config_map("2")));
         apply_template_edit(&change, &mut templates);
-        let changed = templates.get(&feed()).cloned().expect("it exists");
+        let changed = templates.shared(&feed()).cloned().expect("it exists");
         assert_eq!(changed["template"]["data"], json!({"a": "2"}));
         assert_eq!(changed["metadata"], created["metadata"]);
         apply_template_edit(&edit(Some(config_map("2")), None), &mut templates);
-        assert_eq!(templates.get(&feed()), None);
+        assert_eq!(templates.shared(&feed()), None);
     }
 
     #[test]
@@ -744,7 +810,7 @@ mod tests {
             apply_template_edit(&edit(None, Some(config_map("1"))), &mut hub_objects.templates);
             let mut manifest = hub_objects
                 .templates
-                .get(&feed())
+                .shared(&feed())
                 .map(|it| Value::clone(it))
                 .expect("it is created");
             hub_objects.templates.remove(&manifest);

@@ -41,11 +41,6 @@ pub enum Refusal {
     /// The revision may not change the live Rollout as it does.
     #[error("{feed} {problem}")]
     Rollout { feed: Feed, problem: &'static str },
-    #[error(
-        "{feed} is used by Subscription {user} with other content, and the hub stores it once; to move it, add it \
-         unchanged and edit it in a later commit; to run both, use two namespaces or one Source with Overrides"
-    )]
-    Shared { feed: Feed, user: String },
 }
 
 impl From<Refusal> for Error {
@@ -81,7 +76,11 @@ impl<'a> Application<'a> {
             name: meta::name(source).to_owned(),
             is_bare: false,
         };
-        Self { hub, source, name }
+        Self {
+            hub: hub.for_application(&name),
+            source,
+            name,
+        }
     }
 
     fn subscription_args(&self, commit: Option<&str>) -> SubscriptionArgs {
@@ -187,12 +186,13 @@ impl<'a> Application<'a> {
         &self,
         objects: Vec<Value>,
         commit: Option<&str>,
+        prune: Prune,
         dry_run: DryRunMode,
     ) -> Result<(), Error> {
         let request = Apply {
             tracking: Tracking::Annotation,
             subscribe: Some(self.subscription_args(commit)),
-            prune: Prune::Yes,
+            prune,
             dry_run,
         };
         apply(&self.hub, objects, &request, &mut Unattended).await
@@ -206,8 +206,23 @@ impl<'a> Application<'a> {
         let (objects, kept) = self.admit(objects).await?;
         let is_dropped_rollout = |feed: &Feed| applied::is_rollout(feed) && !contains_feed(&kept, feed);
 
-        self.write(objects, Some(commit), DryRunMode::No).await?;
+        self.write(objects, Some(commit), Prune::Yes, DryRunMode::No)
+            .await?;
         self.prune(is_dropped_rollout).await
+    }
+
+    /// Applies a revision, but keeps the objects that it drops.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] for every object that is refused.
+    pub async fn add(&self, objects: Vec<Value>, commit: &str) -> Result<(), Error> {
+        self.write(
+            self.admit(objects).await?.0,
+            Some(commit),
+            Prune::No,
+            DryRunMode::No,
+        )
+        .await
     }
 
     /// Checks a revision as [`Self::apply`] does, and returns what a plan of it needs.
@@ -216,7 +231,8 @@ impl<'a> Application<'a> {
     /// Returns an [`Error`] for every object that is refused.
     pub async fn prepare(&self, objects: Vec<Value>) -> Result<(Hub, Vec<Value>, SubscriptionArgs), Error> {
         let (objects, _) = self.admit(objects).await?;
-        self.write(objects.clone(), None, DryRunMode::Server).await?;
+        self.write(objects.clone(), None, Prune::Yes, DryRunMode::Server)
+            .await?;
         Ok((self.hub.clone(), objects, self.subscription_args(None)))
     }
 
@@ -261,7 +277,9 @@ impl<'a> Application<'a> {
         let unused = Vec::from_iter(
             dropped
                 .iter()
-                .filter(|it| applied::find_user(all.iter(), it).is_none())
+                .filter(|it| {
+                    fleet_api::copies::owns(&live, it) || applied::find_user(all.iter(), it).is_none()
+                })
                 .filter_map(|it| Some((applied::locate(&discovery, it).ok()?, Value::Null))),
         );
         hold::prune(hub, &unused, DryRunMode::No).await?;
@@ -364,27 +382,4 @@ fn rollout_problem(live: &Value, objects: &[Value]) -> Option<&'static str> {
     } else {
         None
     }
-}
-
-/// Refuses to change an object that another Subscription uses, which would get a commit that is not its own.
-pub(crate) fn check_exclusive(
-    own: &SubscriptionName,
-    live: Option<&Value>,
-    all: &[Value],
-) -> Result<(), Error> {
-    let Some(live) = live.filter(|it| meta::kind(it) != "Namespace") else {
-        return Ok(());
-    };
-    let (feed, target) = (Feed::from_object(live), Rollout::view(live).spec().subscription());
-    let others = all
-        .iter()
-        .filter(|it| meta::namespaced_name(it) != own.to_string());
-    let user = if meta::gvk(live).group == SOURCES.group {
-        Some(target)
-            .filter(|it| !it.is_empty() && *it != own.name)
-            .map(str::to_owned)
-    } else {
-        applied::find_user(others, &feed).map(meta::namespaced_name)
-    };
-    user.map_or(Ok(()), |user| Err(Refusal::Shared { feed, user }.into()))
 }

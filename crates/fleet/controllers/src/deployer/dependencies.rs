@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use distribution::ordering::dependencies::{self, Graph, InCluster};
+use distribution::rollout;
 use distribution::rollout::version::Version;
-use distribution::{Feed, rollout};
 use fleet_api::apps::Subscription;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::{apps, labels};
@@ -158,7 +158,7 @@ impl Deployer {
     }
 
     fn is_newest(&self, base: &Value, subscription: &Value) -> bool {
-        let templates = self.indexes().templates_of(&Feed::all_from_spec(subscription));
+        let templates = self.indexes().templates_of(subscription);
         let source = self.base_source(base, Some(subscription));
         let is_assigned = match &source {
             BaseSource::Current => true,

@@ -13,7 +13,7 @@ use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::{self, Digest};
 use fleet_api::overrides::Override;
 use fleet_api::rollouts::Rollout;
-use fleet_api::{annotations, apps, clusters, kubernetes, labels, payloads, rollouts};
+use fleet_api::{annotations, apps, clusters, copies, kubernetes, labels, payloads, rollouts};
 use k8s_client::controller::Controller;
 use k8s_client::{Change, ObjectKey};
 use machinery::meta;
@@ -92,7 +92,7 @@ impl Deployer {
         for subscription in self.shared.cache(&apps::SUBSCRIPTIONS).list() {
             let templates = Vec::from_iter(
                 indexes
-                    .templates_of(&Feed::all_from_spec(&subscription))
+                    .templates_of(&subscription)
                     .into_iter()
                     .filter_map(|it| it.1),
             );
@@ -187,23 +187,41 @@ impl Deployer {
             self.queue.add(Job::Subscription(change.key.clone()));
             self.enqueue_bases(change.object());
         }
-        // A template's deletion, labels and status depend on its users.
+        self.on_feeds(change);
+    }
+
+    /// Handles a change of which templates a Subscription reads.
+    fn on_feeds(&self, change: &Change) {
+        let (subscription, key) = (change.object(), &change.key);
+        let has_other_copies = differs(change, |it| Vec::from_iter(copies::annotations(it)));
         let feeds =
             |state: &Option<Arc<Value>>| state.as_deref().map(Feed::all_from_spec).unwrap_or_default();
         let (old, new) = (feeds(&change.old), feeds(&change.new));
         let is_deleted = change.new.as_deref().is_none_or(meta::is_deleting);
         let kept = if is_deleted { &[] } else { &*new };
-        let affected: Vec<Feed> = obsolete(&old, kept)
-            .into_iter()
-            .chain(obsolete(kept, &old))
-            .cloned()
-            .collect();
-        let mut indexes = self.indexes();
-        for (_, template) in indexes.templates_of(&affected) {
-            if let Some(template) = template {
-                self.enqueue_template_status(&template, Duration::ZERO);
-                self.queue.add(template_job(&template));
+        let mut affected = [obsolete(&old, kept), obsolete(kept, &old)].concat();
+        if let Some(before) = change.old.as_deref().filter(|_| has_other_copies && !is_deleted) {
+            affected.extend(
+                new.iter()
+                    .filter(|it| copies::owns(before, it) != copies::owns(subscription, it)),
+            );
+            self.settle.edited(subscription);
+            let bases = self
+                .indexes()
+                .bases
+                .keys(&[IndexKey::Uid(meta::uid(subscription).to_owned())]);
+            self.mark_outdated(bases);
+            for job in [Job::Subscription, Job::Status, Job::Inventory] {
+                self.queue.add(job(key.clone()));
             }
+            self.enqueue_rollouts([key.clone()]);
+        }
+        // A template's deletion, labels and status depend on its users.
+        let mut indexes = self.indexes();
+        let templates = indexes.templates();
+        for template in affected.into_iter().flat_map(|it| templates.all(it)) {
+            self.enqueue_template_status(template, Duration::ZERO);
+            self.queue.add(template_job(template));
         }
     }
 
@@ -262,8 +280,14 @@ impl Deployer {
         let owner = uid_key(change.object(), labels::SUBSCRIPTION_UID);
         let mut indexes = self.indexes();
         let subscription = indexes.subscriptions.find(&owner).pop();
-        let delay = subscription.map_or(Duration::ZERO, |it| self.summary_delay(&it));
-        for template in indexes.templates_of(&feeds).into_iter().filter_map(|(_, it)| it) {
+        let delay = subscription
+            .as_ref()
+            .map_or(Duration::ZERO, |it| self.summary_delay(it));
+        for template in indexes
+            .templates_for(&subscription.unwrap_or_default(), feeds)
+            .into_iter()
+            .filter_map(|(_, it)| it)
+        {
             self.queue.add_after(template_job(&template), delay);
         }
     }
@@ -329,7 +353,9 @@ impl Deployer {
     fn on_template(&self, change: &Change, job: fn(ObjectKey) -> Job) {
         // Both jobs visit every cluster, and each of their own writes queues them again.
         let feed = Feed::from_template(change.object()).map(|it| feed_key(&it));
-        let users = feed.map_or_else(Vec::new, |it| self.indexes().subscriptions.find(&it));
+        let all = feed.map_or_else(Vec::new, |it| self.indexes().subscriptions.find(&it));
+        let (users, strangers): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|it| copies::reads(it, change.object()));
         let delay = users
             .iter()
             .map(|it| self.summary_delay(it))
@@ -361,9 +387,22 @@ impl Deployer {
                 .filter_map(|it| Feed::from_template(it))
                 .map(|feed| feed_key(&feed))
                 .collect();
-            self.edited(&feeds);
-            let bases = self.affected_bases(&feeds);
+            let mut bases = self.affected_bases(&feeds);
             let indexes = self.indexes();
+            let mut subscriptions = indexes.subscriptions.keys(&feeds);
+            // Another application's edit must neither delay these nor touch their status.
+            for stranger in &strangers {
+                subscriptions.remove(&ObjectKey::from_object(stranger));
+                bases = &bases
+                    - &indexes
+                        .bases
+                        .keys(&[IndexKey::Uid(meta::uid(stranger).to_owned())]);
+            }
+            let cache = self.shared.cache(&apps::SUBSCRIPTIONS);
+            subscriptions
+                .iter()
+                .filter_map(|it| cache.get_key(it))
+                .for_each(|it| self.settle.edited(&it));
             // Resolving a chart's version range unblocks a Base just before its Description has the new version.
             let is_edit = changed(change, &["/template", "/spec", "/status/overrideVersions"])
                 || differs(change, fleet_api::chart_version::is_pending);
@@ -375,7 +414,7 @@ impl Deployer {
             }
             // A Subscription reports its missing templates.
             let existence_changed = differs(change, |it| (is_deleting(it), it["status"]["phase"].clone()));
-            for key in indexes.subscriptions.keys(&feeds) {
+            for key in subscriptions {
                 if existence_changed {
                     self.queue.add(Job::Subscription(key.clone()));
                 }

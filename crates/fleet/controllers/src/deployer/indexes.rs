@@ -185,13 +185,22 @@ impl Indexes {
         self.rollouts.has(&key) || self.revisions.has(&key)
     }
 
-    /// Returns the template of each feed, in order.
-    pub(crate) fn templates_of(&mut self, feeds: &[Feed]) -> Vec<(Feed, Option<Arc<Value>>)> {
+    /// Returns the template that a Subscription reads for each of its feeds, in order.
+    pub(crate) fn templates_of(&mut self, subscription: &Value) -> Vec<(Feed, Option<Arc<Value>>)> {
+        self.templates_for(subscription, Feed::all_from_spec(subscription))
+    }
+
+    pub(crate) fn templates_for(
+        &mut self,
+        subscription: &Value,
+        feeds: Vec<Feed>,
+    ) -> Vec<(Feed, Option<Arc<Value>>)> {
         let templates = self.templates();
-        feeds
-            .iter()
-            .map(|feed| (feed.clone(), templates.get(feed).cloned()))
-            .collect()
+        let with_template = |feed: Feed| {
+            let template = templates.get(subscription, &feed).cloned();
+            (feed, template)
+        };
+        feeds.into_iter().map(with_template).collect()
     }
 }
 

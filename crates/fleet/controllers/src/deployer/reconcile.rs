@@ -12,13 +12,13 @@ use distribution::overrides::Overrides;
 use distribution::overrides::deferred::EffectiveOverrides;
 use distribution::render::pack::{self, Packing};
 use distribution::{
-    EventKind, Feed, Next, cleanup::description, cleanup::payload, cleanup::protection, dividing::division,
-    dividing::inventory, dividing::min_available, dividing::stateful, dividing::undivided,
-    overrides::deferred, overrides::policy, render::base, render::release, render::subscription,
-    render::team,
+    EventKind, Feed, Next, cleanup::copy, cleanup::description, cleanup::payload, cleanup::protection,
+    dividing::division, dividing::inventory, dividing::min_available, dividing::stateful,
+    dividing::undivided, overrides::deferred, overrides::policy, render::base, render::release,
+    render::subscription, render::team,
 };
 use fleet_api::entry::Digest;
-use fleet_api::{apps, clusters, kubernetes, labels, payloads, reasons};
+use fleet_api::{apps, clusters, copies, kubernetes, labels, payloads, reasons};
 use jiff::Timestamp;
 use k8s_client::{ObjectKey, Outcome};
 use machinery::{ApiResource, meta};
@@ -66,7 +66,7 @@ impl Deployer {
             let mut indexes = self.indexes();
             (
                 indexes.bases.find(&IndexKey::Uid(uid.to_owned())),
-                indexes.templates_of(&Feed::all_from_spec(&object)),
+                indexes.templates_of(&object),
             )
         };
         let change_sets = self.change_set_state(&object);
@@ -96,6 +96,12 @@ impl Deployer {
         });
         if !meta::is_deleting(&object) {
             plan.actions.extend(deferred::report(&object, &bases));
+        } else if bases.is_empty() && copies::has_any(&object) {
+            let owner = meta::namespaced_name(&object);
+            plan.actions.splice(
+                ..0,
+                copy::delete_all(self.indexes().templates().copies_of(&owner)),
+            );
         }
         if !is_retained.get() {
             self.waits.end(uid, &job);
@@ -224,8 +230,9 @@ impl Deployer {
         };
 
         let descriptions = self.descriptions_of(&object);
-        let templates = self.indexes().templates_of(&Feed::all_from_spec(&object));
         let subscription = self.subscription_of(&object);
+        let (reader, feeds) = (subscription.as_deref(), Feed::all_from_spec(&object));
+        let templates = self.indexes().templates_for(reader.unwrap_or_default(), feeds);
         let inventory = subscription.as_deref().and_then(|it| self.inventory_of(it));
         if let Some(subscription) = subscription.as_deref().filter(|_| !meta::is_deleting(&object))
             && let Some(outcome) = self.hold_outcome(&BaseInputs {
@@ -439,7 +446,7 @@ impl Deployer {
         if self.tenancy().admit(&key.namespace, &feeds).is_err() {
             return Outcome::Done;
         }
-        let templates = self.indexes().templates_of(&feeds);
+        let templates = self.indexes().templates_for(&object, feeds);
         let current = self.shared.cache(&apps::FEED_INVENTORIES).get_key(key);
         let plan = inventory::plan(&inventory::View {
             subscription: &object,
@@ -465,12 +472,16 @@ impl Deployer {
             }
             None => Default::default(),
         };
-        let plan = protection::plan(&protection::View {
+        let mut plan = protection::plan(&protection::View {
             template: &object,
             subscriptions: &subscriptions,
             bases: &bases,
             in_use: self.in_use,
         });
+        if let Some((namespace, name)) = copies::owner(&object).and_then(|it| it.split_once('/')) {
+            let owner = self.shared.cache(&apps::SUBSCRIPTIONS).get(Some(namespace), name);
+            plan = copy::collect(&object, owner.as_deref(), self.shared.env.now(), plan);
+        }
         self.execute(&object, reasons::FAILED_SYNCED, plan).await
     }
 
@@ -484,7 +495,7 @@ impl Deployer {
             return Outcome::Done;
         };
         let feed = apps::Globalization::view(&object).target();
-        let template = self.indexes().templates().get(&feed).cloned();
+        let template = self.indexes().templates().shared(&feed).cloned();
         let plan = policy::plan(&policy::View {
             policy: &object,
             template: template.as_deref(),

@@ -86,10 +86,7 @@ impl Deployer {
             return Outcome::Done;
         }
         let index_key = subscription_key(&key.namespace, &key.name);
-        let feeds = subscription
-            .as_deref()
-            .map(Feed::all_from_spec)
-            .unwrap_or_default();
+
         let (rollouts, revisions, bases, descriptions, templates) = {
             let mut indexes = self.indexes();
             let (bases, counts) = match subscription.as_deref() {
@@ -105,7 +102,7 @@ impl Deployer {
                 indexes.revisions.find(&index_key),
                 bases,
                 descriptions,
-                indexes.templates_of(&feeds),
+                indexes.templates_of(subscription.as_deref().unwrap_or(&Value::Null)),
             )
         };
         if !self.shared.cache(&rollouts::ROLLOUTS).has_synced() {

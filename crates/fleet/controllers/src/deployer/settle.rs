@@ -115,13 +115,15 @@ impl Deployer {
         if let Some(incomplete) = self.change_set_state(subscription).incomplete.first() {
             return hold(&incomplete.to_string(), Outcome::Done);
         }
-        // Old feeds with new templates would be half of an edit. The Base of an unbound cluster keeps its old feeds.
+        // Old feeds with new templates would be half of an edit. The Base of an unbound cluster keeps its old feeds, but
+        // the template of one that an application has dropped may be another's by now.
         if apps::Base::view(inputs.base).spec().feeds() != Subscription::view(subscription).spec().feeds()
             && Feed::all_from_spec(inputs.base) != Feed::all_from_spec(subscription)
-            && Subscription::view(subscription)
-                .status()
-                .bound_namespaces()
-                .any(|it| it == meta::namespace(inputs.base))
+            && (fleet_api::copies::is_application(subscription)
+                || Subscription::view(subscription)
+                    .status()
+                    .bound_namespaces()
+                    .any(|it| it == meta::namespace(inputs.base)))
         {
             return hold("the Base does not have the new feeds yet", Outcome::Done);
         }
@@ -140,7 +142,7 @@ impl Deployer {
         let mut indexes = self.indexes();
         let mut related = indexes.overrides_of(subscription);
         for feed in Feed::all_from_spec(subscription) {
-            related.extend(indexes.templates().get(&feed).cloned());
+            related.extend(indexes.templates().get(subscription, &feed).cloned());
             related.extend(indexes.policies_in_sets(&feed));
         }
         let indexes = std::cell::RefCell::new(indexes);

@@ -33,7 +33,7 @@ pub(super) fn content_id(version: Option<&Version>, templates: &[(Feed, Option<A
 impl Deployer {
     fn with_status_view<T>(&self, subscription: &Value, read: impl FnOnce(&status::View<'_>) -> T) -> T {
         let counts = self.indexes().replica_counts(subscription);
-        let templates = self.indexes().templates_of(&Feed::all_from_spec(subscription));
+        let templates = self.indexes().templates_of(subscription);
         let bases = self
             .indexes()
             .bases
@@ -66,7 +66,7 @@ impl Deployer {
         let Some(object) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key) else {
             return Outcome::Done;
         };
-        let templates = self.indexes().templates_of(&Feed::all_from_spec(&object));
+        let templates = self.indexes().templates_of(&object);
         for template in templates.iter().filter_map(|it| it.1.as_deref()) {
             self.enqueue_template_status(template, Duration::ZERO);
         }
@@ -117,7 +117,8 @@ impl Deployer {
         users.retain(|it| {
             !meta::is_deleting(it)
                 && self.tenancy().may_hold(meta::namespace(it), &feed)
-                && Feed::all_from_spec(it).iter().any(|it| it.is_same(&feed))
+                && apps::Subscription::view(it).has_feed(&feed)
+                && fleet_api::copies::reads(it, &manifest)
         });
         let fold = |view: &status::View<'_>| {
             let rendered = self.rendered_namespaces(view);
@@ -146,7 +147,7 @@ impl Deployer {
                 &self.versioned_overrides(subscription),
             )
         });
-        let templates = self.indexes().templates_of(&Feed::all_from_spec(subscription));
+        let templates = self.indexes().templates_of(subscription);
         let current = content_id(version.and_then(Result::ok).as_ref(), &templates);
         let contents = self.rendering.contents.locked();
         let rendered = view

@@ -31,7 +31,18 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
     let overridden = |change: &Change| {
         let feeds = change.states().map(|it| apps::Globalization::view(it).target());
         let charts = feeds.filter(|it| it.is_chart() && is_edit(change));
-        charts.map(|it| ObjectKey::new(it.namespace, it.name)).collect()
+        // A chart's copies have other names.
+        let stored = |feed: Feed| {
+            let all = shared
+                .cache(&apps::HELM_CHARTS)
+                .list_namespace(&feed.namespace)
+                .into_iter();
+            all.filter(move |it| Feed::from_template(it).is_some_and(|it| it.is_same(&feed)))
+        };
+        charts
+            .flat_map(stored)
+            .map(|it| ObjectKey::from_object(&it))
+            .collect()
     };
     Controller::for_queue(&queue, shared.helm.options().concurrency * 2)
         .on_change(shared.cache(&apps::HELM_CHARTS), |change| {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::{annotations, apps, finalizers, labels};
+use fleet_api::{annotations, apps, copies, finalizers, labels};
 use machinery::{ApiResource, meta};
 use serde_json::{Map, Value, json};
 
@@ -60,11 +60,7 @@ impl InUse {
 /// Reconciles a template.
 pub fn plan(view: &View<'_>) -> Plan {
     let template = view.template;
-    let resource = if meta::kind(template) == HELM_CHART {
-        apps::HELM_CHARTS
-    } else {
-        apps::MANIFESTS
-    };
+    let resource = resource_of(template);
     let mut plan = protect(view, &resource);
     let mut labels = labels(view);
     if resource == apps::MANIFESTS && !meta::is_deleting(template) {
@@ -77,6 +73,14 @@ pub fn plan(view: &View<'_>) -> Plan {
         plan.push(Action::patch(&resource, template, patch));
     }
     plan
+}
+
+pub(crate) fn resource_of(template: &Value) -> ApiResource {
+    if meta::kind(template) == HELM_CHART {
+        apps::HELM_CHARTS
+    } else {
+        apps::MANIFESTS
+    }
 }
 
 /// Adds the finalizer, or handles the template's deletion according to [`InUse`].
@@ -126,7 +130,15 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
 /// Subscriptions take precedence, and then existing labels.
 fn labels(view: &View<'_>) -> Map<String, Value> {
     let target = Feed::from_template(view.template);
-    let using = view.bases.iter().filter(|base| uses(base, target.as_ref()));
+    let reads = |base: &Value| {
+        let uid = meta::label(base, labels::SUBSCRIPTION_UID);
+        let subscription = view.subscriptions.iter().find(|it| Some(meta::uid(it)) == uid);
+        copies::reads(subscription.map_or(&Value::Null, |it| it), view.template)
+    };
+    let using = view
+        .bases
+        .iter()
+        .filter(|base| uses(base, target.as_ref()) && reads(base));
     let mut users = BTreeMap::new();
     for base in using {
         if let Some(subscription) = meta::label(base, labels::SUBSCRIPTION_UID).filter(|uid| !uid.is_empty())
@@ -180,7 +192,9 @@ fn uses(object: &Value, template: Option<&Feed>) -> bool {
 /// Returns the Subscriptions that use the template and are not terminating.
 fn users<'a>(view: &View<'a>) -> Vec<&'a Arc<Value>> {
     let target = Feed::from_template(view.template);
-    let using = |it: &&Arc<Value>| !meta::is_deleting(it) && uses(it, target.as_ref());
+    let using = |it: &&Arc<Value>| {
+        !meta::is_deleting(it) && uses(it, target.as_ref()) && copies::reads(it, view.template)
+    };
     view.subscriptions.iter().filter(using).collect()
 }
 

@@ -299,6 +299,8 @@ pub(crate) fn strip(document: &mut Value) {
 
 /// Removes the HelmChart metadata that changes when the chart is used, which would otherwise trigger updates.
 pub(crate) fn strip_chart(chart: &mut Value) {
+    fleet_api::copies::show_chart(chart);
+    fleet_api::copies::unmark(chart);
     let Some(metadata) = chart.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
     };

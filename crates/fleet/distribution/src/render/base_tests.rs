@@ -68,7 +68,7 @@ fn reconcile_divided(world: &World, division: &Division) -> Plan {
         ),
         base,
         content: Content::Current,
-        template: &|feed| index.get(feed).cloned(),
+        template: &|feed| index.shared(feed).cloned(),
         descriptions: &world.labelled(&apps::DESCRIPTIONS, labels::CONFIG_UID, meta::uid(base)),
         overrides: &Overrides {
             localizations: &localizations,

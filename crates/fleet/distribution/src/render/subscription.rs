@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::{annotations, apps, finalizers, labels, reasons, settle};
+use fleet_api::{annotations, apps, copies, finalizers, labels, reasons, settle};
 use machinery::meta;
 use serde_json::{Map, Value, json};
 
@@ -43,14 +43,20 @@ pub fn plan(view: &View<'_>) -> Plan {
         return plan_deletion(view);
     }
     let mut plan = Plan::default();
-    if let Some(mut patch) = add_finalizer(subscription, finalizers::APP) {
+    let finalizer = add_finalizer(subscription, finalizers::APP);
+    let is_new = finalizer.is_some();
+    if is_new
+        || meta::label(subscription, meta::uid(subscription)).is_none()
+        || !copies::is_supported(subscription)
+    {
+        let mut patch = finalizer.unwrap_or_else(|| json!({}));
         patch["metadata"]["labels"] = json!({meta::uid(subscription): meta::kind(subscription)});
+        patch["metadata"]["annotations"] = json!({annotations::CONTROLLER_FEATURES: copies::FEATURE});
         plan.push(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch));
+    }
+    if is_new {
         let note = format!("finalizer {} added", finalizers::APP);
         plan.push(Action::normal(subscription, reasons::FINALIZER_INJECTED, note));
-    } else if meta::label(subscription, meta::uid(subscription)).is_none() {
-        let patch = json!({"metadata": {"labels": {meta::uid(subscription): meta::kind(subscription)}}});
-        plan.push(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch));
     }
     view.change_sets.plan(subscription, &mut plan);
     if let Some(error) = settle::validation_error(subscription) {

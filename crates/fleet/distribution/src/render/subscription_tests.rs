@@ -57,7 +57,7 @@ fn reconcile(world: &World) -> Plan {
         subscription,
         namespace: &|name| world.get(&NAMESPACES, "", name).cloned(),
         bases: &world.labelled(&apps::BASES, labels::CONFIG_UID, uid),
-        template: &|feed| index.get(feed).cloned(),
+        template: &|feed| index.shared(feed).cloned(),
         hold_reason: &|base| {
             let held = meta::annotation(base, "held")?;
             Some(held.to_owned())

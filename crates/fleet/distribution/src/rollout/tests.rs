@@ -183,7 +183,7 @@ impl Fleet {
                     .get(&clusters::MANAGED_CLUSTERS, namespace, name)
                     .cloned()
             },
-            template: &|feed| templates.get(feed).cloned(),
+            template: &|feed| templates.shared(feed).cloned(),
             globalizations: &self.world.list(&apps::GLOBALIZATIONS),
             changed_feeds: &|base, version| {
                 let mut descriptions = self.world.list(&apps::DESCRIPTIONS);
@@ -244,7 +244,7 @@ impl Fleet {
                 tenancy: &fleet_api::teams::Tenancy::default(),
                 base: &base,
                 content,
-                template: &|feed| templates.get(feed).cloned(),
+                template: &|feed| templates.shared(feed).cloned(),
                 descriptions: &descriptions,
                 overrides: &Overrides {
                     globalizations: &self.world.list(&apps::GLOBALIZATIONS),

@@ -25,6 +25,15 @@ crd::kind! {
 }
 
 impl SubscriptionView<'_> {
+    /// Returns whether a feed of the Subscription names the same object.
+    pub fn has_feed(self, feed: &Feed) -> bool {
+        self.spec()
+            .feeds()
+            .as_slice()
+            .iter()
+            .any(|it| feed.is_same_as_json(it))
+    }
+
     /// Returns whether the replicas are divided among the clusters.
     pub fn is_dividing(self) -> bool {
         self.spec().scheduling_strategy() == SchedulingStrategy::Dividing

@@ -238,6 +238,8 @@ fn hub() -> Vec<Value> {
                     READ,
                 ),
                 rule(&[TOMBOLO], &["teams", "rollouts", "overrides", "sources"], READ),
+                // Lists an application's private copies of templates.
+                rule(&[APPS], &["subscriptions"], &["patch"]),
                 // Marks a status as stale until the controllers have seen an edit.
                 rule(&[APPS], &["subscriptions/status"], &["patch"]),
                 rule(&[CLUSTERS], &["managedclusters"], READ),

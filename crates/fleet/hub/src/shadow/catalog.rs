@@ -120,7 +120,10 @@ impl Catalog {
             let name = mirror.qualified_name();
             ages.extend(created(&name).map(|time| (name, time)));
         }
-        for manifest in manifests.iter().filter(|it| it["definition"].is_object()) {
+        let mut definitions = Vec::from_iter(manifests.iter().filter(|it| it["definition"].is_object()));
+        // The last one wins, and a copy only adds its versions.
+        definitions.sort_by_key(|it| it["copy"] != true);
+        for manifest in definitions {
             let version = (meta::uid(manifest).to_owned(), meta::generation(manifest));
             catalog.crds.insert(meta::name(manifest).to_owned(), version);
             if let Some(mirror) = from_crd_template(manifest) {
@@ -179,7 +182,16 @@ impl Catalog {
         }) {
             None => candidates.push(mirror),
             Some(known) if matches!(mirror.source, Source::Template(_)) && !known.is_built_in() => {
-                *known = mirror
+                let earlier = std::mem::replace(known, mirror);
+                if matches!(earlier.source, Source::Template(_)) {
+                    let added = Vec::from_iter(
+                        earlier
+                            .versions
+                            .into_iter()
+                            .filter(|it| !known.versions.contains(it)),
+                    );
+                    known.versions.extend(added);
+                }
             }
             Some(known) if known.source == mirror.source => known.versions.extend(mirror.versions),
             Some(_) => {}
@@ -297,10 +309,12 @@ pub(crate) fn summary(manifest: Value) -> Value {
         meta::namespace(object),
         meta::name(object),
     );
+    let is_copy = fleet_api::copies::owner(&manifest).is_some();
     let mut summary = json!({
         "metadata": {"name": name, "namespace": metadata["namespace"], "resourceVersion": metadata["resourceVersion"]},
-        "group": label(CONFIG_GROUP), "version": label(CONFIG_VERSION), "kind": label(CONFIG_KIND), "plural": plural,
-        "namespaced": !label(CONFIG_NAMESPACE).is_empty(), "qualified": name == qualified,
+        "group": label(CONFIG_GROUP), "version": meta::annotation(&manifest, CONFIG_VERSION).unwrap_or(label(CONFIG_VERSION)), "kind": label(CONFIG_KIND), "plural": plural,
+        "namespaced": !label(CONFIG_NAMESPACE).is_empty(), "qualified": name == qualified || is_copy,
+        "copy": is_copy,
         "unknown": meta::annotation(&manifest, fleet_api::annotations::UNKNOWN_KIND).is_some(),
     });
     if is_crd(object) {

@@ -63,7 +63,11 @@ impl Shadow {
         request: &Deletion,
     ) -> Result<Response<Body>, ApiError> {
         let manifest = self.any_manifest(ctx).await?;
-        if ctx.scope().is_some_and(|scope| !scope.owns(&manifest)) {
+        let is_hidden = match ctx.scope() {
+            Some(scope) => !scope.owns(&manifest),
+            None => self.is_foreign(ctx, &manifest).await?,
+        };
+        if is_hidden {
             return Err(ctx.not_found());
         }
         let response = self.delete_manifest(ctx, &manifest, request, ctx.name()).await?;
@@ -90,7 +94,7 @@ impl Shadow {
     ) -> Result<Response<Body>, ApiError> {
         let list = self.read_all(ctx, list_options).await?;
         let mut deleted = Vec::new();
-        for manifest in read::items(&list, list_options) {
+        for manifest in read::items(ctx, &list, list_options) {
             let object = to_object(manifest);
             match self
                 .delete_manifest(ctx, manifest, request, meta::name(&object))
@@ -105,6 +109,25 @@ impl Shadow {
     }
 
     async fn delete_manifest(
+        &self,
+        ctx: &Context<'_>,
+        manifest: &Value,
+        request: &Deletion,
+        name: &str,
+    ) -> Result<Value, ApiError> {
+        self.check_deletion(ctx, manifest).await?;
+        let response = self.delete_and_unsubscribe(ctx, manifest, request, name).await?;
+        if let Some(scope) = ctx
+            .application
+            .as_ref()
+            .filter(|_| fleet_api::copies::owner(manifest).is_some() && !request.options.dry_run)
+        {
+            self.forget_copy(scope, manifest).await?;
+        }
+        Ok(response)
+    }
+
+    async fn delete_and_unsubscribe(
         &self,
         ctx: &Context<'_>,
         manifest: &Value,

@@ -2,14 +2,13 @@
 //! tools.
 //!
 //! Deleting a template removes it from the feeds that name it, so they do not block deletion. An endpoint scoped to a
-//! Subscription also adds each written template to its feeds, hides all other templates, and changes nothing that
-//! another Subscription delivers. It labels its Manifests so that lists and watches can select them. Feeds are written
-//! as the caller.
+//! Subscription also adds each written template to its feeds, and hides all other templates. It labels its Manifests so
+//! that lists and watches can select them. Feeds are written as the caller.
 
 use clock::fnv1a;
-use fleet_api::annotations::KUBECTL_LAST_APPLIED;
 use fleet_api::apps::Manifest;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::copies;
 use fleet_api::feed::Feed;
 use kube_http::UserInfo;
 use kube_http::authz::Attributes;
@@ -17,19 +16,21 @@ use machinery::{ApiError, ApiResource, Reason, meta};
 use serde_json::{Value, json};
 
 use super::hub_client::HubClient;
+use super::ownership::{Placement, content};
 use super::{Context, Shadow};
 
 /// The number of attempts at a write that conflicts with another writer, such as the Subscription's controllers.
 pub(super) const ATTEMPTS: usize = 20;
 
-/// The Subscription that an endpoint is scoped to.
+/// The Subscription that a request acts for.
+#[derive(Clone)]
 pub(super) struct Scope {
     /// `NAMESPACE/NAME`.
-    key: String,
+    pub(super) key: String,
     /// The key of the label on its Manifests.
     pub(super) label: String,
     /// `None` if it does not exist or is terminating.
-    subscription: Option<Value>,
+    pub(super) subscription: Option<Value>,
 }
 
 impl Scope {
@@ -41,6 +42,35 @@ impl Scope {
             key,
             subscription: subscription.filter(|it| !meta::is_deleting(it)),
         })
+    }
+
+    /// Loads the Subscription `NAMESPACE/NAME` of a query parameter.
+    pub(super) async fn parse(client: &HubClient, key: &str) -> Result<Self, ApiError> {
+        use machinery::names::{is_dns1123_label, is_dns1123_subdomain};
+        let is_valid = |(namespace, name): &(&str, &str)| {
+            is_dns1123_label(namespace).is_ok() && is_dns1123_subdomain(name).is_ok()
+        };
+        let (namespace, name) = key.split_once('/').filter(is_valid).ok_or_else(|| {
+            ApiError::bad_request(format!(
+                "parameter {}: {key:?} is not NAMESPACE/NAME",
+                copies::PARAMETER
+            ))
+        })?;
+        Self::load(client, namespace, name).await
+    }
+
+    pub(super) fn has_feed(&self, feed: &Feed) -> bool {
+        self.subscription
+            .iter()
+            .any(|it| Subscription::view(it).has_feed(feed))
+    }
+
+    pub(super) fn has_copy(&self, feed: &Feed) -> bool {
+        self.subscription.iter().any(|it| copies::owns(it, feed))
+    }
+
+    pub(super) fn has_copies(&self) -> bool {
+        self.subscription.iter().any(copies::has_any)
     }
 
     /// Returns whether the Manifest was written through this scope or is one of its feeds.
@@ -84,41 +114,40 @@ pub fn is_release_or_apply_set(object: &Value) -> bool {
             || meta::label(object, "applyset.kubernetes.io/id").is_some())
 }
 
-/// Scopes share one Namespace template: an existing one is adopted as it is, even if its content differs.
 pub(super) fn is_namespace(resource: &ApiResource) -> bool {
     resource.group.is_empty() && resource.plural == "namespaces"
 }
 
 fn has_feed(subscription: &Value, template: &Value) -> bool {
-    let feed = Feed::from_object(template);
-    Feed::all_from_spec(subscription)
-        .iter()
-        .any(|it| it.is_same(&feed))
+    Subscription::view(subscription).has_feed(&Feed::from_object(template))
 }
 
-/// Returns the part of a template that is delivered.
-fn content(manifest: &Value) -> Value {
-    let mut template = Manifest::view(manifest).template().clone();
-    meta::ensure_annotations(&mut template).remove(KUBECTL_LAST_APPLIED);
-    meta::ensure_metadata(&mut template)
-        .retain(|field, _| !matches!(field.as_str(), "uid" | "managedFields"));
-    template
+fn patch_attributes(subscription: &str) -> Attributes {
+    let (namespace, name) = subscription.split_once('/').unwrap_or_default();
+    Attributes::resource(
+        "patch",
+        &SUBSCRIPTIONS.group,
+        &SUBSCRIPTIONS.plural,
+        namespace,
+        name,
+    )
 }
 
 impl Shadow {
-    /// Checks, before any write, that a scoped endpoint may store `next`, and adds the scope's label.
+    /// Checks, before any write, that the request may store `next`, and returns where. A scoped endpoint adds its label.
     pub(super) async fn admit(
         &self,
         ctx: &Context<'_>,
         old: Option<&Value>,
         next: &mut Value,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Placement, ApiError> {
         let Some(scope) = ctx.scope() else {
-            return Ok(());
+            return self.place(ctx, old, next).await;
         };
         let ApiResource { group, plural, .. } = ctx.resource();
-        let (template, scope_key) = (&next["template"], &scope.key);
-        let reject = |message: &str| Err(ApiError::conflict(group, plural, meta::name(template), message));
+        let (template, scope_key) = (Manifest::view(next).template(), &scope.key);
+        let name = meta::name(template).to_owned();
+        let reject = |message: &str| Err(ApiError::conflict(group, plural, &name, message));
         if old.is_none() || scope.needs_feed(template) {
             // This comes first, so that the response does not reveal whether another's Subscription exists.
             self.require_feed_permission(ctx.user, scope_key).await?;
@@ -132,7 +161,11 @@ impl Shadow {
                 return reject("the template is being deleted");
             }
         }
-        if let Some(old) = old.filter(|old| content(old) != content(next) && !is_namespace(ctx.resource())) {
+        let placement = self.place(ctx, old, next).await?;
+        // No application uses the template here. Tools create a Namespace that exists, so one is not protected.
+        if let Some(old) = old.filter(|old| {
+            placement == Placement::InPlace && content(old) != content(next) && !is_namespace(ctx.resource())
+        }) {
             if !scope.owns(old) {
                 return reject(&format!(
                     "a template of this name exists outside subscription {scope_key:?}, with different content; use another \
@@ -140,20 +173,20 @@ impl Shadow {
                 ));
             }
             if let Some(other) = self
-                .subscribers(&old["template"])
+                .subscribers(old)
                 .await?
                 .iter()
                 .map(meta::namespaced_name)
                 .find(|it| it != scope_key)
             {
                 return reject(&format!(
-                    "subscription {other:?} delivers this template too; to change it for both, use a kubeconfig \
+                    "the hand-written subscription {other:?} delivers this template too; to change it for both, use a kubeconfig \
                      without --subscription, and to change it for some clusters, an override"
                 ));
             }
         }
         meta::set_label(next, &scope.label, fleet_api::labels::SCOPE_WRITTEN);
-        Ok(())
+        Ok(placement)
     }
 
     pub(super) async fn subscribe(&self, ctx: &Context<'_>, manifest: &Value) -> Result<(), ApiError> {
@@ -187,7 +220,7 @@ impl Shadow {
                 .is_none_or(|scope| scope.key == meta::namespaced_name(it))
         };
         let (affected, others): (Vec<Value>, _) = self
-            .subscribers(Manifest::view(manifest).template())
+            .subscribers(manifest)
             .await?
             .into_iter()
             .partition(is_affected);
@@ -211,29 +244,32 @@ impl Shadow {
         .await
     }
 
-    /// Returns the Subscriptions that deliver a template. The read is uncached: a stale result could change or delete a
-    /// template that one just added.
-    pub(super) async fn subscribers(&self, template: &Value) -> Result<Vec<Value>, ApiError> {
-        let mut all = self.client.list_subscriptions().await?;
-        all.retain(|it| !meta::is_deleting(it) && has_feed(it, template));
-        self.retain_holders(&mut all, &Feed::from_object(template))
+    /// Returns the Subscriptions that deliver the content of a Manifest.
+    pub(super) async fn subscribers(&self, manifest: &Value) -> Result<Vec<Value>, ApiError> {
+        let mut all = self
+            .subscriptions_with(&Feed::from_object(Manifest::view(manifest).template()))
             .await?;
+        all.retain(|it| copies::reads(it, manifest));
         Ok(all)
     }
 
-    async fn require_feed_permission(&self, user: &UserInfo, key: &str) -> Result<(), ApiError> {
-        let (namespace, name) = key.split_once('/').unwrap_or_default();
-        let patch = Attributes::resource(
-            "patch",
-            &SUBSCRIPTIONS.group,
-            &SUBSCRIPTIONS.plural,
-            namespace,
-            name,
-        );
-        if self.client.allows(user, &patch).await? {
+    /// Reads uncached, because a stale result could change or delete a template that a Subscription has just added.
+    pub(super) async fn subscriptions_with(&self, feed: &Feed) -> Result<Vec<Value>, ApiError> {
+        let mut all = self.client.list_subscriptions().await?;
+        all.retain(|it| !meta::is_deleting(it) && copies::wants(it, feed));
+        self.retain_holders(&mut all, feed).await?;
+        Ok(all)
+    }
+
+    pub(super) async fn may_patch(&self, user: &UserInfo, key: &str) -> Result<bool, ApiError> {
+        self.client.allows(user, &patch_attributes(key)).await
+    }
+
+    pub(super) async fn require_feed_permission(&self, user: &UserInfo, key: &str) -> Result<(), ApiError> {
+        if self.may_patch(user, key).await? {
             return Ok(());
         }
-        Err(patch.forbidden(user, "this request changes the Subscription's feeds"))
+        Err(patch_attributes(key).forbidden(user, "this request changes the Subscription's feeds or content"))
     }
 
     async fn edit_feeds(
@@ -264,11 +300,11 @@ impl Shadow {
             });
             match self
                 .client
-                .patch_subscription(namespace, name, &patch, user)
+                .patch_subscription(namespace, name, &patch, Some(user))
                 .await
             {
                 Err(error) if error.reason == Reason::Conflict && attempt < ATTEMPTS => attempt += 1,
-                outcome => return outcome,
+                outcome => return outcome.map(drop),
             }
         }
     }

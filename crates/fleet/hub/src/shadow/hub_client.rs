@@ -187,8 +187,21 @@ impl HubClient {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
-        let found = self.client.get_opt(&SUBSCRIPTIONS, Some(namespace), name).await;
-        found.map_err(extension::to_api_error)
+        // Only a list can omit the status of each cluster.
+        let options = ListOptions {
+            omit: AVAILABLE_DETAILS,
+            field_selector: format!("metadata.name={name}"),
+            ..ListOptions::default()
+        };
+        let listed = self
+            .client
+            .list_all(&SUBSCRIPTIONS, Some(namespace), &options)
+            .await;
+        Ok(listed
+            .map_err(extension::to_api_error)?
+            .items
+            .into_iter()
+            .find(|it| machinery::meta::name(it) == name))
     }
 
     pub(crate) async fn list_subscriptions(&self) -> Result<Vec<Value>, ApiError> {
@@ -205,18 +218,13 @@ impl HubClient {
         namespace: &str,
         name: &str,
         patch: &Value,
-        user: &UserInfo,
-    ) -> Result<(), ApiError> {
+        user: Option<&UserInfo>,
+    ) -> Result<Value, ApiError> {
         let path = SUBSCRIPTIONS.path(Some(namespace), Some(name));
-        self.send(
-            Method::PATCH,
-            &path,
-            &Parameters::default(),
-            Some(patch),
-            Some(user),
-        )
-        .await
-        .map(drop)
+        Ok(self
+            .send(Method::PATCH, &path, &Parameters::default(), Some(patch), user)
+            .await?
+            .value)
     }
 
     /// Forwards a request, as the user if one is given, and streams the response.

@@ -15,6 +15,7 @@ mod feeds;
 mod hub_client;
 mod mirrors;
 mod output;
+mod ownership;
 mod read;
 mod scale;
 mod teams;
@@ -28,6 +29,7 @@ use std::sync::Arc;
 
 use clock::Env;
 use fleet_api::install::people::SKIP_AUTHORIZATION;
+use fleet_api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
 use futures::future::BoxFuture;
 use http::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Request, Response};
@@ -79,6 +81,7 @@ pub struct Shadow {
     client: HubClient,
     pub(crate) marker: Marker,
     mirrors: Arc<Mirrors>,
+    copies: ownership::CopyIndex,
     env: Env,
     shutdown: CancellationToken,
     /// Serialize edits of a Subscription's feeds, by a hash of its name.
@@ -87,11 +90,13 @@ pub struct Shadow {
 
 enum Route {
     Shadow,
-    Endpoint { version: String, scope: Option<Scope> },
+    Endpoint { version: String },
 }
 
 struct Context<'a> {
     route: Route,
+    /// The Subscription that the request acts for, on either route.
+    application: Option<Scope>,
     /// The name from the URL, or from the body for a create that adopts an existing template.
     name: String,
     mirror: Mirror,
@@ -130,11 +135,9 @@ impl Context<'_> {
         matches!(self.route, Route::Endpoint { .. })
     }
 
+    /// Returns the Subscription of a scoped endpoint, whose feeds follow the writes.
     fn scope(&self) -> Option<&Scope> {
-        match &self.route {
-            Route::Endpoint { scope, .. } => scope.as_ref(),
-            Route::Shadow => None,
-        }
+        self.application.as_ref().filter(|_| self.is_endpoint())
     }
 
     fn skip_authorization(&self) -> Attributes {
@@ -216,12 +219,14 @@ impl Shadow {
             client: client.clone(),
             env: env.clone(),
         };
+        let copies = ownership::CopyIndex::start(client.clone(), &config.reserved_namespace);
         let api = HubClient::new(client, config.reserved_namespace.clone());
         Self {
             config,
             client: api,
             marker,
             mirrors,
+            copies,
             env,
             shutdown,
             feed_locks: Default::default(),
@@ -252,7 +257,16 @@ impl Shadow {
             Some(mirror) => (mirror, request),
             None => self.first_of_its_kind(info, user, request).await?,
         };
-        self.handle_kind(mirror, Route::Shadow, info, user, request).await
+        let query = Query::parse(request.uri().query().unwrap_or_default());
+        let application = match query
+            .get(fleet_api::copies::PARAMETER)
+            .filter(|it| !it.is_empty())
+        {
+            Some(key) => Some(Scope::parse(&self.client, key).await?),
+            None => None,
+        };
+        self.handle_kind(mirror, Route::Shadow, application, info, user, request)
+            .await
     }
 
     /// Takes the kind of a resource that is not in the catalog from the object that a request creates.
@@ -301,6 +315,7 @@ impl Shadow {
         &self,
         mut mirror: Mirror,
         route: Route,
+        application: Option<Scope>,
         info: &RequestInfo,
         user: &UserInfo,
         request: Request<Body>,
@@ -324,9 +339,20 @@ impl Shadow {
                 _ => return Err(ApiError::not_found(GROUP, &info.resource, &info.name)),
             }
         }
+        // An application's objects are validated against its own CRD.
+        if let (Source::Template(manifest), Some(scope)) = (&mut mirror.source, &application)
+            && let crd = template::feed(
+                &CUSTOM_RESOURCE_DEFINITIONS,
+                "",
+                &format!("{}.{}", mirror.resource.plural, mirror.resource.group),
+            )
+            && scope.has_copy(&crd)
+        {
+            *manifest = template::copy_names(&CUSTOM_RESOURCE_DEFINITIONS, &scope.key, &crd).remove(0);
+        }
         let version = match &route {
             Route::Shadow => &*mirror.resource.version,
-            Route::Endpoint { version, .. } => version,
+            Route::Endpoint { version } => version,
         };
         let kind = self.mirrors.kind_or_plain(&mirror, version).await;
         let (parts, body) = request.into_parts();
@@ -337,6 +363,7 @@ impl Shadow {
         };
         let mut ctx = Context {
             route,
+            application,
             name: info.name.to_string(),
             env: &self.env,
             accepted: output::accepted(&parts.headers, &kind)?,
@@ -370,6 +397,12 @@ impl Shadow {
     }
 
     async fn dispatch(&self, ctx: &mut Context<'_>, body: Body) -> Result<Response<Body>, ApiError> {
+        if let Some(scope) = ctx.application.as_ref().filter(|it| {
+            ctx.name().is_empty() && ctx.info.verb != "create" && it.has_copies()
+                || ctx.info.verb == "watch" && it.has_copies()
+        }) {
+            self.require_reader(ctx, scope).await?;
+        }
         let sees_templates = !CONTROL_PLANE.contains(&ctx.user.name.as_str());
         match (ctx.info.verb.as_str(), ctx.info.subresource.as_str()) {
             ("list", "") => {
@@ -447,18 +480,22 @@ impl Shadow {
     /// Returns the requested object's Manifest if it is visible in the request's scope.
     async fn manifest(&self, ctx: &Context<'_>) -> Result<Value, ApiError> {
         let manifest = self.any_manifest(ctx).await?;
-        let is_visible = ctx.scope().is_none_or(|scope| scope.is_visible(&manifest));
+        let is_visible = match ctx.scope() {
+            Some(scope) => scope.is_visible(&manifest),
+            None => !self.is_foreign(ctx, &manifest).await?,
+        };
         is_visible.then_some(manifest).ok_or_else(|| ctx.not_found())
     }
 
-    /// Returns the requested object's Manifest regardless of scope.
+    /// Returns the requested object's Manifest, even if it is hidden from the request's scope.
     async fn any_manifest(&self, ctx: &Context<'_>) -> Result<Value, ApiError> {
         let found = self
-            .find_manifest(ctx.resource(), ctx.namespace(), ctx.name())
+            .locate(ctx, ctx.resource(), ctx.namespace(), ctx.name())
             .await?;
         found.ok_or_else(|| ctx.not_found())
     }
 
+    /// Finds the Manifest of a shared template.
     async fn find_manifest(
         &self,
         resource: &ApiResource,

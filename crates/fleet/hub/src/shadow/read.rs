@@ -1,6 +1,8 @@
 //! Getting and listing templates.
 
 use fleet_api::apps::Manifest;
+use fleet_api::copies;
+use fleet_api::feed::Feed;
 use fleet_api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE};
 use http::{Response, StatusCode};
 use kube_http::Body;
@@ -9,6 +11,7 @@ use machinery::selector::{FieldOp, FieldSelector};
 use machinery::{ApiError, ApiResource};
 use serde_json::Value;
 
+use super::feeds::Scope;
 use super::hub_client::Parameters;
 use super::template::label_value;
 use super::{Context, Shadow};
@@ -27,7 +30,7 @@ impl Shadow {
     ) -> Result<Response<Body>, ApiError> {
         let list = self.read_list(ctx, options).await?;
         let view = ctx.view();
-        let items: Vec<Value> = items(&list, options).map(|it| view.object(it)).collect();
+        let items: Vec<Value> = items(ctx, &list, options).map(|it| view.object(it)).collect();
         ctx.list(items, &list["metadata"])
     }
 
@@ -58,9 +61,26 @@ impl Shadow {
     }
 }
 
-pub(super) fn items<'a>(list: &'a Value, options: &'a ListOptions) -> impl Iterator<Item = &'a Value> {
-    let all = machinery::json::list(&list["items"]).iter();
-    all.filter(|manifest| matches_fields(manifest, &options.fields))
+pub(super) fn items<'a>(
+    ctx: &Context<'_>,
+    list: &'a Value,
+    options: &ListOptions,
+) -> impl Iterator<Item = &'a Value> + use<'a> {
+    let mut all = Vec::from_iter(machinery::json::list(&list["items"]));
+    all.retain(|it| {
+        matches_fields(it, &options.fields)
+            && ctx
+                .application
+                .iter()
+                .all(|scope| is_listed(scope, ctx.is_endpoint(), it))
+    });
+    all.into_iter()
+}
+
+/// Whether an application's lists have a Manifest. The endpoint has selected those of its feeds by label.
+pub(super) fn is_listed(scope: &Scope, is_endpoint: bool, manifest: &Value) -> bool {
+    copies::reads(scope.subscription.as_ref().unwrap_or(&Value::Null), manifest)
+        && (is_endpoint || scope.has_feed(&Feed::from_object(Manifest::view(manifest).template())))
 }
 
 /// Whether a field selector matches a Manifest's template. A field that is not set is empty.
@@ -99,9 +119,10 @@ pub(super) fn selector(ctx: &Context<'_>, options: &ListOptions) -> Result<Strin
         )));
     }
     let selector = build_selector(ctx.resource(), ctx.namespace(), ctx.name(), options);
-    Ok(match ctx.scope() {
-        Some(scope) => format!("{selector},{}", scope.label),
-        None => selector,
+    Ok(match &ctx.application {
+        Some(scope) if ctx.is_endpoint() => format!("{selector},{}", scope.label),
+        Some(_) => selector,
+        None => format!("{selector},!{}", copies::LABEL),
     })
 }
 

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use fleet_api::copies;
 use fleet_api::feed::Feed;
 use fleet_api::teams::{self, Team, Tenancy};
 use kube_http::authz::Attributes;
@@ -93,7 +94,19 @@ impl Shadow {
         team: &str,
         object: &Value,
     ) -> Result<(), ApiError> {
-        for subscription in self.subscribers(object).await? {
+        let feed = Feed::from_object(object);
+        let mut affected = self.subscriptions_with(&feed).await?;
+        affected.retain(|it| !copies::owns(it, &feed));
+        // A copy changes only its own application.
+        if let Some(scope) = &ctx.application
+            && (scope.has_copy(&feed)
+                || affected
+                    .iter()
+                    .any(|it| copies::is_application(it) && meta::namespaced_name(it) != scope.key))
+        {
+            affected = Vec::from_iter(scope.subscription.clone());
+        }
+        for subscription in affected {
             let namespace = self.client.get_namespace(meta::namespace(&subscription)).await?;
             if namespace.as_deref().and_then(teams::of) != Some(team) {
                 let reason =

@@ -2,6 +2,8 @@
 
 use fleet_api::annotations::FEED_PROTECTION;
 use fleet_api::apps::Manifest;
+use fleet_api::copies;
+use fleet_api::feed::Feed;
 use fleet_api::labels::{
     CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE, CONFIG_VERSION, CREATED_BY, CREATED_BY_HUB,
 };
@@ -67,6 +69,26 @@ pub(crate) fn candidate_names(resource: &ApiResource, namespace: &str, name: &st
     names
 }
 
+/// Returns the names that the Manifest of a copy may have. A new one gets the first.
+pub(crate) fn copy_names(resource: &ApiResource, owner: &str, feed: &Feed) -> Vec<String> {
+    let mut plurals = vec![resource.plural.to_string()];
+    // It may have been stored before the hub had its CRD.
+    plurals.extend(Some(super::unknown::assumed_plural(&resource.kind)).filter(|it| *it != resource.plural));
+    plurals
+        .iter()
+        .map(|it| manifest_name(it, &feed.namespace, &copies::name(owner, feed)))
+        .collect()
+}
+
+pub(crate) fn feed(resource: &ApiResource, namespace: &str, name: &str) -> Feed {
+    Feed {
+        kind: resource.kind.to_string(),
+        api_version: resource.api_version(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+    }
+}
+
 pub(crate) fn label_value(text: &str) -> String {
     match validate_label_value(text) {
         Ok(()) => text.to_owned(),
@@ -108,6 +130,7 @@ const MANIFEST_METADATA: [&str; 5] = [
 /// removed from the object are dropped.
 pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, old: Option<&Value>) -> Value {
     builtin_kinds::set_field(&mut object, "status", Value::Null);
+    copies::unmark(&mut object);
     meta::ensure_metadata(&mut object).retain(|field, _| !MANIFEST_METADATA.contains(&field.as_str()));
     if let Some(annotations) = object
         .pointer_mut("/metadata/annotations")
@@ -137,7 +160,11 @@ pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, ol
     for (key, value) in identity_labels(resource, &version, &namespace, &name) {
         labels.insert(key.to_owned(), Value::String(value));
     }
+    labels.remove(copies::LABEL);
     manifest["metadata"]["labels"] = Value::Object(labels);
+    if let Some(owner) = old.and_then(copies::owner) {
+        copies::mark_manifest(&mut manifest, owner);
+    }
     // A name that is not a valid label value is stored in an annotation with the same key.
     for (key, value) in [(CONFIG_NAME, &name), (CONFIG_NAMESPACE, &namespace)] {
         if manifest["metadata"]["labels"][key] != value.as_str() {
@@ -168,6 +195,9 @@ pub(crate) fn to_object(manifest: &Value) -> Value {
     }
     if let Some(protection) = meta::annotation(manifest, FEED_PROTECTION) {
         meta::set_annotation(&mut object, FEED_PROTECTION, protection);
+    }
+    if let Some(owner) = copies::owner(manifest) {
+        meta::set_annotation(&mut object, copies::OWNER, owner);
     }
     object
 }

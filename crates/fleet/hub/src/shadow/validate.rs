@@ -137,7 +137,7 @@ impl Shadow {
         }
         // The role may exist only as a template. A caller that may create it holds its permissions.
         let role_namespace = if bound.namespaced { ctx.namespace() } else { "" };
-        let Some(manifest) = self.find_manifest(&bound, role_namespace, role_name).await? else {
+        let Some(manifest) = self.locate(ctx, &bound, role_namespace, role_name).await? else {
             return outcome;
         };
         let template = Manifest::view(&manifest).template();

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use fleet_api::copies;
+use fleet_api::feed::Feed;
 use futures::stream;
 use http::Response;
 use k8s_client::{WatchEvent, WatchOptions, WatchStream};
@@ -16,6 +18,7 @@ use machinery::selector::FieldSelector;
 use runtime::CancellationToken;
 use serde_json::Value;
 
+use super::feeds::Scope;
 use super::output::View;
 use super::{Context, Shadow, read};
 
@@ -25,6 +28,9 @@ struct WatchState {
     presenter: Presenter,
     view: View,
     fields: FieldSelector,
+    /// The application as it was at the start, with the copies that it has gained and lost since.
+    application: Option<Scope>,
+    is_endpoint: bool,
     bookmarks: bool,
     pending: VecDeque<Bytes>,
     events: Option<WatchStream>,
@@ -44,7 +50,8 @@ impl Shadow {
             // The client requested initial events, so list first and watch from the list's resource version.
             let list = self.read_all(ctx, request).await?;
             pending.extend(
-                read::items(&list, request).map(|manifest| presenter.event("ADDED", view.object(manifest))),
+                read::items(ctx, &list, request)
+                    .map(|manifest| presenter.event("ADDED", view.object(manifest))),
             );
             resource_version = text(&list["metadata"]["resourceVersion"]).to_owned();
             if request.bookmarks {
@@ -66,6 +73,8 @@ impl Shadow {
             presenter,
             view,
             fields: request.fields.clone(),
+            application: ctx.application.clone(),
+            is_endpoint: ctx.is_endpoint(),
             bookmarks: request.bookmarks,
             pending,
             events: Some(events),
@@ -119,6 +128,30 @@ impl WatchState {
         read::matches_fields(manifest, &self.fields)
     }
 
+    /// Whether an event is of the watch's application. Once that has a copy, the shared template is not.
+    fn is_own(&mut self, event: &WatchEvent) -> bool {
+        let (
+            Some(scope),
+            WatchEvent::Added(manifest) | WatchEvent::Modified(manifest) | WatchEvent::Deleted(manifest),
+        ) = (&mut self.application, event)
+        else {
+            return true;
+        };
+        let is_own_copy = copies::owner(manifest) == Some(&scope.key);
+        if let (Some(subscription), Some(feed)) = (
+            scope.subscription.as_mut().filter(|_| is_own_copy),
+            Feed::from_template(manifest),
+        ) {
+            let listed = machinery::meta::ensure_annotations(subscription);
+            if matches!(event, WatchEvent::Deleted(_)) {
+                listed.remove(&copies::annotation(&feed));
+            } else {
+                listed.insert(copies::annotation(&feed), "true".into());
+            }
+        }
+        is_own_copy || read::is_listed(scope, self.is_endpoint, manifest)
+    }
+
     fn frame(&self, event_type: &str, manifest: &Value) -> Bytes {
         self.presenter.event(event_type, self.view.object(manifest))
     }
@@ -134,6 +167,9 @@ impl WatchState {
                 () = self.shutdown.cancelled() => return None,
                 event = events.next() => event?,
             };
+            if event.as_ref().is_ok_and(|it| !self.is_own(it)) {
+                continue;
+            }
             match event {
                 Ok(WatchEvent::Added(manifest)) if self.matches(&manifest) => {
                     return Some(self.frame("ADDED", &manifest));

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::body::Patch;
 use super::catalog::Source;
 use super::hub_client::{Parameters, Reply};
+use super::ownership::Placement;
 use super::template::{is_manifest_of, qualified_name, to_manifest, to_object};
 use super::{Context, GROUP, Shadow, client_apply, conflict, feeds};
 
@@ -46,7 +47,7 @@ impl Shadow {
         }
         default_type(ctx, &mut object);
         let stored = match self.store(ctx, object.clone()).await {
-            Err(exists) if exists.reason == Reason::AlreadyExists && ctx.scope().is_some() => {
+            Err(exists) if exists.reason == Reason::AlreadyExists && ctx.application.is_some() => {
                 ctx.name.clone_from(&exists.name);
                 self.adopt(ctx, object).await?.ok_or(exists)?
             }
@@ -55,9 +56,15 @@ impl Shadow {
         self.finish_write(ctx, StatusCode::CREATED, stored).await
     }
 
-    /// Adopts into the request's scope a template that exists outside it. Returns `None` if it is already in the scope.
+    /// Gives the request's application a template that is hidden from it. Returns `None` if it is not hidden.
     async fn adopt(&self, ctx: &Context<'_>, object: Value) -> Result<Option<Reply>, ApiError> {
         let manifest = self.any_manifest(ctx).await?;
+        // Tools create a Namespace that exists. Where it cannot be copied, it is shared as it is.
+        let is_shared = ctx.is_endpoint() && feeds::is_namespace(ctx.resource());
+        if self.is_foreign(ctx, &manifest).await? && (!is_shared || self.controllers_deliver_copies().await?)
+        {
+            return self.replace_foreign(ctx, manifest, &object).await.map(Some);
+        }
         if ctx
             .scope()
             .is_none_or(|scope| scope.has_written(&manifest) && scope.is_visible(&manifest))
@@ -67,11 +74,24 @@ impl Shadow {
         let info = ctx.info;
         let update = Attributes::resource("update", GROUP, &info.resource, &info.namespace, ctx.name());
         self.client.require(ctx.user, &update).await?;
-        let is_shared = feeds::is_namespace(ctx.resource());
+
         let adopted = self.change(ctx, manifest, Validation::Full, Tracking::Diff, |current| {
             Ok(if is_shared { current } else { &object }.clone())
         });
         adopted.await.map(Some)
+    }
+
+    /// Stores an object without anything of the other applications' template, unless the two are equal.
+    async fn replace_foreign(
+        &self,
+        ctx: &Context<'_>,
+        manifest: Value,
+        object: &Value,
+    ) -> Result<Reply, ApiError> {
+        self.change(ctx, manifest, Validation::Full, Tracking::Applied, |_| {
+            Ok(object.clone())
+        })
+        .await
     }
 
     async fn store(&self, ctx: &Context<'_>, mut object: Value) -> Result<Reply, ApiError> {
@@ -91,7 +111,7 @@ impl Shadow {
         let (resource, namespace, name) = (ctx.resource(), ctx.namespace(), meta::name(&object).to_owned());
         let ApiResource { group, plural, .. } = resource;
         let validated = self.validate(ctx, as_template(object)).await?;
-        if self.find_manifest(resource, namespace, &name).await?.is_some() {
+        if self.locate(ctx, resource, namespace, &name).await?.is_some() {
             return Err(ApiError::already_exists(group, plural, &name));
         }
         let mut manifest = to_manifest(resource, self.client.reserved(), validated.value, None);
@@ -112,11 +132,14 @@ impl Shadow {
                 &qualified_name(group, plural, namespace, &name),
             );
         }
-        self.admit(ctx, None, &mut manifest).await?;
-        let stored = self
-            .client
-            .create_manifest(&manifest, &write_parameters(ctx))
-            .await;
+        let stored = match (self.admit(ctx, None, &mut manifest).await?, &ctx.application) {
+            (Placement::Copy, Some(scope)) => self.create_copy(ctx, scope, &manifest).await,
+            _ => {
+                self.client
+                    .create_manifest(&manifest, &write_parameters(ctx))
+                    .await
+            }
+        };
         Ok(Reply {
             value: stored.map_err(|error| ctx.translate(error, &name))?,
             warnings: validated.warnings,
@@ -177,6 +200,12 @@ impl Shadow {
             }
             Err(error) => return Err(error),
         };
+        if self.is_foreign(ctx, &manifest).await? {
+            let stored = self
+                .replace_foreign(ctx, manifest, &apply_to_empty(ctx, kind, config)?)
+                .await?;
+            return self.finish_write(ctx, StatusCode::CREATED, stored).await;
+        }
         let stored = self
             .change(ctx, manifest, Validation::Full, Tracking::Applied, |object| {
                 apply_config(ctx, kind, object, config)
@@ -248,7 +277,16 @@ impl Shadow {
                 next = update_managed_fields(ctx, kind.as_ref(), &current, next);
             }
             let mut next = to_manifest(ctx.resource(), self.client.reserved(), next, Some(&manifest));
-            self.admit(ctx, Some(&manifest), &mut next).await?;
+            if let (Placement::Copy, Some(scope)) = (
+                self.admit(ctx, Some(&manifest), &mut next).await?,
+                &ctx.application,
+            ) {
+                let value = self.create_copy(ctx, scope, &next).await?;
+                return Ok(Reply {
+                    value,
+                    warnings: validated.warnings,
+                });
+            }
             match self.client.replace_manifest(&next, &write_parameters(ctx)).await {
                 Ok(value) => {
                     let mut warnings = validated.warnings;
@@ -367,7 +405,7 @@ fn as_template(mut object: Value) -> Value {
 }
 
 /// Returns the caller's options that also apply to the Manifest.
-fn write_parameters(ctx: &Context<'_>) -> Parameters {
+pub(super) fn write_parameters(ctx: &Context<'_>) -> Parameters {
     let dry_run = if ctx.options.dry_run { "All" } else { "" };
     Parameters::default()
         .add("dryRun", dry_run)

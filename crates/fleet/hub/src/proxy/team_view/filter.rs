@@ -9,12 +9,12 @@ use fleet_api::apps::{
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::feed::Feed;
 use fleet_api::kubernetes::NAMESPACES;
-use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE, SUBSCRIPTION_NAMESPACE};
+use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE, CONFIG_VERSION, SUBSCRIPTION_NAMESPACE};
 use fleet_api::overrides::OVERRIDES;
 use fleet_api::proxies::SOCKETS;
 use fleet_api::rollouts::ROLLOUTS;
 use fleet_api::teams::{self, TEAMS};
-use fleet_api::{annotations, reasons};
+use fleet_api::{annotations, copies, reasons};
 use kube_http::RequestInfo;
 use machinery::{ApiResource, Gvk, builtin, meta};
 use serde_json::{Value, json};
@@ -85,7 +85,13 @@ impl TeamScope {
             // Without the label it was rendered before the namespace joined the Team, and may hold anything.
             "Description" => has_label && owns_subscription(),
             "HelmRelease" => has_label && owns(HelmRelease::view(object).spec().target_namespace()),
-            "Manifest" | "Globalization" => owns_feed(),
+            "Manifest" => {
+                owns_feed()
+                    && copies::owner(object)
+                        .and_then(|it| it.split_once('/'))
+                        .is_none_or(|it| owns(it.0))
+            }
+            "Globalization" => owns_feed(),
             "Localization" => owns_feed() && (self.clusters.contains_key(namespace) || owns(namespace)),
             _ => owns(namespace),
         }
@@ -171,7 +177,13 @@ pub fn redact(resource: &ApiResource, object: &mut Value) {
         return;
     }
     // Tools copy the whole object into annotations of many names.
-    let kept = [CONFIG_NAME, CONFIG_NAMESPACE, annotations::VERSION];
+    let kept = [
+        CONFIG_NAME,
+        CONFIG_NAMESPACE,
+        CONFIG_VERSION,
+        copies::OWNER,
+        annotations::VERSION,
+    ];
     meta::ensure_annotations(object).retain(|key, _| kept.contains(&key.as_str()));
     meta::ensure_metadata(object).remove("managedFields");
     for (section, field) in [("spec", "overrides"), ("spec", "chartRaw"), ("status", "notes")] {

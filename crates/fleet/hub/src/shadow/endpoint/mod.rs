@@ -94,9 +94,15 @@ impl Shadow {
             Some((namespace, name)) => Some(Scope::load(&self.client, namespace, name).await?),
             None => None,
         };
-        let route = Route::Endpoint { version, scope };
-        self.handle_kind(mirror.clone(), route, &info, user, request)
-            .await
+        self.handle_kind(
+            mirror.clone(),
+            Route::Endpoint { version },
+            scope,
+            &info,
+            user,
+            request,
+        )
+        .await
     }
 
     /// Sends a request about Subscriptions, overrides and the like to the API server, as the caller.

@@ -1,6 +1,7 @@
 //! Tests the shadow API in an embedded API server.
 
 mod as_written;
+mod copies;
 mod crd_templates;
 mod endpoint;
 mod identities;

@@ -1,5 +1,7 @@
 //! The `get` and `api-resources` commands.
 
+mod contents;
+
 use std::io::Write;
 use std::time::Duration;
 
@@ -7,6 +9,7 @@ use k8s_client::{ListOptions, ResponseFormat, WatchEvent, WatchOptions};
 use machinery::meta;
 use serde_json::{Value, json};
 
+use self::contents::Readers;
 use crate::error::Failures;
 use crate::output::{Columns, TableView, custom_rows, print_objects, print_table};
 use crate::{Error, Format};
@@ -97,29 +100,35 @@ async fn objects(
     for Query { kind, names } in queries {
         let resource = &kind.resource;
         let failed = || Error::hub(format!("cannot get {}", resource.plural));
+        let readers = Readers::new(hub, resource).await?;
         if names.is_empty() {
             let options = ListOptions::labels(&flags.selector);
             for namespace in hub.list_namespaces(resource).await? {
-                let listed = hub
-                    .client
-                    .list_all(resource, namespace.as_deref(), &options)
-                    .await;
-                failures.record(
-                    listed
-                        .map_err(failed())
-                        .map(|listed| objects.extend(listed.items)),
-                )?;
+                for reader in readers.all() {
+                    let listed = reader
+                        .client
+                        .list_all(resource, namespace.as_deref(), &options)
+                        .await;
+                    let admit = |listed: Vec<Value>| {
+                        objects.extend(listed.into_iter().filter_map(|it| readers.admit(reader, it)))
+                    };
+                    failures.record(listed.map_err(failed()).map(|it| it.items).map(admit))?;
+                }
             }
         }
         for name in names {
-            let object = hub
-                .client
-                .get(resource, hub.scope.namespace_for(resource, "")?, name)
-                .await;
-            failures.record(object.map_err(failed()).map(|object| objects.push(object)))?;
+            let namespace = hub.scope.namespace_for(resource, "")?;
+            for (reader, name) in readers.of_object(namespace, name)? {
+                let object = reader.client.get(resource, namespace, &name).await;
+                failures.record(
+                    object
+                        .map_err(failed())
+                        .map(|it| objects.extend(readers.admit(reader, it))),
+                )?;
+            }
         }
     }
-    let is_single = matches!(queries, [Query { names, .. }] if names.len() == 1);
+    let is_single = matches!(queries, [Query { names, .. }] if names.len() == 1) && objects.len() < 2;
     if !(is_single && objects.is_empty()) {
         print_objects(out, &flags.format, objects, is_single)?;
     }
@@ -136,12 +145,14 @@ async fn print_tables(
     let mut printed = false;
     for query in queries {
         let mut merged: Option<Value> = None;
-        for response in get_tables(hub, query, flags).await? {
+        let readers = Readers::new(hub, &query.kind.resource).await?;
+        for response in get_tables(hub, &readers, query, flags).await? {
             failures.record(response.map(|table| append(&mut merged, table)))?;
         }
-        let Some(table) = merged.filter(has_rows) else {
+        let Some(mut table) = merged.filter(has_rows) else {
             continue;
         };
+        readers.name_applications(&mut table);
         if printed {
             writeln!(out)?;
         }
@@ -176,6 +187,7 @@ async fn print_tables(
 /// Gets the tables for a query: one for all objects, or one for each name.
 async fn get_tables(
     hub: &Hub,
+    readers: &Readers<'_>,
     query: &Query,
     flags: &GetOptions,
 ) -> Result<Vec<Result<Value, Error>>, Error> {
@@ -185,18 +197,33 @@ async fn get_tables(
     let mut tables = Vec::new();
     if query.names.is_empty() {
         for namespace in hub.list_namespaces(resource).await? {
-            let table = hub
-                .client
-                .table(resource, namespace.as_deref(), None, &options)
-                .await;
-            tables.push(table.map(as_table).map_err(failed()));
+            for reader in readers.all() {
+                let table = reader
+                    .client
+                    .table(resource, namespace.as_deref(), None, &options)
+                    .await;
+                tables.push(
+                    table
+                        .map(|it| readers.admit_rows(reader, as_table(it)))
+                        .map_err(failed()),
+                );
+            }
         }
         return Ok(tables);
     }
     let namespace = hub.scope.namespace_for(resource, "")?;
     for name in &query.names {
-        let table = hub.client.table(resource, namespace, Some(name), &options).await;
-        tables.push(table.map(as_table).map_err(failed()));
+        for (reader, name) in readers.of_object(namespace, name)? {
+            let table = reader
+                .client
+                .table(resource, namespace, Some(&name), &options)
+                .await;
+            tables.push(
+                table
+                    .map(|it| readers.admit_rows(reader, as_table(it)))
+                    .map_err(failed()),
+            );
+        }
     }
     Ok(tables)
 }
@@ -308,11 +335,24 @@ async fn watch(
 ) -> Result<(), Error> {
     let resource = &query.kind.resource;
     let failed = || Error::hub(format!("cannot watch {}", resource.plural));
-    let name = query.names.first();
-    let namespace = match name {
+    let namespace = match query.names.first() {
         Some(_) => hub.scope.namespace_for(resource, "")?,
         None => hub.scope.list_namespace(resource),
     };
+    let readers = Readers::new(hub, resource).await?;
+    let found = query
+        .names
+        .first()
+        .map(|it| readers.of_object(namespace, it))
+        .transpose()?
+        .unwrap_or_default();
+    let (hub, name) = found.first().map_or((hub, None), |it| (it.0, Some(&it.1)));
+    if found.len() > 1 || name.is_none() && readers.all().len() > 1 {
+        hub.warn(&format!(
+            "applications differ in these {}; to watch those of another, use --subscription",
+            resource.plural
+        ));
+    }
     if let Some(name) = name {
         let found = hub.client.get(resource, namespace, name).await;
         found.map_err(Error::hub(format!("cannot get {}", resource.plural)))?;
@@ -328,7 +368,7 @@ async fn watch(
     let (response_format, mut version) = match flags.format {
         Format::Table | Format::Wide => {
             let table = hub.client.table(resource, namespace, None, &list_options).await;
-            let table = as_table(table.map_err(failed())?);
+            let table = readers.admit_rows(hub, as_table(table.map_err(failed())?));
             if has_rows(&table) {
                 printer.table(&table, out)?;
             }
@@ -337,7 +377,7 @@ async fn watch(
         Format::Json | Format::Yaml | Format::Name | Format::JsonPath(_) | Format::Columns(_) => {
             let listed = hub.client.list_all(resource, namespace, &list_options).await;
             let listed = listed.map_err(failed())?;
-            for object in listed.items {
+            for object in listed.items.into_iter().filter_map(|it| readers.admit(hub, it)) {
                 printer.object(object, out)?;
             }
             (ResponseFormat::Objects, listed.resource_version)
@@ -361,7 +401,15 @@ async fn watch(
             event.resource_version().clone_into(&mut version);
             match event {
                 WatchEvent::Added(object) | WatchEvent::Modified(object) | WatchEvent::Deleted(object) => {
-                    printer.object(object, out)?;
+                    // The hub filters templates, also those that the application has copied since.
+                    let object = match (resource.group == SHADOW, response_format) {
+                        (true, _) => Some(object),
+                        (false, ResponseFormat::Tables) => {
+                            Some(readers.admit_rows(hub, as_table(object))).filter(has_rows)
+                        }
+                        (false, _) => readers.admit(hub, object),
+                    };
+                    object.map_or(Ok(()), |it| printer.object(it, out))?;
                 }
                 WatchEvent::Bookmark(_) => {}
             }

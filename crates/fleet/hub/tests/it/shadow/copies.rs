@@ -1,0 +1,308 @@
+//! Tests the private copies of applications: when one is made, who sees it, and whose permissions apply.
+
+use apiserver::authz::{AllowAll, Authorizer, RoleRef, Rule};
+use fleet_api::annotations::{APPLIED_OBJECTS, CONTROLLER_FEATURES};
+use fleet_api::copies;
+use fleet_api::feed::Feed;
+use futures::future::BoxFuture;
+use kube_http::authz::{Attributes, Decision, Target};
+use machinery::ApiError;
+
+use super::*;
+
+const CONFIG_MAPS: &str = "/namespaces/shop/configmaps";
+const CONFIG_MAP: &str = "/namespaces/shop/configmaps/m";
+const MERGE: [(&str, &str); 1] = [("content-type", "application/merge-patch+json")];
+
+fn config_map(data: Value) -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "shop", "name": "m"}, "data": data})
+}
+
+impl Fixture {
+    /// Sends a request for an application, or for none if that is empty.
+    async fn send_for(&self, application: &str, method: &str, path: &str, body: &Value) -> (u16, Value) {
+        self.send_by("jane", application, method, path, body).await
+    }
+
+    async fn send_by(
+        &self,
+        user: &str,
+        application: &str,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> (u16, Value) {
+        let query = if application.is_empty() {
+            String::new()
+        } else {
+            format!("?subscription=default/{application}")
+        };
+        let headers: &[_] = if method == "PATCH" { &MERGE } else { &[] };
+        self.send_as(user, method, &format!("{path}{query}"), headers, body)
+            .await
+    }
+
+    /// Writes an application with one object as `apply` does: its Subscription, the object, and the feed.
+    async fn deliver(&self, application: &str, path: &str, object: &Value) {
+        let subscription = json!({
+            "metadata": {"name": application, "annotations": {APPLIED_OBJECTS: "[]", CONTROLLER_FEATURES: copies::FEATURE}},
+            "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Subscription",
+            "spec": {"subscribers": [{"clusterAffinity": {}}], "feeds": []},
+        });
+        self.client
+            .create(&apps::SUBSCRIPTIONS, Some("default"), &subscription)
+            .await
+            .expect("a valid Subscription");
+        let (status, created) = self.send_for(application, "POST", path, object).await;
+        assert_eq!(status, 201, "{created}");
+        self.set_feeds(application, &[Feed::from_object(object).to_value()])
+            .await;
+    }
+
+    async fn set_feeds(&self, application: &str, feeds: &[Value]) {
+        let patch = json!({"spec": {"feeds": feeds}});
+        self.client
+            .patch(
+                &apps::SUBSCRIPTIONS,
+                Some("default"),
+                application,
+                None,
+                k8s_client::Patch::Merge,
+                &patch,
+            )
+            .await
+            .expect("valid feeds");
+    }
+
+    /// Returns the data that an application gets, which its list must have too.
+    async fn data(&self, application: &str) -> Value {
+        let object = self
+            .send_for(application, "GET", CONFIG_MAP, &Value::Null)
+            .await
+            .1;
+        let listed = self
+            .send_for(application, "GET", CONFIG_MAPS, &Value::Null)
+            .await
+            .1;
+        assert_eq!(listed["items"], json!([object]), "{application}");
+        object["data"].clone()
+    }
+
+    async fn count_manifests(&self) -> usize {
+        self.client
+            .list_all(&apps::MANIFESTS, None, &ListOptions::default())
+            .await
+            .expect("a list")
+            .items
+            .len()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn equal_content_is_shared_until_either_application_changes_it() {
+    let (old, new) = (json!({"k": "1"}), json!({"k": "2"}));
+    for (writer, other) in [("prod", "staging"), ("staging", "prod")] {
+        for method in ["PATCH", "PUT"] {
+            let fixture = Fixture::start().await;
+            for application in ["prod", "staging"] {
+                fixture
+                    .deliver(application, CONFIG_MAPS, &config_map(old.clone()))
+                    .await;
+            }
+            assert_eq!(fixture.count_manifests().await, 1);
+            let before = fixture.manifest("configmaps.shop.m").await;
+            assert_eq!(
+                fixture
+                    .send_for(writer, method, CONFIG_MAP, &config_map(new.clone()))
+                    .await
+                    .0,
+                200
+            );
+            assert_eq!(fixture.manifest("configmaps.shop.m").await, before);
+            assert_eq!(
+                [
+                    fixture.data(writer).await,
+                    fixture.data(other).await,
+                    fixture.data("").await
+                ],
+                [&new, &old, &old].map(Value::clone)
+            );
+
+            // The other one is now alone with the shared template.
+            assert_eq!(
+                fixture
+                    .send_for(other, method, CONFIG_MAP, &config_map(json!({"k": "3"})))
+                    .await
+                    .0,
+                200
+            );
+            assert_eq!(
+                (fixture.count_manifests().await, fixture.data(writer).await),
+                (2, new.clone())
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_application_inherits_nothing_from_the_template_of_another() {
+    let fixture = Fixture::start().await;
+    fixture
+        .deliver("prod", CONFIG_MAPS, &config_map(json!({"password": "p"})))
+        .await;
+    for method in ["GET", "PATCH", "PUT", "DELETE"] {
+        let body = if method.starts_with('P') {
+            config_map(json!({}))
+        } else {
+            Value::Null
+        };
+        assert_eq!(
+            fixture.send_for("staging", method, CONFIG_MAP, &body).await.0,
+            404,
+            "{method}"
+        );
+    }
+    let path = format!("{CONFIG_MAP}?subscription=default/staging&fieldManager=x&dryRun=All");
+    let (status, applied) = fixture
+        .send("PATCH", &path, &APPLY, &config_map(json!({"k": "1"})))
+        .await;
+    assert_eq!((status, &applied["data"]), (201, &json!({"k": "1"})));
+    assert_eq!(meta::annotation(&applied, copies::OWNER), Some("default/staging"));
+    assert_eq!(fixture.count_manifests().await, 1);
+    assert_eq!(
+        fixture.send_for("a/b", "GET", CONFIG_MAP, &Value::Null).await.0,
+        400
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_names_no_application_is_refused_only_while_a_copy_is_delivered() {
+    let fixture = Fixture::start().await;
+    fixture
+        .deliver("prod", CONFIG_MAPS, &config_map(json!({"k": "1"})))
+        .await;
+    fixture
+        .deliver("staging", CONFIG_MAPS, &config_map(json!({"k": "2"})))
+        .await;
+    // Paused time advances once the informers are idle.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    let edit = config_map(json!({"k": "3"}));
+    for (method, body) in [("PATCH", &edit), ("PUT", &edit), ("DELETE", &Value::Null)] {
+        let (status, error) = fixture.send_for("", method, CONFIG_MAP, body).await;
+        assert_eq!(status, 400, "{method}");
+        assert!(
+            error["message"].as_str().unwrap().contains("\"default/staging\""),
+            "{error}"
+        );
+    }
+    fixture.set_feeds("staging", &[]).await;
+    assert_eq!(
+        fixture
+            .send_for("staging", "DELETE", CONFIG_MAP, &Value::Null)
+            .await
+            .0,
+        200
+    );
+    let staging = fixture
+        .client
+        .get(&apps::SUBSCRIPTIONS, Some("default"), "staging")
+        .await
+        .unwrap();
+    assert!(!copies::has_any(&staging));
+    assert_eq!(fixture.data("prod").await, json!({"k": "1"}));
+    assert_eq!(fixture.send_for("", "PATCH", CONFIG_MAP, &edit).await.0, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn custom_objects_are_validated_against_their_applications_crd() {
+    let fixture = Fixture::start().await;
+    for (application, minimum) in [("prod", 5), ("staging", 1)] {
+        let mut crd: Value =
+            serde_json::from_str(&widget_crd().to_string().replace("example.io", "copies.example")).unwrap();
+        crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["size"] =
+            json!({"type": "integer", "minimum": minimum});
+        fixture
+            .deliver(application, "/customresourcedefinitions", &crd)
+            .await;
+    }
+    let widget = json!({"apiVersion": "copies.example/v1", "kind": "Widget", "metadata": {"name": "w"}, "spec": {"size": 2}});
+    for (application, status) in [("prod", 422), ("", 422), ("staging", 201)] {
+        let reply = fixture
+            .send_for(
+                application,
+                "POST",
+                "/namespaces/shop/widgets.copies.example",
+                &widget,
+            )
+            .await;
+        assert_eq!(reply.0, status, "{application}: {}", reply.1);
+    }
+}
+
+/// Lets the user `dev` do everything, except touch Subscriptions other than `staging`.
+#[derive(Debug)]
+struct OnlyStaging;
+
+impl Authorizer for OnlyStaging {
+    fn authorize<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        request: &'a Attributes,
+    ) -> BoxFuture<'a, Result<Decision, ApiError>> {
+        let is_allowed = user.name != "dev"
+            || !matches!(&request.target, Target::Resource { resource, name, .. } if resource == "subscriptions" && name != "staging");
+        Box::pin(async move {
+            Ok(if is_allowed {
+                Decision::allowed("")
+            } else {
+                Decision::no_opinion()
+            })
+        })
+    }
+
+    fn rules<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Rule>, ApiError>> {
+        AllowAll.rules(user, namespace)
+    }
+
+    fn role<'a>(
+        &'a self,
+        role: &'a RoleRef,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Vec<Rule>>, ApiError>> {
+        AllowAll.role(role, namespace)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_user_of_one_application_reaches_no_content_of_another() {
+    let fixture = Fixture::start_with(Env::system(), None, |_| Arc::new(OnlyStaging)).await;
+    for application in ["prod", "canary", "staging"] {
+        fixture
+            .deliver(application, CONFIG_MAPS, &config_map(json!({"k": application})))
+            .await;
+    }
+    let edit = config_map(json!({"k": "dev"}));
+    for (application, method, path, status) in [
+        ("canary", "GET", CONFIG_MAP, 403),
+        ("canary", "GET", CONFIG_MAPS, 403),
+        ("canary", "PATCH", CONFIG_MAP, 403),
+        ("canary", "DELETE", CONFIG_MAP, 403),
+        ("prod", "PATCH", CONFIG_MAP, 403),
+        ("prod", "DELETE", CONFIG_MAP, 403),
+        ("staging", "PATCH", CONFIG_MAP, 200),
+    ] {
+        let body = if method == "PATCH" { &edit } else { &Value::Null };
+        assert_eq!(
+            fixture.send_by("dev", application, method, path, body).await.0,
+            status,
+            "{method} {path} of {application}"
+        );
+    }
+    for application in ["prod", "canary"] {
+        assert_eq!(fixture.data(application).await, json!({"k": application}));
+    }
+}
