@@ -33,6 +33,7 @@ use crate::contents::Contents;
 use crate::demand;
 use crate::drift::Record;
 use crate::metrics::Metrics;
+use crate::namespaces::{self, Definition, Namespaces};
 use crate::plan::{self, ObjectId};
 use crate::watches::Watches;
 
@@ -102,6 +103,7 @@ pub struct Deployer {
     reported: Mutex<BTreeMap<ObjectKey, Reported>>,
     records: Mutex<Records>,
     orphans: Orphans,
+    namespaces: Mutex<Namespaces>,
     /// When each Description's removals started waiting for the scheduler.
     waiting_since: Mutex<BTreeMap<ObjectKey, tokio::time::Instant>>,
 }
@@ -146,6 +148,7 @@ impl Deployer {
             reported: Mutex::default(),
             records: Mutex::default(),
             orphans: Orphans::default(),
+            namespaces: Mutex::default(),
             waiting_since: Mutex::default(),
             config,
         }
@@ -205,11 +208,38 @@ impl Deployer {
         {
             records.values_mut().for_each(Record::forget_conflict);
         }
+        if plan::needs_reconcile(old, new) {
+            self.requeue_namespace_users(old, new);
+        }
         if before != after || plan::needs_reconcile(old, new) {
             self.queue.add(change.key.clone());
         } else if let Some(delay) = new.and_then(|new| self.delay_if_overwritten(&change.key, new)) {
             self.queue.add_after(change.key.clone(), delay);
         }
+    }
+
+    /// Requeues the Descriptions whose Namespace is merged with one that has changed.
+    fn requeue_namespace_users(&self, old: Option<&Value>, new: Option<&Value>) {
+        let [old, new] = [old, new].map(|it| it.map(namespaces::defined_by).unwrap_or_default());
+        for object in old
+            .iter()
+            .chain(&new)
+            .filter(|it| !(old.contains(it) && new.contains(it)))
+        {
+            for (key, _) in self
+                .definitions(meta::name(object))
+                .into_iter()
+                .filter(|it| it.1 != *object)
+            {
+                self.queue.add(key);
+            }
+        }
+    }
+
+    fn definitions(&self, namespace: &str) -> Vec<Definition> {
+        self.namespaces
+            .locked()
+            .definitions(&self.descriptions.list(), namespace)
     }
 
     /// Requeues all Descriptions when the mode changes. If the sender is dropped, the last mode stays in effect.

@@ -21,6 +21,7 @@ mod fields;
 mod finished;
 pub mod fuzz;
 mod metrics;
+mod namespaces;
 mod needs;
 mod order;
 pub mod outcome;

@@ -132,7 +132,7 @@ pub(crate) fn users<'a>(all: &'a [Arc<Value>], target: &'a Target) -> impl Itera
 }
 
 /// Returns the name of another HelmRelease that owns the release with different inputs. The owner is preferably one
-/// that `yields` does not select, then one that has installed the release, then the oldest.
+/// that `yields` does not select, then one of no Team, then one that has installed the release, then the oldest.
 pub fn other_owner<'a>(
     all: &'a [Arc<Value>],
     release: &Value,
@@ -143,6 +143,7 @@ pub fn other_owner<'a>(
         let has_claim = Target::claimed_by(it).as_ref() == Some(&desired.target);
         (
             yields(it),
+            fleet_api::teams::of(it).is_some(),
             !has_claim,
             meta::creation_timestamp(it),
             meta::name(it),

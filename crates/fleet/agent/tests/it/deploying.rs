@@ -525,7 +525,7 @@ async fn shares_identical_objects_until_the_last_description_is_deleted() {
 
     // A Description with a conflicting namespace still gets the objects in it.
     let mut conflicting = namespace("shop");
-    conflicting["metadata"]["labels"] = json!({"tier": "gold"});
+    conflicting["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": "privileged"});
     fixture
         .set_description("third", &[conflicting, config_map("e", "1")])
         .await;

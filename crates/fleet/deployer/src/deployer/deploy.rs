@@ -11,13 +11,13 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{Deployer, POLL_PERIOD, RESYNC_PERIOD};
-use crate::apply::Reconciled;
+use crate::apply::{DescriptionExists, Reconciled};
 use crate::desired::Desired;
 use crate::drift::Record;
 use crate::order::Stage;
 use crate::outcome::{self, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, DesiredEntry, ObjectId};
-use crate::{fields, finished, team};
+use crate::{fields, finished, namespaces, team};
 
 /// The number of a Description's objects that are applied concurrently.
 const CONCURRENCY: usize = 8;
@@ -57,7 +57,7 @@ impl Deployer {
         self.record_before_apply(key, description, &desired_ids, &leftovers)
             .await?;
         let mut pass = self.apply_all(key, description, &desired_objects, &[]).await;
-        let yielding = self.yielding_owners(key, &pass.problems).await;
+        let yielding = self.yielding_owners(key, description, &pass.problems).await;
         if !yielding.is_empty() {
             pass = self
                 .apply_all(key, description, &desired_objects, &yielding)
@@ -119,8 +119,14 @@ impl Deployer {
         )
     }
 
-    /// Returns the Descriptions that own objects this one needs, but whose Subscriptions no longer select the cluster.
-    async fn yielding_owners(&self, key: &ObjectKey, problems: &[Problem]) -> Vec<ObjectKey> {
+    /// Returns the Descriptions that own objects this one needs, and must give them up. A Subscription that selects the
+    /// cluster wins over one that does not, and then one of no Team over a Team's.
+    async fn yielding_owners(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+        problems: &[Problem],
+    ) -> Vec<ObjectKey> {
         let mut owners = Vec::new();
         for problem in problems {
             if let Problem::OwnedByAnother { other, .. } = problem {
@@ -129,8 +135,19 @@ impl Deployer {
         }
         if !owners.is_empty() {
             // If the demand is unavailable, the conflict remains and is retried.
-            let demand = self.demand().await.unwrap_or_default();
-            owners.retain(|it| demand.yields(&it.name) && !demand.yields(&key.name));
+            let Ok(demand) = self.demand().await else {
+                return Vec::new();
+            };
+            let rank = |it: &Value| (demand.yields(meta::name(it)), teams::of(it).is_some());
+            // A Team keeps its namespaces and bindings.
+            let is_setup = |it: &Value| teams::set_up_by(it).is_some();
+            owners.retain(|it| {
+                it != key
+                    && self
+                        .descriptions
+                        .get_key(it)
+                        .is_some_and(|it| !is_setup(&it) && rank(description) < rank(&it))
+            });
         }
         owners
     }
@@ -280,6 +297,45 @@ impl Deployer {
         Ok(resource)
     }
 
+    /// Merges a Namespace that Descriptions define differently. Returns the result if this Description owns the Namespace or
+    /// will. Otherwise applies it for the owner, so that this one finds its metadata there.
+    async fn merge_namespace(
+        &self,
+        desired: &Desired,
+        resource: &ApiResource,
+        description: &Value,
+        exists: DescriptionExists<'_>,
+    ) -> Option<Desired> {
+        let name = desired.id.is("", "Namespace").then_some(&desired.id.key.name)?;
+        let definitions = self.definitions(name);
+        let own = &definitions.iter().find(|it| it.0 == desired.owner)?.1;
+        if definitions.iter().all(|it| it.1 == *own) {
+            return None;
+        }
+        let live = self
+            .config
+            .member
+            .get_opt(resource, None, name)
+            .await
+            .ok()
+            .flatten();
+        let owner = live
+            .as_ref()
+            .and_then(plan::owner)
+            .filter(|it| exists(it))
+            .unwrap_or_else(|| desired.owner.clone());
+        let merged = Desired::new(namespaces::merged(&definitions, &owner)?, &owner);
+        if owner == desired.owner {
+            return Some(merged);
+        }
+        if !live.is_some_and(|it| merged.was_applied_to(&it)) {
+            self.applier
+                .reconcile(&merged, resource, description, None, exists)
+                .await;
+        }
+        None
+    }
+
     /// Boxed for the same reason as [`Self::reconcile`].
     fn apply_one<'a>(
         &'a self,
@@ -309,9 +365,18 @@ impl Deployer {
             let exists = |key: &ObjectKey| {
                 self.description_exists(key) && !yielding.contains(key) && !is_outranked(key)
             };
+            let merged = self
+                .merge_namespace(desired, &resource, description, &exists)
+                .await;
             let result = self
                 .applier
-                .reconcile(desired, &resource, description, record, &exists)
+                .reconcile(
+                    merged.as_ref().unwrap_or(desired),
+                    &resource,
+                    description,
+                    record,
+                    &exists,
+                )
                 .await;
             if let (Stage::Crds, ObjectState::Owned(live), None) =
                 (Stage::for_object(&desired.id), &result.state, &result.problem)

@@ -1,0 +1,118 @@
+//! Merges the labels and annotations that several Descriptions give one Namespace. Pure.
+//!
+//! The Description that owns the Namespace applies the merged object. Each other one then finds its own metadata in it,
+//! or reports a conflict.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleet_api::entry::{self, Entry};
+use fleet_api::teams;
+use k8s_client::ObjectKey;
+use machinery::json::entries;
+use machinery::meta;
+use serde_json::Value;
+
+/// The prefix of the labels that are never merged: one application must not decide what another's pods may do.
+const POD_SECURITY: &str = "pod-security.kubernetes.io/";
+
+/// A Description, and what it defines a Namespace as.
+pub(crate) type Definition = (ObjectKey, Arc<Value>);
+
+/// The Namespaces of each Description, with the resource version that they were decoded from.
+#[derive(Debug, Default)]
+pub(crate) struct Namespaces(BTreeMap<ObjectKey, (String, Vec<Arc<Value>>)>);
+
+impl Namespaces {
+    /// Returns the definitions of a Namespace, the oldest Description first.
+    pub(crate) fn definitions(&mut self, descriptions: &[Arc<Value>], name: &str) -> Vec<Definition> {
+        let (mut known, mut found) = (std::mem::take(&mut self.0), Vec::new());
+        for description in descriptions {
+            let (key, version) = (
+                ObjectKey::from_object(description),
+                meta::resource_version(description),
+            );
+            let decoded = known
+                .remove(&key)
+                .filter(|it| it.0 == version)
+                .unwrap_or_else(|| (version.to_owned(), defined_by(description)));
+            let object = decoded.1.iter().find(|it| meta::name(it) == name);
+            found.extend(object.map(|it| {
+                (
+                    meta::creation_timestamp(description),
+                    (key.clone(), Arc::clone(it)),
+                )
+            }));
+            self.0.insert(key, decoded);
+        }
+        found.sort_by(|a, b| (a.0, &a.1.0).cmp(&(b.0, &b.1.0)));
+        found.into_iter().map(|it| it.1).collect()
+    }
+}
+
+/// Returns the Namespaces that a Description brings to a merge. A Team alone defines its namespaces.
+pub(crate) fn defined_by(description: &Value) -> Vec<Arc<Value>> {
+    if meta::is_deleting(description) || teams::of(description).or(teams::set_up_by(description)).is_some() {
+        return Vec::new();
+    }
+    let namespace = |entry| match entry {
+        Entry::Object(object) => (meta::kind(&object) == "Namespace" && meta::api_version(&object) == "v1")
+            .then(|| Arc::new(object)),
+        Entry::Reference(_) | Entry::Sealed(_) => None,
+    };
+    entry::entries(description).filter_map(namespace).collect()
+}
+
+/// Returns the Namespace that `owner` applies, if it defines it. Of two values of a key, the owner's or else the older wins.
+pub(crate) fn merged(definitions: &[Definition], owner: &ObjectKey) -> Option<Value> {
+    let mut merged = Value::clone(&definitions.iter().find(|it| it.0 == *owner)?.1);
+    for (_, other) in definitions {
+        for map in ["labels", "annotations"] {
+            for (key, value) in entries(&other["metadata"][map]).filter(|it| !it.0.starts_with(POD_SECURITY))
+            {
+                meta::ensure_map(&mut merged["metadata"], map)
+                    .entry(key)
+                    .or_insert_with(|| value.clone());
+            }
+        }
+    }
+    Some(merged)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_owner_wins_and_pod_security_is_only_its_own() {
+        let enforce = format!("{POD_SECURITY}enforce");
+        let definitions = [
+            (
+                "a",
+                json!({"labels": {"tier": "a", "mesh": "on", &enforce: "privileged"}}),
+            ),
+            ("b", json!({"labels": {"tier": "b"}})),
+            (
+                "c",
+                json!({"labels": {"mesh": "off"}, "annotations": {"apps.tombolo.io/keep": "true"}}),
+            ),
+        ]
+        .map(|(name, metadata)| {
+            (
+                ObjectKey::new("cluster", name),
+                Arc::new(json!({"metadata": metadata})),
+            )
+        });
+        assert_eq!(
+            merged(&definitions, &definitions[1].0),
+            Some(
+                json!({"metadata": {"labels": {"tier": "b", "mesh": "on"}, "annotations": {"apps.tombolo.io/keep": "true"}}})
+            )
+        );
+        let of_first = merged(&definitions, &definitions[0].0).unwrap();
+        assert_eq!(meta::label(&of_first, &enforce), Some("privileged"));
+        assert_eq!(merged(&definitions, &ObjectKey::new("cluster", "d")), None);
+    }
+}
