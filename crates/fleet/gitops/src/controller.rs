@@ -56,10 +56,12 @@ pub(crate) struct Reconciler {
     pub(crate) repositories: Mutex<BTreeMap<RemoteKey, Weak<SharedRepository>>>,
     /// When each Source last asked for a new listing.
     pub(crate) requests: Mutex<BTreeMap<ObjectKey, Instant>>,
+    /// The commit of another Source for which each last asked for a new listing.
+    pub(crate) sought: Mutex<BTreeMap<ObjectKey, String>>,
     /// The Sources whose application has not changed since it was compared with their revision.
     pub(crate) verified: Mutex<BTreeSet<ObjectKey>>,
     pub(crate) renders: Semaphore,
-    /// Held while writing an application, so that two Sources cannot both claim a template.
+    /// Held while writing an application, so that two Sources that add the same template share it.
     pub(crate) writing: tokio::sync::Mutex<()>,
     last_edits: Mutex<BTreeMap<ObjectKey, Instant>>,
     /// The scope labels of the Subscriptions that were written through their kubeconfig.
@@ -112,6 +114,7 @@ impl Reconciler {
             states: Mutex::default(),
             repositories: Mutex::default(),
             requests: Mutex::default(),
+            sought: Mutex::default(),
             verified: Mutex::default(),
             renders: Semaphore::new(CONCURRENT_RENDERS),
             writing: tokio::sync::Mutex::default(),
@@ -153,6 +156,33 @@ impl Reconciler {
         }
         if is_request || meta::is_deleting(change.object()) {
             self.queue.add(Job::Source(change.key.clone()));
+        }
+        // Its dependents may be waiting for this.
+        if change.old.is_some()
+            && differs(change, |it| {
+                (
+                    conditions::condition(it, sources::SYNCED),
+                    sources::Source::view(it).status().revision().id(),
+                )
+            })
+        {
+            self.dependents(&change.key)
+                .into_iter()
+                .for_each(|it| self.queue.add(Job::Source(it)));
+        }
+    }
+
+    /// Has a Source list its repository again, once for each commit that another Source has seen.
+    pub(crate) fn expire_listing(&self, key: &ObjectKey, commit: &str) {
+        if self
+            .sought
+            .locked()
+            .insert(key.clone(), commit.to_owned())
+            .as_deref()
+            != Some(commit)
+        {
+            self.requests.locked().insert(key.clone(), Instant::now());
+            self.queue.add(Job::Source(key.clone()));
         }
     }
 

@@ -1,24 +1,43 @@
 //! Lets an object move between two Sources in one commit. The Source that loses it waits for the one that gains it,
-//! because the clusters would delete it in between.
+//! because the clusters would delete it in between. A Source also waits for the Sources that it depends on.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use application::Error;
 use application::source::Application;
+use fleet_api::apps::Subscription;
 use fleet_api::feed::Feed;
-use fleet_api::sources::{Source, Spec};
+use fleet_api::sources::{MODIFIED, SYNCED, Source, Spec};
 use fleet_client::Hub;
 use k8s_client::ObjectKey;
-use machinery::meta;
+use machinery::json::text;
+use machinery::{conditions, meta};
 use serde_json::Value;
 
 use crate::checkout::Checkout;
 use crate::controller::Reconciler;
-use crate::refs::HEADS;
+use crate::refs::{HEADS, Target};
 use crate::render::{checkout_root, render_checkout};
 use crate::status::Unsynced;
 
 pub(crate) const WAITING: &str = "WaitingForHandover";
+pub(crate) const WAITING_FOR_DEPENDENCY: &str = "WaitingForDependency";
+
+/// A Source's wait for another.
+pub(crate) struct Handover {
+    pub(crate) cause: Unsynced,
+    /// Whether others may be waiting for it in turn, because it takes over an object or they depend on it. It then applies
+    /// the revision at once, and only its removals wait.
+    pub(crate) is_awaited: bool,
+}
+
+fn dependencies(source: &Value) -> impl Iterator<Item = ObjectKey> {
+    Source::view(source).spec().depends_on().iter().map(|it| {
+        let (namespace, name) = it.split_once('/').unwrap_or((meta::namespace(source), it));
+        ObjectKey::new(namespace, name)
+    })
+}
 
 fn contains(feeds: &[Feed], feed: &Feed) -> bool {
     feeds.iter().any(|it| it.is_same(feed))
@@ -66,13 +85,13 @@ pub async fn sibling_feeds(
 }
 
 impl Reconciler {
-    /// Fails while another Source has yet to take over an object that `feeds` no longer has.
-    pub(crate) async fn await_handover(
+    /// Returns why the Source must wait, if another has yet to take over an object that `feeds` no longer has.
+    pub(crate) async fn pending_handover(
         &self,
         source: &Value,
         feeds: &[Feed],
         checkout: &Checkout,
-    ) -> Result<(), Unsynced> {
+    ) -> Option<Handover> {
         let delivered = |it: &Value| {
             Feed::all_from_spec(
                 &self
@@ -102,10 +121,68 @@ impl Reconciler {
                 let message = format!(
                     "{feed} may have moved to Source {name}, which must apply this revision first; `source sync --force` deletes it without waiting"
                 );
-                return Err(Unsynced::new(WAITING, message));
+                let own = delivered(source);
+                let takes_over = |it: &Feed| contains(feeds, it) && !contains(&own, it);
+                let gains = feeds
+                    .iter()
+                    .any(|it| takes_over(it) && self.is_delivered_by_sibling(source, it, checkout));
+                let is_awaited = gains || !self.dependents(&ObjectKey::from_object(source)).is_empty();
+                return Some(Handover {
+                    cause: Unsynced::new(WAITING, message),
+                    is_awaited,
+                });
             }
         }
-        Ok(())
+        None
+    }
+
+    /// Returns the Sources that depend on a Source.
+    pub(crate) fn dependents(&self, key: &ObjectKey) -> Vec<ObjectKey> {
+        let all = self
+            .sources
+            .list()
+            .into_iter()
+            .filter(|it| dependencies(it).any(|it| it == *key));
+        all.map(|it| ObjectKey::from_object(&it)).collect()
+    }
+
+    /// Returns a Source that `source` depends on, and that has yet to take the same commit.
+    pub(crate) fn pending_dependency(&self, source: &Value, target: &Target) -> Option<Arc<Value>> {
+        let is_behind = |other: &Arc<Value>| {
+            let (view, synced) = (
+                Source::view(other),
+                conditions::condition(other, SYNCED).unwrap_or(&Value::Null),
+            );
+            let awaits_only_removals =
+                synced["reason"] == WAITING && text(&synced["message"]).starts_with(&target.name());
+            is_sibling(other, source, &target.reference)
+                && view.status().revision().id() != target.id
+                && view.spec().suspend() != Some(true)
+                && synced["reason"] != MODIFIED
+                && !awaits_only_removals
+        };
+        let other = dependencies(source)
+            .filter_map(|it| self.sources.get_key(&it))
+            .find(is_behind)?;
+        // With other credentials, the two have separate listings, and either may be the older.
+        self.expire_listing(&ObjectKey::from_object(&other), &target.id);
+        self.expire_listing(
+            &ObjectKey::from_object(source),
+            Source::view(&other).status().revision().id(),
+        );
+        Some(other)
+    }
+
+    fn is_delivered_by_sibling(&self, source: &Value, feed: &Feed, checkout: &Checkout) -> bool {
+        let has_feed = |it: &Value| {
+            self.subscriptions
+                .get_key(&ObjectKey::from_object(it))
+                .is_some_and(|it| Subscription::view(&it).has_feed(feed))
+        };
+        self.sources
+            .list()
+            .iter()
+            .any(|it| self.is_behind_on_same_ref(it, source, checkout) && has_feed(it))
     }
 
     fn is_behind_on_same_ref(&self, other: &Value, source: &Value, checkout: &Checkout) -> bool {

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use crate::checkout::Checkout;
 use crate::controller::{Job, Reconciler};
 use crate::credentials::Credentials;
+use crate::handover::WAITING_FOR_DEPENDENCY;
 use crate::refs::{HEADS, Target};
 use crate::repository::{Remote, Repository, backoff};
 use crate::status::{self, Unsynced, one_line};
@@ -89,6 +90,7 @@ impl Reconciler {
         let Some(source) = self.sources.get_key(&key) else {
             self.requests.locked().remove(&key);
             self.verified.locked().remove(&key);
+            self.sought.locked().remove(&key);
             return Outcome::Done;
         };
         let mut state = state
@@ -224,10 +226,25 @@ impl<'a> Pass<'a> {
         for key in std::mem::take(&mut *shared.waiting.locked()) {
             reconciler.queue.add(Job::Source(key));
         }
-        if let Step::Deliver(checkout) = step? {
-            self.deliver(&spec, &checkout)
+        if let Step::Deliver(checkout) = step?
+            && let Some(dependency) = self
+                .deliver(&spec, &checkout)
                 .await
-                .map_err(|cause| self.fail(&checkout.target, &cause))?;
+                .map_err(|cause| self.fail(&checkout.target, &cause))?
+        {
+            // The dependency's next status requeues this Source. While it is only busy, `source sync` must not fail.
+            if machinery::conditions::condition(&dependency, sources::SYNCED)
+                .is_some_and(|it| it["status"] == "False")
+            {
+                let (revision, name) = (checkout.target.name(), meta::namespaced_name(&dependency));
+                let message =
+                    format!("{revision}: it depends on Source {name}, which must apply this revision first");
+                return Err(Unsynced::new(WAITING_FOR_DEPENDENCY, message));
+            }
+            reconciler
+                .queue
+                .add_after(Job::Source(key.clone()), spec.interval);
+            return Ok(Step::Wait);
         }
         self.state.failure = None;
         let applied = Revision::view(&self.state.revision);
@@ -343,7 +360,12 @@ impl<'a> Pass<'a> {
         Ok(self.state.content.is_some())
     }
 
-    async fn deliver(&mut self, spec: &Spec<'_>, checkout: &Checkout) -> Result<(), Unsynced> {
+    /// Applies a revision, or returns the Source that must apply it first.
+    async fn deliver(
+        &mut self,
+        spec: &Spec<'_>,
+        checkout: &Checkout,
+    ) -> Result<Option<Arc<Value>>, Unsynced> {
         let _permit = self.reconciler.renders.acquire().await;
         let application = self.application()?;
         let objects = crate::render::render(checkout.files.path(), Path::new(spec.path), Vec::new()).await;
@@ -362,12 +384,26 @@ impl<'a> Pass<'a> {
                 && self.verify().await?
             {
                 machinery::patch::merge_patch(&mut self.state.revision, &revision);
-                return Ok(());
+                return Ok(None);
+            }
+            if let Some(dependency) = self.reconciler.pending_dependency(self.source, &checkout.target) {
+                return Ok(Some(dependency));
             }
             let feeds = application.feeds(objects.clone()).await.map_err(write_failed)?;
-            self.reconciler
-                .await_handover(self.source, &feeds, checkout)
-                .await?;
+            if let Some(handover) = self
+                .reconciler
+                .pending_handover(self.source, &feeds, checkout)
+                .await
+            {
+                if handover.is_awaited {
+                    self.state.content = None;
+                    application
+                        .add(objects, &sources::describe(Revision::view(&revision)))
+                        .await
+                        .map_err(write_failed)?;
+                }
+                return Err(handover.cause);
+            }
         }
         let _writing = self.reconciler.writing.lock().await;
         (self.state.content, self.state.is_pruned) = (None, false);
@@ -379,7 +415,7 @@ impl<'a> Pass<'a> {
         revision["contentDigest"] = json!(self.state.content.as_deref().unwrap_or_default());
         revision["appliedAt"] = json!(format!("{:.3}", self.reconciler.context.env().now()));
         self.state.revision = revision;
-        Ok(())
+        Ok(None)
     }
 
     fn fail(&mut self, target: &Target, cause: &Unsynced) -> Unsynced {

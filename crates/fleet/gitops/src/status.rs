@@ -9,6 +9,8 @@ use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
+use crate::handover::{WAITING, WAITING_FOR_DEPENDENCY};
+
 /// For this long after an apply, the conditions of the Subscription and its Rollout may be about the previous revision.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 const MAX_MESSAGE_CHARS: usize = 2_000;
@@ -65,7 +67,7 @@ pub(crate) fn desired(
         .map(|it| (Health::of(it), *it))
         .max_by_key(|it| it.0);
     let (health, cause) = match worst {
-        _ if reason == crate::handover::WAITING => (Health::Reconciling, &synced),
+        _ if [WAITING, WAITING_FOR_DEPENDENCY].contains(&reason) => (Health::Reconciling, &synced),
         _ if ![SYNCED, SUSPENDED].contains(&reason) => (Health::Stalled, &synced),
         _ if remaining_delay(revision, now).is_some() => (Health::Reconciling, &progressing),
         Some((Health::Ready, _)) if reason == SUSPENDED => (Health::Stalled, &synced),
