@@ -47,6 +47,40 @@ impl Suite<'_> {
         self.roll_back();
         self.drop_a_feed();
         self.withdraw();
+        self.staging_and_production();
+    }
+
+    /// Two applications with the same object names, each in one member. Staging's second apply is the first that differs.
+    fn staging_and_production(&self) {
+        let ours = |line: &str| {
+            (self.ours)(&line.split(' ').collect::<Vec<_>>()).unwrap_or_else(|it| panic!("{it}"))
+        };
+        for (name, member, value) in [("prod", 0, "a"), ("staging", 1, "a"), ("staging", 1, "b")] {
+            let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
+            {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "both", "labels": {"value": value}}},
+            {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "both", "name": "db"}, "data": {"value": value}},
+            ]});
+            let (file, cluster) = (self.folder.join("both.json"), &self.clusters[member].0);
+            std::fs::write(&file, objects.to_string()).expect("a file can be written");
+            ours(&format!(
+                "apply -f {} --subscription {name} --to clusters.clusternet.io/cluster-name={cluster}",
+                file.display()
+            ));
+            self.admin.run(&format!(
+                "wait subscription {name} --for=condition=Available --timeout=2m"
+            ));
+        }
+        for ((_, member), expected) in self.clusters.iter().zip(["aa", "bb"]) {
+            assert_eq!(
+                member
+                    .run("-n both get ns/both cm/db -o jsonpath={..value}")
+                    .replace(' ', ""),
+                expected
+            );
+        }
+        for name in ["prod", "staging"] {
+            ours(&format!("delete --subscription {name}"));
+        }
     }
 
     fn templates(&self) -> String {

@@ -11,6 +11,8 @@
 //! | Nothing of a Team reaches another's namespaces or clusters | [`stays_in_its_team`] |
 //! | Dependencies go first and leave last | [`order::follows_dependencies`], [`order::leaves_in_reverse`] |
 //! | Approvals and windows hold | [`order::is_approved`], [`order::starts_in_a_window`] |
+//! | An application delivers only its own content, and all of one apply | [`applications::runs_own_content`] |
+//! | A write to one application changes no other | [`applications::changes_no_other_application`] |
 //! | Minimum availability holds | [`keeps_min_available`] |
 //!
 //! Revisions are checked where they are assigned (`recorded.rs`), and acknowledged writes when a store restarts.
@@ -31,11 +33,11 @@ use machinery::meta;
 use serde_json::Value;
 use storage_api::Key;
 
-use super::order;
 use super::world::{
     BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN_NAMESPACE, HUB, MANIFESTS, NAMESPACES, PODS,
     REQUESTS, SECRETS, SUBSCRIPTIONS, World, key_of, owner, request_key, subscription_of,
 };
+use super::{applications, order};
 
 /// How long a component may act on stale state. It is longer than a killed role is down, and than a watch waits before
 /// it reconnects.
@@ -45,7 +47,9 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 14] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 16] = [
+    applications::runs_own_content,
+    applications::changes_no_other_application,
     order::follows_dependencies,
     order::leaves_in_reverse,
     order::is_approved,
@@ -245,6 +249,7 @@ fn is_deletion_justified(world: &World, change: &Change<'_>) -> Option<String> {
         };
     }
     match key.resource.as_str() {
+        MANIFESTS if applications::is_unused(world, old) => None,
         SUBSCRIPTIONS | CLUSTERS | MANIFESTS => violation("nobody asked for that".to_owned()),
         DESCRIPTIONS => {
             let base = base_uid(old)?;

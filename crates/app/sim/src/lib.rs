@@ -9,10 +9,12 @@
 //! acknowledged write may be lost, and no component may write without need.
 //!
 //! Every fourth seed runs another scenario instead, in which manifests and Helm releases change owners (`handover.rs`).
-//! Every sixteenth runs that of two Teams (`teams.rs`), and as many that of dependencies and gates (`order.rs`).
+//! Every sixteenth runs that of two Teams (`teams.rs`), as many that of dependencies and gates (`order.rs`), and as many that
+//! of two applications with the same object names (`applications.rs`).
 //! [`run_paired_edits`] runs another, with edits that belong together. The entry points are [`run`],
 //! [`run_with_progress`], [`run_paired_edits`] and [`run_seeds`].
 
+mod applications;
 mod cluster;
 mod fault;
 mod fleet;
@@ -235,6 +237,9 @@ fn main_scenario<'a>(
     }
     if config.seed % 16 == 12 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
         return Box::pin(order::run_scenario(config, trace));
+    }
+    if config.seed % 16 == 8 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
+        return Box::pin(applications::run_scenario(config, trace));
     }
     Box::pin(scenario::run_scenario(config, trace))
 }

@@ -180,6 +180,7 @@ pub(crate) struct World {
     /// The clusters that each Team may write to. A Team's only namespace has its name.
     pub(crate) teams: BTreeMap<String, BTreeSet<String>>,
     pub(crate) approvals: super::order::Approvals,
+    pub(crate) applications: super::applications::Applied,
     /// The availability of each Deployment.
     pub(crate) availability: BTreeMap<Key, Availability>,
     /// The objects in members that have been desired continuously since the last convergence.

@@ -298,6 +298,37 @@ impl Tools<'_> {
         }
     }
 
+    fn a_second_release_of_the_same_name_changes_nothing(&self, helm: &str, first: &Path) {
+        let (name, chart) = (format!("{helm}-staging"), data("charts/store"));
+        let second = self.kubeconfig(&name, &["--subscription", &name, "--to", "no=cluster"]);
+        let run = |kubeconfig: &Path, line: &str| {
+            self.helm(helm, kubeconfig, &format!("{line} -n {helm}")).unwrap()
+        };
+        let greeting = |kubeconfig: &Path| {
+            self.0
+                .kubectl(kubeconfig)
+                .run(&format!("-n {helm} get deploy -o jsonpath={{..args[0]}}"))
+        };
+        let history = run(first, "history store");
+        for (line, expected) in [
+            (
+                format!("install store {chart} --create-namespace --skip-crds --set=greeting=moin,pages=1"),
+                "moin",
+            ),
+            (
+                format!("upgrade store {chart} --set=greeting=servus,pages=2"),
+                "servus",
+            ),
+            ("rollback store 1".to_owned(), "moin"),
+            ("uninstall store".to_owned(), ""),
+        ] {
+            run(&second, &line);
+            assert_eq!([greeting(first), greeting(&second)], ["ahoy", expected], "{line}");
+            assert_eq!(run(first, "history store"), history, "{line}");
+        }
+        self.1.admin.run(&format!("delete subscription {name}"));
+    }
+
     fn helm_delivers_and_uninstalls(&self, helm: &str) {
         let kubeconfig = self.scoped(helm);
         let run = |line: &str| self.helm(helm, &kubeconfig, &format!("{line} -n {helm}"));
@@ -321,6 +352,7 @@ impl Tools<'_> {
         greets("ahoy");
         self.member_shows(&format!("-n {helm} get cm -l app -o name"), "configmap/page-0");
         contains(&run("list").unwrap(), &["store", "deployed"]);
+        self.a_second_release_of_the_same_name_changes_nothing(helm, &kubeconfig);
         let hook = run(&format!("upgrade store {chart} --set=hook=true --timeout=1m"));
         contains(&hook.unwrap_err(), &["--no-hooks"]);
         run("rollback store 1").unwrap();

@@ -56,6 +56,17 @@ fn dependencies_approvals_and_windows_hold_under_faults() {
 }
 
 #[test]
+fn two_applications_with_the_same_names_never_change_each_other() {
+    let report = run_ok(SimConfig::new(8));
+    for expected in ["configmaps.web.own.for-", "store.for-", "is killed"] {
+        assert!(
+            report.trace.iter().any(|line| line.contains(expected)),
+            "{expected}"
+        );
+    }
+}
+
+#[test]
 fn a_desired_object_keeps_its_uid_when_it_changes_owner() {
     let report = run_ok(SimConfig::new(11));
     assert!(

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod ownership;
+
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
@@ -90,67 +92,6 @@ fn a_broken_version_is_reported_and_rolled_back() {
     expect(&up, "rollout undo web", 0, &["rolled back to revision 1"]);
     eventually(&up, "status", 0, &["No problems", "1/1 available"]);
     await_image(&up, "member-1", "nginx:1");
-}
-
-#[test]
-fn one_application_cannot_change_the_templates_of_another() {
-    let up = Up::start(&bench(), &[]);
-    write_app(&up, "prod.yaml", "nginx:1");
-    write_app(&up, "staging.yaml", "nginx:2");
-    expect(
-        &up,
-        "apply -f prod.yaml --subscription prod --to env=prod",
-        0,
-        &[],
-    );
-    let refusal = ["Deployment shop/web differs", "\"default/prod\""];
-    for (verb, code) in [
-        ("plan", 2),
-        ("apply", 1),
-        ("apply --server-side --force-conflicts", 1),
-    ] {
-        let line = format!("{verb} -f staging.yaml --subscription staging --to env=staging");
-        expect(&up, &line, code, &refusal);
-    }
-    expect(&up, "get subscription staging", 1, &["not found"]);
-    expect(
-        &up,
-        "get deployment web -n shop -o yaml",
-        0,
-        &["image: nginx:1\n"],
-    );
-    expect(
-        &up,
-        "apply -f prod.yaml --subscription staging --to env=staging",
-        0,
-        &[],
-    );
-    let foreign = "{apiVersion: apps.tombolo.io/v1alpha1, kind: Override, metadata: {name: o}, \
-        spec: {subscription: prod, target: {kind: Deployment, name: web}, patch: {spec: {replicas: 1}}}}";
-    std::fs::write(up.folder.path().join("foreign.yaml"), foreign).unwrap();
-    for (verb, code) in [("plan", 2), ("apply", 1)] {
-        let line = format!("{verb} -f prod.yaml -f foreign.yaml --subscription staging");
-        expect(
-            &up,
-            &line,
-            code,
-            &["names default/prod, but --subscription is default/staging"],
-        );
-    }
-    expect(
-        &up,
-        "apply -f staging.yaml",
-        0,
-        &["deployment.apps/web configured"],
-    );
-    expect(&up, "apply -f staging.yaml --subscription staging", 0, &[]);
-    expect(&up, "rollout undo staging --to-revision 1", 1, &refusal);
-    expect(
-        &up,
-        "get deployment web -n shop -o yaml",
-        0,
-        &["image: nginx:2\n"],
-    );
 }
 
 #[test]

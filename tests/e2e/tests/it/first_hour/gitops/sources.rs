@@ -75,11 +75,9 @@ fn bad_commits_change_nothing(terminal: &mut Terminal) {
     expect(terminal, "! tombolo status", "Source default/web is not synced");
     terminal.run("tombolo source sync web && sed -i s/1.29/1.30/ deploy/prod/web.yaml && git -C deploy commit --amend -am Amended");
     expect(terminal, "! tombolo source sync web", "force-pushed");
-    expect(
-        terminal,
-        "! tombolo source add twin --url ~/deploy --path prod --to-all",
-        "is used by Subscription default/web",
-    );
+    // The clusters keep the content of the Source that has the object.
+    terminal.run("tombolo source add twin --url ~/deploy --path prod --to-all");
+    terminal.until("! tombolo status twin", &["Deployment", "belongs to Description"]);
     expect(
         terminal,
         &format!("kubectl delete source twin && {IMAGE}"),
