@@ -1,4 +1,4 @@
-//! Reads and writes an application's HelmCharts, which may be [copies](fleet_api::copies).
+//! Reads and writes an application's HelmCharts, which may be [copies].
 //!
 //! The hub does the same for templates. A HelmChart is written to the API server directly, so here the client decides.
 

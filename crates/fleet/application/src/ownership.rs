@@ -1,6 +1,6 @@
 //! Keeps a write through one application from changing what another delivers.
 //!
-//! Templates and HelmCharts get [copies](fleet_api::copies). Overrides, Rollouts and Subscriptions have none, so a write
+//! Templates and HelmCharts get [copies]. Overrides, Rollouts and Subscriptions have none, so a write
 //! of one that would reach another application is refused.
 
 use fleet_api::apps::{GLOBALIZATIONS, Globalization, LOCALIZATIONS, Subscription};

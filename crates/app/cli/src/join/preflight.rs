@@ -54,7 +54,7 @@ async fn check_is_hub(hub: &Hub) -> Result<(), Error> {
 /// Checks that a cluster's Kubernetes version is recent enough for a hub.
 ///
 /// # Errors
-/// Returns [`Error::Missing`] if it is too old, and [`Error::Hub`] if it does not respond.
+/// Returns [`Error::Missing`] if it is too old, and [`Error::Client`] if it does not respond.
 pub async fn check_version(hub: &Hub) -> Result<(), Error> {
     let server = &hub.endpoint.server;
     let version = hub.client.get_path("/version").await;

@@ -1,4 +1,4 @@
-//! Deletes the [copies](fleet_api::copies) that no application reads.
+//! Deletes the [copies] that no application reads.
 
 use std::sync::Arc;
 use std::time::Duration;
