@@ -1,6 +1,7 @@
 //! Many applications on many clusters. Each application is a Namespace and a ConfigMap of 1 KB, on 100 clusters.
 
 mod agent;
+mod apply;
 mod embedded;
 mod joins;
 mod kubernetes;
@@ -27,10 +28,10 @@ const GROUP_LABEL: &str = "group";
 const NAMESPACE_TEMPLATES: ApiResource =
     ApiResource::cluster("shadow", "v1alpha1", "namespaces", "Namespace");
 
-/// Runs `embedded`, `joins`, `agent` and `kubernetes`, or the named parts. A number is one embedded run with so many clusters.
+/// Runs `embedded`, `joins`, `apply`, `agent` and `kubernetes`, or the named parts. A number is one embedded run with so many clusters.
 pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     for part in if parts.is_empty() {
-        &["embedded", "joins", "agent", "kubernetes"]
+        &["embedded", "joins", "apply", "agent", "kubernetes"]
     } else {
         parts
     } {
@@ -51,12 +52,18 @@ pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyh
                 let table = Figures::print_columns(&[("250 clusters", &few), ("1,000 clusters", &many)]);
                 page::write("pairs joins", "One run", &table)?;
             }
+            "apply" => {
+                let (none, many) = (apply::run(0, scratch).await?, apply::run(200, scratch).await?);
+                let table =
+                    Figures::print_columns(&[("a new hub", &none), ("200 other Subscriptions", &many)]);
+                page::write("pairs apply", "One run", &table)?;
+            }
             "agent" => page::write("pairs agent", "One run", &agent::run(scratch).await?.print())?,
             "kubernetes" => kubernetes::run(realkube, scratch).await?,
             size => {
-                let size: usize = size
-                    .parse()
-                    .context("the parts are embedded, joins, agent, kubernetes, or a number of clusters")?;
+                let size: usize = size.parse().context(
+                    "the parts are embedded, joins, apply, agent, kubernetes, or a number of clusters",
+                )?;
                 ensure!(
                     size > 0 && size.is_multiple_of(CLUSTERS_PER_APPLICATION),
                     "{size} is not a multiple of 100"

@@ -26,7 +26,14 @@ impl Up {
     /// # Panics
     /// When it does not become ready.
     pub fn start(bench: &Bench, flags: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        Self::start_in(bench, tempfile::tempdir().expect("a temporary folder"), flags)
+    }
+
+    /// The same in a folder whose directory `data` may exist.
+    ///
+    /// # Panics
+    /// When it does not become ready.
+    pub fn start_in(bench: &Bench, folder: tempfile::TempDir, flags: &[&str]) -> Self {
         let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let process = Self::launch(bench, folder.path(), None, &flags);
         let up = Self {

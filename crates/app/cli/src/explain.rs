@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use application::explain::{ExplainError, Explanation, RolloutState, format_counts, replicas, strategy};
+use fleet_api::revisions::Name;
 use fleet_client::sanitize;
 use jiff::Timestamp;
 use placement::explain::ClusterExplanation;
@@ -36,10 +37,14 @@ pub async fn explain(
         clusters,
     } = Explanation::read(hub, &hub.client, &object, config, now).await?;
     if !matches!(format, Format::Table | Format::Wide) {
-        let document = document(&subscription, &rows, &rollout_states, &conclusion);
+        let mut document = document(&subscription, &rows, &rollout_states, &conclusion);
+        document["revision"] = json!(Name::current(&object).map(|it| it.number));
         return print_objects(out, format, vec![document], true);
     }
     print_text(out, &subscription, &rows, &rollout_states, clusters)?;
+    if let Some(newest) = Name::current(&object) {
+        writeln!(out, "Its newest content is {}.", sanitize(&newest.to_string()))?;
+    }
     writeln!(out, "{conclusion}")?;
     Ok(())
 }
@@ -74,12 +79,14 @@ fn print_text(
     let has_rollout = rollout_states
         .values()
         .any(|it| it.version.is_some() || it.wave.is_some());
+    let has_revision = rollout_states.values().any(|it| it.revision.is_some());
     let has_waiting = rollout_states.values().any(|it| it.waiting.is_some());
     let has_capacity = rows.iter().any(|row| !row.capacity.is_empty());
     if has_capacity {
         header.push("CAPACITY");
     }
     if has_rollout {
+        header.extend(has_revision.then_some("REVISION"));
         header.extend(["VERSION", "WAVE"]);
     }
     header.extend(has_waiting.then_some("DELIVERY"));
@@ -103,6 +110,8 @@ fn print_text(
                 let text = |field: fn(&RolloutState) -> &Option<String>| {
                     state.and_then(|it| field(it).as_deref()).unwrap_or("-")
                 };
+                let revision = state.and_then(|it| it.revision.as_ref());
+                cells.extend(has_revision.then(|| revision.map_or("-".to_owned(), Name::short)));
                 cells.extend([text(|it| &it.version), text(|it| &it.wave)].map(str::to_owned));
             }
             if has_waiting {
@@ -145,7 +154,7 @@ fn document(
                 "verdict": row.verdict, "why": row.message, "remedy": row.remedy, "scores": scores, "total": row.total,
                 "replicas": replicas(subscription, &row.cluster), "room": row.capacity,
                 "version": state.and_then(|it| it.version.as_ref()), "wave": state.and_then(|it| it.wave.as_ref()),
-                "waiting": state.and_then(|it| it.waiting.as_ref()),
+                "waiting": state.and_then(|it| it.waiting.as_ref()), "revision": state.and_then(|it| it.revision.as_ref()).map(|it| it.number),
             })
         })
         .collect();
@@ -200,6 +209,7 @@ mod tests {
         let state = RolloutState {
             waiting: None,
             version: Some("0d9e42c7".to_owned()),
+            revision: Some(Name::new(4, Some("main@1a2b"))),
             wave: Some("canary".to_owned()),
         };
         let rollout_states = BTreeMap::from([("ns".to_owned(), state)]);
@@ -207,7 +217,8 @@ mod tests {
         print_text(&mut out, &subscription, &rows, &rollout_states, 2).unwrap();
         let text = String::from_utf8_lossy(&out);
         assert!(
-            text.contains("REPLICAS   VERSION    WAVE\n") && text.contains("3 of web   0d9e42c7   canary\n"),
+            text.contains("REPLICAS   REVISION        VERSION    WAVE\n")
+                && text.contains("3 of web   4 (main@1a2b)   0d9e42c7   canary\n"),
             "{text}"
         );
         let mut rows = rows;

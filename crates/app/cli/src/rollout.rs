@@ -92,15 +92,18 @@ pub async fn rollout_approve(
     version: Option<&str>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let Approval { name, version, wave } = approve(hub, name, version).await?;
+    let Approval {
+        name, revision, wave, ..
+    } = approve(hub, name, version).await?;
     Ok(writeln!(
         out,
-        "rollout.apps.tombolo.io/{name} approved: version {version} for wave {}",
+        "rollout.apps.tombolo.io/{name} approved: {} for wave {}",
+        sanitize(&revision),
         sanitize(&wave)
     )?)
 }
 
-/// Prints the revisions of a Subscription that has no Rollout.
+/// Prints the revisions of a Subscription, or of a Rollout's.
 ///
 /// # Errors
 /// [`Error`] if there is no such Subscription, or it has no history.
@@ -111,13 +114,18 @@ pub async fn rollout_history(
     now: Timestamp,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    match find(hub, name).await? {
-        Resolved::Subscription(subscription) => history::print(hub, &subscription, format, now, out).await,
-        Resolved::Rollout(rollout) => Err(Error::Missing(format!(
-            "Rollout {0} keeps versions instead of a history: `tombolo rollout status {0}` shows them",
-            meta::name(&rollout)
-        ))),
-    }
+    let subscription = match find(hub, name).await? {
+        Resolved::Subscription(subscription) => subscription,
+        Resolved::Rollout(it) => {
+            let name = format!(
+                "{}/{}",
+                meta::namespace(&it),
+                Rollout::view(&it).spec().subscription()
+            );
+            fleet_client::subscriptions::get(hub, &name).await?
+        }
+    };
+    history::print(hub, &subscription, format, now, out).await
 }
 
 /// Words an error for the command line.
@@ -197,14 +205,21 @@ fn blocked_reason(rollout: &Value) -> Option<&str> {
 /// Prints the waves and the failures.
 fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let status = Rollout::view(rollout).status();
-    let short =
-        |version: Option<&str>| distribution::rollout::short_version(version.unwrap_or(UNSET)).to_owned();
+    let title = |version: Option<&str>| {
+        version.map_or(UNSET.to_owned(), |it| sanitize(&status.title_of(it)).to_string())
+    };
+    // An approval takes the hash.
+    let hash = status
+        .target_version()
+        .filter(|it| status.revision_of(it).is_some());
     writeln!(
         out,
-        "target {}, stable {}, failed {}",
-        short(status.target_version()),
-        short(status.stable_version()),
-        short(status.failed_version())
+        "target {}{}, stable {}, failed {}",
+        title(status.target_version()),
+        hash.map(|it| format!(" with version {}", fleet_api::rollouts::short_version(it)))
+            .unwrap_or_default(),
+        title(status.stable_version()),
+        title(status.failed_version())
     )?;
     let header = [
         "WAVE",
@@ -278,7 +293,7 @@ mod tests {
         print_waves(&rollout, &mut out).unwrap();
         assert_eq!(
             String::from_utf8(out).unwrap(),
-            "target 01234567, stable abcdefgh, failed 01234567\n\
+            "target version 01234567, stable version abcdefgh, failed version 01234567\n\
              WAVE     CLUSTERS   UPDATED   AVAILABLE   FAILED   UNREACHABLE   STATE\n\
              canary   1          0         0           1        0             Progressing\n\
              rest     2          0         0           0        1             Pending\n\

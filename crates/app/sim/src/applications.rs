@@ -2,6 +2,7 @@
 //! undone and deleted by the commands' own code, which is sometimes killed halfway, and clusters move between them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use application::apply::{Apply, Prune, apply};
@@ -9,20 +10,24 @@ use application::delete::{Delete, delete};
 use application::subscription::{ClusterSelector, SubscriptionArgs};
 use application::write::Tracking;
 use application::{DryRunMode, Error, Unattended, applied, history};
+use distribution::revision::{self, Snapshot};
 use fleet_api::entry::{self, Entry};
 use fleet_api::feed::Feed;
-use fleet_api::{apps, clusters, copies, labels};
+use fleet_api::kstatus::Health;
+use fleet_api::{apps, clusters, copies, labels, revisions};
 use fleet_client::resolve::Selection;
 use fleet_client::{Hub, SubscriptionName};
 use machinery::meta;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::fleet::{Fleet, SIDE, side};
+use super::fleet::{SIDE, side};
 use super::handover::{hub_object, in_namespace};
 use super::scenario::{NAMESPACE, Run};
 use super::trace::Trace;
-use super::world::{Change, DESCRIPTIONS, HUB, MANIFESTS, SUBSCRIPTIONS, World, deployment, key_of, owner};
+use super::world::{
+    Change, DESCRIPTIONS, HUB, MANIFESTS, SECRETS, SUBSCRIPTIONS, World, deployment, key_of, owner,
+};
 use super::{SimConfig, helm, invariants};
 
 /// What the invariants know of the applications.
@@ -72,6 +77,65 @@ pub(crate) fn changes_no_other_application(world: &World, change: &Change<'_>) -
     let is_changed = key.resource.as_str() == DESCRIPTIONS && meta::generation(old) != meta::generation(new);
     (is_changed && world.applications.untouched.as_deref() == Some(application_of(new)))
         .then(|| format!("{key} changed with a write to another application"))
+}
+
+/// A Subscription that is ready at its newest revision, as its Source would report, runs that in all its clusters.
+pub(crate) fn is_ready_only_with_its_revision(world: &World, change: &Change<'_>) -> Option<String> {
+    let is_ready =
+        |it: &Value| Health::of(it) == Health::Ready && revisions::is_observed(it) && !meta::is_deleting(it);
+    let (key, new) = (
+        change.key,
+        change
+            .new
+            .filter(|it| change.key.resource.as_str() == SUBSCRIPTIONS && is_ready(it))?,
+    );
+    let (name, number) = (meta::name(new), revisions::Name::current(new)?.number);
+    if !world.applications.contents.contains_key(name)
+        || change.old.is_some_and(|it| {
+            is_ready(it) && revisions::Name::current(it).is_some_and(|it| it.number == number)
+        })
+    {
+        return None;
+    }
+    let secret = |name: &str| {
+        world
+            .all(HUB, SECRETS)
+            .find(|it| meta::name(it.1) == name)
+            .map(|it| Arc::new(it.1.clone()))
+    };
+    let records = world
+        .all(HUB, "apps.tombolo.io/subscriptionrevisions")
+        .filter(|it| meta::label(it.1, labels::SUBSCRIPTION_UID) == Some(meta::uid(new)));
+    let history = revision::history(&Vec::from_iter(records.map(|it| Arc::new(it.1.clone()))), &[]);
+    let Some(Ok(recorded)) = history
+        .iter()
+        .find(|it| it.spec.number == number)
+        .map(|it| Snapshot::load(&it.spec, new, &secret))
+    else {
+        return Some(format!(
+            "{key} is ready at revision {number}, which is not stored"
+        ));
+    };
+    let own = recorded
+        .content
+        .templates
+        .iter()
+        .find(|it| meta::name(it) == "own")?;
+    let lacks = |cluster: &&str| {
+        world
+            .get(cluster, &key_of(own))
+            .is_none_or(|it| it["data"] != own["data"])
+    };
+    // A cluster that has just been relabelled may run the other application already.
+    let mut clusters = apps::Subscription::view(new)
+        .status()
+        .bound_clusters()
+        .map(|it| it.1)
+        .filter(|_| world.applications.untouched.is_some());
+    Some(format!(
+        "{key} is ready at revision {number}, which {} does not run",
+        clusters.find(lacks)?
+    ))
 }
 
 /// Whether a Manifest is an application's, and no Subscription reads it any more.
@@ -129,16 +193,11 @@ struct Applications<'a> {
 /// # Errors
 /// Returns the violated invariant.
 pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
-    let fleet = Fleet::start(config.seed, config.clusters, trace)
-        .await
-        .map_err(|error| format!("the fleet does not start: {}", runtime::Chain(&*error)))?;
-    let mut roles = JoinSet::new();
-    fleet.run_roles(config.seed, &mut roles);
+    let (run, _roles) = Run::start(config, trace).await?;
     let sides = (1..)
-        .zip(&fleet.members)
+        .zip(&run.fleet.members)
         .map(|(index, it)| (it.cluster.name().to_owned(), side(index)))
         .collect();
-    let run = Run::new(config, fleet, trace);
     let mut all = Applications {
         hub: Hub::from_client(run.admin.clone()),
         run,
@@ -250,7 +309,7 @@ impl Applications<'_> {
             let oldest = history::revision_log(&hub, &subscription)
                 .await?
                 .first()
-                .and_then(|it| it["revision"].as_u64());
+                .map(|it| it.number);
             match oldest {
                 Some(number) => history::undo(&hub, &subscription, Some(number), &mut Unattended)
                     .await

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use storage_api::{Key, Resource};
 use tokio::task::JoinSet;
 
-use super::fleet::{Fleet, REMOTE_LATENCY, SIDE, bootstrap_token, side};
+use super::fleet::{REMOTE_LATENCY, SIDE, bootstrap_token, side};
 use super::link::Link;
 use super::scenario::{NAME, NAMESPACE, Run, feed, namespace, shadow, templates};
 use super::trace::Trace;
@@ -248,13 +248,9 @@ struct Handover<'a> {
 /// # Errors
 /// Returns the violated invariant.
 pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
-    let fleet = Fleet::start(config.seed, config.clusters, trace)
-        .await
-        .map_err(|error| format!("the fleet does not start: {}", runtime::Chain(&*error)))?;
-    let mut roles = JoinSet::new();
-    fleet.run_roles(config.seed, &mut roles);
+    let (run, _roles) = Run::start(config, trace).await?;
     let mut handover = Handover {
-        run: Run::new(config, fleet, trace),
+        run,
         intent: Intent::default(),
         created: 0,
     };

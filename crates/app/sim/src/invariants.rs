@@ -13,6 +13,7 @@
 //! | Approvals and windows hold | [`order::is_approved`], [`order::starts_in_a_window`] |
 //! | An application delivers only its own content, and all of one apply | [`applications::runs_own_content`] |
 //! | A write to one application changes no other | [`applications::changes_no_other_application`] |
+//! | Ready means that every cluster runs the revision | [`applications::is_ready_only_with_its_revision`] |
 //! | Minimum availability holds | [`keeps_min_available`] |
 //!
 //! Revisions are checked where they are assigned (`recorded.rs`), and acknowledged writes when a store restarts.
@@ -47,7 +48,8 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 16] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 17] = [
+    applications::is_ready_only_with_its_revision,
     applications::runs_own_content,
     applications::changes_no_other_application,
     order::follows_dependencies,

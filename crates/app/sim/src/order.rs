@@ -13,7 +13,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::fleet::{Fleet, SIDE, side};
+use super::fleet::{SIDE, side};
 use super::handover::hub_object;
 use super::scenario::{Run, error_text, feed, shadow, templates};
 use super::trace::Trace;
@@ -102,17 +102,13 @@ pub(crate) fn starts_in_a_window(_: &World, change: &Change<'_>) -> Option<Strin
 /// # Errors
 /// Returns the violated invariant.
 pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
-    let fleet = Fleet::start(config.seed, config.clusters, trace)
-        .await
-        .map_err(|error| format!("the fleet does not start: {}", runtime::Chain(&*error)))?;
-    let mut roles = JoinSet::new();
-    fleet.run_roles(config.seed, &mut roles);
+    let (mut run, _roles) = Run::start(config, trace).await?;
     let gated = (1..)
-        .zip(&fleet.members)
+        .zip(&run.fleet.members)
         .filter(|(index, _)| side(*index) == side(1));
     let gated = gated.map(|(_, it)| it.cluster.name().to_owned()).collect();
     trace.with_world(|world| world.approvals.clusters = gated);
-    let run = &mut Run::new(config, fleet, trace);
+    let run = &mut run;
     converge(run, JoinSet::new(), 0, "the clusters have joined").await?;
     run.create(&ROLLOUTS, Some(NAMESPACE), &rollout()).await?;
 

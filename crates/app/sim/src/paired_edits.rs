@@ -10,10 +10,8 @@ use fleet_api::{annotations, apps, kubernetes, labels};
 use k8s_client::{Error, ListOptions, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 
 use super::SimConfig;
-use super::fleet::Fleet;
 use super::scenario::{
     NAME, NAMESPACE, Run, Strategy, error_text, namespace, shadow, subscription, templates,
 };
@@ -36,12 +34,7 @@ const ROUNDS: usize = 200;
 /// # Errors
 /// Returns the violated invariant.
 pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
-    let fleet = Fleet::start(config.seed, config.clusters, trace)
-        .await
-        .map_err(|error| format!("the fleet does not start: {}", runtime::Chain(&*error)))?;
-    let mut roles = JoinSet::new();
-    fleet.run_roles(config.seed, &mut roles);
-    let run = Run::new(config, fleet, trace);
+    let (run, _roles) = Run::start(config, trace).await?;
     for object in templates(10) {
         run.create(&shadow(&object), namespace(&object), &object).await?;
     }

@@ -57,14 +57,9 @@ pub(crate) const NAME: &str = "nginx";
 /// # Errors
 /// Returns the violated invariant.
 pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
-    let fleet = Fleet::start(config.seed, config.clusters, trace)
-        .await
-        .map_err(|error| with_context("the fleet does not start", &error))?;
-    let mut roles = JoinSet::new();
-    fleet.run_roles(config.seed, &mut roles);
+    let (mut run, _roles) = Run::start(config, trace).await?;
     let stop = CancellationToken::new();
     let _guard = stop.clone().drop_guard();
-    let mut run = Run::new(config, fleet, trace);
     let counter = tokio::spawn(run_counter(run.admin.clone(), stop.clone()));
     run.begin().await?;
     run.change_template().await?;
@@ -138,7 +133,19 @@ impl Strategy {
 }
 
 impl<'a> Run<'a> {
-    pub(crate) fn new(config: &'a SimConfig, fleet: Fleet, trace: &'a Trace) -> Self {
+    /// Starts a fleet. Its roles run until the returned set is dropped.
+    pub(crate) async fn start(
+        config: &'a SimConfig,
+        trace: &'a Trace,
+    ) -> Result<(Self, JoinSet<()>), String> {
+        let fleet = Fleet::start(config.seed, config.clusters, trace).await;
+        let fleet = fleet.map_err(|error| with_context("the fleet does not start", &error))?;
+        let mut roles = JoinSet::new();
+        fleet.run_roles(config.seed, &mut roles);
+        Ok((Self::new(config, fleet, trace), roles))
+    }
+
+    fn new(config: &'a SimConfig, fleet: Fleet, trace: &'a Trace) -> Self {
         let admin = fleet.hub.admin_client();
         Self {
             random: SplitMix::named(config.seed, "scenario"),

@@ -11,7 +11,7 @@ use fleet_api::{apps, clusters};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::fleet::{Fleet, SIDE, side};
+use super::fleet::{SIDE, side};
 use super::handover::{hub_object, in_namespace};
 use super::scenario::{Run, feed, shadow};
 use super::trace::Trace;
@@ -29,19 +29,12 @@ struct Teams<'a> {
 /// # Errors
 /// Returns the violated invariant.
 pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
-    let fleet = Fleet::start(config.seed, config.clusters, trace)
-        .await
-        .map_err(|error| format!("the fleet does not start: {}", runtime::Chain(&*error)))?;
-    let mut roles = JoinSet::new();
-    fleet.run_roles(config.seed, &mut roles);
+    let (run, _roles) = Run::start(config, trace).await?;
     let sides = (1..)
-        .zip(&fleet.members)
+        .zip(&run.fleet.members)
         .map(|(index, it)| (it.cluster.name().to_owned(), side(index)))
         .collect();
-    let mut teams = Teams {
-        run: Run::new(config, fleet, trace),
-        sides,
-    };
+    let mut teams = Teams { run, sides };
     teams.allow_current_clusters();
     for index in 0..2 {
         teams.create(side(index), side(index + 1)).await?;

@@ -36,6 +36,14 @@ pub(crate) fn documents(text: &str) -> Vec<Value> {
     codec::yaml::parse(text).expect("the sample application is valid YAML")
 }
 
+/// Marks a Subscription as an application, so that it has a history.
+fn as_application(mut object: Value) -> Value {
+    if meta::kind(&object) == SUBSCRIPTIONS.kind {
+        meta::set_annotation(&mut object, fleet_api::annotations::APPLIED_OBJECTS, "[]");
+    }
+    object
+}
+
 /// The ConfigMap that records that the sample was stored once, so that objects that a user deletes stay deleted.
 pub(crate) const MARKER_CONFIG_MAP: &str = "tombolo-demo";
 
@@ -117,7 +125,9 @@ pub(crate) async fn create_sample(admin: &Client) -> Result<Sample, Error> {
             Some(live) => sample.objects.push(live),
             None if sample.was_stored => sample.deleted.push(title),
             None => {
-                let created = admin.create(resource, namespace, &object).await;
+                let created = admin
+                    .create(resource, namespace, &as_application(object.clone()))
+                    .await;
                 sample.objects.push(created.map_err(failed)?);
             }
         }
@@ -138,7 +148,9 @@ async fn create_team(admin: &Client, resources: &BTreeMap<&str, ApiResource>) ->
     for object in documents(TEAM) {
         let namespace = Some(meta::namespace(&object)).filter(|it| !it.is_empty());
         let resource = &resources[meta::kind(&object)];
-        let mut live = admin.create_or_get(resource, namespace, &object).await?;
+        let mut live = admin
+            .create_or_get(resource, namespace, &as_application(object.clone()))
+            .await?;
         let deadline = Instant::now() + TEAM_TIMEOUT;
         while *resource == TEAMS && Team::view(&live).status().namespaces().is_empty() {
             if Instant::now() > deadline {

@@ -244,7 +244,12 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
             cli::edit(&hub, &selection, args.editor(), out).await?;
         }
         ClientCommand::Diff(args) => {
-            let (hub, sources) = files(&args).await.map_err(Failure::with_code_2)?;
+            let (hub, sources) = files(&args.files).await.map_err(Failure::with_code_2)?;
+            let hub = args
+                .application
+                .connect(hub)
+                .await
+                .map_err(|it| Failure::from(it).with_code_2())?;
             diff_exit_code(cli::diff(&hub, &sources, out).await)?;
         }
         ClientCommand::Get(args) => {

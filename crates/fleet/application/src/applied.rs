@@ -3,10 +3,10 @@
 //! An override is listed until it is dropped from the files, which deletes it. A template, HelmChart or Rollout is
 //! listed until the application is deleted.
 
-use fleet_api::apps::{self, GLOBALIZATIONS, Globalization, LOCALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
+use fleet_api::apps::{self, Globalization, MANIFESTS, SUBSCRIPTIONS};
 use fleet_api::copies;
 use fleet_api::feed::Feed;
-use fleet_api::overrides::{OVERRIDES, belongs_to};
+use fleet_api::overrides::{belongs_to, resource_of};
 use fleet_api::rollouts::ROLLOUTS;
 use k8s_client::ListOptions;
 use machinery::meta::namespaced_name;
@@ -26,13 +26,7 @@ pub(crate) fn is_kind(feed: &Feed, resource: &ApiResource) -> bool {
 }
 
 pub fn is_override(feed: &Feed) -> bool {
-    override_resource(feed).is_some()
-}
-
-fn override_resource(feed: &Feed) -> Option<ApiResource> {
-    [GLOBALIZATIONS, OVERRIDES, LOCALIZATIONS]
-        .into_iter()
-        .find(|it| is_kind(feed, it))
+    resource_of(feed).is_some()
 }
 
 pub fn is_subscription(feed: &Feed) -> bool {
@@ -129,7 +123,7 @@ pub async fn exclusive_overrides(
             .iter()
             .filter(|it| namespaced_name(it) != namespaced_name(subscription));
         if find_user(others.clone(), feed).is_none()
-            && let Some(resource) = override_resource(feed)
+            && let Some(resource) = resource_of(feed)
         {
             let object = to_ref(resource, feed);
             let Some(live) = read(hub, &object).await? else {

@@ -4,6 +4,7 @@
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set;
 use fleet_api::feed::Feed;
+use fleet_api::revisions::{Name, Origin, Request};
 
 use machinery::meta;
 use machinery::meta::namespaced_name;
@@ -15,7 +16,7 @@ use crate::dangling::{self, KnownFeeds};
 use crate::data_loss::DataLoss;
 use crate::desired::{DesiredObject, resolve};
 use crate::error::Failures;
-use crate::history::HistoryRecorder;
+use crate::history::{Recorder, observe};
 use crate::hold::{self, Hold, PlannedWrites};
 use crate::observer::{Event, Observer};
 use crate::ownership::Fence;
@@ -55,6 +56,17 @@ pub async fn apply(
     options: &Apply,
     observer: &mut dyn Observer,
 ) -> Result<(), Error> {
+    apply_from(Origin::default(), hub, objects, options, observer).await
+}
+
+/// Like [`apply`], with the commits that the revision comes from.
+pub(crate) async fn apply_from(
+    origin: Origin,
+    hub: &Hub,
+    objects: Vec<Value>,
+    options: &Apply,
+    observer: &mut dyn Observer,
+) -> Result<(), Error> {
     let name = options.subscribe.as_ref().map(|it| &it.name);
     let hub = &hub.for_application_if(name);
     let all = resolve(&hub.discover().await?, &hub.scope, objects);
@@ -63,6 +75,7 @@ pub async fn apply(
     let all = confinement.skip_namespaces(all);
     confinement.check(&all, options.subscribe.as_ref()).await?;
     let mut subscriptions = applied::subscriptions(hub, name).await?;
+    let hub = &hub.for_command(&subscriptions);
     let owner = name.and_then(|it| it.find(&subscriptions));
     let mut plan = ApplyPlan::new(hub, all, options, &subscriptions, owner, &mut failures, observer).await?;
     if options.dry_run != DryRunMode::No {
@@ -90,20 +103,20 @@ pub async fn apply(
         }
         (None, _) => None,
     };
-    let history = HistoryRecorder::start(hub, name, &subscriptions, &plan.objects).await;
-    let hold = Hold::begin(hub, &subscriptions, &plan.writes(owner.as_ref(), options.prune)).await?;
-    let writes = plan.write(hub, options, observer).await;
+    let (planned, mut seen) = (plan.writes(owner.as_ref(), options.prune), plan.seen());
+    let is_recorded = |it: &Value| Name::current(it).is_some() && change_set::held_by(it).is_none();
+    let mut recorder = Recorder::default();
+    if !planned.changes.is_empty() || owner.as_ref().is_some_and(|it| !is_recorded(it)) {
+        recorder = Recorder::new(hub, owner.as_ref(), &subscriptions, &planned.changes, origin).await;
+        recorder.record_before(hub, &subscriptions, &seen).await;
+    }
+    let hold = Hold::begin(hub, &subscriptions, &planned).await?;
+    let writes = plan.write(hub, options, observer, &mut seen).await;
+    if writes.is_ok() {
+        recorder.request(hub, &seen).await;
+    }
     hold.release(hub, writes).await?;
-    let source = options
-        .subscribe
-        .as_ref()
-        .and_then(|it| it.source_metadata.as_ref());
-    history
-        .record(
-            hub,
-            source.and_then(|it| it["annotations"][fleet_api::sources::COMMIT].as_str()),
-        )
-        .await;
+    recorder.finish(hub).await;
     Ok(())
 }
 
@@ -281,6 +294,19 @@ impl ApplyPlan {
             .is_some_and(|it| it.action == "created")
     }
 
+    /// Returns what the dry runs have read.
+    fn seen(&self) -> Request {
+        let mut seen = Request::default();
+        let steps = self
+            .steps
+            .iter()
+            .filter_map(|it| Some((&it.desired.resource, it.live.as_ref()?)));
+        for (resource, object) in steps.chain(self.pruned.iter().map(|it| (&it.0.resource, &it.1))) {
+            observe(&mut seen, resource, object);
+        }
+        seen
+    }
+
     fn command(&self) -> String {
         hold::command_id("apply", self.objects.iter().map(Feed::to_string))
     }
@@ -317,7 +343,13 @@ impl ApplyPlan {
     }
 
     /// Performs the writes, stopping at the first failure.
-    async fn write(&mut self, hub: &Hub, options: &Apply, observer: &mut dyn Observer) -> Result<(), Error> {
+    async fn write(
+        &mut self,
+        hub: &Hub,
+        options: &Apply,
+        observer: &mut dyn Observer,
+        seen: &mut Request,
+    ) -> Result<(), Error> {
         let (mut discovery, mut written) = (None, Vec::new());
         for step in std::mem::take(&mut self.steps) {
             let feed = Feed::from_object(&step.desired.object);
@@ -346,6 +378,7 @@ impl ApplyPlan {
                 )
                 .await?;
                 written.push(feed);
+                observe(seen, &desired.resource, &dry_run_result.object);
             }
             report(observer, &desired.title(), dry_run_result)?;
         }
@@ -353,6 +386,8 @@ impl ApplyPlan {
             return Ok(());
         };
         hold::prune(hub, &self.pruned, DryRunMode::No).await?;
+        seen.deleted
+            .extend(self.pruned.iter().map(|it| meta::uid(&it.1).to_owned()));
         let mut written = subscribe
             .write(hub, &self.feeds, DryRunMode::No, observer)
             .await?;

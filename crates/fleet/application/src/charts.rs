@@ -3,6 +3,7 @@
 //! The hub does the same for templates. A HelmChart is written to the API server directly, so here the client decides.
 
 use distribution::labels::is_reference_label;
+use distribution::revision::{delivered, normalize};
 use fleet_api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
 use fleet_api::copies;
 use fleet_api::feed::Feed;
@@ -128,7 +129,7 @@ impl<'a> Chart<'a> {
                 let mut defaulted =
                     write::send_post(&self.hub.client, &self.shared, &probe, DryRunMode::Server).await?;
                 meta::set_text(&mut defaulted, "name", &self.feed.name);
-                if content(&defaulted) == content(&shared) {
+                if delivered(&defaulted) == delivered(&shared) {
                     return Ok(shared);
                 }
             }
@@ -177,10 +178,10 @@ impl<'a> Chart<'a> {
             };
         };
         let patched = write::send_patch(client, &self.shared, kind, body, DryRunMode::Server).await?;
-        if content(&patched) == content(&shared) {
+        if delivered(&patched) == delivered(&shared) {
             return Ok(shared);
         }
-        let mut copy = crate::history::normalize(patched.clone());
+        let mut copy = normalize(patched.clone());
         meta::ensure_metadata(&mut copy).extend(
             patched["metadata"]
                 .get("managedFields")
@@ -251,10 +252,4 @@ impl<'a> Chart<'a> {
 fn shown(mut chart: Value) -> Value {
     copies::show_chart(&mut chart);
     chart
-}
-
-fn content(chart: &Value) -> Value {
-    let mut chart = chart.clone();
-    crate::three_way::remove_last_applied(&mut chart);
-    crate::history::normalize(chart)
 }

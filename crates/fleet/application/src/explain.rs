@@ -178,6 +178,8 @@ fn fail_over(subscription: &Value) -> FailOver {
 pub struct RolloutState {
     /// The short form of its version.
     pub version: Option<String>,
+    /// The revision of that version.
+    pub revision: Option<fleet_api::revisions::Name>,
     pub wave: Option<String>,
     /// Why it lacks the newest content.
     pub waiting: Option<String>,
@@ -214,7 +216,9 @@ async fn rollout_states(
             let state = rollout_states
                 .entry(meta::namespace(base).to_owned())
                 .or_default();
-            state.version = Some(rollout::short_version(version).to_owned());
+            state.version = Some(fleet_api::rollouts::short_version(version).to_owned());
+            state.revision =
+                rollout::active(&rollouts).and_then(|it| Rollout::view(it).status().revision_of(version));
         }
     }
     for (cluster_namespace, wave) in rollout::waves(&rollouts, subscription, &bases, &member) {

@@ -1,12 +1,8 @@
-//! Keeps the revision history of a Subscription, and rolls back to earlier revisions.
-//!
-//! A revision holds the Subscription's feeds with their templates, and the overrides that were [applied with
-//! it](crate::applied). As in Helm, each revision is stored in a Secret, which here the Subscription owns. A Rollout keeps its
-//! own versions and does not use this history.
+//! Reads a Subscription's [revisions](distribution::revision), has a command's writes recorded as one, and rolls back.
 
 mod content;
 mod log;
-mod pin;
+
 mod record;
 mod rollback;
 mod store;
@@ -15,11 +11,11 @@ mod undo;
 use machinery::meta;
 use serde_json::Value;
 
-pub(crate) use self::content::{normalize, read_content};
-pub(crate) use self::log::changes;
-pub use self::log::{ObjectChange, revision_changes, revision_log};
-pub(crate) use self::record::HistoryRecorder;
-pub use self::record::record_revision;
+pub use distribution::revision::ObjectChange;
+
+pub(crate) use self::content::read_content;
+pub use self::log::{revision_changes, revision_log};
+pub(crate) use self::record::{Recorder, observe};
 pub use self::undo::{Undone, can_undo, preview_undo, undo, undo_target};
 use crate::ErrorKind;
 
@@ -42,8 +38,8 @@ pub enum HistoryError {
         oldest: u64,
         newest: u64,
     },
-    #[error("revision {number} is corrupt: cannot decode Secret {secret:?}")]
-    Undecodable { number: u64, secret: String },
+    #[error("revision {number} is corrupt: {problem}")]
+    Corrupt { number: u64, problem: String },
     #[error("the revision is corrupt: {0} is not a template")]
     NotATemplate(Box<fleet_api::feed::Feed>),
     /// A Rollout's version cannot be loaded.
@@ -64,7 +60,7 @@ impl HistoryError {
             Self::Empty { .. }
             | Self::NoRevision(_)
             | Self::NoTarget { .. }
-            | Self::Undecodable { .. }
+            | Self::Corrupt { .. }
             | Self::NotATemplate(_)
             | Self::UnreadableVersion { .. } => ErrorKind::Missing,
         }

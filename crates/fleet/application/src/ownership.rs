@@ -3,6 +3,7 @@
 //! Templates and HelmCharts get [copies]. Overrides, Rollouts and Subscriptions have none, so a write
 //! of one that would reach another application is refused.
 
+use distribution::revision::delivered;
 use fleet_api::apps::{GLOBALIZATIONS, Globalization, LOCALIZATIONS, Subscription};
 use fleet_api::clusters::{self, MANAGED_CLUSTERS};
 use fleet_api::copies;
@@ -15,7 +16,6 @@ use machinery::meta::{self, namespaced_name};
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
-use crate::three_way::remove_last_applied;
 use crate::{Error, applied};
 
 /// Why a write would reach another application, or which one it is for is not known.
@@ -31,7 +31,7 @@ pub enum OwnershipError {
         "{object} would change {feed} for subscription {user:?} too; use an Override, which changes it for one Subscription"
     )]
     Reaches { object: Feed, feed: Feed, user: String },
-    #[error("{object} differs between the Subscriptions {}", .users.join(", "))]
+    #[error("{object} is kept separately for the Subscriptions {}", .users.join(", "))]
     Ambiguous { object: String, users: Vec<String> },
     #[error("{object} is not a feed of subscription {subscription:?}")]
     NotAFeed { object: String, subscription: String },
@@ -74,12 +74,7 @@ impl<'a> Fence<'a> {
 
     /// Checks that the dry run from `live` to `next` changes no other application.
     pub(crate) async fn check(&self, live: Option<&Value>, next: &Value) -> Result<(), Error> {
-        let content = |it: &Value| {
-            let mut content = crate::write::comparable_content(it);
-            remove_last_applied(&mut content);
-            content
-        };
-        if live.is_some_and(|it| content(it) == content(next)) {
+        if live.is_some_and(|it| delivered(it) == delivered(next)) {
             return Ok(());
         }
         let (object, others) = (Feed::from_object(next), others(self.own, self.all));
@@ -281,7 +276,8 @@ impl Contents {
         objects.retain(|it| hub.application().is_none() || self.connect(hub, it).is_ok());
     }
 
-    /// Returns the connection with which to change an object: for the application of `hub`, or else for its only content.
+    /// Returns the connection with which to change an object: for the application of `hub` or of its kubeconfig, or else
+    /// for its only content.
     ///
     /// # Errors
     /// If that application does not deliver it, or none is named and it has several contents.
@@ -292,6 +288,13 @@ impl Contents {
             &object.name,
         );
         let object = object.title();
+        let scoped_to = hub
+            .scoped_to
+            .as_ref()
+            .filter(|it| users.iter().any(|user| user.0 == **it));
+        if let Some(own) = scoped_to.filter(|_| hub.application().is_none()) {
+            return Ok(hub.for_application(&own.parse()?));
+        }
         match (hub.application().map(ToString::to_string), &users[..]) {
             (Some(subscription), _) if users.iter().all(|it| it.0 != subscription) => {
                 Err(OwnershipError::NotAFeed { object, subscription }.into())

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use distribution::rollout::version::Version;
-use fleet_api::feed::Feed;
+use distribution::revision::version::Version;
+use distribution::revision::{Content, changes};
 use fleet_api::kubernetes::SECRETS;
 use fleet_api::labels::SUBSCRIPTION_UID;
 use fleet_api::names::RESERVED_NAMESPACE;
@@ -13,7 +13,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::data_loss::DataLoss;
-use crate::history::{self, HistoryError, ObjectChange};
+use crate::history::{HistoryError, ObjectChange};
 use crate::{Error, applied};
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -29,19 +29,19 @@ impl Preview {
     pub(crate) async fn between(
         hub: &Hub,
         subscription: &Value,
-        from: &Value,
-        to: &Value,
+        from: &Content,
+        to: &Content,
     ) -> Result<Self, Error> {
         let [current, next] = [from, to].map(|content| {
             let mut it = subscription.clone();
-            it["spec"]["feeds"] = content["feeds"].clone();
+            it["spec"]["feeds"] = content.feeds.clone();
             it
         });
         let key = meta::namespaced_name(subscription);
         let mut all = applied::subscriptions(hub, Some(&key.parse()?)).await?;
         all.retain(|it| meta::namespaced_name(it) != key);
         all.push(current);
-        let (changes, mut data_loss) = (history::changes(from, to), DataLoss::new(&all));
+        let (changes, mut data_loss) = (changes(from, to), DataLoss::new(&all));
         data_loss.write(None, &next);
         for change in &changes {
             change
@@ -70,7 +70,7 @@ impl Preview {
         let secrets: BTreeMap<&str, &Arc<Value>> = secrets.iter().map(|it| (meta::name(it), it)).collect();
         let [from, to] = [from, to].map(|name| {
             if name.is_empty() {
-                return Ok(json!({"feeds": []}));
+                return Ok(Content::default());
             }
             let version = Version::load(name, subscription, &|it| secrets.get(it).copied().cloned());
             let version = version.map_err(|error| HistoryError::UnreadableVersion {
@@ -110,16 +110,7 @@ impl Preview {
 }
 
 /// Converts a version to the form of a revision.
-fn content(version: &Version, namespace: &str) -> Value {
-    let templates = version.templates().map(|(feed, stored)| {
-        let mut template = stored.get("template").unwrap_or(stored).clone();
-        meta::ensure_metadata(&mut template).remove("uid");
-        meta::set_text(&mut template, "name", &feed.name);
-        if !feed.namespace.is_empty() {
-            meta::set_text(&mut template, "namespace", &feed.namespace);
-        }
-        template
-    });
+fn content(version: &Version, namespace: &str) -> Content {
     let overrides = version.globalizations().iter().map(|stored| {
         let mut it = Value::clone(stored);
         it["metadata"] = json!({"name": meta::name(stored)});
@@ -132,8 +123,8 @@ fn content(version: &Version, namespace: &str) -> Value {
         }
         it
     });
-    json!({
-        "feeds": Vec::from_iter(version.index().feeds.iter().map(Feed::to_value)),
-        "templates": Vec::from_iter(templates), "overrides": Vec::from_iter(overrides),
-    })
+    Content {
+        overrides: Some(overrides.collect()),
+        ..Content::of_version(version)
+    }
 }

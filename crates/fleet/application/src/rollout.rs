@@ -46,6 +46,8 @@ pub enum Outcome {
 pub struct Approval {
     /// The name of the Rollout.
     pub name: String,
+    /// Such as `revision 7 (main@1a2b3c4d)`.
+    pub revision: String,
     /// The short form of the version.
     pub version: String,
     pub wave: String,
@@ -58,7 +60,7 @@ pub enum RolloutError {
     NotFound { name: String },
     #[error("Subscription {subscription} has no Rollout: `tombolo status {subscription}` shows its state")]
     NoRollout { subscription: String },
-    #[error("Rollout {name}: only a Subscription without a Rollout has revisions")]
+    #[error("Rollout {name}: a Rollout goes back only to its previous version")]
     NoRevisions { name: String },
     #[error("Rollout {name}: no version has been rolled out yet")]
     NoVersion { name: String },
@@ -130,7 +132,7 @@ pub async fn approve(hub: &Hub, name: &str, version: Option<&str>) -> Result<App
         meta::name(&rollout),
         Rollout::view(&rollout).status().target_version().unwrap_or(UNSET),
     );
-    let short = distribution::rollout::short_version(target);
+    let short = fleet_api::rollouts::short_version(target);
     if let Some(other) = version.filter(|it| it.len() < short.len() || !target.starts_with(it)) {
         let (version, expected) = (short.to_owned(), other.to_owned());
         return Err(RolloutError::OtherVersion {
@@ -161,6 +163,7 @@ pub async fn approve(hub: &Hub, name: &str, version: Option<&str>) -> Result<App
     patched.map_err(Error::hub(format!("cannot approve Rollout {name}")))?;
     Ok(Approval {
         name: name.to_owned(),
+        revision: Rollout::view(&rollout).status().title_of(target),
         version: short.to_owned(),
         wave: wave.to_owned(),
     })

@@ -66,7 +66,14 @@ impl Shared {
     pub(crate) async fn ready(&self) {
         for cache in self.caches.values() {
             let resource = cache.resource();
-            if [rollouts::ROLLOUTS, teams::TEAMS, fleet_api::overrides::OVERRIDES].contains(resource) {
+            if [
+                rollouts::ROLLOUTS,
+                teams::TEAMS,
+                fleet_api::overrides::OVERRIDES,
+                fleet_api::revisions::REVISIONS,
+            ]
+            .contains(resource)
+            {
                 if let Err(error) = synced_if_served(&self.client, cache).await {
                     tracing::warn!(
                         kind = %resource.kind,

@@ -49,6 +49,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
     };
     drop([
         subscription::plan(&subscription::View {
+            records_revisions: true,
             is_outside_team: None,
             subscription: &sub,
             namespace: &|name| (*name == namespace).then(|| Arc::clone(&a_base)),
@@ -107,6 +108,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             template: Some(&template),
         }),
         status::plan(&status::View {
+            revision: None,
             subscription: &sub,
             descriptions: &(context.all)(),
             bases: &bases,

@@ -17,6 +17,7 @@ pub mod labels;
 pub mod ordering;
 pub mod overrides;
 pub mod render;
+pub mod revision;
 pub mod rollout;
 pub mod services;
 pub mod status;

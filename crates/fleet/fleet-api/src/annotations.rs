@@ -142,3 +142,9 @@ pub const UNKNOWN_KIND: &str = "apps.tombolo.io/unknown-kind";
 pub const STATUS: &str = "apps.tombolo.io/status";
 /// On a Subscription: health rules for custom kinds, as a YAML list. It is copied to the Descriptions.
 pub const HEALTH_CHECKS: &str = "apps.tombolo.io/health-checks";
+
+/// Whether a Subscription's [`CONTROLLER_FEATURES`] list a feature.
+pub fn has_controller_feature(subscription: &serde_json::Value, feature: &str) -> bool {
+    let all = machinery::meta::annotation(subscription, CONTROLLER_FEATURES);
+    all.is_some_and(|all| all.split(',').any(|it| it == feature))
+}

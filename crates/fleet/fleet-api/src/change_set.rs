@@ -14,6 +14,7 @@ pub const MAX_SIZE: usize = 1_000;
 pub const UNFINISHED: &str = "an apply, delete or rollback has not finished, so the clusters keep what they have; if it was \
                               interrupted, run it again";
 const HOLD_PREFIX: &str = "hold.tombolo.";
+const GUARD_PREFIX: &str = "copies-need-newer-controllers.tombolo.";
 
 /// The error for text that is not a valid change set.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +53,13 @@ pub fn count(set: &str) -> Result<usize, InvalidChangeSet> {
 pub fn from_object(object: &Value) -> Option<&str> {
     let template = &object["template"];
     meta::annotation(if template.is_object() { template } else { object }, CHANGE_SET)
+        .filter(|it| !it.starts_with(GUARD_PREFIX))
+}
+
+/// Returns the change set that freezes a Subscription only for controllers that do not know [copies](crate::copies), and
+/// would deliver another application's templates. It never completes, and [`from_object`] ignores it.
+pub fn guard(uid: &str) -> String {
+    format!("{GUARD_PREFIX}{uid}/2")
 }
 
 /// Returns the completed change sets that affect a Subscription.

@@ -7,7 +7,7 @@
 use machinery::meta;
 use serde_json::Value;
 
-use crate::annotations::{APPLIED_OBJECTS, CONTROLLER_FEATURES};
+use crate::annotations::{APPLIED_OBJECTS, has_controller_feature};
 use crate::entry::Digest;
 use crate::feed::Feed;
 use crate::labels::{CONFIG_NAME, CONFIG_VERSION};
@@ -18,7 +18,9 @@ pub const OWNER: &str = "apps.tombolo.io/copy-for";
 pub const LABEL: &str = "apps.tombolo.io/copy";
 /// The query parameter with which a request to the shadow API acts for the Subscription `NAMESPACE/NAME`.
 pub const PARAMETER: &str = "subscription";
-/// In [`CONTROLLER_FEATURES`]: the controllers deliver copies.
+/// The query parameter that has one value in all requests of a command, so that the hub lists the Subscriptions once.
+pub const COMMAND_PARAMETER: &str = "command";
+/// In [`CONTROLLER_FEATURES`](crate::annotations::CONTROLLER_FEATURES): the controllers deliver copies.
 pub const FEATURE: &str = "copies";
 /// The prefix of a Subscription's annotations. There is one for each copy, so that concurrent patches do not conflict.
 const PREFIX: &str = "copies.tombolo.io/";
@@ -86,8 +88,7 @@ pub fn wants(subscription: &Value, feed: &Feed) -> bool {
 
 /// Whether controllers that deliver copies have seen a Subscription. Others would deliver the shared templates.
 pub fn is_supported(subscription: &Value) -> bool {
-    meta::annotation(subscription, CONTROLLER_FEATURES)
-        .is_some_and(|all| all.split(',').any(|it| it == FEATURE))
+    has_controller_feature(subscription, FEATURE)
 }
 
 /// Returns the name that takes the place of a feed's name in the stored copy of the Subscription `owner`.

@@ -31,6 +31,7 @@ mod patterns;
 pub mod payloads;
 pub mod proxies;
 pub mod reasons;
+pub mod revisions;
 pub mod rollouts;
 pub mod secret;
 pub mod settle;
@@ -67,6 +68,7 @@ pub fn generate_crds() -> Vec<Value> {
         teams::CRD_SPECS,
         overrides::CRD_SPECS,
         sources::CRD_SPECS,
+        revisions::CRD_SPECS,
     ]
     .into_iter()
     .flatten()

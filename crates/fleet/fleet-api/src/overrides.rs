@@ -20,6 +20,13 @@ pub fn is_override(object: &Value) -> bool {
     meta::kind(object) == OVERRIDES.kind && meta::api_version(object).starts_with(GROUP)
 }
 
+/// Returns the resource of a Globalization, Localization or Override.
+pub fn resource_of(feed: &crate::feed::Feed) -> Option<ApiResource> {
+    let all = [crate::apps::GLOBALIZATIONS, OVERRIDES, crate::apps::LOCALIZATIONS];
+    all.into_iter()
+        .find(|it| feed.kind == it.kind && feed.api_version == it.api_version())
+}
+
 /// Returns whether an object is an Override of a Subscription.
 pub fn belongs_to(object: &Value, owner: &Value) -> bool {
     is_override(object)

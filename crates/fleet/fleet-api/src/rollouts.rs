@@ -10,6 +10,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 use crate::crd_spec::CrdSpec;
+use crate::revisions::Name;
 
 pub const GROUP: &str = "apps.tombolo.io";
 pub const VERSION: &str = "v1alpha1";
@@ -179,6 +180,9 @@ pub struct RolloutStatus {
     /// The version that failed. It is not retried until the content changes or `tombolo rollout retry` is run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_version: Option<String>,
+    /// The revisions of these versions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revisions: Vec<VersionRevision>,
     /// When the rollout of the target version started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
@@ -203,7 +207,44 @@ pub struct RolloutStatus {
     pub conditions: Vec<crd::Condition>,
 }
 
+/// The newest revision that has a version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct VersionRevision {
+    /// The hash of the version.
+    pub version: String,
+    /// The number of the revision.
+    #[schemars(with = "i64")]
+    pub number: u64,
+    /// Its commit, such as `main@1a2b3c4d`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+}
+
+/// Returns a version's abbreviated hash.
+pub fn short_version(version: &str) -> &str {
+    version.get(..8).unwrap_or(version)
+}
+
+/// Names a version by its revision or, if it has none, by its hash.
+pub fn version_title(version: &str, revision: Option<Name>) -> String {
+    revision.map_or_else(
+        || format!("version {}", short_version(version)),
+        |it| it.to_string(),
+    )
+}
+
 impl<'a> RolloutStatusView<'a> {
+    pub fn revision_of(self, version: &str) -> Option<Name> {
+        let found = self.revisions().iter().find(|it| it.version() == version)?;
+        Some(Name::new(found.number(), found.commit()))
+    }
+
+    /// Such as `revision 7 (main@1a2b3c4d)`; see [`version_title`].
+    pub fn title_of(self, version: &str) -> String {
+        version_title(version, self.revision_of(version))
+    }
+
     /// Returns whether the target version has yet to become the stable one.
     pub fn has_new_target(self) -> bool {
         self.target_version() != self.stable_version()

@@ -81,7 +81,7 @@ pub struct Hub {
     pub validation: FieldValidation,
     /// Selects which objects from files are used.
     pub selector: LabelSelector,
-    /// `NAMESPACE/NAME` of the Subscription that the kubeconfig is scoped to; commands do not use that scope.
+    /// `NAMESPACE/NAME` of the Subscription that the kubeconfig is scoped to. Only edits of its feeds use that scope.
     pub scoped_to: Option<String>,
     application: Option<SubscriptionName>,
     warn: Option<Warnings>,
@@ -110,6 +110,10 @@ pub struct Endpoint {
     pub server: String,
     /// The CA certificate (PEM), if the kubeconfig has one.
     pub ca: Option<Vec<u8>>,
+}
+
+fn is_template<M>(_: &M, path: &str) -> bool {
+    path.contains("/apis/shadow/v1alpha1/")
 }
 
 impl Hub {
@@ -180,7 +184,6 @@ impl Hub {
     /// [copies](fleet_api::copies).
     #[must_use]
     pub fn for_application(&self, name: &SubscriptionName) -> Self {
-        let is_template = |_: &_, path: &str| path.contains("/apis/shadow/v1alpha1/");
         Self {
             client: self.client.clone().with_parameter(
                 fleet_api::copies::PARAMETER,
@@ -188,6 +191,23 @@ impl Hub {
                 is_template,
             ),
             application: Some(name.clone()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the connection for one command of the application, which has just listed these Subscriptions.
+    #[must_use]
+    pub fn for_command(&self, subscriptions: &[Value]) -> Self {
+        let versions = subscriptions
+            .iter()
+            .flat_map(|it| machinery::meta::resource_version(it).bytes().chain([b' ']));
+        let id = format!("{:x}", clock::fnv1a(versions));
+        Self {
+            client: self.client.clone().with_parameter(
+                fleet_api::copies::COMMAND_PARAMETER,
+                &id,
+                is_template,
+            ),
             ..self.clone()
         }
     }

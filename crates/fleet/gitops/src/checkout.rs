@@ -1,5 +1,6 @@
 //! The files of one revision, unpacked from an archive into a temporary directory.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
@@ -7,6 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use runtime::subprocess::Workspace;
 use tar::EntryType;
 
+use crate::commits::Logged;
 use crate::refs::Target;
 
 /// The limit on a download, and on its files.
@@ -20,6 +22,8 @@ pub(crate) struct Checkout {
     /// The commits that are known to precede it.
     pub(crate) parents: Vec<String>,
     pub(crate) files: Workspace,
+    /// The commits since an earlier one, by its ID. Sources that were at the same commit share the download.
+    pub(crate) logs: tokio::sync::Mutex<BTreeMap<String, Vec<Logged>>>,
 }
 
 /// Unpacks a tar archive into a new directory. Symbolic links may point anywhere, so read through [`resolve`].

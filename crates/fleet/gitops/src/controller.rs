@@ -1,24 +1,22 @@
 //! The watches and the queue of the controller.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Mutex, Weak};
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use fleet_api::apps::Subscription;
 use fleet_api::feed::Feed;
 use fleet_api::kstatus::Health;
 use fleet_api::overrides::{OVERRIDES, Override};
 use fleet_api::rollouts::Rollout;
 use fleet_api::sources::{self, FETCH, SOURCES};
 use fleet_api::teams::{self, Owner, Tenancy};
-use fleet_api::{apps, kubernetes, labels, rollouts};
+use fleet_api::{apps, kubernetes, revisions, rollouts};
 use fleet_client::Hub;
 use futures::FutureExt as _;
 use k8s_client::controller::{Context, Controller, Index};
 use k8s_client::{Cache, CacheOptions, Change, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, conditions, meta};
-use runtime::Chain;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -54,8 +52,8 @@ pub(crate) struct Reconciler {
     users: Index<String>,
     pub(crate) states: Mutex<BTreeMap<ObjectKey, State>>,
     pub(crate) repositories: Mutex<BTreeMap<RemoteKey, Weak<SharedRepository>>>,
-    /// When each Source last asked for a new listing.
-    pub(crate) requests: Mutex<BTreeMap<ObjectKey, Instant>>,
+    /// When each Source last asked for a new listing, and a fingerprint of the fields with which a user does.
+    pub(crate) requests: Mutex<BTreeMap<ObjectKey, (Instant, u64)>>,
     /// The commit of another Source for which each last asked for a new listing.
     pub(crate) sought: Mutex<BTreeMap<ObjectKey, String>>,
     /// The Sources whose application has not changed since it was compared with their revision.
@@ -64,8 +62,6 @@ pub(crate) struct Reconciler {
     /// Held while writing an application, so that two Sources that add the same template share it.
     pub(crate) writing: tokio::sync::Mutex<()>,
     last_edits: Mutex<BTreeMap<ObjectKey, Instant>>,
-    /// The scope labels of the Subscriptions that were written through their kubeconfig.
-    written_scopes: Mutex<BTreeSet<String>>,
 }
 
 fn differs<'a, T: PartialEq>(change: &'a Change, view: impl Fn(&'a Value) -> T) -> bool {
@@ -81,6 +77,9 @@ fn changes_health(change: &Change) -> bool {
         (
             Health::of(it),
             conditions::condition(it, fleet_api::reasons::READY),
+            revisions::is_observed(it),
+            revisions::Name::current(it),
+            Rollout::view(it).status().revisions().json(),
         )
     })
 }
@@ -119,7 +118,6 @@ impl Reconciler {
             renders: Semaphore::new(CONCURRENT_RENDERS),
             writing: tokio::sync::Mutex::default(),
             last_edits: Mutex::default(),
-            written_scopes: Mutex::default(),
         }
     }
 
@@ -140,20 +138,39 @@ impl Reconciler {
         }
         let reconcile = |job| match job {
             Job::Source(key) => self.reconcile(key).boxed(),
-            Job::Edited(key) => self.after_edits(key).boxed(),
+            Job::Edited(key) => std::future::ready(self.after_edits(key)).boxed(),
         };
         controller.serve(self.context.stop(), reconcile).await;
     }
 
-    fn on_source(&self, change: &Change) {
-        let is_request = is_edit(change)
-            || differs(change, |it| {
-                [FETCH, sources::FORCE].map(|key| meta::annotation(it, key))
-            });
-        if is_request {
-            self.requests.locked().insert(change.key.clone(), Instant::now());
-            self.verified.locked().remove(&change.key);
+    /// Notes when a Source was first seen with its spec and annotations. Returns whether those are new.
+    pub(crate) fn note_request(&self, source: &Value) -> bool {
+        let fields = (
+            meta::uid(source),
+            meta::generation(source),
+            [FETCH, sources::FORCE].map(|key| meta::annotation(source, key)),
+        );
+        let (key, fingerprint) = (
+            ObjectKey::from_object(source),
+            clock::fnv1a(format!("{fields:?}").bytes()),
+        );
+        let is_new = self
+            .requests
+            .locked()
+            .get(&key)
+            .is_none_or(|it| it.1 != fingerprint);
+        if is_new {
+            self.verified.locked().remove(&key);
+            self.requests.locked().insert(key, (Instant::now(), fingerprint));
         }
+        is_new
+    }
+
+    fn on_source(&self, change: &Change) {
+        let is_request = self
+            .sources
+            .get_key(&change.key)
+            .is_none_or(|it| self.note_request(&it));
         if is_request || meta::is_deleting(change.object()) {
             self.queue.add(Job::Source(change.key.clone()));
         }
@@ -181,7 +198,10 @@ impl Reconciler {
             .as_deref()
             != Some(commit)
         {
-            self.requests.locked().insert(key.clone(), Instant::now());
+            self.requests
+                .locked()
+                .entry(key.clone())
+                .and_modify(|it| it.0 = Instant::now());
             self.queue.add(Job::Source(key.clone()));
         }
     }
@@ -198,11 +218,6 @@ impl Reconciler {
 
     fn on_content(&self, change: &Change) {
         let object = change.object();
-        let scopes = meta::labels(object)
-            .into_iter()
-            .flatten()
-            .filter(|it| it.0.starts_with(labels::SCOPE_PREFIX) && it.1 == labels::SCOPE_WRITTEN);
-        self.written_scopes.locked().extend(scopes.map(|it| it.0.clone()));
         if !is_edit(change) {
             return;
         }
@@ -220,25 +235,26 @@ impl Reconciler {
     }
 
     /// Updates the status of a Source, if there is one of this name, with a delay that batches its clusters' reports.
-    fn report(&self, key: ObjectKey) {
+    pub(crate) fn report(&self, key: ObjectKey) {
         if self.sources.get_key(&key).is_some() {
             self.queue.add_after(Job::Source(key), Duration::from_secs(1));
         }
     }
 
     fn edited(&self, key: ObjectKey) {
-        if self
-            .last_edits
-            .locked()
-            .insert(key.clone(), Instant::now())
-            .is_none()
+        if self.sources.get_key(&key).is_some()
+            && self
+                .last_edits
+                .locked()
+                .insert(key.clone(), Instant::now())
+                .is_none()
         {
             self.queue.add_after(Job::Edited(key), QUIET);
         }
     }
 
-    /// Has a Source compare its application again, or records a revision of what was written through a kubeconfig.
-    async fn after_edits(&self, key: ObjectKey) -> Outcome {
+    /// Has a Source compare its application again.
+    fn after_edits(&self, key: ObjectKey) -> Outcome {
         if let Some(remaining) = self
             .last_edits
             .locked()
@@ -251,22 +267,6 @@ impl Reconciler {
         if self.sources.get_key(&key).is_some() {
             self.verified.locked().remove(&key);
             self.queue.add(Job::Source(key));
-            return Outcome::Done;
-        }
-        let has_history = |it: Arc<Value>| {
-            !Subscription::view(&it).spec().feeds().is_empty()
-                && self
-                    .written_scopes
-                    .locked()
-                    .contains(&labels::scope(&meta::namespaced_name(&it)))
-        };
-        if self.subscriptions.get_key(&key).is_some_and(has_history)
-            && let Ok(hub) = self.hub(&key.namespace)
-            && let Err(error) =
-                application::history::record_revision(&hub, &key.namespace, &key.name, None).await
-        {
-            tracing::warn!(?key, error = %Chain(&error), "cannot record a revision of a Subscription, retrying");
-            return Outcome::Retry;
         }
         Outcome::Done
     }

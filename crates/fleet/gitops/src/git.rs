@@ -11,6 +11,7 @@ use fleet_api::sources::Transport;
 use runtime::subprocess::Workspace;
 
 use crate::checkout::{Checkout, unpack};
+use crate::commits::{self, Logged};
 use crate::refs::{Refs, Target};
 use crate::repository::Remote;
 use crate::tool;
@@ -180,8 +181,40 @@ pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checko
         author: author.to_owned(),
         subject: subject.to_owned(),
         parents,
+        logs: tokio::sync::Mutex::default(),
         files: tool::blocking(move || unpack(BufReader::new(archive))).await?,
     })
+}
+
+/// Returns the commits after `since` up to a revision, newest first, or none if `since` does not precede it.
+pub(crate) async fn log(remote: &Remote<'_>, target: &Target, since: &str) -> Result<Vec<Logged>, String> {
+    let mut log = Vec::new();
+    for depth in HISTORY_DEPTHS {
+        let git = Git::fetch(
+            remote,
+            target,
+            &[&format!("--depth={depth}"), "--filter=blob:none"],
+        )
+        .await?;
+        if git
+            .run(&["rev-list", &target.id, "--"])
+            .await?
+            .lines()
+            .any(|it| it == since)
+        {
+            let range = format!("{since}..{}", target.id);
+            log = commits::parse_log(
+                &git.run(&[&["log"], &commits::LOG_OPTIONS[..], &[&range, "--"]].concat())
+                    .await?,
+            );
+            // Where the download ends, commits before `since` cannot be told from later ones.
+            if log.iter().all(|it| it.has_parent) {
+                break;
+            }
+        }
+    }
+    log.retain(|it| it.has_parent);
+    Ok(log)
 }
 
 /// Returns whether a commit is in the history of a branch.

@@ -199,7 +199,8 @@ impl Reconciler {
             Vec::new(),
         )
         .await
-        .ok()?;
+        .ok()?
+        .objects;
         Application::new(&self.hub(meta::namespace(source)).ok()?, source)
             .feeds(objects)
             .await

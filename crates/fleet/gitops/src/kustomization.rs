@@ -18,8 +18,8 @@ pub(crate) fn find(directory: &Path) -> Option<PathBuf> {
     files.into_iter().find(|it| it.symlink_metadata().is_ok())
 }
 
-/// Checks the kustomization of a canonical directory, and those that it includes.
-pub(crate) fn check(root: &Path, directory: &Path) -> Result<(), String> {
+/// Checks the kustomization of a canonical directory, and those that it includes. Adds the files that they name to `files`.
+pub(crate) fn check(root: &Path, directory: &Path, files: &mut BTreeSet<PathBuf>) -> Result<(), String> {
     let (mut pending, mut seen) = (vec![directory.to_owned()], BTreeSet::new());
     while let Some(directory) = pending.pop() {
         let Some(file) = find(&directory).filter(|it| seen.insert(it.clone())) else {
@@ -27,6 +27,8 @@ pub(crate) fn check(root: &Path, directory: &Path) -> Result<(), String> {
         };
         let failed = |problem: String| format!("{}: {problem}", file.display());
         let document = parse(&read(root, &file)?).map_err(failed)?;
+        add_files(root, &directory, &document, files);
+        files.extend(resolve(root, &file));
         // kustomize matches field names regardless of case.
         for (field, value) in items(&document)
             .flat_map(entries)
@@ -49,7 +51,9 @@ pub(crate) fn check(root: &Path, directory: &Path) -> Result<(), String> {
                         } else {
                             read(root, &directory.join(entry)).map_err(failed)?
                         };
-                        reject_urls("", &parse(&configuration).map_err(failed)?).map_err(failed)?;
+                        let configuration = parse(&configuration).map_err(failed)?;
+                        reject_urls("", &configuration).map_err(failed)?;
+                        add_files(root, &directory, &configuration, files);
                     }
                     _ => {}
                 }
@@ -63,6 +67,17 @@ pub(crate) fn check(root: &Path, directory: &Path) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Adds the files that any string in `value` names, also as `KEY=PATH`.
+fn add_files(root: &Path, directory: &Path, value: &Value, files: &mut BTreeSet<PathBuf>) {
+    if let Some(text) = value.as_str() {
+        let path = directory.join(text.split_once('=').map_or(text, |it| it.1));
+        files.extend(resolve(root, &path).ok().filter(|it| it.is_file()));
+    }
+    for it in items(value).chain(entries(value).map(|it| it.1)) {
+        add_files(root, directory, it, files);
+    }
 }
 
 fn parse(bytes: &[u8]) -> Result<Value, String> {

@@ -5,6 +5,7 @@
 //! the permissions of the Source's Team.
 
 mod checkout;
+mod commits;
 mod controller;
 mod credentials;
 mod git;

@@ -160,5 +160,6 @@ pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checko
         subject,
         parents: Vec::new(),
         files,
+        logs: tokio::sync::Mutex::default(),
     })
 }

@@ -1,7 +1,7 @@
 //! Reconciles one Source: resolves its ref, and fetches, renders and applies a revision that is new.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
 use application::source::Application;
@@ -9,6 +9,7 @@ use clock::MutexExt as _;
 use fleet_api::entry::Digest;
 use fleet_api::kstatus::Health;
 use fleet_api::kubernetes::{NAMESPACES, SECRETS};
+use fleet_api::revisions::{Name, Origin};
 use fleet_api::rollouts::Rollout;
 use fleet_api::sources::{
     self, FORCE, MANAGED, MODIFIED, Revision, SOURCES, SUSPENDED, Source, Spec, Transport,
@@ -22,12 +23,14 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::checkout::Checkout;
+use crate::commits;
 use crate::controller::{Job, Reconciler};
 use crate::credentials::Credentials;
 use crate::handover::WAITING_FOR_DEPENDENCY;
 use crate::refs::{HEADS, Target};
+use crate::render::Rendered;
 use crate::repository::{Remote, Repository, backoff};
-use crate::status::{self, Unsynced, one_line};
+use crate::status::{self, Unsynced};
 
 const FETCH_FAILED: &str = "FetchFailed";
 
@@ -42,7 +45,11 @@ pub(crate) struct State {
     next_check: Option<Instant>,
     /// The result of [`Application::configure`].
     content: Option<String>,
+    /// The Subscription's newest revision when that was read.
+    verified_revision: Option<u64>,
     is_pruned: bool,
+    /// The resourceVersion of the Subscription after the last apply.
+    applied_version: Option<u64>,
     failure: Option<Failure>,
 }
 
@@ -72,6 +79,10 @@ fn write_failed(error: application::Error) -> Unsynced {
     Unsynced::new("ApplyFailed", Chain(&error).to_string())
 }
 
+fn newest_revision(subscription: Option<&Value>) -> Option<u64> {
+    Some(Name::current(subscription?)?.number)
+}
+
 fn is_forced(source: &Value) -> bool {
     meta::annotation(source, FORCE)
         .is_some_and(|it| Source::view(source).status().last_handled_force() != Some(it))
@@ -93,6 +104,8 @@ impl Reconciler {
             self.sought.locked().remove(&key);
             return Outcome::Done;
         };
+        // The handler may not have seen this state of the Source yet.
+        self.note_request(&source);
         let mut state = state
             .filter(|it| it.uid == meta::uid(&source))
             .unwrap_or_else(|| State {
@@ -228,7 +241,7 @@ impl<'a> Pass<'a> {
         }
         if let Step::Deliver(checkout) = step?
             && let Some(dependency) = self
-                .deliver(&spec, &checkout)
+                .deliver(&remote, &checkout)
                 .await
                 .map_err(|cause| self.fail(&checkout.target, &cause))?
         {
@@ -287,7 +300,7 @@ impl<'a> Pass<'a> {
             key,
             ..
         } = *self;
-        let requested = reconciler.requests.locked().get(key).copied();
+        let requested = reconciler.requests.locked().get(key).map(|it| it.0);
         if repository.refresh(remote, requested).await {
             for sibling in reconciler
                 .sources
@@ -353,7 +366,12 @@ impl<'a> Pass<'a> {
 
     /// Reads the application if it has changed, and returns whether it is there in whole.
     async fn verify(&mut self) -> Result<bool, Unsynced> {
-        if self.reconciler.verified.locked().insert(self.key.clone()) || self.state.content.is_none() {
+        let newest = newest_revision(self.reconciler.subscriptions.get_key(self.key).as_deref());
+        let has_new_revision = std::mem::replace(&mut self.state.verified_revision, newest) != newest;
+        if self.reconciler.verified.locked().insert(self.key.clone())
+            || has_new_revision
+            || self.state.content.is_none()
+        {
             self.state.content = None;
             self.state.content = self.application()?.configure().await.map_err(write_failed)?;
         }
@@ -363,16 +381,19 @@ impl<'a> Pass<'a> {
     /// Applies a revision, or returns the Source that must apply it first.
     async fn deliver(
         &mut self,
-        spec: &Spec<'_>,
+        remote: &Remote<'_>,
         checkout: &Checkout,
     ) -> Result<Option<Arc<Value>>, Unsynced> {
+        let spec = &remote.spec;
         let _permit = self.reconciler.renders.acquire().await;
         let application = self.application()?;
-        let objects = crate::render::render(checkout.files.path(), Path::new(spec.path), Vec::new()).await;
-        let objects = objects.map_err(|problem| Unsynced::new("RenderFailed", problem))?;
+        let rendered = crate::render::render(checkout.files.path(), Path::new(spec.path), Vec::new()).await;
+        let head = commits::commit(&checkout.target.id, &checkout.author, &checkout.subject);
+        let Rendered { objects, files } =
+            rendered.map_err(|problem| Unsynced::new("RenderFailed", problem))?;
         let mut revision = json!({
             "name": checkout.target.name(), "id": checkout.target.id, "resolvedRef": checkout.target.reference,
-            "author": one_line(&checkout.author, 100), "subject": one_line(&checkout.subject, 200),
+            "author": head.author, "subject": head.subject,
             "url": spec.url, "settingsDigest": settings_digest(self.source),
             "renderedDigest": Digest::from_bytes(json!(objects).to_string().as_bytes()).to_string(),
         });
@@ -397,25 +418,65 @@ impl<'a> Pass<'a> {
             {
                 if handover.is_awaited {
                     self.state.content = None;
-                    application
-                        .add(objects, &sources::describe(Revision::view(&revision)))
-                        .await
-                        .map_err(write_failed)?;
+                    let origin = self.origin(remote, checkout, &revision, &files).await;
+                    application.add(objects, origin).await.map_err(write_failed)?;
                 }
                 return Err(handover.cause);
             }
         }
+        let origin = self.origin(remote, checkout, &revision, &files).await;
         let _writing = self.reconciler.writing.lock().await;
         (self.state.content, self.state.is_pruned) = (None, false);
-        application
-            .apply(objects, &sources::describe(Revision::view(&revision)))
-            .await
-            .map_err(write_failed)?;
+        application.apply(objects, origin).await.map_err(write_failed)?;
         self.verify().await?;
+        // The status must not be judged by a Subscription from before the apply.
+        let subscription = application.subscription().await.map_err(write_failed)?;
+        self.state.verified_revision = newest_revision(subscription.as_ref());
+        self.state.applied_version = subscription.and_then(|it| meta::resource_version(&it).parse().ok());
         revision["contentDigest"] = json!(self.state.content.as_deref().unwrap_or_default());
         revision["appliedAt"] = json!(format!("{:.3}", self.reconciler.context.env().now()));
         self.state.revision = revision;
         Ok(None)
+    }
+
+    /// Returns the commits that the next revision comes from. If the history cannot be read, that is the newest one.
+    async fn origin(
+        &self,
+        remote: &Remote<'_>,
+        checkout: &Checkout,
+        next: &Value,
+        files: &BTreeSet<PathBuf>,
+    ) -> Origin {
+        let [applied, next] = [&self.state.revision, next].map(Revision::view);
+        let is_continued = applied.url() == next.url() && applied.settings_digest() == next.settings_digest();
+        let is_restored = is_continued && applied.rendered_digest() == next.rendered_digest();
+        let since = if is_continued && !is_restored {
+            applied.id()
+        } else {
+            ""
+        };
+        let touching = remote
+            .commits(checkout, since, files)
+            .await
+            .unwrap_or_else(|error| {
+                tracing::warn!(source = ?self.key, error, "cannot list the commits since the last revision");
+                Vec::new()
+            });
+        let head = commits::commit(next.id(), next.author(), next.subject());
+        let mut origin = commits::origin(next.resolved_ref(), &head, touching);
+        // No commit has changed the objects since the last apply.
+        let subscription = self
+            .reconciler
+            .subscriptions
+            .get_key(self.key)
+            .filter(|_| is_restored);
+        if let Some(commit) = subscription
+            .as_deref()
+            .and_then(|it| meta::annotation(it, sources::COMMIT))
+        {
+            origin.commit = Some(commit.to_owned());
+        }
+        origin
     }
 
     fn fail(&mut self, target: &Target, cause: &Unsynced) -> Unsynced {
@@ -444,19 +505,28 @@ impl<'a> Pass<'a> {
             ..
         } = *self;
         let (context, now) = (&reconciler.context, reconciler.context.env().now());
-        let mut delivery = reconciler.rollouts.list_namespace(&key.namespace);
-        delivery.retain(|it| Rollout::view(it).spec().subscription() == key.name);
-        delivery.insert(0, reconciler.subscriptions.get_key(key).unwrap_or_default());
+        let is_cached = self
+            .state
+            .applied_version
+            .is_none_or(|it| reconciler.subscriptions.has_observed(it));
+        let subscription = reconciler.subscriptions.get_key(key);
+        // A later revision, such as a rollback, may not have the commit's objects.
+        let is_verified =
+            unsynced.is_some() || newest_revision(subscription.as_deref()) == self.state.verified_revision;
+        if !(is_cached && is_verified) {
+            reconciler.report(key.clone());
+        }
+        let subscription = subscription.filter(|_| is_cached && is_verified);
+        let mut rollouts = reconciler.rollouts.list_namespace(&key.namespace);
+        rollouts.retain(|it| Rollout::view(it).spec().subscription() == key.name);
         let status = status::desired(
             source,
             &self.state.revision,
             unsynced,
-            &Vec::from_iter(delivery.iter().map(|it| &**it)),
+            subscription.as_deref(),
+            &rollouts,
             now,
         );
-        if let Some(delay) = status::remaining_delay(&self.state.revision, now) {
-            reconciler.queue.add_after(Job::Source(key.clone()), delay);
-        }
         if entries(&status).all(|(field, value)| source["status"][field] == *value) {
             return Ok(Health::of(source));
         }

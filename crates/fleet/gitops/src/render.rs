@@ -36,12 +36,8 @@ pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Vec<Val
         ];
         ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
     }
-    render(
-        root,
-        path,
-        ignored.split_terminator('\0').map(|it| root.join(it)).collect(),
-    )
-    .await
+    let ignored = ignored.split_terminator('\0').map(|it| root.join(it)).collect();
+    Ok(render(root, path, ignored).await?.objects)
 }
 
 /// Returns the root of a checkout, and the Source's path in it.
@@ -61,8 +57,14 @@ pub(crate) fn checkout_root(source: &Value, directory: &Path) -> Result<(PathBuf
     ))
 }
 
+pub(crate) struct Rendered {
+    pub(crate) objects: Vec<Value>,
+    /// The files that were read, relative to the root.
+    pub(crate) files: BTreeSet<PathBuf>,
+}
+
 /// `ignored` are the files and directories that a commit would not have.
-pub(crate) async fn render(root: &Path, path: &Path, ignored: Vec<PathBuf>) -> Result<Vec<Value>, String> {
+pub(crate) async fn render(root: &Path, path: &Path, ignored: Vec<PathBuf>) -> Result<Rendered, String> {
     let root = root.canonicalize().map_err(|error| error.to_string())?;
     let rendered = render_directory(&root, root.join(path), ignored).await;
     let root = root.display().to_string();
@@ -73,9 +75,10 @@ async fn render_directory(
     root: &Path,
     directory: PathBuf,
     ignored: Vec<PathBuf>,
-) -> Result<Vec<Value>, String> {
+) -> Result<Rendered, String> {
     let (mut objects, mut size, owned_root) = (Vec::new(), 0, root.to_owned());
-    for input in tool::blocking(move || inputs(&owned_root, &directory, &ignored)).await? {
+    let [inputs, files] = tool::blocking(move || inputs(&owned_root, &directory, &ignored)).await?;
+    for input in inputs {
         let name = input.display().to_string();
         let bytes = if input.is_dir() {
             let mut workspace = tool::workspace()?;
@@ -95,7 +98,11 @@ async fn render_directory(
     if objects.is_empty() {
         return Err("there are no objects; to remove the application, delete the Source".to_owned());
     }
-    Ok(objects)
+    let files = files
+        .iter()
+        .filter_map(|it| Some(it.strip_prefix(root).ok()?.to_owned()))
+        .collect();
+    Ok(Rendered { objects, files })
 }
 
 fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
@@ -130,8 +137,18 @@ pub(crate) fn read(root: &Path, file: &Path) -> Result<Vec<u8>, String> {
     fs::read(resolved).map_err(|error| format!("{}: {error}", file.display()))
 }
 
-/// Returns the manifest files and the directories with a kustomization, in lexical order. Hidden entries are skipped.
-fn inputs(root: &Path, directory: &Path, ignored: &[PathBuf]) -> Result<BTreeSet<PathBuf>, String> {
+pub(crate) fn is_manifest(file: &Path) -> bool {
+    file.extension().is_some_and(|it| {
+        ["yaml", "yml", "json"]
+            .iter()
+            .any(|known| it.eq_ignore_ascii_case(known))
+    })
+}
+
+/// Returns the manifest files and the directories with a kustomization, in lexical order, and all files that those read.
+/// Hidden entries are skipped.
+fn inputs(root: &Path, directory: &Path, ignored: &[PathBuf]) -> Result<[BTreeSet<PathBuf>; 2], String> {
+    let mut files = BTreeSet::new();
     let submodules =
         String::from_utf8_lossy(&read(root, &root.join(".gitmodules")).unwrap_or_default()).into_owned();
     let settings = submodules
@@ -152,14 +169,12 @@ fn inputs(root: &Path, directory: &Path, ignored: &[PathBuf]) -> Result<BTreeSet
                 entry.display()
             ));
         } else if !path.is_dir() {
-            let is_manifest = entry.extension().is_some_and(|it| {
-                ["yaml", "yml", "json"]
-                    .iter()
-                    .any(|known| it.eq_ignore_ascii_case(known))
-            });
-            found.extend(is_manifest.then_some(path));
+            if is_manifest(&entry) {
+                files.extend([entry.clone(), path.clone()]);
+                found.insert(path);
+            }
         } else if kustomization::find(&path).is_some() {
-            kustomization::check(root, &path)?;
+            kustomization::check(root, &path, &mut files)?;
             found.insert(path);
         } else if seen.insert(path.clone()) {
             for child in fs::read_dir(&path).map_err(failed)? {
@@ -169,7 +184,7 @@ fn inputs(root: &Path, directory: &Path, ignored: &[PathBuf]) -> Result<BTreeSet
             }
         }
     }
-    Ok(found)
+    Ok([found, files])
 }
 
 #[cfg(test)]
@@ -246,7 +261,7 @@ mod tests {
             }
             let outcome = render(&root, Path::new("app"), Vec::new())
                 .await
-                .map_or_else(|it| it, |it| format!("{} objects", it.len()));
+                .map_or_else(|it| it, |it| format!("{} objects", it.objects.len()));
             assert!(outcome.contains(expected), "{content}: {outcome}");
         }
     }

@@ -1,9 +1,11 @@
 //! Shares one listing and one download among the Sources with the same URL and credentials.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleet_api::revisions::Commit;
 use fleet_api::sources::{Spec, Transport};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -12,7 +14,7 @@ use tokio::time::Instant;
 use crate::checkout::Checkout;
 use crate::credentials::Credentials;
 use crate::refs::{Refs, Target};
-use crate::{git, oci};
+use crate::{commits, git, oci};
 
 /// The limit on any exchange with a server, however slowly it sends.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -37,6 +39,34 @@ impl Remote<'_> {
             self.spec.insecure,
             self.credentials.clone(),
         )
+    }
+
+    /// Returns the commits after `since` that touched a Source's `files`. An artifact has none.
+    pub(crate) async fn commits(
+        &self,
+        checkout: &Checkout,
+        since: &str,
+        files: &BTreeSet<PathBuf>,
+    ) -> Result<Vec<Commit>, String> {
+        if self.is_oci() || since.is_empty() || since == checkout.target.id {
+            return Ok(Vec::new());
+        }
+        // What is rendered has changed, so a single commit has touched it.
+        if checkout.parents == [since] {
+            return Ok(vec![commits::commit(
+                &checkout.target.id,
+                &checkout.author,
+                &checkout.subject,
+            )]);
+        }
+        let mut logs = checkout.logs.lock().await;
+        if !logs.contains_key(since) {
+            logs.insert(
+                since.to_owned(),
+                self.call(git::log(self, &checkout.target, since).boxed()).await?,
+            );
+        }
+        Ok(commits::touching(&logs[since], self.spec.path, files))
     }
 
     async fn call<T>(&self, request: BoxFuture<'_, Result<T, String>>) -> Result<T, String> {

@@ -1,9 +1,11 @@
 //! The status of a Source. Pure.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use fleet_api::kstatus::Health;
-use fleet_api::reasons::READY;
+use fleet_api::reasons::{READY, ROLLED_BACK, ROLLING_BACK, ROLLOUT_FAILED};
+use fleet_api::revisions::{self, Name};
+use fleet_api::rollouts::Rollout;
 use fleet_api::sources::{self, FETCH, FORCE, Revision, SUSPENDED, SYNCED, Source};
 use jiff::Timestamp;
 use machinery::{conditions, meta};
@@ -11,8 +13,6 @@ use serde_json::{Value, json};
 
 use crate::handover::{WAITING, WAITING_FOR_DEPENDENCY};
 
-/// For this long after an apply, the conditions of the Subscription and its Rollout may be about the previous revision.
-const REPORT_DELAY: Duration = Duration::from_secs(2);
 const MAX_MESSAGE_CHARS: usize = 2_000;
 
 /// Why the hub does not have a Source's newest revision.
@@ -39,18 +39,41 @@ pub(crate) fn one_line(text: &str, limit: usize) -> String {
         .collect()
 }
 
-/// Returns how long the reports about a revision cannot be trusted yet.
-pub(crate) fn remaining_delay(revision: &Value, now: Timestamp) -> Option<Duration> {
-    let elapsed = now.duration_since(Revision::view(revision).applied_at().parse().ok()?);
-    REPORT_DELAY.checked_sub(elapsed.try_into().ok()?)
+/// Returns the health of a Subscription or its Rollout with the condition that explains it. What either reports about an
+/// earlier revision counts as progress, without a condition.
+fn health<'a>(object: &'a Value, subscription: &Value) -> (Health, Option<&'a Value>) {
+    let ready = conditions::condition(object, READY).filter(|it| it["status"] == "False");
+    let is_outdated = if meta::kind(object) == meta::kind(subscription) {
+        let is_about_objects = Health::of(object) == Health::Ready
+            || Health::of(object) == Health::Stalled
+                && ready.is_some_and(|it| it["reason"] == "NotAvailable");
+        is_about_objects && !revisions::is_observed(subscription)
+    } else {
+        let status = Rollout::view(object).status();
+        let target = status.target_version().and_then(|it| status.revision_of(it));
+        let is_earlier = target
+            .zip(Name::current(subscription))
+            .is_some_and(|(target, newest)| target.number < newest.number);
+        ready.is_some_and(|it| {
+            [ROLLOUT_FAILED, ROLLING_BACK, ROLLED_BACK]
+                .iter()
+                .any(|reason| it["reason"] == *reason)
+        }) && (is_earlier || revisions::Request::of(subscription).is_some())
+    };
+    if is_outdated {
+        (Health::Reconciling, None)
+    } else {
+        (Health::of(object), ready)
+    }
 }
 
-/// Returns the status. `delivery` holds the Subscription, or null if it is missing, and its Rollouts.
+/// Returns the status. Without a `subscription` that has the last apply, the Source is not ready.
 pub(crate) fn desired(
     source: &Value,
     revision: &Value,
     unsynced: Option<&Unsynced>,
-    delivery: &[&Value],
+    subscription: Option<&Value>,
+    rollouts: &[Arc<Value>],
     now: Timestamp,
 ) -> Value {
     let generation = meta::generation(source);
@@ -62,23 +85,19 @@ pub(crate) fn desired(
         "observedGeneration": generation, "lastTransitionTime": conditions::time(now),
     });
     let progressing = json!({"reason": "Progressing", "message": applied});
-    let worst = delivery
-        .iter()
-        .map(|it| (Health::of(it), *it))
-        .max_by_key(|it| it.0);
+    let worst = subscription.and_then(|subscription| {
+        let all = [subscription].into_iter().chain(rollouts.iter().map(|it| &**it));
+        all.map(|it| health(it, subscription))
+            .max_by_key(|it| (it.0, it.1.is_some()))
+    });
     let (health, cause) = match worst {
         _ if [WAITING, WAITING_FOR_DEPENDENCY].contains(&reason) => (Health::Reconciling, &synced),
         _ if ![SYNCED, SUSPENDED].contains(&reason) => (Health::Stalled, &synced),
-        _ if remaining_delay(revision, now).is_some() => (Health::Reconciling, &progressing),
         Some((Health::Ready, _)) if reason == SUSPENDED => (Health::Stalled, &synced),
         Some((Health::Ready, _)) => (Health::Ready, &synced),
-        Some((health, object)) if !object.is_null() => (
-            health,
-            conditions::condition(object, READY)
-                .filter(|it| it["status"] == "False")
-                .unwrap_or(&progressing),
-        ),
-        _ => (Health::Reconciling, &synced),
+        Some((health, cause)) => (health, cause.unwrap_or(&progressing)),
+        None if reason == SUSPENDED => (Health::Reconciling, &synced),
+        None => (Health::Reconciling, &progressing),
     };
     let mut all = conditions::merge(
         Source::view(source).status().conditions().as_slice(),

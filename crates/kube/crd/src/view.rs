@@ -60,6 +60,7 @@ scalars! {
     bool => bool, as_bool;
     i32 => i64, as_i64;
     i64 => i64, as_i64;
+    u64 => u64, as_u64;
     f64 => f64, as_f64;
 }
 

@@ -14,7 +14,7 @@ mod strings;
 
 use std::collections::{BTreeMap, btree_map};
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
 
 use clock::{MutexExt as _, RwLockExt as _};
@@ -59,6 +59,8 @@ struct Store<T> {
     objects: RwLock<Objects<T>>,
     subscribers: Mutex<Vec<Weak<Pending<T>>>>,
     list_count: AtomicUsize,
+    /// The resource version up to which the list and the watch have delivered every change.
+    observed: AtomicU64,
 }
 
 impl<T> Default for Store<T> {
@@ -67,6 +69,7 @@ impl<T> Default for Store<T> {
             objects: RwLock::default(),
             subscribers: Mutex::default(),
             list_count: AtomicUsize::new(0),
+            observed: AtomicU64::new(0),
         }
     }
 }
@@ -115,6 +118,12 @@ impl<T: PartialEq> Store<T> {
         let (size, old) = (old.size, Some(old.object));
         broadcast(&subscribers, &key, &[old, None]);
         Some(size)
+    }
+
+    fn observe(&self, resource_version: &str) {
+        if let Ok(version) = resource_version.parse() {
+            self.observed.store(version, Ordering::SeqCst);
+        }
     }
 
     /// Replaces all objects atomically.
@@ -423,6 +432,11 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         ));
         subscribers.push(Arc::downgrade(&pending));
         Changes { pending }
+    }
+
+    /// Whether the cache has every change of its objects up to the write with this resource version.
+    pub fn has_observed(&self, resource_version: u64) -> bool {
+        self.store.observed.load(Ordering::SeqCst) >= resource_version
     }
 
     /// Stores the response to a write immediately, without waiting for the watch. It takes effect only if the cache has

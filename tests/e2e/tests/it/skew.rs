@@ -9,7 +9,6 @@ use e2e::{Bench, ControlPlane, Kubectl, Process, Up, agent_in, contains, deploym
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(180);
-const KEEP: &str = "apps.tombolo.io/keep";
 
 /// Returns the previous release and the current one.
 fn releases() -> Option<(Bench, Bench)> {
@@ -271,9 +270,7 @@ fn newer_features_behave_as_documented_with_an_old_agent() {
     let is_absent = |what: &str| member.run(&format!("get {what} --ignore-not-found")).is_empty();
 
     // Dependencies and Overrides need only the hub.
-    let mut kept = config_map("suite", "later");
-    kept["metadata"]["annotations"] = json!({KEEP: "true"});
-    fleet.apply("later", &[kept], &["--depends-on=shop"]);
+    fleet.apply("later", &[config_map("suite", "later")], &["--depends-on=shop"]);
     until(
         &admin,
         "get subscription later -o jsonpath={.status}",
@@ -293,44 +290,50 @@ fn newer_features_behave_as_documented_with_an_old_agent() {
         "real",
     );
 
-    // `keep` works on a template, and orphaning is refused.
-    let orphan = fleet
+    // Orphaning works, and so does Helm's policy on a template.
+    fleet
         .hub
-        .try_ours(&["delete", "--subscription=later", "--cascade=orphan"]);
-    contains(&orphan.unwrap_err(), &["would delete them; upgrade it"]);
-    admin.run("delete subscription later --timeout=3m");
+        .ours(&["delete", "--subscription=later", "--cascade=orphan"]);
     assert!(!is_absent("-n suite configmap later"));
-
-    // The agent ignores `keep` on a Subscription and on a HelmChart, and Helm's policy on a template.
-    let mut policy = config_map("suite", "ignored");
+    let mut policy = config_map("suite", "policy");
     policy["metadata"]["annotations"] = json!({"helm.sh/resource-policy": "keep"});
     fleet.apply("policy", &[policy], &[]);
-    until(member, "-n suite get configmap ignored", "ignored");
+    until(member, "-n suite get configmap policy", "policy");
     admin.run("delete subscription policy --timeout=3m");
-    fleet.deliver("ignored", "first");
-    admin.run(&format!(
-        "annotate subscription/ignored helmchart/ignored-chart {KEEP}=true"
-    ));
-    until(&admin, "get hr -A -o yaml", KEEP);
-    contains(
-        &fleet
-            .hub
-            .try_ours(&["delete", "--subscription=ignored"])
-            .unwrap_err(),
-        &["upgrade it"],
+    assert!(!is_absent("-n suite configmap policy"));
+
+    // An application's copy is delivered and rolled back, while another application has the shared template.
+    let version = |value: &str| {
+        let mut object = config_map("suite", "both");
+        object["data"] = json!({"v": value});
+        [object]
+    };
+    fleet.apply("elsewhere", &version("shared"), &[]);
+    until(
+        member,
+        "-n suite get configmap both -o jsonpath={.data.v}",
+        "shared",
     );
-    contains(
-        &fleet.hub.try_ours(&["status", "-o=json"]).unwrap_or_else(|it| it),
-        &["AgentOutdated"],
+    fleet.apply("own", &version("first"), &[]);
+    admin.run("delete subscription elsewhere --timeout=3m");
+    fleet.apply("own", &version("second"), &[]);
+    until(
+        member,
+        "-n suite get configmap both -o jsonpath={.data.v}",
+        "second",
     );
-    admin.run("delete subscription ignored --timeout=3m");
-    assert!(is_absent("-n suite secret ignored"));
+    fleet.hub.ours(&["rollout", "undo", "own"]);
+    until(
+        member,
+        "-n suite get configmap both -o jsonpath={.data.v}",
+        "first",
+    );
 
     // Drift of a template's object is repaired.
     member.run("-n suite delete secret shop");
     until(member, "-n suite get secret shop", "shop");
 
-    // Values from a Secret and Teams are refused.
+    // Values from a Secret are delivered, and Teams need a cluster that was joined for them.
     admin.run("create secret generic values '--from-literal=values.yaml=greeting: private'");
     create(
         "Override",
@@ -338,11 +341,7 @@ fn newer_features_behave_as_documented_with_an_old_agent() {
         json!({"subscription": "shop-chart",
         "valuesFrom": [{"secretKeyRef": {"name": "values", "key": "values.yaml"}}]}),
     );
-    until(
-        &admin,
-        "get subscription shop-chart -o jsonpath={.status}",
-        "does not support values from a Secret",
-    );
+    until(member, "-n suite get deployment,configmap -o yaml", "private");
     create(
         "Team",
         "blue",

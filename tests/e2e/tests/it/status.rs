@@ -150,8 +150,9 @@ fn a_broken_version_is_explained_and_rolled_back() {
 
     expect(&up, "delete -f app.yaml --subscription web", 0, &[]);
     wait_for("the history is deleted", PATIENCE, || {
-        let secrets = kubectl.try_run("get secrets -l apps.tombolo.io/history-of -o name")?;
-        if secrets.contains("secret/") {
+        let secrets =
+            kubectl.try_run("get subscriptionrevisions,secrets -A -l apps.clusternet.io/subs.uid -o name")?;
+        if !secrets.trim().is_empty() {
             Err(secrets)
         } else {
             Ok(())

@@ -128,7 +128,15 @@ async fn objects(
             }
         }
     }
-    let is_single = matches!(queries, [Query { names, .. }] if names.len() == 1) && objects.len() < 2;
+    let is_one_name = matches!(queries, [Query { names, .. }] if names.len() == 1);
+    // A path into one object matches nothing in a list.
+    if is_one_name && objects.len() > 1 && matches!(flags.format, Format::JsonPath(_)) {
+        let name = meta::name(&objects[0]);
+        return Err(Error::Usage(format!(
+            "{name:?} is kept separately for several Subscriptions; choose one with --subscription"
+        )));
+    }
+    let is_single = is_one_name && objects.len() < 2;
     if !(is_single && objects.is_empty()) {
         print_objects(out, &flags.format, objects, is_single)?;
     }

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use fleet_api::revisions::Name;
 use fleet_client::sanitize;
 use fleet_status::overview::{PodCause, Problem, Report, Severity, SubscriptionStatus};
 use jiff::Timestamp;
@@ -77,7 +78,14 @@ pub(super) fn print(
         writeln!(out, "Not checked:   {}", sanitize(&report.skipped.join(", ")))?;
     }
     let (shown, more) = detail.split(all, MAX_ROWS, "Subscriptions");
-    let header = ["NAMESPACE", "SUBSCRIPTION", "STATUS", "CLUSTERS", "ROLLOUT"];
+    let header = [
+        "NAMESPACE",
+        "SUBSCRIPTION",
+        "STATUS",
+        "CLUSTERS",
+        "ROLLOUT",
+        "REVISION",
+    ];
     table(&header, shown.iter().map(row).collect(), more, out)?;
     let (shown, more) = detail.split(&report.sources, MAX_ROWS, "Sources");
     let rows = shown.iter().map(|it| {
@@ -141,6 +149,9 @@ fn row(it: &SubscriptionStatus) -> Vec<String> {
         it.state.to_owned(),
         clusters,
         rollout,
+        it.revision.map_or("-".to_owned(), |number| {
+            Name::new(number, it.commit.as_deref()).short()
+        }),
     ]
 }
 
@@ -235,7 +246,7 @@ mod tests {
             "ERROR: 1000 clusters are not ready",
             "ERROR: Subscription default/app-30 is not available in 5000 of 5000 clusters",
             "ERROR: 39 Subscriptions are available except in clusters that are not ready",
-            "ROLLOUT\ndefault     app-30 ",
+            "REVISION\ndefault     app-30 ",
             "... and 25 more Subscriptions",
         ] {
             assert!(shown.contains(expected), "{expected}\n{shown}");

@@ -2,7 +2,7 @@
 
 use application::preview::Preview;
 use application::rollout::{RolloutOperation, approve};
-use distribution::rollout::short_version;
+
 use fleet_api::rollouts::{ROLLOUTS, Rollout};
 use fleet_status::overview::{self, qualified_name};
 use k8s_client::query_string;
@@ -81,7 +81,7 @@ pub(super) async fn plan<'a>(
             ("patch", ROLLOUTS, namespace),
         )
     };
-    let short = short_version(&target);
+    let [newer, older] = [&target, &earlier].map(|it| Rollout::view(&rollout).status().title_of(it));
     let (mut plan, operation) = match verb {
         "approve" => {
             let wave = Rollout::view(&rollout)
@@ -102,7 +102,7 @@ pub(super) async fn plan<'a>(
                 .unwrap_or(0);
             let clusters = overview::pluralize(clusters, "cluster", "clusters");
             plan.say(format!(
-                "Version {short} goes to this wave ({clusters}), and then on to the next approval or the end."
+                "This wave ({clusters}) gets {newer}, which then goes on to the next approval or the end."
             ));
             compare(source, &mut plan, subscription, &stable, &target).await;
             let name = qualified_name(&rollout);
@@ -122,18 +122,17 @@ pub(super) async fn plan<'a>(
         }
         RolloutOperation::Undo(_) => {
             plan.say(format!(
-                "Every cluster that has version {short} returns to {}. The templates keep the newer content, which is not \
-                 delivered again until it changes or you retry it.",
-                short_version(&earlier)
+                "Every cluster that has {newer} returns to {older}. The templates keep the newer content, which is not \
+                 delivered again until it changes or you retry it."
             ));
             compare(source, &mut plan, subscription, &target, &earlier).await;
         }
         RolloutOperation::Retry => {
-            plan.say(format!("Version {short}, which has failed, is rolled out again."));
+            plan.say(format!("The failed {newer} is rolled out again."));
             compare(source, &mut plan, subscription, &stable, &target).await;
         }
         RolloutOperation::Pause => plan.say("No further cluster is updated, and failures are not evaluated."),
-        RolloutOperation::Resume => plan.say(format!("The rollout of version {short} continues.")),
+        RolloutOperation::Resume => plan.say(format!("The rollout of {newer} continues.")),
     }
     Ok(plan.writing(async move { operation.send(hub, &rollout).await.map(drop) }))
 }

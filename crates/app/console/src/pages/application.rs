@@ -128,7 +128,7 @@ pub(super) async fn load(
                 .unwrap_or_default(),
             Section::new("Readiness", field.into_iter().chain(readiness)),
             dependencies(source, &subscription, &snapshot).await,
-            snapshot.sources.first().map(|it| origin(it)).unwrap_or_default(),
+            origin(&snapshot, &subscription),
             revisions::section(&subscription, log),
             Section::new("Overrides", overrides).subtitled("a later one wins"),
             Section::new(
@@ -170,11 +170,17 @@ async fn dependencies(source: &Source, subscription: &Arc<Value>, snapshot: &Sna
 }
 
 /// Names the commit that a Source has applied.
-fn origin(source: &Value) -> Section {
+fn origin(snapshot: &Snapshot, subscription: &Value) -> Section {
+    let Some(source) = snapshot.sources.first() else {
+        return Section::default();
+    };
     let revision = fleet_api::sources::Source::view(source).status().revision();
     Section::new(
         "Source",
-        [Block::Paragraph(fleet_api::sources::describe(revision))],
+        [Block::Paragraph(overview::describe_applied(
+            source,
+            Some(subscription),
+        ))],
     )
     .subtitled(revision.url())
 }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use application::history::{revision_changes, revision_log};
-use fleet_api::rollouts::Rollout;
-use fleet_status::overview::text;
+use distribution::revision::abbreviate;
+use fleet_api::revisions::RevisionSpec;
+use fleet_api::rollouts::{Rollout, short_version};
 use k8s_client::query_string;
-use machinery::json::{list, strings};
+
 use machinery::{ApiError, meta};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{href, time};
 use crate::diff;
@@ -23,7 +24,7 @@ pub(super) async fn read(source: &Source, subscription: &Value) -> Loaded<Value>
     let read = async move {
         revision_log(&hub, &object)
             .await
-            .map(Value::from)
+            .map(|it| json!(it))
             .map_err(command_error)
     };
     let key = format!("history {}", meta::uid(subscription));
@@ -32,38 +33,33 @@ pub(super) async fn read(source: &Source, subscription: &Value) -> Loaded<Value>
         .await
 }
 
+fn parse(log: Value) -> Vec<RevisionSpec> {
+    serde_json::from_value(log).unwrap_or_default()
+}
+
 /// A commit's description names its author.
-fn origin(revision: &Value) -> String {
-    match (
-        revision["commit"].as_str(),
-        revision["restored"].as_u64(),
-        text(&revision["author"]),
-    ) {
-        (Some(commit), ..) => commit.to_owned(),
-        (None, Some(number), "") => format!("rollback to {number}"),
-        (None, Some(number), author) => format!("rollback to {number} by {author}"),
-        (None, None, author) => author.to_owned(),
+fn origin(revision: &RevisionSpec) -> String {
+    match (&revision.commit, revision.restored, &revision.author) {
+        (Some(commit), None, _) => commit.clone(),
+        (_, Some(number), None) => format!("rollback to {number}"),
+        (_, Some(number), Some(author)) => format!("rollback to {number} by {author}"),
+        (None, None, author) => author.clone().unwrap_or_default(),
     }
 }
 
 pub(super) fn section(subscription: &Value, log: Loaded<Value>) -> Section {
-    let row = |revision: &Value| {
-        let number = &revision["revision"];
-        let mut changes = Vec::from_iter(strings(&revision["changes"]).map(str::to_owned));
-        if changes.len() > MAX_CHANGES {
-            changes.sort_by_key(|it| !it.ends_with(')'));
-            let more = changes.split_off(MAX_CHANGES - 1).len();
-            changes.push(format!("and {more} more"));
-        }
+    let row = |revision: &RevisionSpec| {
+        let (number, mut changes) = (revision.number, revision.changes.clone());
+        abbreviate(&mut changes, MAX_CHANGES);
         let page = format!("{}/revisions/{number}", href::application(subscription));
         [
             link(format!("Revision {number}"), page).into(),
-            time(revision["creationTimestamp"].as_str()),
+            time(Some(&revision.created_at)),
             origin(revision).into(),
             Cell::Code(changes),
         ]
     };
-    let show = |log: Value| match list(&log) {
+    let show = |log: Value| match &parse(log)[..] {
         [] => vec![Block::hint(
             "It has no history. That starts with a Source, or with:",
             "tombolo apply --subscription",
@@ -85,15 +81,26 @@ pub(super) fn section(subscription: &Value, log: Loaded<Value>) -> Section {
 }
 
 pub(super) async fn load(source: &Source, subscription: &Value, number: &str) -> Result<Page, ApiError> {
-    let log = read(source, subscription).await.transpose()?.unwrap_or_default();
+    let log = parse(read(source, subscription).await.transpose()?.unwrap_or_default());
     let number = number.parse::<u64>().ok();
-    let found = list(&log).iter().position(|it| it["revision"].as_u64() == number);
+    let found = log.iter().position(|it| Some(it.number) == number);
     let (index, number) = found
         .zip(number)
         .ok_or_else(|| super::not_found("the history has no such revision".to_owned()))?;
-    let changes = revision_changes(&source.hub, subscription, number)
-        .await
-        .map_err(command_error)?;
+    let (revision, changes) = (
+        &log[index],
+        revision_changes(&source.hub, subscription, number).await,
+    );
+    let changes = match changes.map_err(command_error) {
+        Err(error) if error.code == 403 => {
+            let listed = Block::table(["Change"], revision.changes.iter().map(|it| [it.clone().into()]));
+            vec![
+                listed,
+                Block::text("The content is only for those who may read Secrets."),
+            ]
+        }
+        changes => diff::blocks(&changes?),
+    };
     let (page, namespace) = (
         href::application(subscription),
         Some(meta::namespace(subscription)),
@@ -111,10 +118,22 @@ pub(super) async fn load(source: &Source, subscription: &Value, number: &str) ->
         "{page}/restore{}",
         query_string(&[("revision", &number.to_string())])
     );
-    let facts = vec![
-        ("When", time(log[index]["creationTimestamp"].as_str())),
-        ("Commit or author", origin(&log[index]).into()),
+    let mut facts = vec![
+        ("When", time(Some(&revision.created_at))),
+        ("Commit or author", origin(revision).into()),
     ];
+    facts.extend((revision.commits.len() > 1).then(|| {
+        (
+            "Commits",
+            Cell::Code(revision.commits.iter().map(ToString::to_string).collect()),
+        )
+    }));
+    facts.extend(
+        revision
+            .version
+            .as_deref()
+            .map(|it| ("Version", short_version(it).to_owned().into())),
+    );
     Ok(Page {
         context: vec![link(meta::name(subscription), page).into()],
         title: format!("Revision {number}"),
@@ -122,7 +141,7 @@ pub(super) async fn load(source: &Source, subscription: &Value, number: &str) ->
         actions: Vec::from_iter(can_restore.then(|| Action::link("Restore…", restore))),
         sections: vec![
             Section::card([Block::Facts(facts)]),
-            Section::new("Changes", diff::blocks(&changes)).subtitled(match index {
+            Section::new("Changes", changes).subtitled(match index {
                 0 => "its whole content, since no earlier revision is kept",
                 _ => "since the revision before it",
             }),

@@ -68,12 +68,9 @@ pub(super) fn section(rollout: &Value) -> Section {
         ("stable", status.stable_version()),
         ("failed", status.failed_version()),
     ];
-    let versions = versions.into_iter().filter_map(|(name, version)| {
-        Some(format!(
-            "{name} {}",
-            distribution::rollout::short_version(version?)
-        ))
-    });
+    let versions = versions
+        .into_iter()
+        .filter_map(|(name, version)| Some(format!("{name} {}", status.title_of(version?))));
     let name = status.phase().as_str();
     let waves = status.waves().iter().map(|it| {
         wave(
@@ -90,7 +87,7 @@ pub(super) fn section(rollout: &Value) -> Section {
                     .note(text(&condition(rollout, PROGRESSING)["message"]))
                     .into(),
             ),
-            ("Versions", versions.collect::<Vec<_>>().join(", ").into()),
+            ("Revisions", versions.collect::<Vec<_>>().join(", ").into()),
             ("Started", time(status.started_at())),
         ]),
         Block::Waves(waves.collect()),

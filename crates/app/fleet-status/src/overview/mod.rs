@@ -14,6 +14,7 @@ mod replicas;
 mod sources;
 mod subscriptions;
 mod teams;
+
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ pub use model::{
     SourceStatus, SubscriptionStatus,
 };
 pub use pods::{FailingPod, Probe, failing_pod, probes, workloads};
+pub use sources::describe_applied;
 
 /// Marks the Team that `up --demo` creates.
 const SAMPLE_LABEL: &str = "tombolo.io/sample";

@@ -148,6 +148,10 @@ pub struct SubscriptionStatus {
     pub feeds: Vec<FeedStatus>,
     /// The Rollout that controls it.
     pub rollout: Option<RolloutStatus>,
+    /// The number of its newest revision, or of the one that its Rollout has rolled back to.
+    pub revision: Option<u64>,
+    /// The commit of that revision.
+    pub commit: Option<String>,
 }
 
 /// The status of one feed across all clusters.

@@ -1,11 +1,23 @@
 //! The revisions and problems of Sources.
 
 use fleet_api::reasons::READY;
-use fleet_api::sources::{MODIFIED, SUSPENDED, SYNCED, describe};
+use fleet_api::sources::{COMMIT, MODIFIED, SUSPENDED, SYNCED, Source, describe};
 use machinery::meta;
+use serde_json::Value;
 
 use super::model::{Problem, Severity, SourceStatus};
-use super::{Snapshot, cli_args, condition, qualified_name, text, transition_time};
+use super::{Snapshot, cli_args, condition, key, qualified_name, text, transition_time};
+
+/// Describes the commit that has last changed a Source's objects, and names a later one that the Source has taken since.
+pub fn describe_applied(source: &Value, subscription: Option<&Value>) -> String {
+    let applied = Source::view(source).status().revision();
+    match subscription.and_then(|it| meta::annotation(it, COMMIT)) {
+        Some(commit) if applied.is_present() && !commit.starts_with(applied.name()) => {
+            format!("{commit}; the Source is at {}", applied.name())
+        }
+        Some(_) | None => describe(applied),
+    }
+}
 
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
     let mut all = Vec::new();
@@ -18,7 +30,14 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
                 .as_str()
                 .unwrap_or("Pending")
                 .to_owned(),
-            revision: describe(fleet_api::sources::Source::view(source).status().revision()),
+            revision: describe_applied(
+                source,
+                snapshot
+                    .subscriptions
+                    .iter()
+                    .find(|it| key(it) == key(source))
+                    .map(|it| &**it),
+            ),
         });
         let (severity, purpose, command) = match text(&synced["reason"]) {
             SYNCED => continue,

@@ -7,7 +7,7 @@ use fleet_api::apps::Subscription;
 use fleet_api::feed::Feed;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::view::unsigned;
-use fleet_api::{annotations, cause, reasons};
+use fleet_api::{annotations, cause, reasons, revisions};
 use jiff::SignedDuration;
 use machinery::meta;
 use serde_json::Value;
@@ -89,6 +89,19 @@ fn status(subscription: &Value, rollout: Option<&Value>, problem: Option<&Proble
         }
     };
     let (clusters, available_clusters) = cluster_counts(subscription);
+    let rolled_back = rollout
+        .map(|it| Rollout::view(it).status())
+        .filter(|it| it.phase() == RolloutPhase::RolledBack);
+    let (revision, commit) = match rolled_back {
+        Some(status) => status
+            .stable_version()
+            .and_then(|it| status.revision_of(it))
+            .map_or((None, None), |it| (Some(it.number), it.commit)),
+        None => (
+            revisions::Name::current(subscription).map(|it| it.number),
+            meta::annotation(subscription, revisions::CURRENT_COMMIT).map(str::to_owned),
+        ),
+    };
     SubscriptionStatus {
         namespace: meta::namespace(subscription).to_owned(),
         name: meta::name(subscription).to_owned(),
@@ -102,6 +115,8 @@ fn status(subscription: &Value, rollout: Option<&Value>, problem: Option<&Proble
             .iter()
             .map(feed)
             .collect(),
+        revision,
+        commit,
         rollout: rollout.map(|rollout| RolloutStatus {
             name: meta::name(rollout).to_owned(),
             phase: Rollout::view(rollout).status().phase().as_str().to_owned(),
@@ -423,7 +438,7 @@ fn rollout_problem(rollout: &Value) -> Option<Problem> {
     match reason {
         reasons::ROLLOUT_FAILED | reasons::ROLLED_BACK => problem.hint("Retry", command("retry")),
         reasons::WAITING_FOR_APPROVAL => {
-            let version = distribution::rollout::short_version(
+            let version = fleet_api::rollouts::short_version(
                 Rollout::view(rollout)
                     .status()
                     .target_version()

@@ -29,6 +29,14 @@ impl ApplicationArgs {
     }
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct DiffArgs {
+    #[command(flatten)]
+    pub(crate) files: FileArgs,
+    #[command(flatten)]
+    pub(crate) application: ApplicationArgs,
+}
+
 /// The flags that select the hub.
 #[derive(Debug, Args)]
 pub(crate) struct HubArgs {
@@ -332,7 +340,7 @@ pub(crate) enum RolloutAction {
     Resume,
     /// Roll all clusters back to the previous version.
     Undo,
-    /// List the revisions of a Subscription that has no Rollout.
+    /// List the revisions of a Subscription.
     History,
     /// Retry a Rollout's failed version.
     Retry,

@@ -32,8 +32,8 @@ use tombolo_node::raven::RavenArgs;
 pub(crate) use self::console::{ConsoleArgs, Serving};
 pub(crate) use daemon::preprocess_args;
 pub(crate) use fleet::{
-    BackupArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs, LeaveArgs,
-    MemberArgs, MetadataArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs,
+    BackupArgs, DiffArgs, EditArgs, ExplainArgs, FileArgs, GetArgs, HubArgs, JoinArgs, KubeconfigArgs,
+    LeaveArgs, MemberArgs, MetadataArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs,
 };
 pub(crate) use import::{ImportAction, ImportArgs};
 pub(crate) use local::{InstallArgs, RestoreArgs, RoleName, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
@@ -129,7 +129,7 @@ pub(crate) enum ClientCommand {
     /// Create templates; fail for those that already exist.
     Create(CreateArgs),
     /// Show what apply would change on the hub. Exits with 1 if there are differences.
-    Diff(FileArgs),
+    Diff(DiffArgs),
     /// List templates, Subscriptions and other objects of the hub.
     Get(GetArgs),
     /// Search the objects of all clusters.

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod ownership;
+mod revisions;
+mod upgrade;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -53,7 +53,20 @@ fn each_application_is_planned_changed_undone_and_deleted_alone() {
     );
     assert!(!shown.contains("nginx:1"), "{shown}");
 
+    expect(
+        &up,
+        "get deployment web -n shop -o jsonpath={.spec}",
+        2,
+        &["choose one with --subscription"],
+    );
+
     write_app(&up, "staging.yaml", "nginx:3");
+    expect(
+        &up,
+        "diff -f staging.yaml --subscription staging",
+        1,
+        &["nginx:2", "nginx:3"],
+    );
     let plan = expect(
         &up,
         "plan -f staging.yaml --subscription staging",
@@ -436,4 +449,24 @@ fn a_source_gets_a_commit_after_its_dependency() {
     commit("four", "four");
     expect(&up, "source sync app", 0, &[]);
     expect(&up, "get configmap app -o yaml", 0, &["v: four"]);
+}
+
+#[test]
+fn a_command_with_a_subscriptions_kubeconfig_changes_only_that_application() {
+    let up = start();
+    write(
+        &up,
+        "staging.kubeconfig",
+        &up.ours(&["kubeconfig", "--templates", "--subscription", "staging"]),
+    );
+    expect(
+        &up,
+        "label namespace shop of=staging --kubeconfig staging.kubeconfig",
+        0,
+        &[],
+    );
+    for (name, label) in [("staging", "[staging]"), ("prod", "[]")] {
+        let line = format!("get namespace shop --subscription {name} -o jsonpath=[{{.metadata.labels.of}}]");
+        expect(&up, &line, 0, &[label]);
+    }
 }

@@ -1,14 +1,14 @@
-//! The content of a revision: reads it from the hub, and finds its objects.
+//! Reads what a Subscription currently delivers.
 
-use fleet_api::annotations::FEED_PROTECTION;
-use fleet_api::apps::Globalization;
+use distribution::revision::{Content, pin};
 use fleet_api::feed::Feed;
+use fleet_api::overrides::{OVERRIDES, belongs_to};
 use fleet_client::resolve::ApiDiscovery;
 use fleet_client::{Hub, SubscriptionName};
 use futures::{StreamExt as _, TryStreamExt as _};
-use machinery::json::items;
+use k8s_client::ListOptions;
 use machinery::meta;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::Error;
 use crate::applied::{self, is_override};
@@ -16,47 +16,9 @@ use crate::applied::{self, is_override};
 /// How many templates are read at a time.
 const CONCURRENCY: usize = 8;
 
-/// Returns a template or override without the fields that servers and controllers add.
-pub(crate) fn normalize(mut template: Value) -> Value {
-    fleet_api::copies::unmark(&mut template);
-    let feed = Feed::from_object(&template);
-    let is_fleet_kind = feed.is_chart() || is_override(&feed);
-    let overridden = Globalization::view(&template).target().kind;
-    let metadata = meta::ensure_metadata(&mut template);
-    metadata.retain(|field, _| match &**field {
-        "name" | "namespace" | "labels" | "annotations" => true,
-        "finalizers" | "ownerReferences" => !is_fleet_kind,
-        _ => false,
-    });
-    if let Some(Value::Object(labels)) = metadata.get_mut("labels") {
-        labels.retain(|key, value| !distribution::labels::is_reference_label(key, value));
-        // An override is labelled with the UID of its template.
-        labels.retain(|key, value| !(is_override(&feed) && key.len() == 36 && *value == overridden));
-    }
-    if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
-        annotations.remove(FEED_PROTECTION);
-    }
-    metadata.retain(|_, value| *value != json!({}));
-    template
-        .as_object_mut()
-        .expect("it has metadata")
-        .remove("status");
-    template
-}
-
-/// Gets an object in the form that a revision stores. An override that is being deleted has no effect, and is left out.
-async fn template(hub: &Hub, discovery: &ApiDiscovery, feed: Feed) -> Result<Option<Value>, Error> {
-    let found = applied::get(hub, discovery, &feed).await?;
-    Ok(found
-        .filter(|it| !(is_override(&feed) && meta::is_deleting(it)))
-        .map(normalize))
-}
-
-async fn templates(hub: &Hub, discovery: &ApiDiscovery, feeds: Vec<Feed>) -> Result<Vec<Value>, Error> {
-    let reads: Vec<_> = feeds
-        .into_iter()
-        .map(|feed| template(hub, discovery, feed))
-        .collect();
+/// Gets those of the objects that exist.
+async fn get_all(hub: &Hub, discovery: &ApiDiscovery, feeds: &[Feed]) -> Result<Vec<Value>, Error> {
+    let reads = Vec::from_iter(feeds.iter().map(|feed| applied::get(hub, discovery, feed)));
     let found: Vec<Option<Value>> = futures::stream::iter(reads)
         .buffered(CONCURRENCY)
         .try_collect()
@@ -64,29 +26,41 @@ async fn templates(hub: &Hub, discovery: &ApiDiscovery, feeds: Vec<Feed>) -> Res
     Ok(found.into_iter().flatten().collect())
 }
 
-/// Reads what a Subscription currently delivers, as the content of a revision.
+/// Reads a Subscription's content. For a user who may not list Overrides, it has only those that were applied with it.
 pub(crate) async fn read_content(
     hub: &Hub,
     discovery: &ApiDiscovery,
     subscription: &Value,
-) -> Result<Value, Error> {
+) -> Result<Content, Error> {
     let hub = &hub.for_application(&SubscriptionName::of(subscription));
-    let mut overrides = applied::objects_of(subscription);
-    overrides.retain(is_override);
-    overrides.sort();
-    let overrides = templates(hub, discovery, overrides).await?;
-    let templates = templates(hub, discovery, Feed::all_from_spec(subscription)).await?;
-    Ok(
-        json!({"feeds": fleet_api::apps::Subscription::view(subscription).spec().feeds().json(), "templates": templates, "overrides": overrides}),
-    )
-}
-
-/// Returns the overrides and templates of a revision.
-pub(super) fn objects(content: &Value) -> impl Iterator<Item = &Value> {
-    items(&content["overrides"]).chain(items(&content["templates"]))
-}
-
-pub(super) fn find<'a>(content: &'a Value, object: &Value) -> Option<&'a Value> {
-    let feed = Feed::from_object(object);
-    objects(content).find(|it| meta::name(it) == feed.name && Feed::from_object(it).is_same(&feed))
+    let mut applied = applied::objects_of(subscription);
+    applied.retain(is_override);
+    let applied = get_all(hub, discovery, &applied).await?;
+    let templates = get_all(hub, discovery, &Feed::all_from_spec(subscription)).await?;
+    let listed = hub
+        .client
+        .list_all(
+            &OVERRIDES,
+            Some(meta::namespace(subscription)),
+            &ListOptions::default(),
+        )
+        .await;
+    let mut own = match listed {
+        Err(error) if error.is_forbidden() || error.is_not_found() => None,
+        listed => Some(listed.map_err(Error::hub("cannot list Overrides"))?.items),
+    };
+    own.iter_mut()
+        .for_each(|all| all.retain(|it| belongs_to(it, subscription)));
+    let charts = templates
+        .iter()
+        .map(|it| (Feed::from_object(it), it))
+        .filter(|it| it.0.is_chart());
+    let (resolved, is_listed) = (
+        charts.map(|(feed, it)| pin::resolution(&feed, it)).collect(),
+        own.is_some(),
+    );
+    let mut content = Content::new(subscription, templates, applied, own.unwrap_or_default());
+    content.resolved = resolved;
+    content.other_overrides.take_if(|_| !is_listed);
+    Ok(content)
 }

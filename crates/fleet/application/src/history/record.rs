@@ -1,18 +1,27 @@
-//! Records what a Subscription delivers as a new revision.
+//! Sees to it that the state before a command, and the state after it, are revisions.
+//!
+//! It asks the controllers, and waits for them. If they record none or do not answer, it stores the revision itself.
 
+use fleet_api::annotations::FROZEN_BY;
 use fleet_api::apps::SUBSCRIPTIONS;
-use fleet_api::change_set::held_by;
+use fleet_api::change_set::{self, held_by};
 use fleet_api::feed::Feed;
-use fleet_api::sources::COMMIT;
+use fleet_api::overrides::belongs_to;
+use fleet_api::revisions::{self, AUTHOR, Name, Origin, REQUEST, REVISIONS, Request};
+use fleet_api::{apps, copies, finalizers};
+use fleet_client::resolve::SHADOW;
 use fleet_client::{Hub, SubscriptionName};
+use k8s_client::{ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::content::read_content;
-use super::store::{AUTHOR, append, revisions};
+use super::store::{append, history};
 use crate::Error;
 use crate::applied::{self, contains_feed, is_override};
+use crate::hold::{ACK_TIMEOUT, POLL_INTERVAL};
 
 const SELF_REVIEWS: ApiResource = ApiResource::cluster(
     "authentication.k8s.io",
@@ -21,105 +30,233 @@ const SELF_REVIEWS: ApiResource = ApiResource::cluster(
     "SelfSubjectReview",
 );
 
-async fn get(hub: &Hub, namespace: &str, name: &str) -> Result<Option<Value>, Error> {
-    let found = hub.client.get_opt(&SUBSCRIPTIONS, Some(namespace), name).await;
-    found.map_err(Error::hub(format!("cannot get Subscription {namespace}/{name}")))
+/// Notes an object that a command has read or written, so that the controllers wait until they have seen it too.
+pub(crate) fn observe(request: &mut Request, resource: &ApiResource, object: &Value) {
+    let manifests = apps::MANIFESTS;
+    request.saw(
+        if resource.group == SHADOW {
+            &manifests
+        } else {
+            resource
+        },
+        object,
+    );
 }
 
-/// Records revisions for the Subscriptions that an `apply` affects: the one that it names, and those that have a
-/// history and use its objects.
+struct Target {
+    name: SubscriptionName,
+    /// Whether controllers that record revisions may answer a request.
+    has_controllers: bool,
+    /// Whether the command acts for it. Only that one gets the command's commit or rollback.
+    is_own: bool,
+}
+
+/// Records revisions for the Subscriptions that a command affects: the one that it names, and those that have a history
+/// and use its objects. A failure is only a warning.
 #[derive(Default)]
-pub(crate) struct HistoryRecorder(Vec<(String, String)>);
+pub(crate) struct Recorder {
+    targets: Vec<Target>,
+    origin: Origin,
+    /// Whether the controllers have let a request time out.
+    is_unanswered: bool,
+}
 
-impl HistoryRecorder {
-    /// Records the state before an apply, which may have been edited since the last one.
-    pub(crate) async fn start(
+impl Recorder {
+    /// `own` is the Subscription that the command acts for, and `changes` are the objects that it writes or deletes.
+    pub(crate) async fn new(
         hub: &Hub,
-        named: Option<&SubscriptionName>,
+        own: Option<&Value>,
         all: &[Value],
-        objects: &[Feed],
+        changes: &[&Value],
+        mut origin: Origin,
     ) -> Self {
-        let mut names = Vec::from_iter(named.map(|it| (it.namespace.clone(), it.name.clone())));
-        for subscription in all
-            .iter()
-            .filter(|it| named.is_none() || !fleet_api::copies::is_application(it))
-        {
-            let key = (
-                meta::namespace(subscription).to_owned(),
-                meta::name(subscription).to_owned(),
-            );
-            let overrides = applied::objects_of(subscription).into_iter().filter(is_override);
-            let mut feeds = overrides.chain(Feed::all_from_spec(subscription));
-            // A user who may not list Secrets may still apply.
-            if feeds.any(|it| contains_feed(objects, &it))
-                && !names.contains(&key)
-                && revisions(hub, subscription).await.is_ok_and(|it| !it.is_empty())
-            {
-                names.push(key);
-            }
-        }
-        let recorder = Self(names);
-        recorder.record_from(hub, None, None).await;
-        recorder
-    }
-
-    /// Records the state after an apply, with the `commit` of the named Subscription, or else the user.
-    pub(crate) async fn record(&self, hub: &Hub, commit: Option<&str>) {
-        let author = match commit {
-            None if !self.0.is_empty() => current_user(hub).await,
-            Some(_) | None => None,
+        let target = |it: &Value, is_own| Target {
+            name: SubscriptionName::of(it),
+            has_controllers: revisions::is_supported(it),
+            is_own,
         };
-        self.record_from(hub, commit, author.as_deref()).await;
+        let mut targets = Vec::from_iter(own.map(|it| target(it, true)));
+        // No controller has seen the Subscription that this command has just created.
+        if own.is_some_and(|it| held_by(it).is_some() && !has_finalizer(it)) {
+            let one = ListOptions {
+                limit: 1,
+                ..ListOptions::default()
+            };
+            let listed = hub.client.list(&REVISIONS, own.map(meta::namespace), &one).await;
+            targets[0].has_controllers = !listed.is_err_and(|it| it.is_not_found());
+        }
+        let objects = Vec::from_iter(changes.iter().map(|it| applied::feed_of(it)));
+        let is_reached = |it: &&Value| {
+            own.is_none_or(|own| meta::uid(own) != meta::uid(it) && !copies::is_application(it))
+        };
+        for other in all.iter().filter(is_reached) {
+            let overrides = applied::objects_of(other).into_iter().filter(is_override);
+            let is_changed = overrides
+                .chain(Feed::all_from_spec(other))
+                .any(|it| contains_feed(&objects, &it))
+                || changes.iter().any(|it| belongs_to(it, other));
+            if is_changed
+                && (Name::current(other).is_some()
+                    || history(hub, other).await.is_ok_and(|it| !it.is_empty()))
+            {
+                targets.push(target(other, false));
+            }
+        }
+        if origin.commit_id.is_none() && !targets.is_empty() {
+            origin.author = current_user(hub).await;
+        }
+        Self {
+            targets,
+            origin,
+            is_unanswered: false,
+        }
     }
 
-    /// A failure is only a warning and does not affect the apply.
-    async fn record_from(&self, hub: &Hub, mut commit: Option<&str>, author: Option<&str>) {
-        for (namespace, name) in &self.0 {
-            let origin = [(COMMIT, commit.take()), (AUTHOR, author)];
-            if let Err(error) = record(hub, namespace, name, &origin).await {
-                hub.warn(&format!(
-                    "`tombolo rollout undo` will not know this revision of Subscription {namespace}/{name}: {}",
-                    Chain(&error)
-                ));
+    /// Records the state before the command, which may have been edited just now. `seen` is what the command has read.
+    pub(crate) async fn record_before(&mut self, hub: &Hub, all: &[Value], seen: &Request) {
+        let is_whole = |it: &&Target| it.name.find(all).is_some_and(|it| held_by(it).is_none());
+        let targets = Vec::from_iter(self.targets.iter().filter(is_whole));
+        for target in &targets {
+            target.request(hub, seen, &Origin::default()).await;
+        }
+        let deadline = Instant::now() + ACK_TIMEOUT;
+        for target in targets {
+            self.is_unanswered |= !self.complete(hub, target, &Origin::default(), deadline).await;
+        }
+    }
+
+    /// Asks for the command's revision. Call this after the last write, while the Subscriptions are still frozen.
+    pub(crate) async fn request(&self, hub: &Hub, written: &Request) {
+        for target in &self.targets {
+            target.request(hub, written, &self.origin_of(target)).await;
+        }
+    }
+
+    /// Returns once the requested revisions exist.
+    pub(crate) async fn finish(self, hub: &Hub) {
+        let patience = if self.is_unanswered {
+            POLL_INTERVAL
+        } else {
+            ACK_TIMEOUT
+        };
+        let deadline = Instant::now() + patience;
+        for target in &self.targets {
+            self.complete(hub, target, &self.origin_of(target), deadline)
+                .await;
+        }
+    }
+
+    fn origin_of(&self, target: &Target) -> Origin {
+        if target.is_own {
+            return self.origin.clone();
+        }
+        Origin {
+            author: self.origin.author.clone(),
+            ..Origin::default()
+        }
+    }
+
+    /// Waits for the answer to a request, or else stores the revision. Returns `false` if the deadline has passed.
+    async fn complete(&self, hub: &Hub, target: &Target, origin: &Origin, deadline: Instant) -> bool {
+        let recorded = async {
+            let Some(subscription) = target.unanswered(hub, deadline).await? else {
+                return Ok(true);
+            };
+            let has_controllers = revisions::is_supported(&subscription);
+            // A Source runs beside the controllers, which are only slow.
+            if !has_controllers || self.origin.commit_id.is_none() {
+                if !has_controllers && target.has_controllers && has_finalizer(&subscription) {
+                    target.annotate(hub, &json!({REQUEST: null, AUTHOR: null})).await;
+                }
+                let content = read_content(hub, &hub.discover().await?, &subscription).await?;
+                append(hub, &subscription, content, origin).await?;
             }
+            Ok::<_, Error>(!has_controllers)
+        };
+        recorded.await.unwrap_or_else(|error| {
+            hub.warn(&format!(
+                "`tombolo rollout undo` may not know this revision of Subscription {}: {}",
+                target.name,
+                Chain(&error)
+            ));
+            Instant::now() < deadline
+        })
+    }
+}
+
+impl Target {
+    async fn request(&self, hub: &Hub, seen: &Request, origin: &Origin) {
+        if self.has_controllers {
+            let request = Request {
+                origin: origin.clone(),
+                ..seen.clone()
+            };
+            self.annotate(
+                hub,
+                &json!({REQUEST: json!(request).to_string(), AUTHOR: origin.author}),
+            )
+            .await;
+        }
+    }
+
+    /// Without a request, such as of a user who may write only templates, the controllers record when the edits pause.
+    async fn annotate(&self, hub: &Hub, annotations: &Value) {
+        let SubscriptionName { namespace, name, .. } = &self.name;
+        let patch = json!({"metadata": {"annotations": annotations}});
+        let patched = hub
+            .client
+            .patch(&SUBSCRIPTIONS, Some(namespace), name, None, Patch::Merge, &patch)
+            .await;
+        if let Some(error) = patched
+            .err()
+            .filter(|it| !it.is_forbidden() && !it.is_not_found())
+        {
+            hub.warn(&format!(
+                "the revision of Subscription {} may lack its origin: {}",
+                self.name,
+                Chain(&error)
+            ));
+        }
+    }
+
+    /// Waits for the controllers. Returns the Subscription if it is whole, and they have not recorded it.
+    async fn unanswered(&self, hub: &Hub, deadline: Instant) -> Result<Option<Value>, Error> {
+        loop {
+            let live = applied::read(hub, &self.name.object_ref()).await?;
+            let Some(live) = live.filter(|it| !meta::is_deleting(it) && !stays_frozen(it)) else {
+                return Ok(None);
+            };
+            let is_pending = meta::annotation(&live, REQUEST).is_some();
+            if revisions::is_supported(&live) && !is_pending {
+                return Ok(None);
+            }
+            let has_other_controllers = !revisions::is_supported(&live) && has_finalizer(&live);
+            if !self.has_controllers || has_other_controllers || Instant::now() >= deadline {
+                return Ok(Some(live));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Adds what a Subscription delivers to its history, unless that is half written or already the newest revision.
-///
-/// # Errors
-/// Returns an [`Error`] if the hub cannot be read or written.
-pub async fn record_revision(
-    hub: &Hub,
-    namespace: &str,
-    name: &str,
-    commit: Option<&str>,
-) -> Result<(), Error> {
-    record(hub, namespace, name, &[(COMMIT, commit)]).await
+/// The controllers add their finalizer and their features in one write.
+fn has_finalizer(subscription: &Value) -> bool {
+    meta::has_finalizer(subscription, finalizers::APP)
 }
 
-pub(super) async fn current_user(hub: &Hub) -> Option<String> {
+/// Whether another command or an incomplete change set freezes a Subscription. The controllers may still list a hold that
+/// was just released.
+fn stays_frozen(subscription: &Value) -> bool {
+    let mut sets = meta::annotation(subscription, FROZEN_BY)
+        .unwrap_or_default()
+        .split_terminator(',');
+    held_by(subscription).is_some() || sets.any(|it| change_set::command_of(it).is_none())
+}
+
+async fn current_user(hub: &Hub) -> Option<String> {
     let review = json!({"apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind});
     let review = hub.client.create(&SELF_REVIEWS, None, &review).await.ok()?;
     review["status"]["userInfo"]["username"]
         .as_str()
         .map(str::to_owned)
-}
-
-async fn record(
-    hub: &Hub,
-    namespace: &str,
-    name: &str,
-    origin: &[(&str, Option<&str>)],
-) -> Result<(), Error> {
-    let Some(subscription) = get(hub, namespace, name)
-        .await?
-        .filter(|it| !meta::is_deleting(it) && held_by(it).is_none())
-    else {
-        return Ok(());
-    };
-    let mut all = revisions(hub, &subscription).await?;
-    let content = read_content(hub, &hub.discover().await?, &subscription).await?;
-    append(hub, &subscription, &content, origin, &mut all).await
 }

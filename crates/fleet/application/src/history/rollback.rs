@@ -1,19 +1,19 @@
 //! Writes the objects and feeds of a revision back to the hub.
 
+use distribution::revision::{Content, normalize};
 use fleet_api::apps::SUBSCRIPTIONS;
-use fleet_api::change_set::held_by;
 use fleet_api::feed::Feed;
+use fleet_api::revisions::{Origin, Request, RevisionSpec};
 use fleet_client::resolve::ApiDiscovery;
 use fleet_client::{Hub, SubscriptionName};
 use k8s_client::Patch;
 use machinery::meta;
 use machinery::patch::merge_diff;
-use runtime::Chain;
+
 use serde_json::{Value, json};
 
 use super::HistoryError;
-use super::content::{find, normalize, objects};
-use super::store::{Revision, append};
+use super::record::{Recorder, observe};
 use crate::applied::{self, is_override};
 use crate::data_loss::DataLoss;
 use crate::desired::DesiredObject;
@@ -29,65 +29,73 @@ pub(super) fn undo_command(subscription: &Value, number: u64) -> String {
     )
 }
 
-/// A rollback of a Subscription from its `live_content` to the `content` of a revision.
+/// A rollback of a Subscription from its `live` content to the `content` of a revision.
 pub(super) struct Rollback<'a> {
     pub(super) hub: &'a Hub,
     pub(super) discovery: &'a ApiDiscovery,
     pub(super) subscription: &'a Value,
-    pub(super) live_content: &'a Value,
-    pub(super) content: &'a Value,
+    pub(super) live: &'a Content,
+    pub(super) content: &'a Content,
 }
 
 impl Rollback<'_> {
     /// Dry-runs every write, then performs them under a hold. Returns the updated Subscription.
     pub(super) async fn run(
         &self,
-        number: u64,
+        target: &RevisionSpec,
         observer: &mut dyn Observer,
-        revisions: &mut Vec<Revision>,
     ) -> Result<Value, Error> {
         let Self {
             hub,
             subscription,
-            live_content,
+            live,
             content,
             ..
         } = *self;
         let name = SubscriptionName::of(subscription);
         let all = applied::subscriptions(hub, Some(&name)).await?;
-        let desired: Vec<Feed> = objects(content).map(Feed::from_object).collect();
-        let dropped = applied::dropped_overrides(subscription, &desired);
+        let desired: Vec<Feed> = content.objects().map(Feed::from_object).collect();
+        let mut dropped = applied::dropped_overrides(subscription, &desired);
+        let others = live
+            .other_overrides
+            .iter()
+            .flatten()
+            .filter(|it| content.find(it).is_none());
+        dropped.extend(others.map(Feed::from_object));
         let pruned = applied::exclusive_overrides(hub, &all, subscription, &dropped, &desired).await?;
         hold::prune(hub, &pruned, DryRunMode::Server).await?;
-        let after = self
-            .restore(DryRunMode::Server, Some(&Fence::new(hub, &name, &all)))
-            .await?;
-        let mut changed = Vec::from_iter(objects(content).filter(|it| find(live_content, it) != Some(it)));
-
+        let (mut seen, fence) = (Request::default(), Fence::new(hub, &name, &all));
+        let after = self.restore(DryRunMode::Server, Some(&fence), &mut seen).await?;
+        let mut changed = Vec::from_iter(content.objects().filter(|it| live.find(it) != Some(it)));
         changed.extend((after["spec"] != subscription["spec"]).then_some(&after));
         let mut losses = DataLoss::new(&all);
         for object in &changed {
-            losses.write(find(live_content, object), object);
+            losses.write(live.find(object), object);
         }
         losses.confirm(hub, observer).await?;
-        if held_by(subscription).is_none()
-            && let Err(error) = append(hub, subscription, live_content, &[], revisions).await
-        {
-            hub.warn(&format!(
-                "the state before the rollback is not kept: {}",
-                Chain(&error)
-            ));
-        }
+        let origin = Origin {
+            restored: Some(target.number),
+            commit: target.commit.clone(),
+            ..Origin::default()
+        };
+
+        let mut recorder = Recorder::new(hub, Some(subscription), &all, &changed, origin).await;
+        pruned
+            .iter()
+            .for_each(|(it, object)| observe(&mut seen, &it.resource, object));
+        recorder.record_before(hub, &all, &seen).await;
         // The other feeds may have been added by hand, and are then not the application's to delete.
         let feeds = Feed::all_from_spec(subscription);
-        let added = Vec::from_iter(
-            desired
-                .into_iter()
-                .filter(|it| !applied::contains_feed(&feeds, it)),
-        );
+        let own = content
+            .overrides
+            .iter()
+            .flatten()
+            .chain(&content.templates)
+            .map(Feed::from_object);
+        let added = Vec::from_iter(own.filter(|it| !applied::contains_feed(&feeds, it)));
         let owner = hold::record_applied(hub, subscription, &added, &[]).await?;
         let planned = PlannedWrites {
-            command: undo_command(subscription, number),
+            command: undo_command(subscription, target.number),
             changes: changed.into_iter().chain(pruned.iter().map(|it| &it.1)).collect(),
             owner: Some(&owner),
             is_full_apply: true,
@@ -96,18 +104,28 @@ impl Rollback<'_> {
         let hold = Hold::begin(hub, &all, &planned).await?;
         let writes = async {
             hold::prune(hub, &pruned, DryRunMode::No).await?;
-            self.restore(DryRunMode::No, None).await.map(drop)
+            seen.deleted
+                .extend(pruned.iter().map(|it| meta::uid(&it.1).to_owned()));
+            self.restore(DryRunMode::No, None, &mut seen).await?;
+            recorder.request(hub, &seen).await;
+            Ok(())
         };
         hold.release(hub, writes.await).await?;
         let mut after = hold::record_applied(hub, &owner, &[], &dropped).await?;
-        after["spec"]["feeds"] = content["feeds"].clone();
+        recorder.finish(hub).await;
+        after["spec"]["feeds"] = content.feeds.clone();
         Ok(after)
     }
 
     /// Writes the objects and then the feeds. Returns the Subscription.
-    async fn restore(&self, dry_run: DryRunMode, fence: Option<&Fence<'_>>) -> Result<Value, Error> {
+    async fn restore(
+        &self,
+        dry_run: DryRunMode,
+        fence: Option<&Fence<'_>>,
+        seen: &mut Request,
+    ) -> Result<Value, Error> {
         let hub = self.hub;
-        for object in objects(self.content) {
+        for object in self.content.objects() {
             let feed = Feed::from_object(object);
             let target = applied::locate(self.discovery, &feed)?;
             // Other users may be able to write the history Secret, so it must not make this command write any other
@@ -122,6 +140,7 @@ impl Rollback<'_> {
                 crd: None,
             };
             let live = desired.live(hub).await?;
+            live.iter().for_each(|it| observe(seen, &desired.resource, it));
             let result = match live.clone().map(normalize) {
                 Some(live) if live == *object => continue,
                 Some(live) => {
@@ -137,13 +156,14 @@ impl Rollback<'_> {
                 }
                 result => {
                     let restored = result.map_err(Error::hub(format!("cannot restore {feed}")))?;
+                    observe(seen, &desired.resource, &restored);
                     if let Some(fence) = fence {
                         fence.check(live.as_ref(), &restored).await?;
                     }
                 }
             }
         }
-        if self.content["feeds"] == self.live_content["feeds"] {
+        if self.content.feeds == self.live.feeds {
             return Ok(self.subscription.clone());
         }
         let desired = DesiredObject {
@@ -152,7 +172,7 @@ impl Rollback<'_> {
             object: self.subscription.clone(),
             crd: None,
         };
-        let feeds = json!({"spec": {"feeds": self.content["feeds"]}});
+        let feeds = json!({"spec": {"feeds": self.content.feeds}});
         let patched = write::patch(hub, &desired, Patch::Merge, &feeds, dry_run).await;
         let key = meta::namespaced_name(self.subscription);
         patched.map_err(Error::hub(format!(

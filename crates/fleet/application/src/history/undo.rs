@@ -1,31 +1,31 @@
 //! Chooses the revision to roll back to, and previews or performs the rollback.
 
+use distribution::revision::{Content, Entry, ObjectChange, changes, pin};
 use fleet_api::change_set::held_by;
+use fleet_api::revisions::Name;
 use fleet_client::{Hub, SubscriptionName};
 use machinery::meta;
-use runtime::Chain;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::HistoryError;
 use super::content::read_content;
-use super::log::{ObjectChange, changes};
-use super::pin::{pin, resolutions};
-use super::record::current_user;
 use super::rollback::{Rollback, undo_command};
-use super::store::{AUTHOR, RESOLVED, RESTORED, Revision, append, revisions};
+use super::store::{content, history};
 use crate::preview::Preview;
 use crate::{Error, Observer};
 
-/// Whether a rollback is worth suggesting: there is a revision before the current state, and that state is not itself
-/// the result of a rollback, which another one would revert.
+/// Whether a rollback is worth suggesting: it would revert the last change, and that was not itself a rollback.
 ///
 /// # Errors
 /// Returns an [`Error`] if the history or the templates cannot be read.
 pub async fn can_undo(hub: &Hub, subscription: &Value) -> Result<bool, Error> {
-    Ok(match &revisions(hub, subscription).await?[..] {
+    Ok(match &history(hub, subscription).await?[..] {
         [] => false,
-        [_, .., newest] if newest.restored().is_none() => true,
-        [.., newest] => !newest.matches(&read_content(hub, &hub.discover().await?, subscription).await?),
+        [.., before, newest] if newest.spec.restored.is_none() && !newest.has_content_of(before) => true,
+        [.., newest] => {
+            let recorded = content(hub, subscription, newest).await?;
+            !recorded.matches(&read_content(hub, &hub.discover().await?, subscription).await?)
+        }
     })
 }
 
@@ -34,28 +34,45 @@ pub async fn can_undo(hub: &Hub, subscription: &Value) -> Result<bool, Error> {
 /// # Errors
 /// Returns an [`Error`] if the history or the templates cannot be read.
 pub async fn undo_target(hub: &Hub, subscription: &Value) -> Result<Option<u64>, Error> {
-    let all = revisions(hub, subscription).await?;
+    let all = history(hub, subscription).await?;
     let Some(newest) = all.last() else {
         return Ok(None);
     };
-    let live_content = read_content(hub, &hub.discover().await?, subscription).await?;
-    let is_rollback =
-        held_by(subscription).is_none() && newest.restored().is_some() && newest.matches(&live_content);
-    Ok(previous(&all, subscription, &live_content)
-        .filter(|_| !is_rollback)
-        .map(|it| it.number))
+    let live = read_content(hub, &hub.discover().await?, subscription).await?;
+    let target = previous(hub, &all, subscription, &live)
+        .await?
+        .map(|it| it.spec.number);
+    let is_rollback = held_by(subscription).is_none()
+        && newest.spec.restored.is_some()
+        && target != Some(newest.spec.number);
+    Ok(target.filter(|_| !is_rollback))
 }
 
-/// Returns the revision that an undo restores by default. An interrupted undo is resumed, and any other interrupted
-/// command is reverted.
-fn previous<'a>(all: &'a [Revision], subscription: &Value, live_content: &Value) -> Option<&'a Revision> {
-    let Some(command) = held_by(subscription) else {
-        return all.iter().rev().find(|it| !it.matches(live_content));
-    };
+/// Returns the revision that resumes an interrupted undo, or reverts any other interrupted command.
+fn before_interruption<'a>(all: &'a [Entry], subscription: &Value) -> Option<&'a Entry> {
+    let command = held_by(subscription)?;
     let resumed = all
         .iter()
-        .find(|it| undo_command(subscription, it.number) == command);
+        .find(|it| undo_command(subscription, it.spec.number) == command);
     resumed.or(all.last())
+}
+
+/// Returns the revision that an undo restores by default: the newest one that differs from the `live` content.
+async fn previous<'a>(
+    hub: &Hub,
+    all: &'a [Entry],
+    subscription: &Value,
+    live: &Content,
+) -> Result<Option<&'a Entry>, Error> {
+    if let Some(entry) = before_interruption(all, subscription) {
+        return Ok(Some(entry));
+    }
+    for entry in all.iter().rev() {
+        if !content(hub, subscription, entry).await?.matches(live) {
+            return Ok(Some(entry));
+        }
+    }
+    Ok(None)
 }
 
 /// Predicts what [`undo`] to a revision does.
@@ -63,19 +80,19 @@ fn previous<'a>(all: &'a [Revision], subscription: &Value, live_content: &Value)
 /// # Errors
 /// Returns an [`Error`] if there is no such revision or the hub cannot be read.
 pub async fn preview_undo(hub: &Hub, subscription: &Value, number: u64) -> Result<Preview, Error> {
-    let all = revisions(hub, subscription).await?;
-    let target = all.iter().find(|it| it.number == number);
+    let all = history(hub, subscription).await?;
+    let target = all.iter().find(|it| it.spec.number == number);
     let target = target.ok_or(HistoryError::NoRevision(number))?;
-    let live_content = read_content(hub, &hub.discover().await?, subscription).await?;
-    let content = content_to_restore(hub, subscription, target, &live_content).await?;
-    Preview::between(hub, subscription, &live_content, &content).await
+    let live = read_content(hub, &hub.discover().await?, subscription).await?;
+    let content = content_to_restore(hub, subscription, target, &live).await?;
+    Preview::between(hub, subscription, &live, &content).await
 }
 
 /// A finished rollback.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Undone {
     /// The revision that was restored.
-    pub number: u64,
+    pub revision: Name,
     pub changes: Vec<ObjectChange>,
 }
 
@@ -90,103 +107,92 @@ pub async fn undo(
     to: Option<u64>,
     observer: &mut dyn Observer,
 ) -> Result<Undone, Error> {
-    let mut all = revisions(hub, subscription).await?;
+    let all = history(hub, subscription).await?;
     let (Some(oldest), Some(newest)) = (all.first(), all.last()) else {
         return Err(HistoryError::empty(subscription).into());
     };
     let discovery = hub.discover().await?;
-    let live_content = read_content(hub, &discovery, subscription).await?;
+    let live = read_content(hub, &discovery, subscription).await?;
     let target = match to {
-        Some(number) => all.iter().find(|it| it.number == number),
-        None => previous(&all, subscription, &live_content),
+        Some(number) => all.iter().find(|it| it.spec.number == number),
+        None => previous(hub, &all, subscription, &live).await?,
     };
     let target = target.ok_or_else(|| HistoryError::NoTarget {
         subscription: meta::namespaced_name(subscription),
         number: to,
-        oldest: oldest.number,
-        newest: newest.number,
+        oldest: oldest.spec.number,
+        newest: newest.spec.number,
     })?;
-    let number = target.number;
-    let content = content_to_restore(hub, subscription, target, &live_content).await?;
+    let content = content_to_restore(hub, subscription, target, &live).await?;
+    for (before, it) in all
+        .iter()
+        .zip(&all[1..])
+        .filter(|it| it.1.spec.number > target.spec.number)
+    {
+        if it.has_content_of(before) && !it.spec.changes.is_empty() {
+            hub.warn(&format!(
+                "{} {}, which a rollback does not revert",
+                it.spec.name(),
+                it.spec.changes.join(", ")
+            ));
+        }
+    }
     let rollback = Rollback {
         hub: &hub.for_application(&SubscriptionName::of(subscription)),
         discovery: &discovery,
         subscription,
-        live_content: &live_content,
+        live: &live,
         content: &content,
     };
-    let after = rollback.run(number, observer, &mut all).await?;
-    let restored = read_content(hub, &discovery, &after).await?;
-    let author = current_user(hub).await;
-    if let Err(error) = append(
-        hub,
-        subscription,
-        &restored,
-        &[(RESTORED, Some(&number.to_string())), (AUTHOR, author.as_deref())],
-        &mut all,
-    )
-    .await
-    {
-        hub.warn(&format!(
-            "the rollback is not recorded in the history: {}",
-            Chain(&error)
-        ));
-    }
+    let after = rollback.run(&target.spec, observer).await?;
     Ok(Undone {
-        number,
-        changes: changes(&live_content, &restored),
+        revision: target.spec.name(),
+        changes: changes(&live, &read_content(hub, &discovery, &after).await?),
     })
 }
 
 async fn content_to_restore(
     hub: &Hub,
     subscription: &Value,
-    target: &Revision,
-    live_content: &Value,
-) -> Result<Value, Error> {
-    let (number, mut content) = (target.number, target.content()?);
-    if !content["overrides"].is_array() {
-        if live_content["overrides"] != json!([]) {
-            hub.warn(&format!(
-                "revision {number} was stored without overrides: they stay as they are"
-            ));
-        }
-        content = json!({"feeds": content["feeds"], "templates": content["templates"], "overrides": live_content["overrides"]});
+    target: &Entry,
+    live: &Content,
+) -> Result<Content, Error> {
+    let recorded = content(hub, subscription, target).await?;
+    let mut content = recorded.completed(live);
+    for kept in content.objects().filter(|it| recorded.find(it).is_none()) {
+        let kept = fleet_api::feed::Feed::from_object(kept);
+        hub.warn(&format!(
+            "revision {} was stored without overrides such as {kept}: it stays as it is",
+            target.spec.number
+        ));
     }
-    let recorded = meta::annotation(&target.secret, RESOLVED).and_then(|it| serde_json::from_str(it).ok());
-    pin(
-        &mut content,
-        &recorded.unwrap_or_default(),
-        live_content,
-        &resolutions(hub, subscription).await?,
-    );
+    pin::pin(&mut content, live);
     Ok(content)
 }
 
 #[cfg(test)]
 mod tests {
+    use fleet_api::revisions::RevisionSpec;
+    use serde_json::json;
+
     use super::*;
-    use crate::history::store::{KEY, encode};
 
     #[test]
     fn an_undo_resumes_an_interrupted_undo_and_reverts_an_interrupted_apply() {
-        let content = |n: u64| json!({"feeds": [], "templates": [], "overrides": [n]});
-        let revision = |number| Revision {
-            number,
-            secret: json!({"data": {KEY: encode(&content(number))}}),
-        };
-        let all = [1, 2, 3].map(revision);
+        let all = [1, 2, 3].map(|number| Entry {
+            spec: RevisionSpec {
+                number,
+                ..RevisionSpec::default()
+            },
+            object: Value::Null.into(),
+        });
         let mut subscription = json!({"metadata": {"uid": "u"}});
-        assert_eq!(previous(&all, &subscription, &content(3)).unwrap().number, 2);
-        for (command, live_content, expected) in
-            [(undo_command(&subscription, 1), 9, 1), ("apply-0".into(), 3, 3)]
-        {
+        assert_eq!(before_interruption(&all, &subscription), None);
+        for (command, expected) in [(undo_command(&subscription, 1), 1), ("apply-0".into(), 3)] {
             let set = fleet_api::change_set::hold(&command, "u");
             meta::set_annotation(&mut subscription, fleet_api::annotations::CHANGE_SET, &set);
             assert_eq!(
-                previous(&all, &subscription, &content(live_content))
-                    .unwrap()
-                    .number,
+                before_interruption(&all, &subscription).unwrap().spec.number,
                 expected
             );
         }

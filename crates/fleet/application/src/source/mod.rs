@@ -1,4 +1,4 @@
-//! Writes the application of a Source, through [`apply`] and [`delete`].
+//! Writes the application of a Source, through [`apply`](crate::apply::apply) and [`delete`].
 
 mod operation;
 
@@ -8,6 +8,7 @@ use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
+use fleet_api::revisions::Origin;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use fleet_api::sources::{COMMIT, MANAGED, SOURCES};
 use fleet_client::resolve::Selection;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::Unattended;
 use crate::applied::{self, contains_feed};
-use crate::apply::{Apply, Prune, apply};
+use crate::apply::{Apply, Prune, apply_from};
 use crate::delete::{Delete, delete};
 use crate::desired::resolve;
 use crate::subscription::{ClusterSelector, SubscriptionArgs};
@@ -106,7 +107,10 @@ impl<'a> Application<'a> {
     }
 
     /// Gets the Subscription, which must be the Source's to change.
-    async fn subscription(&self) -> Result<Option<Value>, Error> {
+    ///
+    /// # Errors
+    /// If it is not, or the hub cannot be read.
+    pub async fn subscription(&self) -> Result<Option<Value>, Error> {
         match applied::read(&self.hub, &self.name.object_ref()).await? {
             Some(it) if meta::is_deleting(&it) => Err(Refusal::Deleting(self.name.clone()).into()),
             Some(it) if meta::annotation(&it, MANAGED) != Some("true") => {
@@ -185,29 +189,28 @@ impl<'a> Application<'a> {
     async fn write(
         &self,
         objects: Vec<Value>,
-        commit: Option<&str>,
+        origin: Origin,
         prune: Prune,
         dry_run: DryRunMode,
     ) -> Result<(), Error> {
         let request = Apply {
             tracking: Tracking::Annotation,
-            subscribe: Some(self.subscription_args(commit)),
+            subscribe: Some(self.subscription_args(origin.commit.as_deref())),
             prune,
             dry_run,
         };
-        apply(&self.hub, objects, &request, &mut Unattended).await
+        apply_from(origin, &self.hub, objects, &request, &mut Unattended).await
     }
 
     /// Applies a revision, whole or not at all.
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
-    pub async fn apply(&self, objects: Vec<Value>, commit: &str) -> Result<(), Error> {
+    pub async fn apply(&self, objects: Vec<Value>, origin: Origin) -> Result<(), Error> {
         let (objects, kept) = self.admit(objects).await?;
         let is_dropped_rollout = |feed: &Feed| applied::is_rollout(feed) && !contains_feed(&kept, feed);
 
-        self.write(objects, Some(commit), Prune::Yes, DryRunMode::No)
-            .await?;
+        self.write(objects, origin, Prune::Yes, DryRunMode::No).await?;
         self.prune(is_dropped_rollout).await
     }
 
@@ -215,14 +218,9 @@ impl<'a> Application<'a> {
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
-    pub async fn add(&self, objects: Vec<Value>, commit: &str) -> Result<(), Error> {
-        self.write(
-            self.admit(objects).await?.0,
-            Some(commit),
-            Prune::No,
-            DryRunMode::No,
-        )
-        .await
+    pub async fn add(&self, objects: Vec<Value>, origin: Origin) -> Result<(), Error> {
+        self.write(self.admit(objects).await?.0, origin, Prune::No, DryRunMode::No)
+            .await
     }
 
     /// Checks a revision as [`Self::apply`] does, and returns what a plan of it needs.
@@ -231,7 +229,7 @@ impl<'a> Application<'a> {
     /// Returns an [`Error`] for every object that is refused.
     pub async fn prepare(&self, objects: Vec<Value>) -> Result<(Hub, Vec<Value>, SubscriptionArgs), Error> {
         let (objects, _) = self.admit(objects).await?;
-        self.write(objects.clone(), None, Prune::Yes, DryRunMode::Server)
+        self.write(objects.clone(), Origin::default(), Prune::Yes, DryRunMode::Server)
             .await?;
         Ok((self.hub.clone(), objects, self.subscription_args(None)))
     }
@@ -248,6 +246,9 @@ impl<'a> Application<'a> {
             return Ok(None);
         };
         let content = history::read_content(&self.hub, &self.hub.discover().await?, &live).await?;
+        // Sources have stored digests of this form.
+        let content =
+            json!({"feeds": content.feeds, "templates": content.templates, "overrides": content.overrides});
         let feeds = Subscription::view(&live).spec().feeds().as_slice().to_vec();
         self.subscription_args(None)
             .write_over(&self.hub, Some(live), &feeds, DryRunMode::No, &mut Unattended)

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use distribution::ordering::dependencies::{self, Graph, InCluster};
+use distribution::revision::version::Version;
 use distribution::rollout;
-use distribution::rollout::version::Version;
 use fleet_api::apps::Subscription;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::{apps, labels};

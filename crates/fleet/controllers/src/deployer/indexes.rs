@@ -38,8 +38,12 @@ pub(crate) struct Indexes {
     overrides: Index,
     /// By their Subscription.
     pub(crate) rollouts: Index,
-    /// By their Subscription.
+    /// The pieces of revisions, by their Subscription.
     pub(crate) revisions: Index,
+    /// The pieces that hold deferred overrides, by their Subscription.
+    deferred: Index,
+    /// SubscriptionRevisions, by their Subscription's UID.
+    pub(crate) records: Index,
     /// By the digest of the payload that they are chunks of.
     pub(crate) payloads: Index,
     templates: FeedIndex,
@@ -96,6 +100,17 @@ impl Indexes {
             }),
             rollouts: Index::new(shared.cache(&rollouts::ROLLOUTS), rollout_keys),
             revisions: Index::new(shared.cache(&kubernetes::SECRETS), revision_keys),
+            deferred: Index::new(shared.cache(&kubernetes::SECRETS), |it| {
+                if is_deferred_override(it) {
+                    revision_keys(it)
+                } else {
+                    Vec::new()
+                }
+            }),
+            records: Index::new(
+                shared.cache(&fleet_api::revisions::REVISIONS),
+                super::revisions::record_keys,
+            ),
             payloads: Index::new(shared.cache(&payloads::PAYLOADS), payload_keys),
             templates: FeedIndex::default(),
             manifests: shared.cache(&apps::MANIFESTS).subscribe(),
@@ -179,10 +194,10 @@ impl Indexes {
         ))
     }
 
-    /// Returns whether a Subscription has Rollouts or stored revisions.
+    /// Returns whether a Subscription has Rollouts or deferred overrides, which depend on the state of its clusters.
     pub(crate) fn has_rollout_state(&self, subscription: &ObjectKey) -> bool {
         let key = subscription_key(&subscription.namespace, &subscription.name);
-        self.rollouts.has(&key) || self.revisions.has(&key)
+        self.rollouts.has(&key) || self.deferred.has(&key)
     }
 
     /// Returns the template that a Subscription reads for each of its feeds, in order.
@@ -217,6 +232,10 @@ pub(crate) fn subscription_key(namespace: &str, name: &str) -> IndexKey {
 fn rollout_keys(object: &Value) -> Vec<IndexKey> {
     let name = Rollout::view(object).spec().subscription();
     vec![subscription_key(meta::namespace(object), name)]
+}
+
+pub(crate) fn is_deferred_override(piece: &Value) -> bool {
+    meta::label(piece, labels::REVISION) == Some(distribution::overrides::deferred::REVISION_KIND)
 }
 
 fn revision_keys(object: &Value) -> Vec<IndexKey> {

@@ -8,6 +8,7 @@ mod handlers;
 mod indexes;
 mod reconcile;
 mod rendering;
+mod revisions;
 mod rollout;
 mod settle;
 mod status;
@@ -24,7 +25,7 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use distribution::cleanup::protection::InUse;
 use distribution::dividing::replicas::CustomKinds;
-use distribution::rollout::version::Version;
+use distribution::revision::version::Version;
 use fleet_api::entry::Digest;
 use fleet_api::teams::Tenancy;
 use k8s_client::{ObjectKey, Queue, QueueOptions};
@@ -61,12 +62,15 @@ pub(crate) enum Job {
     Chart(ObjectKey),
     /// A Localization, or without a namespace a Globalization.
     Policy(ObjectKey),
-    /// The Rollouts of the Subscription with this key. They share one job, so they are never reconciled concurrently.
+    /// The revisions and Rollouts of the Subscription with this key. They share one job, so they are never reconciled
+    /// concurrently.
     Rollout(ObjectKey),
     /// The Secrets and ConfigMaps that a Subscription's Overrides take values from.
     Values(ObjectKey),
     /// The status of a Manifest's template.
     TemplateStatus(ObjectKey),
+    /// Once, at the start: the Subscriptions whose history an earlier release has stored.
+    EarlierApplications,
 }
 
 pub(crate) struct Deployer {
@@ -93,6 +97,7 @@ pub(crate) struct Deployer {
     rejected_size: AtomicUsize,
     /// A cache of immutable versions, by Subscription UID and version name.
     versions: Mutex<BTreeMap<(String, String), Arc<Version>>>,
+    histories: Mutex<BTreeMap<ObjectKey, revisions::Progress>>,
 }
 
 impl Deployer {
@@ -133,6 +138,7 @@ pub(crate) async fn run(
         reserved_namespace: config.reserved_namespace.clone(),
         rejected_size: AtomicUsize::new(usize::MAX),
         versions: Mutex::default(),
+        histories: Mutex::default(),
     };
     let controller = deployer.controller(config.workers);
     controller.serve(stop, |job| deployer.reconcile(job)).await;

@@ -43,6 +43,7 @@ impl Deployer {
             Job::Rollout(key) => self.sync_rollout(&key).await,
             Job::TemplateStatus(key) => self.sync_template_status(&key).await,
             Job::Values(key) => self.sync_values(key).await,
+            Job::EarlierApplications => self.mark_applications().await,
         }
     }
 
@@ -81,6 +82,7 @@ impl Deployer {
             is_outside_team: owner.team().is_some().then_some(&is_outside),
             subscription: &object,
             change_sets: &change_sets,
+            records_revisions: self.records_revisions(),
             namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_removing(name)),
             bases: &bases,
             template: &|feed| lookup(&templates, feed),
@@ -96,6 +98,7 @@ impl Deployer {
         });
         if !meta::is_deleting(&object) {
             plan.actions.extend(deferred::report(&object, &bases));
+            plan.actions.extend(subscription::guard_copies(&object));
         } else if bases.is_empty() && copies::has_any(&object) {
             let owner = meta::namespaced_name(&object);
             plan.actions.splice(
@@ -231,6 +234,11 @@ impl Deployer {
 
         let descriptions = self.descriptions_of(&object);
         let subscription = self.subscription_of(&object);
+        if !meta::is_deleting(&object)
+            && self.lags_behind_request(subscription.as_deref().unwrap_or_default())
+        {
+            return Outcome::Retry;
+        }
         let (reader, feeds) = (subscription.as_deref(), Feed::all_from_spec(&object));
         let templates = self.indexes().templates_for(reader.unwrap_or_default(), feeds);
         let inventory = subscription.as_deref().and_then(|it| self.inventory_of(it));
@@ -252,19 +260,7 @@ impl Deployer {
         let source = self.base_source(&object, subscription.as_deref());
         let mut rendered = source.templates(&templates);
         let (division, withheld) = match subscription.as_deref() {
-            Some(subscription) => {
-                let move_context = MoveContext {
-                    subscription,
-                    inventory: inventory.as_deref(),
-                    namespace: &key.namespace,
-                    descriptions: &descriptions,
-                    all: &|| self.indexes().replica_counts(subscription),
-                    clusters: &|namespace| self.clusters_of(namespace),
-                };
-                let division =
-                    undivided::fill_missing_shares(&move_context, &rendered, &self.custom_kinds, division);
-                self.delay_moves(&move_context, &rendered, Job::Base(key.clone()), division)
-            }
+            Some(it) => self.divide(key, it, inventory.as_deref(), &descriptions, &rendered, division),
             None => (division, Vec::new()),
         };
         rendered.retain(|(feed, _)| !withheld.contains(feed));
@@ -323,6 +319,28 @@ impl Deployer {
             self.finish_rendering(&object, &subscription, content);
         }
         outcome
+    }
+
+    /// Returns the division to render a Base with for now, and the undivided feeds to withhold.
+    fn divide(
+        &self,
+        base: &ObjectKey,
+        subscription: &Value,
+        inventory: Option<&Value>,
+        descriptions: &[Arc<Value>],
+        rendered: &[(&Feed, &Value)],
+        division: Division,
+    ) -> (Division, Vec<Feed>) {
+        let move_context = MoveContext {
+            subscription,
+            inventory,
+            namespace: &base.namespace,
+            descriptions,
+            all: &|| self.indexes().replica_counts(subscription),
+            clusters: &|namespace| self.clusters_of(namespace),
+        };
+        let division = undivided::fill_missing_shares(&move_context, rendered, &self.custom_kinds, division);
+        self.delay_moves(&move_context, rendered, Job::Base(base.clone()), division)
     }
 
     /// Delays moves while other clusters do not run the moving replicas yet, or still run them. Returns the cluster's

@@ -19,6 +19,15 @@ enum State {
     Rendering,
 }
 
+/// What a Base was rendered from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Rendered {
+    /// See [`content_id`](super::status::content_id).
+    pub(super) content: u64,
+    /// Its Subscription's newest revision. The caches had that one's objects before they had its number.
+    pub(super) revision: Option<u64>,
+}
+
 /// The state of each Base that was rendered since the controller started. The caches replay every object at the
 /// start, which is no edit, so the others count as current.
 #[derive(Debug, Default)]
@@ -26,8 +35,8 @@ pub(super) struct Rendering {
     states: Mutex<BTreeMap<ObjectKey, State>>,
     /// The generation of its Subscription that each Base was last rendered for.
     generations: Mutex<BTreeMap<ObjectKey, i64>>,
-    /// The [content](super::status::content_id) that each Base was last rendered from.
-    pub(super) contents: Mutex<BTreeMap<ObjectKey, u64>>,
+    /// What each Base was last rendered from.
+    pub(super) contents: Mutex<BTreeMap<ObjectKey, Rendered>>,
     /// The fingerprint of the Description that a Base's latest reconcile wrote, until its watch event arrives.
     expected: Mutex<BTreeMap<ObjectKey, u64>>,
     hasher: RandomState,

@@ -11,7 +11,7 @@ use distribution::overrides::Overrides;
 use distribution::overrides::deferred::{self, EffectiveOverrides};
 use distribution::render::base::{self, Content};
 use distribution::render::pack::Packing;
-use distribution::rollout::version::Version;
+use distribution::revision::version::Version;
 use distribution::rollout::{self, Assignment};
 use distribution::{Feed, dividing::undivided, ordering::dependencies};
 use fleet_api::{apps, clusters, kubernetes, reasons, rollouts};
@@ -68,26 +68,68 @@ impl BaseSource {
 
 impl Deployer {
     pub(super) async fn sync_rollout(&self, key: &ObjectKey) -> Outcome {
-        if let Some(subscription) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key) {
+        let cache = self.shared.cache(&apps::SUBSCRIPTIONS);
+        if let Some(subscription) = cache.get_key(key) {
             self.load_values(&subscription).await;
-            // An edit of a dependency may be about to follow.
-            if dependencies::has_any(&subscription)
-                && let Some(remaining) = self.settle.remaining(&subscription)
-            {
-                return Outcome::After(remaining);
-            }
         }
-        let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key);
-        // An incomplete change set is not a version, and no Description is rewritten until it is complete.
-        if subscription
-            .as_deref()
-            .is_some_and(|it| self.change_set_state(it).is_frozen())
-        {
+        let Some(subscription) = cache.get_key(key) else {
+            self.histories.locked().remove(key);
+            return self.advance_rollouts(key, None, true).await;
+        };
+        // An incomplete change set is not a revision, and no Description is rewritten until it is complete.
+        if self.change_set_state(&subscription).is_frozen() {
             return Outcome::Done;
         }
-        let index_key = subscription_key(&key.namespace, &key.name);
+        if self.lags_behind_request(&subscription) {
+            return Outcome::Retry;
+        }
+        let recorded = self.record_revision(&subscription).await;
+        let failure = recorded.err().map(|it| {
+            self.shared
+                .report_failure(&subscription, reasons::FAILED_SYNCED, &it)
+        });
+        // Recording takes time, in which a command may have begun.
+        let Some(subscription) = cache
+            .get_key(key)
+            .filter(|it| !self.change_set_state(it).is_frozen() && !self.lags_behind_request(it))
+        else {
+            return Outcome::Retry;
+        };
+        // An edit of a dependency may be about to follow.
+        let settling = self
+            .settle
+            .remaining(&subscription)
+            .filter(|_| dependencies::has_any(&subscription));
+        let outcome = match settling {
+            Some(remaining) => Outcome::After(remaining),
+            None => {
+                self.advance_rollouts(key, Some(subscription), failure.is_none())
+                    .await
+            }
+        };
+        failure.unwrap_or(outcome)
+    }
 
-        let (rollouts, revisions, bases, descriptions, templates) = {
+    /// Reconciles the Rollouts. If the history `is_complete`, also deletes the pieces that nothing refers to.
+    async fn advance_rollouts(
+        &self,
+        key: &ObjectKey,
+        subscription: Option<Arc<Value>>,
+        is_complete: bool,
+    ) -> Outcome {
+        let index_key = subscription_key(&key.namespace, &key.name);
+        let stored = self.stored(key, subscription.as_deref());
+        let (history, recorded_secrets) = match subscription.as_deref() {
+            Some(it) => self.named_versions(it, &stored),
+            None => (Vec::new(), Some(Arc::default())),
+        };
+        let recorded_secrets = recorded_secrets.as_deref().filter(|_| is_complete);
+        let has_no_garbage =
+            recorded_secrets.is_none_or(|all| stored.secrets.iter().all(|it| all.contains(meta::name(it))));
+        if has_no_garbage && !self.indexes().rollouts.has(&index_key) {
+            return Outcome::Done;
+        }
+        let (rollouts, bases, descriptions, templates) = {
             let mut indexes = self.indexes();
             let (bases, counts) = match subscription.as_deref() {
                 Some(it) => (
@@ -99,7 +141,6 @@ impl Deployer {
             let descriptions: Vec<_> = counts.iter().map(|it| Arc::clone(it.description())).collect();
             (
                 indexes.rollouts.find(&index_key),
-                indexes.revisions.find(&index_key),
                 bases,
                 descriptions,
                 indexes.templates_of(subscription.as_deref().unwrap_or(&Value::Null)),
@@ -135,7 +176,9 @@ impl Deployer {
             unmet_dependency: &|namespace| {
                 self.unmet_dependency(subscription.as_deref()?, namespace, &Job::Rollout(key.clone()))
             },
-            revisions: &revisions,
+            secrets: &stored.secrets_by_name(),
+            recorded_secrets,
+            history: &history,
             reserved_namespace: &self.reserved_namespace,
             now: self.shared.env.now(),
         });

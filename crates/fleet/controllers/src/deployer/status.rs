@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clock::MutexExt as _;
 use distribution::Feed;
-use distribution::rollout::version::Version;
+use distribution::revision::version::Version;
 use distribution::status::{self, template};
 use fleet_api::apps::Manifest;
 use fleet_api::{apps, clusters, kstatus, reasons};
@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use super::indexes::{feed_key, subscription_key};
 use super::reconcile::lookup;
+use super::rendering::Rendered;
 use super::{Deployer, Job};
 use crate::index::IndexKey;
 
@@ -27,11 +28,16 @@ pub(super) fn content_id(version: Option<&Version>, templates: &[(Feed, Option<A
     let templates = templates.iter().filter_map(|it| it.1.as_deref());
     let generations =
         templates.flat_map(|it| meta::uid(it).bytes().chain(meta::generation(it).to_le_bytes()));
-    version.map_or_else(|| clock::fnv1a(generations), |it| clock::fnv1a(it.name().bytes()))
+    version.map_or_else(|| clock::fnv1a(generations), |it| version_id(it.name()))
+}
+
+pub(super) fn version_id(version: &str) -> u64 {
+    clock::fnv1a(version.bytes())
 }
 
 impl Deployer {
     fn with_status_view<T>(&self, subscription: &Value, read: impl FnOnce(&status::View<'_>) -> T) -> T {
+        let revision = self.observed_revision(subscription);
         let counts = self.indexes().replica_counts(subscription);
         let templates = self.indexes().templates_of(subscription);
         let bases = self
@@ -58,6 +64,7 @@ impl Deployer {
                 self.inventory_of(subscription).as_deref(),
                 &counts,
             ),
+            revision,
             now: self.shared.env.now(),
         })
     }
@@ -82,7 +89,9 @@ impl Deployer {
             self.rendering
                 .generations()
                 .insert(key.clone(), meta::generation(subscription));
-            is_new = self.rendering.contents.locked().insert(key.clone(), content) != Some(content);
+            let revision = fleet_api::revisions::Name::current(subscription).map(|it| it.number);
+            let rendered = Rendered { content, revision };
+            is_new = self.rendering.contents.locked().insert(key.clone(), rendered) != Some(rendered);
         }
         if Feed::all_from_spec(subscription) == Feed::all_from_spec(base) && self.rendering.finish(&key)
             || is_new
@@ -150,10 +159,11 @@ impl Deployer {
         let templates = self.indexes().templates_of(subscription);
         let current = content_id(version.and_then(Result::ok).as_ref(), &templates);
         let contents = self.rendering.contents.locked();
-        let rendered = view
-            .bases
-            .iter()
-            .filter(|it| contents.get(&ObjectKey::from_object(it)) == Some(&current));
+        let rendered = view.bases.iter().filter(|it| {
+            contents
+                .get(&ObjectKey::from_object(it))
+                .is_some_and(|it| it.content == current)
+        });
         rendered.map(|it| meta::namespace(it)).collect()
     }
 }

@@ -3,7 +3,7 @@
 //! Creating, editing or deleting such an override takes effect with the next change of its feed's template or of the
 //! Subscription's spec. Until then the Base is rendered with the previous revision, so replicas and other overrides can
 //! still change. An annotation of the Base names the effective revisions, and each is stored in a Secret, like the
-//! pieces of a [`crate::rollout::version`]. A Base without overrides has neither.
+//! pieces of a [`crate::revision::version`]. A Base without overrides has neither.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::action::Action;
 use crate::feed::Feed;
 use crate::overrides::{self, Overrides};
-use crate::{dividing::division, render::chart, rollout::version};
+use crate::{dividing::division, render::chart, revision::version};
 
 /// The value of the label [`labels::REVISION`] on the Secrets.
 pub const REVISION_KIND: &str = "override";

@@ -270,7 +270,7 @@ fn expand_strings(value: &mut Value, evaluate: Evaluate<'_>) -> Result<(), Strin
 mod tests {
     use super::*;
     use crate::overrides::{self, Applied, Overrides};
-    use crate::rollout::version::Version;
+    use crate::revision::version::Version;
 
     fn yaml(text: &str) -> Value {
         codec::yaml::parse_one(text).unwrap()

@@ -24,7 +24,7 @@ use crate::render::kept;
 use crate::render::pack::{self, Item, PackError, Packing, TooLarge};
 use crate::render::release;
 use crate::render::team;
-use crate::rollout::version::Version;
+use crate::revision::version::Version;
 
 /// The maximum length in bytes of a Base's blocked reason and of a Description's list of overrides.
 const TEXT_LIMIT: usize = 500;

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
     use crate::feed;
     use crate::overrides::{Applied, Overrides};
-    use crate::rollout::version::Version;
+    use crate::revision::version::Version;
 
     fn web() -> Feed {
         fleet_api::apps::ChartReference::view(&json!({"namespace": "team", "name": "web"})).feed()

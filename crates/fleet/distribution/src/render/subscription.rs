@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::{annotations, apps, copies, finalizers, labels, reasons, settle};
+use fleet_api::{annotations, apps, change_set, copies, finalizers, labels, reasons, revisions, settle};
 use machinery::meta;
 use serde_json::{Map, Value, json};
 
@@ -32,6 +32,8 @@ pub struct View<'a> {
     /// Returns whether a Base with this namespace and name exists.
     pub is_taken: &'a dyn Fn(&str, &str) -> bool,
     pub change_sets: &'a ChangeSetState,
+    /// Whether the hub has the CRD of revisions.
+    pub records_revisions: bool,
     /// Set for a Team's Subscription. Returns whether the cluster of a namespace is outside the Team.
     pub is_outside_team: Option<&'a dyn Fn(&str) -> bool>,
 }
@@ -45,13 +47,18 @@ pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let finalizer = add_finalizer(subscription, finalizers::APP);
     let is_new = finalizer.is_some();
+    let features = [
+        Some(copies::FEATURE),
+        view.records_revisions.then_some(revisions::FEATURE),
+    ];
+    let features = Vec::from_iter(features.into_iter().flatten()).join(",");
     if is_new
         || meta::label(subscription, meta::uid(subscription)).is_none()
-        || !copies::is_supported(subscription)
+        || meta::annotation(subscription, annotations::CONTROLLER_FEATURES) != Some(&features)
     {
         let mut patch = finalizer.unwrap_or_else(|| json!({}));
         patch["metadata"]["labels"] = json!({meta::uid(subscription): meta::kind(subscription)});
-        patch["metadata"]["annotations"] = json!({annotations::CONTROLLER_FEATURES: copies::FEATURE});
+        patch["metadata"]["annotations"] = json!({annotations::CONTROLLER_FEATURES: features});
         plan.push(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch));
     }
     if is_new {
@@ -123,6 +130,15 @@ pub fn plan(view: &View<'_>) -> Plan {
         plan.push(Action::normal(subscription, reasons::SYNCED, note));
     }
     plan
+}
+
+/// Returns the patch that gives a Subscription its [guard](change_set::guard) while it has copies, and no other change set.
+pub fn guard_copies(subscription: &Value) -> Option<Action> {
+    let desired = copies::has_any(subscription).then(|| change_set::guard(meta::uid(subscription)));
+    let is_due = change_set::from_object(subscription).is_none()
+        && meta::annotation(subscription, annotations::CHANGE_SET) != desired.as_deref();
+    let metadata = json!({"resourceVersion": meta::resource_version(subscription), "annotations": {annotations::CHANGE_SET: desired}});
+    is_due.then(|| Action::patch(&apps::SUBSCRIPTIONS, subscription, json!({"metadata": metadata})))
 }
 
 /// Deletes the Bases and, once they are gone, removes the Subscription's finalizer.

@@ -53,6 +53,7 @@ fn reconcile(world: &World) -> Plan {
         index.insert(template);
     }
     plan(&View {
+        records_revisions: false,
         is_outside_team: None,
         subscription,
         namespace: &|name| world.get(&NAMESPACES, "", name).cloned(),

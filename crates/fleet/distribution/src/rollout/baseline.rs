@@ -12,7 +12,10 @@ use serde_json::{Value, json};
 use super::View;
 use super::member::Member;
 use crate::feed::Feed;
-use crate::rollout::version::Version;
+use crate::revision::version::Version;
+
+/// How many revisions are tried before the version is rebuilt from a cluster's Descriptions.
+const RECENT_REVISIONS: usize = 2;
 
 /// Returns the version that runs in all clusters that have Descriptions. Returns `None` if no version reproduces them
 /// exactly, for example because they differ by more than their overrides.
@@ -33,6 +36,16 @@ pub(super) fn running_version(
     let changed = changed_feeds(current);
     if changed.is_empty() {
         return Some(current.clone());
+    }
+    let recent = view
+        .history
+        .iter()
+        .filter(|it| it.0 != current.name())
+        .take(RECENT_REVISIONS);
+    let mut recent =
+        recent.filter_map(|it| Version::load(&it.0, subscription, &|name| view.secret(name)).ok());
+    if let Some(version) = recent.find(|it| changed_feeds(it).is_empty()) {
+        return Some(version);
     }
     let version = reconstruct(subscription, &first.descriptions, current, &changed)?;
     changed_feeds(&version).is_empty().then_some(version)

@@ -4,7 +4,6 @@ use fleet_api::reasons;
 use fleet_api::rollouts::RolloutPhase::{Complete, Failed, Paused, Progressing, RolledBack, RollingBack};
 
 use super::reconciler::Reconciler;
-use super::short_version;
 
 impl Reconciler<'_> {
     /// Sets the `Progressing` and `Healthy` conditions.
@@ -80,7 +79,7 @@ impl Reconciler<'_> {
 
     fn progress(&self) -> (bool, &'static str, String) {
         let state = &self.state;
-        let version = |it: &Option<String>| short_version(it.as_deref().unwrap_or_default()).to_owned();
+        let version = |it: &Option<String>| self.view.title(it.as_deref().unwrap_or_default());
         let target = version(&state.target);
         match state.phase {
             None => (
@@ -92,41 +91,30 @@ impl Reconciler<'_> {
                 Some(wave) => (
                     true,
                     reasons::WAVE_STARTED,
-                    format!("version {target} is in wave {}", wave.name),
+                    format!("{target} is in wave {}", wave.name),
                 ),
-                None => (
-                    true,
-                    reasons::ROLLOUT_STARTED,
-                    format!("rolling out version {target}"),
-                ),
+                None => (true, reasons::ROLLOUT_STARTED, format!("rolling out {target}")),
             },
-            Some(Paused) => (
-                false,
-                reasons::ROLLOUT_PAUSED,
-                format!("version {target} is paused"),
-            ),
+            Some(Paused) => (false, reasons::ROLLOUT_PAUSED, format!("{target} is paused")),
             Some(Complete) => (
                 false,
                 reasons::ROLLOUT_COMPLETE,
-                format!(
-                    "version {target} completed all waves{}",
-                    self.empty_waves_suffix()
-                ),
+                format!("{target} completed all waves{}", self.empty_waves_suffix()),
             ),
             Some(Failed) => (
                 false,
                 reasons::ROLLOUT_FAILED,
-                format!("version {target} failed; clusters keep their current version"),
+                format!("{target} failed; clusters keep their current version"),
             ),
             Some(RollingBack) => (
                 true,
                 reasons::ROLLING_BACK,
-                format!("rolling back from version {target} to {}", version(&state.stable)),
+                format!("rolling back from {target} to {}", version(&state.stable)),
             ),
             Some(RolledBack) => (
                 false,
                 reasons::ROLLED_BACK,
-                format!("rolled back from version {target} to {}", version(&state.stable)),
+                format!("rolled back from {target} to {}", version(&state.stable)),
             ),
         }
     }

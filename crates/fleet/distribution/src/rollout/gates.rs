@@ -6,7 +6,7 @@ use fleet_api::{annotations, reasons};
 use machinery::meta;
 
 use super::reconciler::Reconciler;
-use super::{short_version, window};
+use super::window;
 
 /// Timers do not follow changes of the wall clock, so a closed window is checked at least this often.
 const WINDOW_POLL: Duration = Duration::from_mins(1);
@@ -37,7 +37,7 @@ impl Reconciler<'_> {
                 wave.approved.get_or_insert(self.view.now);
                 self.emit(
                     reasons::WAVE_APPROVED,
-                    format!("version {} is approved for wave {name}", short_version(version)),
+                    format!("{} is approved for wave {name}", self.view.title(version)),
                 );
             }
             None => self.warn(

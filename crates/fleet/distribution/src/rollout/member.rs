@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::gates::Gate;
 use crate::action::Action;
-use crate::rollout::version::Index;
+use crate::revision::version::Index;
 use crate::status;
 
 /// A bound cluster.

@@ -1,6 +1,6 @@
 //! Rollouts: new content reaches a Subscription's clusters wave by wave, and is rolled back if it fails.
 //!
-//! A cluster gets the version in its Base's annotation ([`crate::rollout::version`]), and a Base without one waits. Updating a
+//! A cluster gets the version in its Base's annotation ([`crate::revision::version`]), and a Base without one waits. Updating a
 //! cluster means changing that annotation. All progress is stored in the Rollout's status and in the Bases, so a plan
 //! can be interrupted after any write and the next one resumes.
 //!
@@ -14,13 +14,14 @@ mod member;
 mod reconciler;
 mod spec;
 mod state;
-pub mod version;
+
 mod waves;
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use fleet_api::revisions::Name;
 use fleet_api::rollouts::Rollout;
 use fleet_api::{annotations, kubernetes, reasons};
 use jiff::Timestamp;
@@ -29,7 +30,7 @@ use serde_json::Value;
 
 use crate::action::{Action, Next, Plan};
 use crate::feed::Feed;
-use crate::rollout::version::{Index, Version};
+use crate::revision::version::{Index, Version};
 
 use self::member::Member;
 pub use self::reconciler::is_final;
@@ -57,8 +58,12 @@ pub struct View<'a> {
     pub changed_feeds: &'a dyn Fn(&Value, &Version) -> BTreeSet<Feed>,
     /// Returns which dependency new content is waiting for in a cluster namespace, if any.
     pub unmet_dependency: &'a dyn Fn(&str) -> Option<String>,
-    /// The Secrets that store the Subscription's versions.
-    pub revisions: &'a [Arc<Value>],
+    /// The Secrets that store the Subscription's revisions, by name.
+    pub secrets: &'a BTreeMap<&'a str, &'a Arc<Value>>,
+    /// The names of those that its history refers to, or `None` if they are not known, so that none may be deleted.
+    pub recorded_secrets: Option<&'a BTreeSet<String>>,
+    /// The versions in its history with their revisions, newest first.
+    pub history: &'a [(String, Name)],
     /// The namespace of those Secrets.
     pub reserved_namespace: &'a str,
     pub now: Timestamp,
@@ -66,8 +71,20 @@ pub struct View<'a> {
 
 impl View<'_> {
     fn secret(&self, name: &str) -> Option<Arc<Value>> {
-        let found = self.revisions.iter().find(|it| meta::name(it) == name);
-        found.filter(|it| !meta::is_deleting(it)).cloned()
+        self.secrets
+            .get(name)
+            .copied()
+            .filter(|it| !meta::is_deleting(it))
+            .cloned()
+    }
+
+    fn revision_of(&self, version: &str) -> Option<Name> {
+        Some(self.history.iter().find(|it| it.0 == version)?.1.clone())
+    }
+
+    /// Names a version in a message.
+    fn title(&self, version: &str) -> String {
+        fleet_api::rollouts::version_title(version, self.revision_of(version))
     }
 }
 
@@ -104,9 +121,29 @@ pub fn waves(
     waves.iter().flat_map(members).collect()
 }
 
-/// Returns a version's abbreviated name for display.
-pub fn short_version(version: &str) -> &str {
-    version.get(..8).unwrap_or(version)
+/// Returns the versions that a Rollout and its Subscription's Bases refer to, oldest first as far as that is known.
+pub fn versions_in_use(rollout: &Value, bases: &[Arc<Value>]) -> Vec<String> {
+    let status = Rollout::view(rollout).status();
+    let named = [
+        status.previous_version(),
+        status.stable_version(),
+        status.failed_version(),
+        status.target_version(),
+    ];
+    let mut assigned = BTreeSet::from_iter(
+        bases
+            .iter()
+            .filter_map(|it| meta::annotation(it, annotations::VERSION)),
+    );
+    assigned.retain(|it| !named.contains(&Some(it)));
+    let mut all = Vec::from_iter(
+        assigned
+            .into_iter()
+            .chain(named.into_iter().flatten())
+            .map(str::to_owned),
+    );
+    all.dedup();
+    all
 }
 
 /// Reconciles a Subscription's Rollouts and the Secrets that store its versions.
@@ -178,8 +215,11 @@ struct Retained {
     secrets: BTreeSet<String>,
 }
 
-/// Deletes the Secrets that store neither a retained version nor an effective override.
+/// Deletes the Secrets that store no revision, retained version or effective override.
 fn collect_garbage(view: &View<'_>, retained: Retained, plan: &mut Plan) {
+    let Some(recorded) = view.recorded_secrets else {
+        return;
+    };
     let Retained {
         versions,
         secrets: mut needed,
@@ -197,8 +237,8 @@ fn collect_garbage(view: &View<'_>, retained: Retained, plan: &mut Plan) {
             .iter()
             .flat_map(|it| crate::overrides::deferred::secret_names(it)),
     );
-    for secret in view.revisions {
-        if !needed.contains(meta::name(secret)) && !meta::is_deleting(secret) {
+    for (name, secret) in view.secrets {
+        if !needed.contains(*name) && !recorded.contains(*name) && !meta::is_deleting(secret) {
             plan.push(Action::delete(&kubernetes::SECRETS, secret));
         }
     }
@@ -214,7 +254,7 @@ fn report_blocked(
     plan: &mut Plan,
 ) {
     state.set_condition(view, rollout, reasons::PROGRESSING, false, reason, &message);
-    if let Some(write) = state.status_patch(rollout) {
+    if let Some(write) = state.status_patch(view, rollout) {
         plan.push(write);
         plan.push(Action::warning(rollout, reason, message.clone()));
     }

@@ -15,9 +15,9 @@ use super::gates::Gate;
 use super::member::{Member, Stage};
 use super::spec::{Amount, Spec};
 use super::state::State;
-use super::{Retained, View, baseline, short_version};
+use super::{Retained, View, baseline};
 use crate::action::{Action, Next, Plan};
-use crate::rollout::version::{Index, Version};
+use crate::revision::version::{Index, Version};
 
 /// The inputs and results of one reconcile.
 pub(super) struct Reconciler<'a> {
@@ -129,8 +129,8 @@ impl Reconciler<'_> {
             };
             if self.index_of(&version).is_none() {
                 let note = format!(
-                    "cannot roll back to version {}: its Secrets were deleted",
-                    short_version(&version)
+                    "cannot roll back to {}: its Secrets were deleted",
+                    self.view.title(&version)
                 );
                 self.warn(reasons::ROLLOUT_BLOCKED, note);
             } else if is_stable {
@@ -193,7 +193,7 @@ impl Reconciler<'_> {
         let note = if adopted {
             state.phase = Some(Complete);
             state.stable = Some(name.clone());
-            format!("{total} cluster(s) already have version {}", short_version(&name))
+            format!("{total} cluster(s) already have {}", self.view.title(&name))
         } else {
             state.phase = Some(Progressing);
             let suffix = if has_no_baseline {
@@ -202,8 +202,8 @@ impl Reconciler<'_> {
                 ""
             };
             format!(
-                "rolling out version {} to {total} cluster(s){suffix}",
-                short_version(&name)
+                "rolling out {} to {total} cluster(s){suffix}",
+                self.view.title(&name)
             )
         };
         self.emit(reasons::ROLLOUT_STARTED, note);
@@ -232,7 +232,7 @@ impl Reconciler<'_> {
                     reasons::ROLLOUT_BLOCKED,
                     format!(
                         "there is no version before {} to roll back to",
-                        short_version(&version)
+                        self.view.title(&version)
                     ),
                 ),
                 Some(rollback_to) => {
@@ -252,7 +252,7 @@ impl Reconciler<'_> {
             self.state.failed = None;
             self.state.phase = Some(Progressing);
             self.state.begin(self.view.now);
-            let note = format!("retrying version {}", short_version(&version));
+            let note = format!("retrying {}", self.view.title(&version));
             self.emit(reasons::ROLLOUT_STARTED, note);
         }
     }
@@ -261,9 +261,9 @@ impl Reconciler<'_> {
         let state = &mut self.state;
         state.failed.clone_from(&state.target);
         state.phase = Some(RollingBack);
-        let version = |it: &Option<String>| short_version(it.as_deref().unwrap_or_default()).to_owned();
+        let version = |it: &Option<String>| self.view.title(it.as_deref().unwrap_or_default());
         let note = format!(
-            "rolling back all clusters from version {} to {}: {cause}",
+            "rolling back all clusters from {} to {}: {cause}",
             version(&state.target),
             version(&state.stable)
         );
@@ -358,10 +358,7 @@ impl Reconciler<'_> {
             self.waiting_for = Some(format!("{name} ({}){more}", cause.unwrap_or_default()));
             return;
         }
-        let note = format!(
-            "all clusters are rolled back to version {}",
-            short_version(&stable)
-        );
+        let note = format!("all clusters are rolled back to {}", self.view.title(&stable));
         if phase == RollingBack {
             self.state.phase = Some(RolledBack);
             self.emit(reasons::ROLLED_BACK, note);
@@ -452,7 +449,7 @@ impl Reconciler<'_> {
                 object,
             });
         }
-        if let Some(write) = state.status_patch(rollout) {
+        if let Some(write) = state.status_patch(view, rollout) {
             plan.push(write);
         }
         let requested = [annotations::UNDO, annotations::RETRY, annotations::APPROVE];

@@ -2,11 +2,14 @@
 
 use fleet_api::kstatus::Health;
 use fleet_api::reasons;
+use fleet_api::revisions::Name;
+use fleet_api::rollouts::VersionRevision;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase, WaveStatusView};
 use fleet_api::view::unsigned;
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 use super::View;
 use crate::action::{Action, replacing};
@@ -122,8 +125,8 @@ impl State {
     }
 
     /// Returns the patch that writes this state to the Rollout's status, or `None` if it is up to date.
-    pub(super) fn status_patch(&self, rollout: &Value) -> Option<Action> {
-        let desired = self.to_value(rollout);
+    pub(super) fn status_patch(&self, view: &View<'_>, rollout: &Value) -> Option<Action> {
+        let desired = self.to_value(view, rollout);
         let current = &rollout["status"];
         if *current == desired {
             return None;
@@ -135,7 +138,7 @@ impl State {
         ))
     }
 
-    fn to_value(&self, rollout: &Value) -> Value {
+    fn to_value(&self, view: &View<'_>, rollout: &Value) -> Value {
         let Self {
             phase,
             target,
@@ -150,6 +153,15 @@ impl State {
             conditions,
         } = self;
         let waves: Vec<Value> = waves.iter().map(WaveState::to_value).collect();
+        let versions = BTreeSet::from_iter([target, stable, previous, failed].into_iter().flatten());
+        let revisions = Vec::from_iter(versions.into_iter().filter_map(|version| {
+            let Name { number, commit } = view.revision_of(version)?;
+            Some(json!(VersionRevision {
+                version: version.clone(),
+                number,
+                commit
+            }))
+        }));
         let non_empty = |list: &[Value]| (!list.is_empty()).then(|| json!(list));
         let fields = [
             ("observedGeneration", Some(json!(meta::generation(rollout)))),
@@ -158,6 +170,7 @@ impl State {
             ("stableVersion", stable.as_ref().map(|it| json!(it))),
             ("previousVersion", previous.as_ref().map(|it| json!(it))),
             ("failedVersion", failed.as_ref().map(|it| json!(it))),
+            ("revisions", non_empty(&revisions)),
             ("startedAt", started.map(|it| json!(conditions::time(it)))),
             ("currentWave", current_wave.map(|it| json!(it))),
             (

@@ -14,7 +14,7 @@ use crate::feed::FeedIndex;
 use crate::overrides::Overrides;
 use crate::render::base;
 use crate::render::pack::Packing;
-use crate::rollout::version::Version;
+use crate::revision::version::Version;
 use crate::world::World;
 
 mod assignment;
@@ -172,7 +172,7 @@ impl Fleet {
 
     fn plan(&self) -> Plan {
         let subscription = self.world.get(&apps::SUBSCRIPTIONS, "default", "app");
-        let templates = self.templates();
+        let (templates, secrets) = (self.templates(), self.world.list(&kubernetes::SECRETS));
         plan(&View {
             subscription: subscription.map(|it| &**it),
             rollouts: &self.world.list(&rollouts::ROLLOUTS),
@@ -202,7 +202,9 @@ impl Fleet {
             unmet_dependency: &|namespace| {
                 (namespace == self.lacks_dependency).then(|| "waiting for dns".to_owned())
             },
-            revisions: &self.world.list(&kubernetes::SECRETS),
+            secrets: &secrets.iter().map(|it| (meta::name(it), it)).collect(),
+            recorded_secrets: Some(&BTreeSet::new()),
+            history: &[],
             reserved_namespace: RESERVED,
             now: self.now,
         })

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::member::{Member, Stage};
 use super::reconciler::Reconciler;
-use super::short_version;
+
 use super::spec::{Selection, Wave};
 use super::state::{Counts, WaveState};
 
@@ -210,7 +210,7 @@ impl Reconciler<'_> {
             }
             state.failed = None;
             state.phase = Some(Complete);
-            let note = format!("version {} completed all waves", short_version(target));
+            let note = format!("{} completed all waves", self.view.title(target));
             self.emit(reasons::ROLLOUT_COMPLETE, note);
         }
         self.waves = waves;

@@ -68,6 +68,8 @@ pub struct View<'a> {
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
     /// The Subscription's generation that the Descriptions belong to; see [`observed_generation`].
     pub generation: Option<i64>,
+    /// `status.observedRevision`.
+    pub revision: Option<u64>,
     /// See [`crate::ordering::dependencies::Graph::problem`].
     pub dependency_problem: Option<&'a str>,
     /// The transition time for conditions that change.
@@ -114,6 +116,7 @@ pub fn plan(view: &View<'_>) -> Plan {
             ("completedReleases", json!(aggregate.completed)),
             ("conditions", json!(conditions)),
             ("observedGeneration", json!(generation)),
+            ("observedRevision", json!(view.revision)),
         ]
         .map(|(field, value)| (field.to_owned(), value)),
     );
@@ -181,6 +184,7 @@ pub fn feed_states(
         cluster: &|_, _| None,
         template: &|_| None,
         generation: None,
+        revision: None,
         now: Timestamp::UNIX_EPOCH,
     };
     let counts: Vec<ReplicaCounts> = descriptions.iter().map(ReplicaCounts::new).collect();

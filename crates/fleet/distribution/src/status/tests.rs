@@ -42,6 +42,7 @@ fn run_with(subscription: &Value, descriptions: &[Arc<Value>], bases: &[Arc<Valu
         })
     };
     plan(&View {
+        revision: None,
         subscription,
         descriptions: &descriptions
             .iter()

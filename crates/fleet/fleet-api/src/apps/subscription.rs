@@ -175,6 +175,10 @@ pub struct SubscriptionStatus {
     /// The `metadata.generation` that the condition `Ready` is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
+    /// The last revision that was rendered for all clusters. While it is the newest, the conditions are about it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<i64>")]
+    pub observed_revision: Option<u64>,
     /// The clusters that the Subscription is bound to, as sorted `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub binding_clusters: Vec<String>,

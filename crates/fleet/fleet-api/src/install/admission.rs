@@ -1,10 +1,11 @@
-//! Admission of Rollouts, Overrides and Sources: the permissions that RBAC cannot express, and the hub's validating webhook.
+//! Admission of the fleet's kinds: the permissions that RBAC cannot express, and the hub's validating webhook.
 
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
 use crate::annotations::APPROVE;
 use crate::names::{HUB, SYSTEM_NAMESPACE};
+use crate::revisions::AUTHOR;
 use crate::rollouts::GROUP;
 use crate::sources::MANAGED;
 
@@ -28,15 +29,51 @@ pub const WEBHOOK_PATH: &str = "/validate";
 
 /// Returns the ValidatingAdmissionPolicies and their bindings.
 pub fn policies() -> Vec<Value> {
-    [approvals(), values_sources(), sources(), source_subscriptions()].concat()
+    [
+        approvals(),
+        values_sources(),
+        sources(),
+        source_subscriptions(),
+        revision_authors(),
+        chart_copies(),
+    ]
+    .concat()
+}
+
+/// Returns the expression for an annotation of `object` or `oldObject`, which is empty if either is missing.
+fn annotation(state: &str, key: &str) -> String {
+    format!("({state} == null ? '' : {state}.metadata.?annotations[?'{key}'].orValue(''))")
+}
+
+fn revision_authors() -> [Value; 2] {
+    let (new, old) = (annotation("object", AUTHOR), annotation("oldObject", AUTHOR));
+    let mut resources = resource_rules(&["subscriptions"], &["CREATE", "UPDATE"]);
+    resources[0]["apiGroups"] = json!([crate::apps::SUBSCRIPTIONS.group]);
+    let expression = format!("{new} in ['', {old}, request.userInfo.username]");
+    let message = format!("the annotation {AUTHOR} may name only the user who writes it");
+    policy("tombolo-revision-authors", &resources, [(expression, message)])
+}
+
+/// The hub checks the same for the copies of templates.
+fn chart_copies() -> [Value; 2] {
+    let subscriptions = &crate::apps::SUBSCRIPTIONS.group;
+    let rules = ["object", "oldObject"].map(|state| {
+        let owner = annotation(state, crate::copies::OWNER);
+        let expression = format!(
+            "!{owner}.contains('/') || has(namespaceObject.metadata.deletionTimestamp) || authorizer.group('{subscriptions}')\
+             .resource('subscriptions').namespace({owner}.split('/')[0]).name({owner}.split('/')[1]).check('patch').allowed()"
+        );
+        let message = format!("this HelmChart belongs to the Subscription in its annotation {}, and changing it needs permission to patch that", crate::copies::OWNER);
+        (expression, message)
+    });
+    let mut resources = resource_rules(&["helmcharts"], &["CREATE", "UPDATE", "DELETE"]);
+    resources[0]["apiGroups"] = json!([subscriptions]);
+    policy("tombolo-chart-copies", &resources, rules)
 }
 
 /// Any edit of the waves counts as removing a gate, because it can move clusters in front of one.
 fn approvals() -> [Value; 2] {
-    let approval = |state: &str| {
-        format!("({state} == null ? '' : {state}.metadata.?annotations[?'{APPROVE}'].orValue(''))")
-    };
-    let (new, old) = (approval("object"), approval("oldObject"));
+    let (new, old) = (annotation("object", APPROVE), annotation("oldObject", APPROVE));
     let approves = format!("{new} != '' && {new} != {old}");
     let is_gated =
         "oldObject != null && oldObject.spec.?waves.orValue([]).exists(w, w.?approval.orValue(false))";

@@ -118,8 +118,8 @@ fn source_account() -> [Value; 2] {
         rule(&[RBAC_GROUP], &["roles", "clusterroles"], &["bind", "escalate"]),
         rule(&[APPS], &["subscriptions", "helmcharts"], WRITE),
         rule(&[TOMBOLO], &["rollouts", "overrides"], WRITE),
-        // The history for `rollout undo`.
-        rule(&[""], &["secrets"], WRITE),
+        // Admission requires it for an Override's `valuesFrom`.
+        rule(&[""], &["secrets"], &["get"]),
         rule(&[APPS], &["globalizations", "localizations"], READ),
         rule(&[""], &["configmaps", "namespaces"], READ),
         rule(&[TOMBOLO], &["teams"], READ),
@@ -238,6 +238,7 @@ fn hub() -> Vec<Value> {
                     READ,
                 ),
                 rule(&[TOMBOLO], &["teams", "rollouts", "overrides", "sources"], READ),
+                rule(&[TOMBOLO], &["subscriptionrevisions"], &["list"]),
                 // Lists an application's private copies of templates.
                 rule(&[APPS], &["subscriptions"], &["patch"]),
                 // Marks a status as stale until the controllers have seen an edit.
@@ -268,6 +269,19 @@ fn hub() -> Vec<Value> {
                 ),
                 events(),
             ],
+        ),
+        // Serves the content of revisions to those who may read it.
+        role(
+            "tombolo-hub-revisions",
+            RESERVED_NAMESPACE,
+            vec![rule(&[""], &["secrets"], &["list"])],
+        ),
+        binding(
+            "tombolo-hub-revisions",
+            RESERVED_NAMESPACE,
+            "Role",
+            "tombolo-hub-revisions",
+            vec![account_subject(HUB)],
         ),
         role(
             "clusternet-hub-state",

@@ -44,7 +44,12 @@ pub fn account_user(team: Option<&Bounds>) -> String {
 
 /// Formats a `status.revision` as `main@1a2b3c4d: SUBJECT (AUTHOR)`.
 pub fn describe(revision: RevisionView<'_>) -> String {
-    match [revision.name(), revision.subject(), revision.author()] {
+    describe_commit(revision.name(), revision.subject(), revision.author())
+}
+
+/// Like [`describe`], from the parts.
+pub fn describe_commit(name: &str, subject: &str, author: &str) -> String {
+    match [name, subject, author] {
         [name, "", _] => name.to_owned(),
         [name, subject, ""] => format!("{name}: {subject}"),
         [name, subject, author] => format!("{name}: {subject} ({author})"),

@@ -42,7 +42,7 @@ const DIFFERENCES: &[&str] = &[
 fn crds_are_compatible_with_clusternets() {
     let mut problems = Vec::new();
     let crds = fleet_api::crds();
-    assert_eq!(crds.len(), 18);
+    assert_eq!(crds.len(), 19);
     for crd in crds.iter().filter(|crd| !is_tombolo_only(crd)) {
         let clusternet = std::fs::read_to_string(facts().join(format!("{}.tsv", name(crd))))
             .expect("a table for each kind");

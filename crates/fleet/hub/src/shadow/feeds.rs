@@ -31,6 +31,8 @@ pub(super) struct Scope {
     pub(super) label: String,
     /// `None` if it does not exist or is terminating.
     pub(super) subscription: Option<Value>,
+    /// The request's [`copies::COMMAND_PARAMETER`].
+    pub(super) command: Option<String>,
 }
 
 impl Scope {
@@ -40,6 +42,7 @@ impl Scope {
         Ok(Self {
             label: fleet_api::labels::scope(&key),
             key,
+            command: None,
             subscription: subscription.filter(|it| !meta::is_deleting(it)),
         })
     }
@@ -250,14 +253,6 @@ impl Shadow {
             .subscriptions_with(&Feed::from_object(Manifest::view(manifest).template()))
             .await?;
         all.retain(|it| copies::reads(it, manifest));
-        Ok(all)
-    }
-
-    /// Reads uncached, because a stale result could change or delete a template that a Subscription has just added.
-    pub(super) async fn subscriptions_with(&self, feed: &Feed) -> Result<Vec<Value>, ApiError> {
-        let mut all = self.client.list_subscriptions().await?;
-        all.retain(|it| !meta::is_deleting(it) && copies::wants(it, feed));
-        self.retain_holders(&mut all, feed).await?;
         Ok(all)
     }
 

@@ -161,6 +161,24 @@ impl HubClient {
         reviews.review(user, attributes).await?.enforce(user, attributes)
     }
 
+    pub(crate) async fn list(
+        &self,
+        resource: &ApiResource,
+        namespace: &str,
+        selector: &str,
+    ) -> Result<Vec<Arc<Value>>, ApiError> {
+        let listed = self
+            .client
+            .list_all(resource, Some(namespace), &ListOptions::labels(selector))
+            .await;
+        Ok(listed
+            .map_err(extension::to_api_error)?
+            .items
+            .into_iter()
+            .map(Arc::new)
+            .collect())
+    }
+
     pub(crate) async fn get_path(&self, path: &str) -> Result<Value, ApiError> {
         self.client.get_path(path).await.map_err(extension::to_api_error)
     }

@@ -17,10 +17,12 @@ mod mirrors;
 mod output;
 mod ownership;
 mod read;
+mod revisions;
 mod scale;
 mod teams;
 pub(crate) mod template;
 mod unknown;
+mod users;
 mod validate;
 mod watch;
 mod write;
@@ -57,6 +59,7 @@ use self::hub_client::HubClient;
 pub(crate) use self::hub_client::Parameters;
 use self::mirrors::Mirrors;
 pub use self::mirrors::kind_of_template;
+pub use self::revisions::revisions_path;
 pub use self::template::to_manifest;
 pub use self::unknown::{UNKNOWN_CATEGORY, assumed_resource};
 use crate::Config;
@@ -82,6 +85,7 @@ pub struct Shadow {
     pub(crate) marker: Marker,
     mirrors: Arc<Mirrors>,
     copies: ownership::CopyIndex,
+    recent_lists: users::RecentLists,
     env: Env,
     shutdown: CancellationToken,
     /// Serialize edits of a Subscription's feeds, by a hash of its name.
@@ -230,6 +234,7 @@ impl Shadow {
             env,
             shutdown,
             feed_locks: Default::default(),
+            recent_lists: users::RecentLists::default(),
         }
     }
 
@@ -262,7 +267,10 @@ impl Shadow {
             .get(fleet_api::copies::PARAMETER)
             .filter(|it| !it.is_empty())
         {
-            Some(key) => Some(Scope::parse(&self.client, key).await?),
+            Some(key) => Some(Scope {
+                command: query.get(fleet_api::copies::COMMAND_PARAMETER).map(str::to_owned),
+                ..Scope::parse(&self.client, key).await?
+            }),
             None => None,
         };
         self.handle_kind(mirror, Route::Shadow, application, info, user, request)

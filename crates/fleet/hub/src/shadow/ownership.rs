@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use fleet_api::annotations::{KUBECTL_LAST_APPLIED, UNKNOWN_KIND};
-use fleet_api::apps::{Manifest, SUBSCRIPTIONS};
+use fleet_api::annotations::UNKNOWN_KIND;
+use fleet_api::apps::{HELM_CHARTS, Manifest, SUBSCRIPTIONS};
 use fleet_api::feed::Feed;
 use fleet_api::{copies, labels};
 use jiff::{SignedDuration, Timestamp};
 use kube_http::authz::Attributes;
+use kube_http::{RequestInfo, UserInfo};
 use machinery::{ApiError, ApiResource, Reason, meta};
 use serde_json::{Value, json};
 
@@ -59,11 +60,7 @@ impl Users {
 
 /// Returns the part of a template that is delivered.
 pub(super) fn content(manifest: &Value) -> Value {
-    let mut template = Manifest::view(manifest).template().clone();
-    meta::ensure_annotations(&mut template).remove(KUBECTL_LAST_APPLIED);
-    meta::ensure_metadata(&mut template)
-        .retain(|field, _| !matches!(field.as_str(), "uid" | "managedFields"));
-    template
+    distribution::revision::delivered(Manifest::view(manifest).template())
 }
 
 fn feed_of(manifest: &Value) -> Feed {
@@ -143,7 +140,7 @@ impl Shadow {
         shared: Option<&Value>,
     ) -> Result<Users, ApiError> {
         Ok(Users::new(
-            self.subscriptions_with(feed).await?,
+            self.subscriptions_for(ctx, feed).await?,
             ctx.application.as_ref(),
             feed,
             shared,
@@ -172,11 +169,18 @@ impl Shadow {
         old: Option<&Value>,
         next: &mut Value,
     ) -> Result<Placement, ApiError> {
-        if old.is_some_and(|it| Manifest::view(it).template() == Manifest::view(next).template()) {
+        let feed = feed_of(next);
+        let is_joining = ctx
+            .application
+            .as_ref()
+            .is_some_and(|it| !it.has_feed(&feed) && !it.has_copy(&feed));
+        if !is_joining
+            && old.is_some_and(|it| Manifest::view(it).template() == Manifest::view(next).template())
+        {
             return Ok(Placement::InPlace);
         }
-        let feed = feed_of(next);
         let Some(scope) = &ctx.application else {
+            self.require_all_or_none(ctx, old).await?;
             return self
                 .refuse_if_copied(ctx, &feed)
                 .await
@@ -194,12 +198,18 @@ impl Shadow {
             }
             return Ok(Placement::InPlace);
         }
-        if let Some(old) = old.filter(|it| content(it) == content(next)) {
+        // A command that is under way may not know of this application, and change the template in place.
+        let is_changing = is_joining
+            && users
+                .rivals
+                .iter()
+                .any(|it| fleet_api::change_set::held_by(it).is_some() && copies::is_supported(it));
+        if let Some(old) = old.filter(|it| content(it) == content(next) && !is_changing) {
             next["template"] = Manifest::view(old).template().clone();
             return Ok(Placement::InPlace);
         }
         self.require_writer(ctx, scope).await?;
-        if self.controllers_deliver_copies().await? {
+        if users.rivals.iter().any(copies::is_supported) || self.controllers_deliver_copies().await? {
             return Ok(Placement::Copy);
         }
         let user = users
@@ -245,6 +255,35 @@ impl Shadow {
         }
     }
 
+    /// Keeps the user of one application from changing, without naming it, a template that it shares with another. A user
+    /// of none of them has only the permissions on templates, and is not limited by them.
+    async fn require_all_or_none(&self, ctx: &Context<'_>, shared: Option<&Value>) -> Result<(), ApiError> {
+        // The controllers label a template with its users, which spares most writes the list of Subscriptions.
+        let labels = shared.and_then(meta::labels).into_iter().flatten();
+        let Some(shared) = shared.filter(|_| labels.filter(|it| *it.1 == *SUBSCRIPTIONS.kind).count() > 1)
+        else {
+            return Ok(());
+        };
+        let (mut is_user, mut denied) = (false, None);
+        for key in self
+            .users(ctx, &feed_of(shared), Some(shared))
+            .await?
+            .rivals
+            .iter()
+            .map(meta::namespaced_name)
+        {
+            if self.may_patch(ctx.user, &key).await? {
+                is_user = true
+            } else {
+                denied = Some(key)
+            }
+        }
+        match denied.filter(|_| is_user) {
+            Some(key) => self.require_feed_permission(ctx.user, &key).await,
+            None => Ok(()),
+        }
+    }
+
     /// Refuses a write that names no application while applications differ in the template.
     pub(super) async fn refuse_if_copied(&self, ctx: &Context<'_>, feed: &Feed) -> Result<(), ApiError> {
         if !self.copies.may_exist(feed) {
@@ -255,14 +294,53 @@ impl Shadow {
             return Ok(());
         };
         let message = format!(
-            "has other content in subscription {owner:?}; say which application to change, with --subscription or with its kubeconfig"
+            "has other content in subscription {owner:?}; change one application by applying all of its files, through its kubeconfig, or with `tombolo edit --subscription`"
         );
         Err(refusal(ctx, feed, &message))
+    }
+
+    /// Refuses a request through the kubeconfig of the Subscription `own` for a shared HelmChart that is not its to change,
+    /// or that it does not read. Such a request goes to the API server, and makes no copy.
+    pub(super) async fn refuse_foreign_chart(
+        &self,
+        own: &str,
+        info: &RequestInfo,
+        user: &UserInfo,
+    ) -> Result<(), ApiError> {
+        if info.name.is_empty() || matches!(&*info.verb, "list" | "watch") {
+            return Ok(());
+        }
+        self.client.require(user, &Attributes::from_request(info)).await?;
+        let feed = super::template::feed(&HELM_CHARTS, &info.namespace, &info.name);
+        let (own, others): (Vec<Value>, _) = self
+            .subscriptions_with(&feed)
+            .await?
+            .into_iter()
+            .partition(|it| meta::namespaced_name(it) == own);
+        let rival = others
+            .iter()
+            .find(|it| copies::is_application(it) && !copies::owns(it, &feed));
+        let problem = match rival {
+            _ if own.iter().any(|it| copies::owns(it, &feed)) => {
+                "is not the one that this Subscription delivers".to_owned()
+            }
+            Some(rival) if info.verb != "get" => format!(
+                "is delivered by subscription {:?} too",
+                meta::namespaced_name(rival)
+            ),
+            Some(_) | None => return Ok(()),
+        };
+        Err(ApiError::bad_request(format!(
+            "{feed} {problem}; use `tombolo get` or `tombolo edit` with --subscription"
+        )))
     }
 
     /// Refuses to delete what another application delivers or, for a request that names none, what has copies.
     pub(super) async fn check_deletion(&self, ctx: &Context<'_>, manifest: &Value) -> Result<(), ApiError> {
         let feed = feed_of(manifest);
+        if ctx.application.is_none() {
+            self.require_all_or_none(ctx, Some(manifest)).await?;
+        }
         match &ctx.application {
             Some(scope) if copies::owner(manifest).is_some() => self.require_writer(ctx, scope).await,
             // The endpoint only removes it from its Subscription.
@@ -308,6 +386,7 @@ impl Shadow {
             &copy_names(ctx.resource(), &scope.key, &feed)[0],
         );
         copies::mark_manifest(&mut copy, &scope.key);
+        fleet_api::revisions::set_writer(&mut copy, &ctx.user.name);
         if ctx.is_endpoint() {
             meta::set_label(&mut copy, &scope.label, labels::SCOPE_WRITTEN);
         }

@@ -1,5 +1,6 @@
 //! Creating and changing templates.
 
+use fleet_api::apps::Manifest;
 use http::header::{USER_AGENT, WARNING};
 use http::{HeaderValue, Response, StatusCode};
 use kube_http::authz::Attributes;
@@ -116,6 +117,7 @@ impl Shadow {
         }
         let mut manifest = to_manifest(resource, self.client.reserved(), validated.value, None);
         manifest["template"]["metadata"]["uid"] = json!(self.env.uuid());
+        fleet_api::revisions::set_writer(&mut manifest, &ctx.user.name);
         let is_unknown = ctx.mirror.source == Source::Unknown;
         if is_unknown {
             meta::set_annotation(&mut manifest, fleet_api::annotations::UNKNOWN_KIND, "true");
@@ -222,6 +224,7 @@ impl Shadow {
     ) -> Result<Response<Body>, ApiError> {
         if !ctx.options.dry_run {
             self.subscribe(ctx, &stored.value).await?;
+            self.request_revision(ctx, &stored.value).await;
             self.mirrors.wait_for_kind(&ctx.mirror, &stored.value).await;
         }
         let mut response = ctx.object(status, ctx.view().object(&stored.value))?;
@@ -286,6 +289,9 @@ impl Shadow {
                     value,
                     warnings: validated.warnings,
                 });
+            }
+            if Manifest::view(&next).template() != Manifest::view(&manifest).template() {
+                fleet_api::revisions::set_writer(&mut next, &ctx.user.name);
             }
             match self.client.replace_manifest(&next, &write_parameters(ctx)).await {
                 Ok(value) => {

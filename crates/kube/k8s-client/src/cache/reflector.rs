@@ -181,6 +181,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             self.account(entry.size, 0)?;
         }
         self.store.replace_all(objects);
+        self.store.observe(&resource_version);
         self.set_freshness(Freshness::Current);
         Ok(resource_version)
     }
@@ -218,6 +219,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             if let Err(error) = self.apply_event(event) {
                 return (Step::List, Err(error));
             }
+            self.store.observe(&resource_version);
         };
         let has_worked = has_events || started.elapsed() >= MIN_WATCH_DURATION;
         if has_worked {

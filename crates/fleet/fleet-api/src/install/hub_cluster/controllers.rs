@@ -138,7 +138,7 @@ fn deployer() -> Registration {
         rule(&["cluster.clusterpedia.io"], &["pediaclusters"], &["list"]),
         rule(&[""], &["nodes"], &["list"]),
         serde_json::json!({"nonResourceURLs": [names::HUB_STATE_PATH], "verbs": ["get"]}),
-        rule(&[TOMBOLO], &["payloads"], WRITE),
+        rule(&[TOMBOLO], &["payloads", "subscriptionrevisions"], WRITE),
         rule(&[TOMBOLO], &["overrides"], READ),
         // Those that Overrides take values from.
         rule(&[""], &["configmaps"], READ),
@@ -158,7 +158,11 @@ fn deployer() -> Registration {
     let managed: Vec<&str> = watches.iter().map(|it| &*it.plural).collect();
     rules.extend(manage(APPS, &managed));
     rules.extend(team_rules());
-    watches.extend([teams::TEAMS, crate::overrides::OVERRIDES]);
+    watches.extend([
+        teams::TEAMS,
+        crate::overrides::OVERRIDES,
+        crate::revisions::REVISIONS,
+    ]);
     watches.extend([payloads::PAYLOADS, rollouts::ROLLOUTS, kubernetes::SECRETS]);
     watches.extend([clusters::MANAGED_CLUSTERS, kubernetes::NAMESPACES]);
     Registration {

@@ -24,7 +24,11 @@ pub(super) fn roles() -> Vec<Value> {
         "tombolo:aggregate-to-view",
         vec![
             rule(&[APPS], &["subscriptions"], READ),
-            rule(&[TOMBOLO], &["rollouts", "sources"], READ),
+            rule(
+                &[TOMBOLO],
+                &["rollouts", "sources", "subscriptionrevisions"],
+                READ,
+            ),
         ],
     );
     // Kubernetes aggregates `view` into `edit`, and that into `admin`.
@@ -74,7 +78,11 @@ fn read_applications() -> Vec<Value> {
     let kinds = kinds.iter().flat_map(|it| &it.resources).map(String::as_str);
     vec![
         rule(&[APPS], &["subscriptions", "feedinventories", "helmcharts"], READ),
-        rule(&[TOMBOLO], &["rollouts", "sources"], READ),
+        rule(
+            &[TOMBOLO],
+            &["rollouts", "sources", "subscriptionrevisions"],
+            READ,
+        ),
         rule(
             &[SHADOW],
             &Vec::from_iter(kinds.filter(|it| *it != "secrets")),
@@ -90,7 +98,7 @@ fn team_member() -> Vec<Value> {
         rule(&[APPS], &["subscriptions", "helmcharts"], WRITE),
         rule(&[TOMBOLO], &["rollouts", "overrides", "sources"], WRITE),
         rule(&[SHADOW], &["*"], WRITE),
-        // The history for `rollout undo`, and the pull secrets and values of charts.
+        // The content of revisions, and the pull secrets and values of charts.
         rule(&[""], &["secrets", "configmaps"], WRITE),
     ];
     [read_applications(), write].concat()

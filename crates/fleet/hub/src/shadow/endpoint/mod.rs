@@ -9,6 +9,7 @@
 mod discovery;
 
 use bytes::Bytes;
+use fleet_api::apps::HELM_CHARTS;
 use http::header::{ACCEPT, CONTENT_TYPE, IF_NONE_MATCH, USER_AGENT};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
@@ -21,7 +22,7 @@ use serde_json::json;
 
 use super::catalog::{Catalog, Mirror, Source};
 use super::feeds::Scope;
-use super::{GROUP, Route, Shadow, VERSION, body};
+use super::{GROUP, Route, Shadow, VERSION, body, revisions};
 
 /// The resource of the group `proxies.clusternet.io` that holds the endpoint.
 pub(crate) const RESOURCE: &str = "templates";
@@ -75,6 +76,11 @@ impl Shadow {
         {
             return Err(kube_http::error::no_such_path());
         }
+        if let Some((subscription, rest)) = subscription.zip(path.strip_prefix(revisions::PATH))
+            && request.method() == Method::GET
+        {
+            return self.revisions(subscription, rest, user).await;
+        }
         let catalog = self.mirrors.loaded().await;
         if !info.is_resource_request {
             return self.discover(&catalog, &info, &request.into_parts().0).await;
@@ -83,6 +89,12 @@ impl Shadow {
         let mirror = mirror.filter(|it| it.versions.iter().any(|version| *version == info.version));
         let mirror = mirror.ok_or_else(kube_http::error::no_such_path)?;
         if mirror.source == Source::PassThrough {
+            if let Some((namespace, name)) =
+                subscription.filter(|_| mirror.resource.plural == HELM_CHARTS.plural)
+            {
+                self.refuse_foreign_chart(&format!("{namespace}/{name}"), &info, user)
+                    .await?;
+            }
             return self.pass_through(&catalog, &info, user, request).await;
         }
         let version = info.version.to_string();

@@ -1,6 +1,7 @@
 //! Tests the private copies of applications: when one is made, who sees it, and whose permissions apply.
 
 use apiserver::authz::{AllowAll, Authorizer, RoleRef, Rule};
+use distribution::revision::{self, Content, Snapshot, record};
 use fleet_api::annotations::{APPLIED_OBJECTS, CONTROLLER_FEATURES};
 use fleet_api::copies;
 use fleet_api::feed::Feed;
@@ -19,7 +20,7 @@ fn config_map(data: Value) -> Value {
 }
 
 impl Fixture {
-    /// Sends a request for an application, or for none if that is empty.
+    /// Sends a request for an application, or for none if that is empty. It may go on with other parameters.
     async fn send_for(&self, application: &str, method: &str, path: &str, body: &Value) -> (u16, Value) {
         self.send_by("jane", application, method, path, body).await
     }
@@ -250,7 +251,7 @@ impl Authorizer for OnlyStaging {
         request: &'a Attributes,
     ) -> BoxFuture<'a, Result<Decision, ApiError>> {
         let is_allowed = user.name != "dev"
-            || !matches!(&request.target, Target::Resource { resource, name, .. } if resource == "subscriptions" && name != "staging");
+            || !matches!(&request.target, Target::Resource { resource, name, .. } if resource == "subscriptions" && name != "staging" || resource == "configmaps" && ["", "private"].contains(&name.as_str()) && request.verb == "get");
         Box::pin(async move {
             Ok(if is_allowed {
                 Decision::allowed("")
@@ -304,5 +305,168 @@ async fn a_user_of_one_application_reaches_no_content_of_another() {
     }
     for application in ["prod", "canary"] {
         assert_eq!(fixture.data(application).await, json!({"k": application}));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revision_shows_only_what_its_reader_may_get() {
+    let fixture = Fixture::start_with(Env::system(), None, |_| Arc::new(OnlyStaging)).await;
+    let mut secret = config_map(json!({}));
+    secret["metadata"]["name"] = json!("private");
+    let mut paths = Vec::new();
+    for (application, contents) in [
+        ("prod", vec![config_map(json!({"k": "prod"}))]),
+        ("staging", vec![config_map(json!({"k": "own"})), secret]),
+    ] {
+        fixture.deliver(application, CONFIG_MAPS, &contents[0]).await;
+        let subscription = fixture
+            .client
+            .get(&apps::SUBSCRIPTIONS, Some("default"), application)
+            .await
+            .unwrap();
+        let mut records = Vec::new();
+        for template in contents {
+            let recording = record::plan(&record::View {
+                subscription: &subscription,
+                history: &revision::history(&records, &[]),
+                current: &Snapshot {
+                    content: Content::new(&subscription, vec![template], Vec::new(), Vec::new()),
+                    version: None,
+                },
+                origin: None,
+                writer: &|_| None,
+                rollout_versions: None,
+                secrets: &|_| None,
+                reserved_namespace: fleet_api::names::RESERVED_NAMESPACE,
+                now: Env::system().now(),
+            });
+            for (resource, objects) in [
+                (fleet_api::kubernetes::SECRETS, &recording.secrets),
+                (fleet_api::revisions::REVISIONS, &recording.records),
+            ] {
+                for object in objects {
+                    fixture
+                        .client
+                        .create(&resource, Some(machinery::meta::namespace(object)), object)
+                        .await
+                        .unwrap();
+                }
+            }
+            records.extend(recording.records.into_iter().map(Arc::new));
+        }
+        paths.extend(
+            [None, Some(1), Some(2), Some(3)]
+                .map(|number| hub::shadow::revisions_path(&subscription, number)),
+        );
+    }
+    let mut statuses = Vec::new();
+    for path in &paths {
+        let (status, body) = fixture
+            .request(UserInfo::new("dev", &[]), "GET", path, &[], &Value::Null)
+            .await;
+        assert_eq!(
+            body["templates"][0]["data"]["k"] == "own",
+            *path == paths[5],
+            "{path}: {body}"
+        );
+        statuses.push(status);
+    }
+    assert_eq!(statuses, [403, 403, 403, 403, 200, 200, 403, 404]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_under_way_does_not_change_an_application_that_arrives_meanwhile() {
+    let fixture = Fixture::start().await;
+    fixture
+        .deliver("prod", CONFIG_MAPS, &config_map(json!({"k": "first"})))
+        .await;
+    let hold = json!({"metadata": {"annotations": {fleet_api::annotations::CHANGE_SET: fleet_api::change_set::hold("apply-1", "uid")}}});
+    fixture
+        .client
+        .patch(
+            &apps::SUBSCRIPTIONS,
+            Some("default"),
+            "prod",
+            None,
+            k8s_client::Patch::Merge,
+            &hold,
+        )
+        .await
+        .unwrap();
+    let edit = async |value: &str| {
+        let patch = config_map(json!({"k": value}));
+        assert_eq!(
+            fixture
+                .send_for("prod&command=1", "PATCH", CONFIG_MAP, &patch)
+                .await
+                .0,
+            200
+        );
+    };
+    edit("second").await;
+    fixture
+        .deliver("staging", CONFIG_MAPS, &config_map(json!({"k": "second"})))
+        .await;
+    edit("third").await;
+    assert_eq!(
+        [fixture.data("prod").await, fixture.data("staging").await],
+        [json!({"k": "third"}), json!({"k": "second"})]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_user_of_one_application_does_not_change_a_template_for_all() {
+    let fixture = Fixture::start_with(Env::system(), None, |_| Arc::new(OnlyStaging)).await;
+    let mut shared = config_map(json!({"k": "same"}));
+    // As the controllers label it.
+    shared["metadata"]["labels"] = json!({"first": "Subscription", "second": "Subscription"});
+    for application in ["prod", "staging"] {
+        fixture.deliver(application, CONFIG_MAPS, &shared).await;
+    }
+    let edit = config_map(json!({"k": "edited"}));
+    for (user, method, body, status) in [
+        ("dev", "PATCH", &edit, 403),
+        ("dev", "DELETE", &Value::Null, 403),
+        ("jane", "PATCH", &edit, 200),
+    ] {
+        assert_eq!(
+            fixture.send_by(user, "", method, CONFIG_MAP, body).await.0,
+            status,
+            "{method} by {user}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kubeconfig_does_not_change_the_chart_of_another_application() {
+    let fixture = Fixture::start().await;
+    let chart = json!({
+        "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "metadata": {"namespace": "default", "name": "web"},
+        "spec": {"repo": "https://charts.example.com", "chart": "web", "version": "1.0.0", "targetNamespace": "shop"},
+    });
+    fixture
+        .client
+        .create(&apps::HELM_CHARTS, Some("default"), &chart)
+        .await
+        .unwrap();
+    for application in ["prod", "staging"] {
+        fixture
+            .deliver(application, CONFIG_MAPS, &config_map(json!({})))
+            .await;
+    }
+    fixture
+        .set_feeds("prod", &[Feed::from_object(&chart).to_value()])
+        .await;
+    let patch = json!({"spec": {"version": "2.0.0"}});
+    for (application, status) in [("staging", 400), ("prod", 200)] {
+        let endpoint = hub::shadow::endpoint_path(Some(("default", application)));
+        let path = format!(
+            "{endpoint}{}",
+            apps::HELM_CHARTS.path(Some("default"), Some("web"))
+        );
+        let (found, body) = fixture
+            .request(UserInfo::new("jane", &[]), "PATCH", &path, &MERGE, &patch)
+            .await;
+        assert_eq!(found, status, "{body}");
     }
 }

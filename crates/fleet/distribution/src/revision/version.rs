@@ -346,12 +346,21 @@ pub(crate) fn digest(uid: &str, content: &Value) -> String {
     name
 }
 
-fn pack(content: &Value) -> Vec<u8> {
+pub(super) fn pack(content: &Value) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     let written = encoder.write_all(content.to_string().as_bytes());
     written
         .and_then(|()| encoder.finish())
         .expect("writing into memory does not fail")
+}
+
+pub(super) fn decompress(packed: &[u8], limit: u64) -> Option<Value> {
+    let mut text = String::new();
+    GzDecoder::new(packed)
+        .take(limit)
+        .read_to_string(&mut text)
+        .ok()?;
+    serde_json::from_str(&text).ok()
 }
 
 pub(crate) fn unpack(
@@ -363,14 +372,8 @@ pub(crate) fn unpack(
     let Some(found) = get(&name) else {
         return Err(LoadError::Missing(name));
     };
-    let decode = || -> Option<Value> {
-        let mut text = String::new();
-        let packed = secret::bytes(&found, KEY)?;
-        let mut decoder = GzDecoder::new(packed.as_slice()).take(UNPACKED_LIMIT);
-        decoder.read_to_string(&mut text).ok()?;
-        serde_json::from_str(&text).ok()
-    };
-    let content = decode().filter(|content| digest(uid, content) == piece);
+    let decoded = secret::bytes(&found, KEY).and_then(|it| decompress(&it, UNPACKED_LIMIT));
+    let content = decoded.filter(|content| digest(uid, content) == piece);
     content.ok_or(LoadError::Corrupt(name))
 }
 

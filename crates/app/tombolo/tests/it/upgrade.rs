@@ -1,0 +1,88 @@
+//! Opens the data directory of a released hub, which `tests/data/make-hub.sh` has made.
+
+use e2e::Up;
+use e2e::cli::{eventually, expect};
+
+use super::bench;
+use super::revisions::{await_history, await_value, write};
+
+const ARCHIVE: &[u8] = include_bytes!("../data/hub-5eb59f08.tar.gz");
+
+fn start() -> Up {
+    let folder = tempfile::tempdir().unwrap();
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(ARCHIVE));
+    archive.unpack(folder.path().join("data")).unwrap();
+    Up::start_in(&bench(), folder, &["--members", "2"])
+}
+
+#[test]
+fn a_released_hub_keeps_its_histories_and_its_rollout_and_applies_nothing_again() {
+    let up = start();
+    await_history(&up, "web", &[1, 2, 3]);
+    await_history(&up, "shop", &[1, 2]);
+    for name in ["web", "api"] {
+        let observed = format!("get subscription {name} -o jsonpath=[{{.status.observedRevision}}]");
+        eventually(&up, &observed, 0, &[if name == "web" { "[3]" } else { "[1]" }]);
+    }
+    eventually(
+        &up,
+        "status",
+        0,
+        &[
+            "4/4 available",
+            "revision 2 is in wave second",
+            "waiting for approval",
+        ],
+    );
+    let log = up.process.output();
+    assert!(!log.contains("object applied"), "{log}");
+    // The Descriptions of `web` and of the first wave are the only ones that were ever edited.
+    let generations = expect(
+        &up,
+        "get descriptions -A -o jsonpath={..metadata.generation}",
+        0,
+        &[],
+    );
+    let count = |rewritten: bool| {
+        generations
+            .split_whitespace()
+            .filter(|it| (*it != "1") == rewritten)
+            .count()
+    };
+    assert_eq!((count(false), count(true)), (3, 2), "{generations}");
+
+    let approvals = "get rollout shop -o jsonpath={.status.wave}:{.status.waves[0].approvedAt}";
+    expect(&up, approvals, 0, &["2/2:20"]);
+    await_value(&up, "shop", ["2", "1"]);
+    expect(&up, "rollout approve shop", 0, &["revision 2 for wave second"]);
+    await_value(&up, "shop", ["2", "2"]);
+    expect(&up, "rollout status shop", 0, &["Complete"]);
+    expect(&up, "rollout undo shop", 0, &[]);
+    eventually(
+        &up,
+        "status shop",
+        0,
+        &["rolled back from revision 2 to revision 1", "RolledBack   1"],
+    );
+    await_value(&up, "shop", ["1", "1"]);
+
+    // The hand-written Subscription follows, and the Override that no revision has recorded stays.
+    expect(
+        &up,
+        "rollout undo web",
+        0,
+        &["rolled back to revision 2", "Override default/by-hand"],
+    );
+    await_value(&up, "web", ["2", "2"]);
+    expect(&up, "render web --cluster member-1", 0, &["by: hand"]);
+    await_history(&up, "web", &[1, 2, 3, 4]);
+
+    write(&up, "common.yaml", &[super::revisions::settings("common", "api")]);
+    expect(
+        &up,
+        "apply -f common.yaml --subscription api --prune=false",
+        0,
+        &[],
+    );
+    await_value(&up, "common", ["same", "api"]);
+}

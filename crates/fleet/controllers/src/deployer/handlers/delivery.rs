@@ -1,0 +1,158 @@
+//! Handles changes of what is rendered for a cluster: Bases, Descriptions, HelmReleases and payloads.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use distribution::Feed;
+use fleet_api::entry::{self, Digest};
+use fleet_api::{annotations, labels, payloads};
+use k8s_client::{Change, ObjectKey};
+use machinery::meta;
+use serde_json::Value;
+
+use super::{DELETION, FINALIZERS, annotated, changed, differs, template_job, uid_key};
+use crate::deployer::indexes::needs_reconcile;
+use crate::deployer::{Deployer, Job};
+use crate::index::IndexKey;
+
+impl Deployer {
+    pub(super) fn on_base(&self, change: &Change) {
+        fn view(base: &Value) -> impl PartialEq + use<'_> {
+            let metadata = machinery::json::entries(&base["metadata"])
+                .filter(|it| it.0 != "resourceVersion" && it.0 != "labels");
+            let labels = meta::labels(base)
+                .into_iter()
+                .flatten()
+                .filter(|it| it.0 != meta::uid(base));
+            (Vec::from_iter(metadata.chain(labels)), &base["spec"])
+        }
+        let lacks_own_label = meta::label(change.object(), meta::uid(change.object())).is_none();
+        if lacks_own_label || differs(change, view) {
+            self.wake_waiting(change.object());
+            self.queue.add(Job::Base(change.key.clone()));
+            self.enqueue_subscription(change.object(), Job::Subscription);
+            self.enqueue_rollouts_of(change.object());
+        }
+        if differs(change, |it| {
+            meta::annotation(it, annotations::BLOCKED).map(str::to_owned)
+        }) || changed(change, &[FINALIZERS])
+        {
+            self.enqueue_subscription(change.object(), Job::Status);
+        }
+        if changed(change, &["/spec/feeds"]) {
+            self.enqueue_templates(change);
+        }
+        // The version of a deleted Rollout may be unused now.
+        if change.states().any(has_version) && !change.new.as_deref().is_some_and(has_version) {
+            self.enqueue_subscription(change.object(), Job::Rollout);
+        }
+    }
+
+    /// Queues the templates that a Base uses or used, with a delay that batches the Bases of its Subscription.
+    fn enqueue_templates(&self, change: &Change) {
+        let states = [&change.old, &change.new].into_iter().flatten();
+        let feeds: Vec<Feed> = states.flat_map(|it| Feed::all_from_spec(it)).collect();
+        let owner = uid_key(change.object(), labels::SUBSCRIPTION_UID);
+        let mut indexes = self.indexes();
+        let subscription = indexes.subscriptions.find(&owner).pop();
+        let delay = subscription
+            .as_ref()
+            .map_or(Duration::ZERO, |it| self.summary_delay(it));
+        for template in indexes
+            .templates_for(&subscription.unwrap_or_default(), feeds)
+            .into_iter()
+            .filter_map(|(_, it)| it)
+        {
+            self.queue.add_after(template_job(&template), delay);
+        }
+    }
+
+    pub(super) fn on_description(&self, change: &Change) {
+        self.wake_waiting(change.object());
+        let is_changed = changed(change, &["/metadata", "/spec"]);
+        if is_changed && change.new.as_deref().is_some_and(needs_reconcile) {
+            self.queue.add(Job::Description(change.key.clone()));
+        }
+        if changed(change, &["/spec"]) {
+            let digests = |state: &Option<Arc<Value>>| -> BTreeSet<Digest> {
+                state.iter().flat_map(|it| entry::digests(it)).collect()
+            };
+            for dropped in digests(&change.old).difference(&digests(&change.new)) {
+                self.queue.add(Job::Payload(dropped.clone()));
+            }
+        }
+        let ownership = [
+            DELETION,
+            "/metadata/labels",
+            "/metadata/ownerReferences",
+            FINALIZERS,
+        ];
+        let version = |it: &Value| meta::annotation(it, annotations::VERSION).map(str::to_owned);
+        let metadata_changed = changed(change, &ownership) || differs(change, version);
+        if metadata_changed || changed(change, &["/spec"]) {
+            // The member can remove its labels and owner references, so also find the Base by name.
+            let named = distribution::render::base::base_name(&change.key.name)
+                .map(|it| ObjectKey::new(&*change.key.namespace, it));
+            if !named
+                .as_ref()
+                .is_some_and(|it| self.rendering.take_expected(it, change.new.as_deref()))
+            {
+                let owner = uid_key(change.object(), labels::CONFIG_UID);
+                for key in self.indexes().bases.keys(&[owner]).into_iter().chain(named) {
+                    self.queue.add(Job::Base(key));
+                }
+            }
+        }
+
+        if changed(
+            change,
+            &["/spec", "/status", DELETION, "/metadata/labels", FINALIZERS],
+        ) || annotated(
+            change,
+            &[annotations::DROPPED_OVERRIDES, annotations::HEALTH_CHECKS],
+        ) {
+            self.enqueue_subscription(change.object(), Job::Status);
+        }
+        // Another cluster may be waiting for this one's content or status.
+        if changed(change, &["/spec/raw", "/status/manifestStatuses", DELETION]) {
+            self.enqueue_waiting(meta::label(change.object(), labels::SUBSCRIPTION_UID));
+        }
+        if metadata_changed
+            || changed(change, &["/status"])
+            || annotated(change, &[annotations::HEALTH_CHECKS])
+        {
+            self.enqueue_rollouts_of(change.object());
+        }
+    }
+
+    pub(super) fn on_release(&self, change: &Change) {
+        let is_changed = differs(change, |it| (it["metadata"].clone(), it["spec"].clone()));
+        if is_changed && let Some(owner) = meta::controller(change.object()) {
+            let key = ObjectKey::new(&*change.key.namespace, owner.name);
+            self.queue.add(Job::Description(key));
+        }
+    }
+
+    pub(super) fn on_payload(&self, change: &Change) {
+        let Some(digest) = payloads::digest_from_name(&change.key.name) else {
+            return;
+        };
+        if change.new.is_none() {
+            let users = self
+                .indexes()
+                .descriptions
+                .keys(&[IndexKey::Payload(digest.clone())]);
+            for user in users {
+                if let Some(base) = distribution::render::base::base_name(&user.name) {
+                    self.queue.add(Job::Base(ObjectKey::new(&*user.namespace, base)));
+                }
+            }
+        }
+        self.queue.add(Job::Payload(digest));
+    }
+}
+
+fn has_version(base: &Value) -> bool {
+    meta::annotation(base, annotations::VERSION).is_some()
+}

@@ -1,0 +1,94 @@
+//! Handles changes of Rollouts and revisions.
+
+use std::collections::BTreeSet;
+
+use distribution::overrides::deferred;
+use fleet_api::rollouts::Rollout;
+use fleet_api::{annotations, apps, revisions};
+use k8s_client::{Change, ObjectKey};
+use machinery::meta;
+use serde_json::Value;
+
+use super::{differs, is_deleting};
+use crate::deployer::indexes::{is_deferred_override, subscription_key};
+use crate::deployer::{Deployer, Job};
+use crate::index::IndexKey;
+
+impl Deployer {
+    pub(super) fn on_rollout(&self, change: &Change) {
+        let view = |it: &Value| {
+            let view = [annotations::RETRY, annotations::UNDO, annotations::APPROVE]
+                .map(|key| it["metadata"]["annotations"][key].clone());
+            (it["spec"].clone(), is_deleting(it), view, it["status"].clone())
+        };
+        if !differs(change, view) {
+            return;
+        }
+        let states = [&change.old, &change.new].into_iter().flatten();
+        let name = |it: &Value| Rollout::view(it).spec().subscription().to_owned();
+        let names: BTreeSet<String> = states.map(|it| name(it)).collect();
+        let existence_changed = differs(change, |it| (name(it), is_deleting(it)));
+        for name in names {
+            let key = ObjectKey::new(&*change.key.namespace, name);
+            self.queue.add(Job::Rollout(key.clone()));
+            // The Bases depend on whether a Rollout controls them.
+            let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key);
+            if let Some(subscription) = subscription.filter(|_| existence_changed) {
+                self.enqueue_bases(&subscription);
+            }
+        }
+    }
+
+    /// Handles the creation or deletion of a revision's piece. Updates are ignored, because pieces are immutable.
+    pub(super) fn on_piece(&self, change: &Change) {
+        let owner =
+            meta::annotation(change.object(), annotations::REVISION_OF).and_then(|it| it.split_once('/'));
+        let (Some((namespace, name)), false) = (owner, change.old.is_some() && change.new.is_some()) else {
+            return;
+        };
+        let key = ObjectKey::new(namespace, name);
+        let Some(subscription) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key) else {
+            return self.enqueue_rollouts([key]);
+        };
+        let has_rollout = self.indexes().rollouts.has(&subscription_key(namespace, name));
+        match (is_deferred_override(change.object()), &change.new) {
+            (true, Some(_)) => self.enqueue_batched(&subscription, Job::Rollout),
+            // A Base stores its overrides itself, and does so again if one is deleted.
+            (true, None) => {
+                self.enqueue_batched(&subscription, Job::Rollout);
+                let bases = self
+                    .indexes()
+                    .bases
+                    .find(&IndexKey::Uid(meta::uid(&subscription).to_owned()));
+                for base in bases
+                    .iter()
+                    .filter(|it| deferred::needs_secret(it, &change.key.name))
+                {
+                    self.queue.add(Job::Base(ObjectKey::from_object(base)));
+                }
+            }
+            // A Base can be seen at its new version before the version's Secrets are.
+            (false, Some(_)) if has_rollout => {
+                self.enqueue_rollouts([key]);
+                self.enqueue_bases(&subscription);
+            }
+            (false, Some(_)) => self.enqueue_rollouts([key]),
+            (false, None) => {
+                self.forget_stored(&key, change.object());
+                self.enqueue_rollouts([key]);
+            }
+        }
+    }
+
+    pub(super) fn on_record(&self, change: &Change) {
+        let name = revisions::SubscriptionRevision::view(change.object())
+            .spec()
+            .subscription();
+        let key = ObjectKey::new(&*change.key.namespace, name);
+        if change.new.is_none() {
+            self.forget_stored(&key, change.object());
+        }
+        self.queue.add(Job::Status(key.clone()));
+        self.enqueue_rollouts([key]);
+    }
+}
