@@ -38,6 +38,7 @@ fn each_benchmark_replaces_only_its_own_section() {
             "fleet sources",
             "pairs",
             "pairs joins",
+            "pairs apply",
             "pairs agent",
             "pairs kubernetes",
             "console users",

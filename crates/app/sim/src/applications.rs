@@ -26,7 +26,7 @@ use super::handover::{hub_object, in_namespace};
 use super::scenario::{NAMESPACE, Run};
 use super::trace::Trace;
 use super::world::{
-    Change, DESCRIPTIONS, HUB, MANIFESTS, SECRETS, SUBSCRIPTIONS, World, deployment, key_of, owner,
+    Change, DESCRIPTIONS, HUB, MANIFESTS, REVISIONS, SECRETS, SUBSCRIPTIONS, World, deployment, key_of, owner,
 };
 use super::{SimConfig, helm, invariants};
 
@@ -104,7 +104,7 @@ pub(crate) fn is_ready_only_with_its_revision(world: &World, change: &Change<'_>
             .map(|it| Arc::new(it.1.clone()))
     };
     let records = world
-        .all(HUB, "apps.tombolo.io/subscriptionrevisions")
+        .all(HUB, REVISIONS)
         .filter(|it| meta::label(it.1, labels::SUBSCRIPTION_UID) == Some(meta::uid(new)));
     let history = revision::history(&Vec::from_iter(records.map(|it| Arc::new(it.1.clone()))), &[]);
     let Some(Ok(recorded)) = history

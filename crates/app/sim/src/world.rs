@@ -25,6 +25,7 @@ pub(crate) const APP_NAMESPACE: &str = "web";
 pub(crate) const APP_LABEL: (&str, &str) = ("demo", "nginx");
 
 pub(crate) const SUBSCRIPTIONS: &str = "apps.clusternet.io/subscriptions";
+pub(crate) const REVISIONS: &str = "apps.tombolo.io/subscriptionrevisions";
 pub(crate) const BASES: &str = "apps.clusternet.io/bases";
 pub(crate) const DESCRIPTIONS: &str = "apps.clusternet.io/descriptions";
 pub(crate) const MANIFESTS: &str = "apps.clusternet.io/manifests";
@@ -36,7 +37,9 @@ pub(crate) const PODS: &str = "pods";
 pub(crate) const SECRETS: &str = "secrets";
 
 /// The resources that are tracked in the hub, and those tracked in a member.
-const TRACKED_IN_HUB: [&str; 7] = [
+const TRACKED_IN_HUB: [&str; 9] = [
+    REVISIONS,
+    SECRETS,
     SUBSCRIPTIONS,
     BASES,
     DESCRIPTIONS,

@@ -169,7 +169,7 @@ rules:
   - nonResourceURLs: ["/tombolo/state"]
     verbs: ["get"]
   - apiGroups: ["apps.tombolo.io"]
-    resources: ["payloads"]
+    resources: ["payloads","subscriptionrevisions"]
     verbs: ["get","list","watch","create","update","patch","delete"]
   - apiGroups: ["apps.tombolo.io"]
     resources: ["overrides"]
@@ -286,6 +286,9 @@ rules:
   - apiGroups: ["apps.tombolo.io"]
     resources: ["teams","rollouts","overrides","sources"]
     verbs: ["get","list","watch"]
+  - apiGroups: ["apps.tombolo.io"]
+    resources: ["subscriptionrevisions"]
+    verbs: ["list"]
   - apiGroups: ["apps.clusternet.io"]
     resources: ["subscriptions"]
     verbs: ["patch"]
@@ -331,6 +334,30 @@ rules:
   - apiGroups: ["","events.k8s.io"]
     resources: ["events"]
     verbs: ["create","patch","update"]
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "Role"
+metadata:
+  name: "tombolo-hub-revisions"
+  namespace: "clusternet-reserved"
+rules:
+  - apiGroups: [""]
+    resources: ["secrets"]
+    verbs: ["list"]
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "RoleBinding"
+metadata:
+  name: "tombolo-hub-revisions"
+  namespace: "clusternet-reserved"
+roleRef:
+  apiGroup: "rbac.authorization.k8s.io"
+  kind: "Role"
+  name: "tombolo-hub-revisions"
+subjects:
+  - kind: "ServiceAccount"
+    name: "clusternet-hub"
+    namespace: "clusternet-system"
 ---
 apiVersion: "rbac.authorization.k8s.io/v1"
 kind: "Role"
@@ -392,7 +419,7 @@ rules:
     verbs: ["get","list","watch","create","update","patch","delete"]
   - apiGroups: [""]
     resources: ["secrets"]
-    verbs: ["get","list","watch","create","update","patch","delete"]
+    verbs: ["get"]
   - apiGroups: ["apps.clusternet.io"]
     resources: ["globalizations","localizations"]
     verbs: ["get","list","watch"]
@@ -507,7 +534,7 @@ rules:
     resources: ["subscriptions"]
     verbs: ["get","list","watch"]
   - apiGroups: ["apps.tombolo.io"]
-    resources: ["rollouts","sources"]
+    resources: ["rollouts","sources","subscriptionrevisions"]
     verbs: ["get","list","watch"]
 ---
 apiVersion: "rbac.authorization.k8s.io/v1"
@@ -519,7 +546,7 @@ rules:
     resources: ["subscriptions","feedinventories","helmcharts"]
     verbs: ["get","list","watch"]
   - apiGroups: ["apps.tombolo.io"]
-    resources: ["rollouts","sources"]
+    resources: ["rollouts","sources","subscriptionrevisions"]
     verbs: ["get","list","watch"]
   - apiGroups: ["shadow"]
     resources: ["namespaces","pods","services","configmaps","serviceaccounts","persistentvolumeclaims","endpoints","limitranges","resourcequotas","podtemplates","replicationcontrollers","deployments","replicasets","statefulsets","daemonsets","controllerrevisions","jobs","cronjobs","horizontalpodautoscalers","ingresses","networkpolicies","poddisruptionbudgets","endpointslices","leases"]
@@ -540,7 +567,7 @@ rules:
     resources: ["subscriptions","feedinventories","helmcharts"]
     verbs: ["get","list","watch"]
   - apiGroups: ["apps.tombolo.io"]
-    resources: ["rollouts","sources"]
+    resources: ["rollouts","sources","subscriptionrevisions"]
     verbs: ["get","list","watch"]
   - apiGroups: ["shadow"]
     resources: ["namespaces","pods","services","configmaps","serviceaccounts","persistentvolumeclaims","endpoints","limitranges","resourcequotas","podtemplates","replicationcontrollers","deployments","replicasets","statefulsets","daemonsets","controllerrevisions","jobs","cronjobs","horizontalpodautoscalers","ingresses","networkpolicies","poddisruptionbudgets","endpointslices","leases"]
@@ -592,7 +619,7 @@ rules:
     resources: ["subscriptions","feedinventories","helmcharts"]
     verbs: ["get","list","watch"]
   - apiGroups: ["apps.tombolo.io"]
-    resources: ["rollouts","sources"]
+    resources: ["rollouts","sources","subscriptionrevisions"]
     verbs: ["get","list","watch"]
   - apiGroups: ["shadow"]
     resources: ["namespaces","pods","services","configmaps","serviceaccounts","persistentvolumeclaims","endpoints","limitranges","resourcequotas","podtemplates","replicationcontrollers","deployments","replicasets","statefulsets","daemonsets","controllerrevisions","jobs","cronjobs","horizontalpodautoscalers","ingresses","networkpolicies","poddisruptionbudgets","endpointslices","leases"]
@@ -631,7 +658,7 @@ rules:
     resources: ["subscriptions","feedinventories","helmcharts"]
     verbs: ["get","list","watch"]
   - apiGroups: ["apps.tombolo.io"]
-    resources: ["rollouts","sources"]
+    resources: ["rollouts","sources","subscriptionrevisions"]
     verbs: ["get","list","watch"]
   - apiGroups: ["shadow"]
     resources: ["namespaces","pods","services","configmaps","serviceaccounts","persistentvolumeclaims","endpoints","limitranges","resourcequotas","podtemplates","replicationcontrollers","deployments","replicasets","statefulsets","daemonsets","controllerrevisions","jobs","cronjobs","horizontalpodautoscalers","ingresses","networkpolicies","poddisruptionbudgets","endpointslices","leases"]
@@ -982,6 +1009,67 @@ metadata:
   name: "tombolo-source-subscriptions"
 spec:
   policyName: "tombolo-source-subscriptions"
+  validationActions: ["Deny"]
+---
+apiVersion: "admissionregistration.k8s.io/v1"
+kind: "ValidatingAdmissionPolicy"
+metadata:
+  annotations:
+    helm.sh/resource-policy: "keep"
+  name: "tombolo-revision-authors"
+spec:
+  matchConstraints:
+    resourceRules:
+      - apiGroups: ["apps.clusternet.io"]
+        apiVersions: ["*"]
+        operations: ["CREATE","UPDATE"]
+        resources: ["subscriptions"]
+        scope: "*"
+  validations:
+    - expression: "(object == null ? '' : object.metadata.?annotations[?'apps.tombolo.io/revision-author'].orValue('')) in ['', (oldObject == null ? '' : oldObject.metadata.?annotations[?'apps.tombolo.io/revision-author'].orValue('')), request.userInfo.username]"
+      message: "the annotation apps.tombolo.io/revision-author may name only the user who writes it"
+      reason: "Forbidden"
+---
+apiVersion: "admissionregistration.k8s.io/v1"
+kind: "ValidatingAdmissionPolicyBinding"
+metadata:
+  annotations:
+    helm.sh/resource-policy: "keep"
+  name: "tombolo-revision-authors"
+spec:
+  policyName: "tombolo-revision-authors"
+  validationActions: ["Deny"]
+---
+apiVersion: "admissionregistration.k8s.io/v1"
+kind: "ValidatingAdmissionPolicy"
+metadata:
+  annotations:
+    helm.sh/resource-policy: "keep"
+  name: "tombolo-chart-copies"
+spec:
+  matchConstraints:
+    resourceRules:
+      - apiGroups: ["apps.clusternet.io"]
+        apiVersions: ["*"]
+        operations: ["CREATE","UPDATE","DELETE"]
+        resources: ["helmcharts"]
+        scope: "*"
+  validations:
+    - expression: "!(object == null ? '' : object.metadata.?annotations[?'apps.tombolo.io/copy-for'].orValue('')).contains('/') || has(namespaceObject.metadata.deletionTimestamp) || authorizer.group('apps.clusternet.io').resource('subscriptions').namespace((object == null ? '' : object.metadata.?annotations[?'apps.tombolo.io/copy-for'].orValue('')).split('/')[0]).name((object == null ? '' : object.metadata.?annotations[?'apps.tombolo.io/copy-for'].orValue('')).split('/')[1]).check('patch').allowed()"
+      message: "this HelmChart belongs to the Subscription in its annotation apps.tombolo.io/copy-for, and changing it needs permission to patch that"
+      reason: "Forbidden"
+    - expression: "!(oldObject == null ? '' : oldObject.metadata.?annotations[?'apps.tombolo.io/copy-for'].orValue('')).contains('/') || has(namespaceObject.metadata.deletionTimestamp) || authorizer.group('apps.clusternet.io').resource('subscriptions').namespace((oldObject == null ? '' : oldObject.metadata.?annotations[?'apps.tombolo.io/copy-for'].orValue('')).split('/')[0]).name((oldObject == null ? '' : oldObject.metadata.?annotations[?'apps.tombolo.io/copy-for'].orValue('')).split('/')[1]).check('patch').allowed()"
+      message: "this HelmChart belongs to the Subscription in its annotation apps.tombolo.io/copy-for, and changing it needs permission to patch that"
+      reason: "Forbidden"
+---
+apiVersion: "admissionregistration.k8s.io/v1"
+kind: "ValidatingAdmissionPolicyBinding"
+metadata:
+  annotations:
+    helm.sh/resource-policy: "keep"
+  name: "tombolo-chart-copies"
+spec:
+  policyName: "tombolo-chart-copies"
   validationActions: ["Deny"]
 ---
 apiVersion: "admissionregistration.k8s.io/v1"

@@ -158,6 +158,23 @@ fn groups(object: &Value, condition: &Value) -> Vec<cause::Group> {
     cause::parse_groups(text(&condition["message"]), &Feed::all_from_spec(object))
 }
 
+fn is_at_a_gate(rollout: &Value) -> bool {
+    let reason = text(&condition(rollout, reasons::PROGRESSING)["reason"]);
+    [reasons::WAITING_FOR_APPROVAL, reasons::WAITING_FOR_WINDOW].contains(&reason)
+}
+
+/// Whether all that is unavailable are feeds that some clusters have not been given.
+fn lacks_only_new_feeds(subscription: &Value, available: &Value) -> bool {
+    let (groups, undelivered) = (
+        groups(subscription, available),
+        cause::Reason::Unavailable("is not delivered".to_owned()),
+    );
+    !groups.is_empty()
+        && groups
+            .iter()
+            .all(|it| it.omitted == 0 && it.causes.iter().all(|it| it.reason == undelivered))
+}
+
 /// Returns the problem that makes a Subscription unhealthy, if any.
 fn problem(
     snapshot: &Snapshot,
@@ -225,6 +242,16 @@ fn problem(
             ));
         }
         return (applied["status"] == "False").then(|| error("NotApplied", "is not fully applied", applied));
+    }
+    if rollout.is_some_and(is_at_a_gate) && lacks_only_new_feeds(subscription, available) {
+        let phrase = "has objects that wait for their wave";
+        return Some(condition_problem(
+            Severity::Warning,
+            "Progressing",
+            subscription,
+            phrase,
+            available,
+        ));
     }
     let bound = bound_clusters(subscription, members);
     let unready = bound

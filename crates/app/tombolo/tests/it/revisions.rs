@@ -152,7 +152,13 @@ fn a_source_is_ready_with_its_revision_and_names_the_commits_that_touched_it() {
         git(&up, "-C deploy add .");
         git(&up, &format!("-C deploy commit -m {subject}"));
     };
-    let commit_app = |value: &str| commit("web/app.yaml", &[settings("app", value)], "Change");
+    let commit_app = |value: &str| {
+        commit(
+            "web/app.yaml",
+            &[settings("app", value), settings("new", "")],
+            "Change",
+        )
+    };
     let ready = "get source web -o jsonpath=[{.status.conditions[?(@.type=='Ready')].status}]";
     git(&up, "init -b main deploy");
     commit("web/app.yaml", &[settings("app", "one")], "Add");

@@ -91,7 +91,11 @@ async fn rolls_out_in_waves_and_rolls_back_across_a_restart() {
     let complete = await_phase(&fleet, "Complete").await;
     let version = meta::annotation(&first, annotations::VERSION).unwrap();
     assert_eq!(complete["status"]["stableVersion"], version);
-    assert_eq!(revisions(&fleet).await, 2, "a template and an index");
+    assert_eq!(
+        revisions(&fleet).await,
+        3,
+        "a template, and the indexes of content and version"
+    );
 
     // A bad version, with a controller restart halfway through.
     set_text(&fleet, "bad").await;
@@ -127,13 +131,21 @@ async fn rolls_out_in_waves_and_rolls_back_across_a_restart() {
         let description = await_and_report(&fleet, namespace, "bad", "Success").await;
         assert_eq!(meta::annotation(&description, annotations::VERSION), None);
     }
+    let again = fleet.await_one(&apps::BASES, &edge).await;
+    assert_eq!(meta::annotation(&again, annotations::VERSION), None);
+
+    // The history stays until its Subscription is gone.
+    assert_eq!(revisions(&fleet).await, 6);
+    fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
+    let released = json!({"metadata": {"finalizers": null}});
+    fleet
+        .patch(&apps::SUBSCRIPTIONS, "default", "app", None, &released)
+        .await;
     fleet
         .wait("the revision Secrets to be deleted", async || {
             (revisions(&fleet).await == 0).then_some(())
         })
         .await;
-    let again = fleet.await_one(&apps::BASES, &edge).await;
-    assert_eq!(meta::annotation(&again, annotations::VERSION), None);
     fleet.stop().await;
 }
 
