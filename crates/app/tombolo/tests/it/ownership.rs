@@ -1,9 +1,16 @@
 //! Two applications with the same object names, through the commands.
 
-use e2e::Up;
-use e2e::cli::{eventually, expect};
+use std::path::Path;
 
-use super::{TEMPLATES, await_image, bench, git, write_app};
+use e2e::cli::{eventually, expect};
+use e2e::{Up, wait_for};
+use fleet_api::kubernetes::{ROLE_BINDINGS, ROLES};
+use fleet_client::{Hub, HubLocation, Namespaces};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use super::revisions::settings;
+use super::{PATIENCE, TEMPLATES, await_image, bench, git, write_app};
 
 const NAME: &str = "clusters.clusternet.io/cluster-name";
 
@@ -31,6 +38,28 @@ fn await_images(up: &Up, [first, second]: [&str; 2]) {
 
 fn write(up: &Up, file: &str, text: &str) {
     std::fs::write(up.folder.path().join(file), text).unwrap();
+}
+
+fn edits_must_name_the_application(up: &Up) {
+    for command in [
+        "scale deployment web --replicas 7",
+        "label deployment web a=b",
+        "annotate deployment web c=d",
+    ] {
+        expect(
+            up,
+            &format!("{command} -n shop"),
+            1,
+            &["default/prod, default/staging", "--subscription"],
+        );
+        expect(
+            up,
+            &format!("{command} -n shop --subscription typo"),
+            1,
+            &["\"default/typo\" not found"],
+        );
+        expect(up, &format!("{command} -n shop --subscription staging"), 0, &[]);
+    }
 }
 
 #[test]
@@ -90,25 +119,7 @@ fn each_application_is_planned_changed_undone_and_deleted_alone() {
     expect(&up, "rollout undo staging", 0, &["rolled back to revision 1"]);
     await_images(&up, ["nginx:1", "nginx:2"]);
 
-    for command in [
-        "scale deployment web --replicas 7",
-        "label deployment web a=b",
-        "annotate deployment web c=d",
-    ] {
-        expect(
-            &up,
-            &format!("{command} -n shop"),
-            1,
-            &["default/prod, default/staging", "--subscription"],
-        );
-        expect(
-            &up,
-            &format!("{command} -n shop --subscription typo"),
-            1,
-            &["\"default/typo\" not found"],
-        );
-        expect(&up, &format!("{command} -n shop --subscription staging"), 0, &[]);
-    }
+    edits_must_name_the_application(&up);
     // The Namespace is equal in both until now.
     expect(
         &up,
@@ -468,5 +479,130 @@ fn a_command_with_a_subscriptions_kubeconfig_changes_only_that_application() {
     for (name, label) in [("staging", "[staging]"), ("prod", "[]")] {
         let line = format!("get namespace shop --subscription {name} -o jsonpath=[{{.metadata.labels.of}}]");
         expect(&up, &line, 0, &[label]);
+    }
+}
+
+async fn connect(kubeconfig: &Path) -> k8s_client::Client {
+    let location = HubLocation {
+        kubeconfig: Some(kubeconfig.to_owned()),
+        ..HubLocation::default()
+    };
+    Hub::connect(&location, Namespaces::FromContext)
+        .await
+        .unwrap()
+        .client
+}
+
+/// Grants a user these rules in `default`, and writes a kubeconfig that is named after the user.
+async fn add_user(up: &Up, user: &str, rules: Value) {
+    let admin = up.data().join("kubeconfig");
+    let role = json!({"metadata": {"name": user}, "rules": rules});
+    let binding = json!({"metadata": {"name": user}, "subjects": [{"kind": "User", "name": user}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": user}});
+    for (resource, object) in [(ROLES, role), (ROLE_BINDINGS, binding)] {
+        connect(&admin)
+            .await
+            .create(&resource, Some("default"), &object)
+            .await
+            .unwrap();
+    }
+    let mut kubeconfig = codec::yaml::parse_one(&std::fs::read_to_string(admin).unwrap()).unwrap();
+    kubeconfig["users"][0]["user"]["as"] = json!(user);
+    write(up, user, &kubeconfig.to_string());
+}
+
+#[test]
+fn the_user_of_one_application_reaches_no_template_of_another() {
+    let up = Up::start(&bench(), &["--members", "2"]);
+    let files = [
+        (
+            "prod",
+            vec![
+                settings("app", "prod"),
+                settings("equal", "both"),
+                settings("only", "prod"),
+            ],
+        ),
+        (
+            "staging",
+            vec![settings("app", "staging"), settings("equal", "both")],
+        ),
+    ];
+    for (name, objects) in &files {
+        super::revisions::write(&up, &format!("{name}.yaml"), objects);
+        expect(
+            &up,
+            &format!("apply -f {name}.yaml --subscription {name} --to env={name}"),
+            0,
+            &[],
+        );
+    }
+    let templates = json!({"apiGroups": ["shadow"], "resources": ["configmaps"], "verbs": ["*"]});
+    let staging = json!({"apiGroups": ["apps.clusternet.io"], "resources": ["subscriptions"],
+        "resourceNames": ["staging"], "verbs": ["get", "patch"]});
+    let runtime = Runtime::new().unwrap();
+    runtime.block_on(add_user(&up, "developer", json!([templates, staging])));
+    runtime.block_on(add_user(&up, "librarian", json!([templates])));
+    let get = |user: &str, rest: &str| {
+        let path = format!("/apis/shadow/v1alpha1/namespaces/default/configmaps{rest}");
+        runtime
+            .block_on(async { connect(&up.folder.path().join(user)).await.get_path(&path).await })
+            .map(|it| it.to_string())
+            .map_err(|it| it.to_string())
+    };
+    for user in ["developer", "librarian"] {
+        wait_for("the role", PATIENCE, || get(user, "/equal"));
+    }
+
+    for rest in [
+        "/app",
+        "/only",
+        "/only?subscription=default/prod",
+        "?watch=true",
+        "?watch=true&subscription=default/prod",
+    ] {
+        let error = get("developer", rest).unwrap_err();
+        assert!(error.contains(r#""prod" is forbidden"#), "{rest}: {error}");
+    }
+    for rest in ["", "?subscription=default/prod", "?subscription=default/staging"] {
+        let list = get("developer", rest).unwrap();
+        assert!(
+            list.contains(r#""v":"both""#) && !list.contains(r#""v":"prod""#),
+            "{rest}: {list}"
+        );
+    }
+    for line in [
+        "label configmap only a=b",
+        "label configmap equal a=b",
+        "delete configmap only",
+    ] {
+        expect(
+            &up,
+            &format!("{line} --kubeconfig developer"),
+            1,
+            &[r#""prod" is forbidden"#],
+        );
+    }
+    assert!(get("librarian", "/app").unwrap().contains(r#""v":"prod""#));
+
+    // Its own object of that name inherits nothing.
+    super::revisions::write(
+        &up,
+        "more.yaml",
+        &[settings("app", "staging"), settings("only", "staging")],
+    );
+    expect(
+        &up,
+        "apply -f more.yaml --subscription staging --kubeconfig developer",
+        0,
+        &[],
+    );
+    for name in ["staging", "prod"] {
+        expect(
+            &up,
+            &format!("get configmap only --subscription {name} -o yaml"),
+            0,
+            &[&format!("v: {name}")],
+        );
     }
 }

@@ -7,14 +7,14 @@
 
 use clock::fnv1a;
 use fleet_api::apps::Manifest;
-use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::apps::Subscription;
 use fleet_api::copies;
 use fleet_api::feed::Feed;
 use kube_http::UserInfo;
-use kube_http::authz::Attributes;
 use machinery::{ApiError, ApiResource, Reason, meta};
 use serde_json::{Value, json};
 
+use super::audience::permission;
 use super::hub_client::HubClient;
 use super::ownership::{Placement, content};
 use super::{Context, Shadow};
@@ -123,17 +123,6 @@ pub(super) fn is_namespace(resource: &ApiResource) -> bool {
 
 fn has_feed(subscription: &Value, template: &Value) -> bool {
     Subscription::view(subscription).has_feed(&Feed::from_object(template))
-}
-
-fn patch_attributes(subscription: &str) -> Attributes {
-    let (namespace, name) = subscription.split_once('/').unwrap_or_default();
-    Attributes::resource(
-        "patch",
-        &SUBSCRIPTIONS.group,
-        &SUBSCRIPTIONS.plural,
-        namespace,
-        name,
-    )
 }
 
 impl Shadow {
@@ -257,14 +246,15 @@ impl Shadow {
     }
 
     pub(super) async fn may_patch(&self, user: &UserInfo, key: &str) -> Result<bool, ApiError> {
-        self.client.allows(user, &patch_attributes(key)).await
+        self.client.allows(user, &permission("patch", key)).await
     }
 
     pub(super) async fn require_feed_permission(&self, user: &UserInfo, key: &str) -> Result<(), ApiError> {
         if self.may_patch(user, key).await? {
             return Ok(());
         }
-        Err(patch_attributes(key).forbidden(user, "this request changes the Subscription's feeds or content"))
+        Err(permission("patch", key)
+            .forbidden(user, "this request changes the Subscription's feeds or content"))
     }
 
     async fn edit_feeds(

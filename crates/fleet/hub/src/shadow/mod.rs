@@ -6,6 +6,7 @@
 //! templates. A template keeps `managedFields` from its first server-side apply on. [`endpoint`] serves the same
 //! templates under the standard URLs.
 
+mod audience;
 mod body;
 mod catalog;
 mod client_apply;
@@ -86,6 +87,8 @@ pub struct Shadow {
     mirrors: Arc<Mirrors>,
     copies: ownership::CopyIndex,
     recent_lists: users::RecentLists,
+    /// Which users may get or patch all Subscriptions.
+    fleet_wide: extension::delegated::cache::Cache<()>,
     env: Env,
     shutdown: CancellationToken,
     /// Serialize edits of a Subscription's feeds, by a hash of its name.
@@ -235,6 +238,7 @@ impl Shadow {
             shutdown,
             feed_locks: Default::default(),
             recent_lists: users::RecentLists::default(),
+            fleet_wide: extension::delegated::cache::Cache::default(),
         }
     }
 
@@ -409,7 +413,7 @@ impl Shadow {
             ctx.name().is_empty() && ctx.info.verb != "create" && it.has_copies()
                 || ctx.info.verb == "watch" && it.has_copies()
         }) {
-            self.require_reader(ctx, scope).await?;
+            self.require_reader(ctx, &scope.key).await?;
         }
         let sees_templates = !CONTROL_PLANE.contains(&ctx.user.name.as_str());
         match (ctx.info.verb.as_str(), ctx.info.subresource.as_str()) {
@@ -500,7 +504,9 @@ impl Shadow {
         let found = self
             .locate(ctx, ctx.resource(), ctx.namespace(), ctx.name())
             .await?;
-        found.ok_or_else(|| ctx.not_found())
+        let found = found.ok_or_else(|| ctx.not_found())?;
+        self.require_audience(ctx, &found).await?;
+        Ok(found)
     }
 
     /// Finds the Manifest of a shared template.

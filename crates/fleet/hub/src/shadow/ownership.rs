@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use fleet_api::annotations::UNKNOWN_KIND;
-use fleet_api::apps::{HELM_CHARTS, Manifest, SUBSCRIPTIONS};
+use fleet_api::apps::{HELM_CHARTS, Manifest};
 use fleet_api::feed::Feed;
 use fleet_api::{copies, labels};
 use jiff::{SignedDuration, Timestamp};
@@ -93,7 +93,7 @@ impl Shadow {
         let Some(scope) = ctx.application.as_ref().filter(|it| it.has_copy(&feed)) else {
             return self.find_manifest(resource, namespace, name).await;
         };
-        self.require_reader(ctx, scope).await?;
+        self.require_reader(ctx, &scope.key).await?;
         for candidate in copy_names(resource, &scope.key, &feed) {
             let found = self.client.get_manifest(&candidate).await?;
             if found
@@ -104,23 +104,6 @@ impl Shadow {
             }
         }
         Ok(None)
-    }
-
-    /// Checks that the caller may read an application's copies.
-    pub(super) async fn require_reader(&self, ctx: &Context<'_>, scope: &Scope) -> Result<(), ApiError> {
-        let (namespace, name) = scope.key.split_once('/').unwrap_or_default();
-        let get = Attributes::resource(
-            "get",
-            &SUBSCRIPTIONS.group,
-            &SUBSCRIPTIONS.plural,
-            namespace,
-            name,
-        );
-        // The endpoint's users need only the permission to change the feeds.
-        if self.client.allows(ctx.user, &get).await? || self.may_patch(ctx.user, &scope.key).await? {
-            return Ok(());
-        }
-        Err(get.forbidden(ctx.user, "the template belongs to that Subscription"))
     }
 
     /// Checks that the caller may change content that is one application's among several.
@@ -180,7 +163,9 @@ impl Shadow {
             return Ok(Placement::InPlace);
         }
         let Some(scope) = &ctx.application else {
-            self.require_all_or_none(ctx, old).await?;
+            if let Some(old) = old {
+                self.require_all_writers(ctx, old).await?;
+            }
             return self
                 .refuse_if_copied(ctx, &feed)
                 .await
@@ -255,35 +240,6 @@ impl Shadow {
         }
     }
 
-    /// Keeps the user of one application from changing, without naming it, a template that it shares with another. A user
-    /// of none of them has only the permissions on templates, and is not limited by them.
-    async fn require_all_or_none(&self, ctx: &Context<'_>, shared: Option<&Value>) -> Result<(), ApiError> {
-        // The controllers label a template with its users, which spares most writes the list of Subscriptions.
-        let labels = shared.and_then(meta::labels).into_iter().flatten();
-        let Some(shared) = shared.filter(|_| labels.filter(|it| *it.1 == *SUBSCRIPTIONS.kind).count() > 1)
-        else {
-            return Ok(());
-        };
-        let (mut is_user, mut denied) = (false, None);
-        for key in self
-            .users(ctx, &feed_of(shared), Some(shared))
-            .await?
-            .rivals
-            .iter()
-            .map(meta::namespaced_name)
-        {
-            if self.may_patch(ctx.user, &key).await? {
-                is_user = true
-            } else {
-                denied = Some(key)
-            }
-        }
-        match denied.filter(|_| is_user) {
-            Some(key) => self.require_feed_permission(ctx.user, &key).await,
-            None => Ok(()),
-        }
-    }
-
     /// Refuses a write that names no application while applications differ in the template.
     pub(super) async fn refuse_if_copied(&self, ctx: &Context<'_>, feed: &Feed) -> Result<(), ApiError> {
         if !self.copies.may_exist(feed) {
@@ -339,7 +295,7 @@ impl Shadow {
     pub(super) async fn check_deletion(&self, ctx: &Context<'_>, manifest: &Value) -> Result<(), ApiError> {
         let feed = feed_of(manifest);
         if ctx.application.is_none() {
-            self.require_all_or_none(ctx, Some(manifest)).await?;
+            self.require_all_writers(ctx, manifest).await?;
         }
         match &ctx.application {
             Some(scope) if copies::owner(manifest).is_some() => self.require_writer(ctx, scope).await,

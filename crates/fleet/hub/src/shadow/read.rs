@@ -46,18 +46,24 @@ impl Shadow {
                 all.add(key, ctx.query.get(key).unwrap_or_default())
             })
             .add("labelSelector", &selector(ctx, options)?);
-        self.client
-            .list_manifests(parameters)
-            .await
-            .map_err(|error| ctx.translate(error, ""))
+        self.list_manifests(ctx, parameters).await
     }
 
     pub(super) async fn read_all(&self, ctx: &Context<'_>, options: &ListOptions) -> Result<Value, ApiError> {
         let parameters = Parameters::default().add("labelSelector", &selector(ctx, options)?);
-        self.client
-            .list_manifests(parameters)
-            .await
-            .map_err(|error| ctx.translate(error, ""))
+        self.list_manifests(ctx, parameters).await
+    }
+
+    async fn list_manifests(&self, ctx: &Context<'_>, parameters: Parameters) -> Result<Value, ApiError> {
+        let listed = self.client.list_manifests(parameters).await;
+        let (mut list, audience) = (
+            listed.map_err(|error| ctx.translate(error, ""))?,
+            self.audience(ctx, "get").await?,
+        );
+        if let Some(items) = list["items"].as_array_mut() {
+            items.retain(|it| audience.withholder(it).is_none());
+        }
+        Ok(list)
     }
 }
 

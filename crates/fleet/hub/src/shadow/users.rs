@@ -55,7 +55,7 @@ impl Shadow {
         self.holders(&self.all_subscriptions(ctx).await?, feed).await
     }
 
-    async fn all_subscriptions(&self, ctx: &Context<'_>) -> Result<List, ApiError> {
+    pub(super) async fn all_subscriptions(&self, ctx: &Context<'_>) -> Result<List, ApiError> {
         let (command, now) = (command_of(ctx), Instant::now());
         let recent = {
             let mut lists = self.recent_lists.0.locked();

@@ -43,6 +43,7 @@ impl Shadow {
         ctx: &Context<'_>,
         request: &ListOptions,
     ) -> Result<Response<Body>, ApiError> {
+        self.require_watcher(ctx).await?;
         let (presenter, view) = (ctx.presenter()?, ctx.view());
         let mut pending = VecDeque::new();
         let mut resource_version = request.revision.clone();

@@ -14,10 +14,10 @@ const TTL: Duration = Duration::from_secs(10);
 /// How many answers are kept.
 const CAPACITY: usize = 4_096;
 
-type Key = [u8; 32];
+pub type Key = [u8; 32];
 
 /// The key of some parts.
-pub(super) fn key(parts: &[&[u8]]) -> Key {
+pub fn key(parts: &[&[u8]]) -> Key {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update((part.len() as u64).to_be_bytes());
@@ -27,7 +27,8 @@ pub(super) fn key(parts: &[&[u8]]) -> Key {
 }
 
 /// A bounded cache whose entries expire.
-pub(super) struct Cache<V>(Mutex<BTreeMap<Key, (Instant, V)>>);
+#[derive(Debug)]
+pub struct Cache<V>(Mutex<BTreeMap<Key, (Instant, V)>>);
 
 impl<V> Default for Cache<V> {
     fn default() -> Self {
@@ -36,13 +37,13 @@ impl<V> Default for Cache<V> {
 }
 
 impl<V: Clone> Cache<V> {
-    pub(super) fn get(&self, key: &Key) -> Option<V> {
+    pub fn get(&self, key: &Key) -> Option<V> {
         let entries = self.0.locked();
         let (since, value) = entries.get(key)?;
         (since.elapsed() < TTL).then(|| value.clone())
     }
 
-    pub(super) fn put(&self, key: Key, value: V) {
+    pub fn put(&self, key: Key, value: V) {
         let mut entries = self.0.locked();
         if entries.len() >= CAPACITY {
             entries.retain(|_, (since, _)| since.elapsed() < TTL);

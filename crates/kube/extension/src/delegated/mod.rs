@@ -2,7 +2,7 @@
 //! token and access reviews to kube-apiserver ([`TokenReviewer`], [`AccessReviewer`]), and dispatches to group
 //! handlers. Entry: [`Delegated`].
 
-mod cache;
+pub mod cache;
 pub mod fuzz;
 mod trust;
 

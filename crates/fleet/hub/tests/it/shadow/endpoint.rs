@@ -321,3 +321,39 @@ async fn impersonated_requests_carry_user_extras() {
     assert_eq!(status, 201, "{created}");
     assert_eq!(fixture.feeds("a").await, ["m"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_finished_helm_operation_requests_a_revision() {
+    use fleet_api::revisions::{AUTHOR, FEATURE, Request};
+
+    let fixture = Fixture::start().await.with_subscriptions(&["a", "old"]).await;
+    let (client, namespace) = (&fixture.client, Some("default"));
+    let mut announced = client.get(&apps::SUBSCRIPTIONS, namespace, "a").await.unwrap();
+    meta::set_annotation(
+        &mut announced,
+        fleet_api::annotations::CONTROLLER_FEATURES,
+        FEATURE,
+    );
+    client
+        .replace(&apps::SUBSCRIPTIONS, namespace, "a", &announced)
+        .await
+        .unwrap();
+    for (scope, name, status, is_requested) in [
+        ("old", "sh.helm.release.v1.db.v1", "deployed", false),
+        ("a", "ordinary", "deployed", false),
+        ("a", "sh.helm.release.v1.web.v1", "pending-install", false),
+        ("a", "sh.helm.release.v1.web.v2", "deployed", true),
+    ] {
+        let record = json!({"metadata": {"name": name, "labels": {"status": status}}});
+        assert_eq!(fixture.status(scope, "POST", CONFIG_MAPS, &record).await, 201);
+        let subscription = client.get(&apps::SUBSCRIPTIONS, namespace, scope).await.unwrap();
+        assert_eq!(
+            (
+                Request::of(&subscription).is_some(),
+                meta::annotation(&subscription, AUTHOR)
+            ),
+            (is_requested, is_requested.then_some("jane")),
+            "{name}"
+        );
+    }
+}
