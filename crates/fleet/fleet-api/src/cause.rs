@@ -15,6 +15,9 @@ use crate::feed::Feed;
 pub const UNDIVIDED_MESSAGE: &str = "no subscriber of the selected clusters has a weight above 0, so replicas are \
      not divided: each cluster gets all of them";
 
+/// Why an object is unavailable in a cluster whose Descriptions lack it.
+pub const NOT_DELIVERED: &str = "is not delivered";
+
 const SEPARATOR: &str = "; ";
 const AFTER_COUNT: &str = " cluster(s): ";
 const MORE_EXAMPLES: &str = ", …";

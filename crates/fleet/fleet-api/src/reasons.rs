@@ -21,6 +21,8 @@ pub const INVALID_DEPENDENCIES: &str = "InvalidDependencies";
 /// Condition type and event (warning) of a Subscription: a JSON patch was dropped for a missing path. A Tombolo
 /// extension.
 pub const OVERRIDES_DROPPED: &str = "OverridesDropped";
+/// Reason of [`AVAILABLE`] at `False`: some objects are not available in some clusters.
+pub const NOT_AVAILABLE: &str = "NotAvailable";
 /// Reason of [`APPLIED`] and [`AVAILABLE`] at `False`: the Subscription is being deleted.
 pub const DELETING: &str = "Deleting";
 /// Reason of [`APPLIED`] and [`AVAILABLE`] at `Unknown`: the controllers are down, or have not seen an edit yet.

@@ -46,7 +46,7 @@ fn health<'a>(object: &'a Value, subscription: &Value) -> (Health, Option<&'a Va
     let is_outdated = if meta::kind(object) == meta::kind(subscription) {
         let is_about_objects = Health::of(object) == Health::Ready
             || Health::of(object) == Health::Stalled
-                && ready.is_some_and(|it| it["reason"] == "NotAvailable");
+                && ready.is_some_and(|it| it["reason"] == fleet_api::reasons::NOT_AVAILABLE);
         is_about_objects && !revisions::is_observed(subscription)
     } else {
         let status = Rollout::view(object).status();

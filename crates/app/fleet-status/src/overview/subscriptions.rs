@@ -167,7 +167,7 @@ fn is_at_a_gate(rollout: &Value) -> bool {
 fn lacks_only_new_feeds(subscription: &Value, available: &Value) -> bool {
     let (groups, undelivered) = (
         groups(subscription, available),
-        cause::Reason::Unavailable("is not delivered".to_owned()),
+        cause::Reason::Unavailable(cause::NOT_DELIVERED.to_owned()),
     );
     !groups.is_empty()
         && groups

@@ -13,6 +13,7 @@ mod rollout;
 mod settle;
 mod status;
 mod summaries;
+mod template_status;
 mod tenancy;
 mod values;
 mod waits;
@@ -64,7 +65,7 @@ pub(crate) enum Job {
     Policy(ObjectKey),
     /// The revisions and Rollouts of the Subscription with this key. They share one job, so they are never reconciled
     /// concurrently.
-    Rollout(ObjectKey),
+    Revisions(ObjectKey),
     /// The Secrets and ConfigMaps that a Subscription's Overrides take values from.
     Values(ObjectKey),
     /// The status of a Manifest's template.
@@ -91,6 +92,7 @@ pub(crate) struct Deployer {
     dependency_waits: Waits,
     values_sources: ObjectWatches<Job>,
     rendering: Rendering,
+    template_statuses: template_status::Queued,
     tenancy: Mutex<Arc<Tenancy>>,
     reserved_namespace: String,
     /// The size of the smallest Description that the hub rejected as too large.
@@ -134,6 +136,7 @@ pub(crate) async fn run(
         summaries: Mutex::default(),
         waits: Waits::default(),
         rendering: Rendering::default(),
+        template_statuses: template_status::Queued::default(),
         tenancy: Mutex::new(tenancy::read(shared)),
         reserved_namespace: config.reserved_namespace.clone(),
         rejected_size: AtomicUsize::new(usize::MAX),

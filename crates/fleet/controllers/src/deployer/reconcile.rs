@@ -40,7 +40,7 @@ impl Deployer {
             Job::Payload(digest) => self.sync_payload(&digest).await,
             Job::Chart(key) => self.protect(&apps::HELM_CHARTS, &key).await,
             Job::Policy(key) => self.sync_policy(&key).await,
-            Job::Rollout(key) => self.sync_rollout(&key).await,
+            Job::Revisions(key) => self.sync_rollout(&key).await,
             Job::TemplateStatus(key) => self.sync_template_status(&key).await,
             Job::Values(key) => self.sync_values(key).await,
             Job::EarlierApplications => self.mark_applications().await,

@@ -277,7 +277,7 @@ impl Deployer {
             .then(|| self.debounce(subscription, &inputs, fingerprint))
             .flatten()
         {
-            self.queue.add_after(Job::Rollout(key), remaining);
+            self.queue.add_after(Job::Revisions(key), remaining);
             return Ok(());
         }
         let current = inputs.snapshot(subscription);

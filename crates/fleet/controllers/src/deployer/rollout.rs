@@ -174,7 +174,7 @@ impl Deployer {
                 self.changed_feeds(base, subscription, &rendered, &effective)
             },
             unmet_dependency: &|namespace| {
-                self.unmet_dependency(subscription.as_deref()?, namespace, &Job::Rollout(key.clone()))
+                self.unmet_dependency(subscription.as_deref()?, namespace, &Job::Revisions(key.clone()))
             },
             secrets: &stored.secrets_by_name(),
             recorded_secrets,

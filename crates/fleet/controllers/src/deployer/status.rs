@@ -1,27 +1,21 @@
-//! Reconciles the status of Subscriptions and of their templates.
+//! Reconciles the status of Subscriptions.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clock::MutexExt as _;
 use distribution::Feed;
 use distribution::revision::version::Version;
-use distribution::status::{self, template};
-use fleet_api::apps::Manifest;
-use fleet_api::{apps, clusters, kstatus, reasons};
+use distribution::status;
+use fleet_api::{apps, clusters, reasons};
 use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
 
-use super::indexes::{feed_key, subscription_key};
 use super::reconcile::lookup;
 use super::rendering::Rendered;
 use super::{Deployer, Job};
 use crate::index::IndexKey;
-
-/// The shortest time between two writes of a template's status.
-const TEMPLATE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies what a Base is rendered from: a Rollout's version, or else these generations of the templates.
 pub(super) fn content_id(version: Option<&Version>, templates: &[(Feed, Option<Arc<Value>>)]) -> u64 {
@@ -36,7 +30,11 @@ pub(super) fn version_id(version: &str) -> u64 {
 }
 
 impl Deployer {
-    fn with_status_view<T>(&self, subscription: &Value, read: impl FnOnce(&status::View<'_>) -> T) -> T {
+    pub(super) fn with_status_view<T>(
+        &self,
+        subscription: &Value,
+        read: impl FnOnce(&status::View<'_>) -> T,
+    ) -> T {
         let revision = self.observed_revision(subscription);
         let counts = self.indexes().replica_counts(subscription);
         let templates = self.indexes().templates_of(subscription);
@@ -101,69 +99,5 @@ impl Deployer {
                 self.summary_delay(subscription),
             );
         }
-    }
-
-    pub(super) fn enqueue_template_status(&self, manifest: &Value, delay: Duration) {
-        if manifest.get("template").is_some_and(kstatus::has_fleet_status) {
-            self.queue.add_after(
-                Job::TemplateStatus(ObjectKey::from_object(manifest)),
-                delay.max(TEMPLATE_STATUS_INTERVAL),
-            );
-        }
-    }
-
-    pub(super) async fn sync_template_status(&self, key: &ObjectKey) -> Outcome {
-        let Some(manifest) = self
-            .shared
-            .cache(&apps::MANIFESTS)
-            .get_key(key)
-            .filter(|it| !meta::is_deleting(it))
-        else {
-            return Outcome::Done;
-        };
-        let feed = Feed::from_object(Manifest::view(&manifest).template());
-        let mut users = self.indexes().subscriptions.find(&feed_key(&feed));
-        users.retain(|it| {
-            !meta::is_deleting(it)
-                && self.tenancy().may_hold(meta::namespace(it), &feed)
-                && apps::Subscription::view(it).has_feed(&feed)
-                && fleet_api::copies::reads(it, &manifest)
-        });
-        let fold = |view: &status::View<'_>| {
-            let rendered = self.rendered_namespaces(view);
-            template::fold(view, &manifest, &|namespace| rendered.contains(namespace))
-        };
-        let folded = Vec::from_iter(users.iter().map(|it| self.with_status_view(it, fold)));
-        self.execute(
-            &manifest,
-            reasons::FAILED_AGGREGATE_STATUS,
-            template::plan(&manifest, &folded),
-        )
-        .await
-    }
-
-    /// Returns the cluster namespaces whose Descriptions have a Subscription's current templates.
-    fn rendered_namespaces<'a>(&self, view: &status::View<'a>) -> BTreeSet<&'a str> {
-        let subscription = view.subscription;
-        let has_rollout = self.indexes().rollouts.has(&subscription_key(
-            meta::namespace(subscription),
-            meta::name(subscription),
-        ));
-        let version = has_rollout.then(|| {
-            Version::current(
-                subscription,
-                view.template,
-                &self.versioned_overrides(subscription),
-            )
-        });
-        let templates = self.indexes().templates_of(subscription);
-        let current = content_id(version.and_then(Result::ok).as_ref(), &templates);
-        let contents = self.rendering.contents.locked();
-        let rendered = view.bases.iter().filter(|it| {
-            contents
-                .get(&ObjectKey::from_object(it))
-                .is_some_and(|it| it.content == current)
-        });
-        rendered.map(|it| meta::namespace(it)).collect()
     }
 }

@@ -461,7 +461,7 @@ impl Aggregate {
         let (status, generation, now) = (&view.subscription["status"], view.generation, view.now);
         let (applied, available) = (
             ("NotApplied", "have everything applied"),
-            ("NotAvailable", "have everything available"),
+            (reasons::NOT_AVAILABLE, "have everything available"),
         );
         let mut own = vec![
             self.unapplied

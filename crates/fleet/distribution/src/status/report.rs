@@ -159,7 +159,7 @@ impl ClusterReport {
             _ if self.unapplied.is_some() => None,
             Some(delivered) if !feed.is_chart() => (delivered < objects)
                 .then(|| format!("might not be delivered: only {delivered} of {objects} object(s) are")),
-            Some(_) | None => Some("is not delivered".to_owned()),
+            Some(_) | None => Some(cause::NOT_DELIVERED.to_owned()),
         };
         if undelivered.is_some() {
             return FeedReport {

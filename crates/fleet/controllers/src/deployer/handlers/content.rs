@@ -85,7 +85,7 @@ impl Deployer {
                 if existence_changed || is_edit {
                     self.queue.add(Job::Status(key.clone()));
                 }
-                self.queue.add(Job::Rollout(key.clone()));
+                self.queue.add(Job::Revisions(key.clone()));
                 self.queue.add(Job::Inventory(key));
             }
             if differs(change, |it| meta::uid(it).to_owned()) {

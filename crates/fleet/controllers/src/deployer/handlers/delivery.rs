@@ -45,7 +45,7 @@ impl Deployer {
         }
         // The version of a deleted Rollout may be unused now.
         if change.states().any(has_version) && !change.new.as_deref().is_some_and(has_version) {
-            self.enqueue_subscription(change.object(), Job::Rollout);
+            self.enqueue_subscription(change.object(), Job::Revisions);
         }
     }
 

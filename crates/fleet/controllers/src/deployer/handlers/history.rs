@@ -30,7 +30,7 @@ impl Deployer {
         let existence_changed = differs(change, |it| (name(it), is_deleting(it)));
         for name in names {
             let key = ObjectKey::new(&*change.key.namespace, name);
-            self.queue.add(Job::Rollout(key.clone()));
+            self.queue.add(Job::Revisions(key.clone()));
             // The Bases depend on whether a Rollout controls them.
             let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key);
             if let Some(subscription) = subscription.filter(|_| existence_changed) {
@@ -52,10 +52,10 @@ impl Deployer {
         };
         let has_rollout = self.indexes().rollouts.has(&subscription_key(namespace, name));
         match (is_deferred_override(change.object()), &change.new) {
-            (true, Some(_)) => self.enqueue_batched(&subscription, Job::Rollout),
+            (true, Some(_)) => self.enqueue_batched(&subscription, Job::Revisions),
             // A Base stores its overrides itself, and does so again if one is deleted.
             (true, None) => {
-                self.enqueue_batched(&subscription, Job::Rollout);
+                self.enqueue_batched(&subscription, Job::Revisions);
                 let bases = self
                     .indexes()
                     .bases

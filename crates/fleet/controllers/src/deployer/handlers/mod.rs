@@ -97,11 +97,11 @@ impl Deployer {
             let mut jobs = vec![Job::Subscription(key.clone())];
             jobs.extend(indexes.bases.keys(&uid).into_iter().map(Job::Base));
             jobs.extend(indexes.descriptions.keys(&uid).into_iter().map(Job::Description));
-            jobs.extend([Job::Status(key.clone()), Job::Rollout(key)]);
+            jobs.extend([Job::Status(key.clone()), Job::Revisions(key)]);
             jobs.extend(
                 templates
                     .iter()
-                    .flat_map(|it| [template_job(it), Job::TemplateStatus(ObjectKey::from_object(it))]),
+                    .flat_map(|it| [template_job(it), self.template_statuses.job(it)]),
             );
             groups.push((written, jobs));
         }
@@ -137,7 +137,7 @@ impl Deployer {
     /// Queues the revisions and Rollouts of Subscriptions whose content may have changed.
     pub(super) fn enqueue_rollouts(&self, subscriptions: impl IntoIterator<Item = ObjectKey>) {
         for key in subscriptions {
-            self.queue.add(Job::Rollout(key));
+            self.queue.add(Job::Revisions(key));
         }
     }
 
@@ -147,7 +147,7 @@ impl Deployer {
         let indexes = self.indexes();
         for subscription in indexes.subscriptions.find(&owner) {
             if indexes.has_rollout_state(&ObjectKey::from_object(&subscription)) {
-                self.enqueue_batched(&subscription, Job::Rollout);
+                self.enqueue_batched(&subscription, Job::Revisions);
             }
         }
     }

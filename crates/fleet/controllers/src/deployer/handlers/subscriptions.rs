@@ -167,7 +167,7 @@ impl Deployer {
         }
         let key = ObjectKey::from_object(subscription);
         if self.indexes().has_rollout_state(&key) {
-            self.enqueue_batched(subscription, Job::Rollout);
+            self.enqueue_batched(subscription, Job::Revisions);
         }
         self.queue
             .add_after(Job::Status(key), self.summary_delay(subscription));

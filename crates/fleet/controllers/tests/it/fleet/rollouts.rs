@@ -135,7 +135,11 @@ async fn rolls_out_in_waves_and_rolls_back_across_a_restart() {
     assert_eq!(meta::annotation(&again, annotations::VERSION), None);
 
     // The history stays until its Subscription is gone.
-    assert_eq!(revisions(&fleet).await, 6);
+    fleet
+        .wait("both revisions to be recorded", async || {
+            (revisions(&fleet).await == 6).then_some(())
+        })
+        .await;
     fleet.delete(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
     let released = json!({"metadata": {"finalizers": null}});
     fleet

@@ -1,0 +1,201 @@
+//! Reconciles the status of templates.
+//!
+//! Each template has its own job, which writes it. Reading a Subscription's state costs as much as all its templates, so
+//! the first job to run plans for the others that are due.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use clock::MutexExt as _;
+use distribution::Feed;
+use distribution::revision::version::Version;
+use distribution::status::{self, template};
+use fleet_api::apps::Manifest;
+use fleet_api::{apps, copies, kstatus, reasons};
+use k8s_client::controller::Plan;
+use k8s_client::{ObjectKey, Outcome};
+use machinery::meta;
+use serde_json::Value;
+
+use super::indexes::{feed_key, subscription_key};
+use super::status::content_id;
+use super::{Deployer, Job};
+
+/// The shortest time between two writes of a template's status.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The templates whose jobs are queued.
+#[derive(Default)]
+pub(super) struct Queued(Mutex<BTreeMap<ObjectKey, State>>);
+
+enum State {
+    Due,
+    /// Another template's job is planning for it.
+    Planning,
+    /// Nothing has changed since this plan was made.
+    Planned(Plan),
+}
+
+impl Queued {
+    /// Returns the job of a template, and discards what was planned for it.
+    pub(super) fn job(&self, manifest: &Value) -> Job {
+        let key = ObjectKey::from_object(manifest);
+        self.0.locked().insert(key.clone(), State::Due);
+        Job::TemplateStatus(key)
+    }
+
+    /// Keeps those of the Manifests that are due, for which the caller then plans.
+    fn claim(&self, manifests: &mut Vec<Arc<Value>>) {
+        let mut all = self.0.locked();
+        manifests.retain(|manifest| match all.get_mut(&ObjectKey::from_object(manifest)) {
+            Some(state @ State::Due) => {
+                *state = State::Planning;
+                true
+            }
+            Some(State::Planning | State::Planned(_)) | None => false,
+        });
+    }
+
+    fn store(&self, manifest: &Value, plan: Plan) {
+        if let Some(state @ State::Planning) = self.0.locked().get_mut(&ObjectKey::from_object(manifest)) {
+            *state = State::Planned(plan);
+        }
+    }
+
+    fn take(&self, key: &ObjectKey) -> Option<Plan> {
+        match self.0.locked().remove(key)? {
+            State::Planned(plan) => Some(plan),
+            State::Due | State::Planning => None,
+        }
+    }
+}
+
+impl Deployer {
+    pub(super) fn enqueue_template_status(&self, manifest: &Value, delay: Duration) {
+        if manifest.get("template").is_some_and(kstatus::has_fleet_status) {
+            self.queue
+                .add_after(self.template_statuses.job(manifest), delay.max(INTERVAL));
+        }
+    }
+
+    pub(super) async fn sync_template_status(&self, key: &ObjectKey) -> Outcome {
+        let planned = self.template_statuses.take(key);
+        let manifest = self.shared.cache(&apps::MANIFESTS).get_key(key);
+        let Some(manifest) = manifest.filter(|it| !meta::is_deleting(it)) else {
+            return Outcome::Done;
+        };
+        let plan = planned.unwrap_or_else(|| self.plan_with_siblings(&manifest));
+        self.execute(&manifest, reasons::FAILED_AGGREGATE_STATUS, plan)
+            .await
+    }
+
+    /// Returns the plan for a Manifest, and stores those for the other templates of its first Subscription that are due.
+    fn plan_with_siblings(&self, manifest: &Arc<Value>) -> Plan {
+        let first = self.users_of(manifest).into_iter().next();
+        let templates = first
+            .map(|it| self.indexes().templates_of(&it))
+            .unwrap_or_default();
+        let mut manifests = Vec::from_iter(templates.into_iter().filter_map(|it| it.1));
+        manifests.retain(|it| it.get("template").is_some() && meta::uid(it) != meta::uid(manifest));
+        self.template_statuses.claim(&mut manifests);
+        // One may have changed between the first read and the claim.
+        let cache = self.shared.cache(&apps::MANIFESTS);
+        let mut manifests = Vec::from_iter(
+            manifests
+                .iter()
+                .filter_map(|it| cache.get_key(&ObjectKey::from_object(it))),
+        );
+        manifests.insert(0, Arc::clone(manifest));
+
+        let mut users = BTreeMap::<ObjectKey, (Arc<Value>, Vec<usize>)>::new();
+        for (index, manifest) in manifests.iter().enumerate() {
+            for user in self.users_of(manifest) {
+                users
+                    .entry(ObjectKey::from_object(&user))
+                    .or_insert((user, Vec::new()))
+                    .1
+                    .push(index);
+            }
+        }
+        let mut folded = Vec::from_iter(manifests.iter().map(|_| Vec::new()));
+        for (user, indexes) in users.into_values() {
+            self.with_status_view(&user, |view| {
+                let rendered = self.rendered_namespaces(view);
+                for index in indexes {
+                    folded[index].push(template::fold(view, &manifests[index], &|it| {
+                        rendered.contains(it)
+                    }));
+                }
+            });
+        }
+        for (sibling, folded) in manifests.iter().zip(&folded).skip(1) {
+            self.template_statuses
+                .store(sibling, template::plan(sibling, folded));
+        }
+        template::plan(manifest, &folded[0])
+    }
+
+    /// Returns the Subscriptions that deliver a Manifest.
+    fn users_of(&self, manifest: &Value) -> Vec<Arc<Value>> {
+        let feed = Feed::from_object(Manifest::view(manifest).template());
+        let mut users = self.indexes().subscriptions.find(&feed_key(&feed));
+        users.retain(|it| {
+            !meta::is_deleting(it)
+                && self.tenancy().may_hold(meta::namespace(it), &feed)
+                && apps::Subscription::view(it).has_feed(&feed)
+                && copies::reads(it, manifest)
+        });
+        users
+    }
+
+    /// Returns the cluster namespaces whose Descriptions have a Subscription's current templates.
+    fn rendered_namespaces<'a>(&self, view: &status::View<'a>) -> BTreeSet<&'a str> {
+        let subscription = view.subscription;
+        let has_rollout = self.indexes().rollouts.has(&subscription_key(
+            meta::namespace(subscription),
+            meta::name(subscription),
+        ));
+        let version = has_rollout.then(|| {
+            Version::current(
+                subscription,
+                view.template,
+                &self.versioned_overrides(subscription),
+            )
+        });
+        let templates = self.indexes().templates_of(subscription);
+        let current = content_id(version.and_then(Result::ok).as_ref(), &templates);
+        let contents = self.rendering.contents.locked();
+        let rendered = view.bases.iter().filter(|it| {
+            contents
+                .get(&ObjectKey::from_object(it))
+                .is_some_and(|it| it.content == current)
+        });
+        rendered.map(|it| meta::namespace(it)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_change_discards_the_plan_whenever_it_comes() {
+        let manifest = Arc::new(json!({"metadata": {"namespace": "reserved", "name": "web"}}));
+        for change_at in [None, Some(0), Some(1)] {
+            let (queued, mut claimed) = (Queued::default(), vec![Arc::clone(&manifest)]);
+            let change = |step| (change_at == Some(step)).then(|| queued.job(&manifest));
+            queued.job(&manifest);
+            queued.claim(&mut claimed);
+            assert_eq!(claimed.len(), 1);
+            change(0);
+            queued.store(&manifest, Plan::default());
+            change(1);
+            let key = ObjectKey::from_object(&manifest);
+            assert_eq!(queued.take(&key).is_some(), change_at.is_none(), "{change_at:?}");
+            assert!(queued.take(&key).is_none(), "a retry plans again");
+        }
+    }
+}
