@@ -75,7 +75,8 @@ pub(crate) async fn apply_from(
     let all = confinement.skip_namespaces(all);
     confinement.check(&all, options.subscribe.as_ref()).await?;
     let mut subscriptions = applied::subscriptions(hub, name).await?;
-    let hub = &hub.for_command(&subscriptions);
+    // The hub may answer the command's reads from the Subscriptions as they were before its writes.
+    let (after_writes, hub) = (hub, &hub.for_command(&subscriptions));
     let owner = name.and_then(|it| it.find(&subscriptions));
     let mut plan = ApplyPlan::new(hub, all, options, &subscriptions, owner, &mut failures, observer).await?;
     if options.dry_run != DryRunMode::No {
@@ -116,7 +117,7 @@ pub(crate) async fn apply_from(
         recorder.request(hub, &seen).await;
     }
     hold.release(hub, writes).await?;
-    recorder.finish(hub).await;
+    recorder.finish(after_writes).await;
     Ok(())
 }
 

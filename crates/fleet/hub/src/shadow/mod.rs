@@ -86,7 +86,8 @@ pub struct Shadow {
     pub(crate) marker: Marker,
     mirrors: Arc<Mirrors>,
     copies: ownership::CopyIndex,
-    recent_lists: users::RecentLists,
+    recent_lists: users::Recent<users::List>,
+    recent_scopes: users::Recent<Scope>,
     /// Which users may get or patch all Subscriptions.
     fleet_wide: extension::delegated::cache::Cache<()>,
     env: Env,
@@ -237,7 +238,8 @@ impl Shadow {
             env,
             shutdown,
             feed_locks: Default::default(),
-            recent_lists: users::RecentLists::default(),
+            recent_lists: users::Recent::new(),
+            recent_scopes: users::Recent::new(),
             fleet_wide: extension::delegated::cache::Cache::default(),
         }
     }
@@ -267,16 +269,7 @@ impl Shadow {
             None => self.first_of_its_kind(info, user, request).await?,
         };
         let query = Query::parse(request.uri().query().unwrap_or_default());
-        let application = match query
-            .get(fleet_api::copies::PARAMETER)
-            .filter(|it| !it.is_empty())
-        {
-            Some(key) => Some(Scope {
-                command: query.get(fleet_api::copies::COMMAND_PARAMETER).map(str::to_owned),
-                ..Scope::parse(&self.client, key).await?
-            }),
-            None => None,
-        };
+        let application = self.application(&info.verb, &query).await?;
         self.handle_kind(mirror, Route::Shadow, application, info, user, request)
             .await
     }

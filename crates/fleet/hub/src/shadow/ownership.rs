@@ -398,9 +398,12 @@ impl Shadow {
         let (namespace, name) = scope.key.split_once('/').unwrap_or_default();
         let patch =
             json!({"metadata": {"annotations": {copies::annotation(feed): is_listed.then_some("true")}}});
-        self.client
+        let patched = self
+            .client
             .patch_subscription(namespace, name, &patch, None)
-            .await
+            .await;
+        self.recent_scopes.clear();
+        patched
     }
 }
 

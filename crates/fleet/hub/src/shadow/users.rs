@@ -1,8 +1,9 @@
-//! Finds the Subscriptions that have a feed, without listing them all for each object of a command.
+//! Finds the Subscriptions that have a feed, without reading them again for each object of a command.
 //!
 //! A list is reused within one command, for its reads and dry runs, and for its writes while it holds its Subscription.
 //! A list from after the hold has every application that began earlier. One that begins later sees the hold, and
-//! [takes a copy](super::ownership) instead of sharing a template that is about to change.
+//! [takes a copy](super::ownership) instead of sharing a template that is about to change. The command's own Subscription
+//! is read again for each write.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -12,20 +13,55 @@ use clock::MutexExt as _;
 use fleet_api::annotations::APPLIED_OBJECTS;
 use fleet_api::feed::Feed;
 use fleet_api::{change_set, copies};
+use kube_http::query::Query;
 use machinery::{ApiError, meta};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::feeds::Scope;
 use super::{Context, Shadow};
 
-const MAX_LISTS: usize = 4;
+const MAX_COMMANDS: usize = 4;
 const LIFETIME: Duration = Duration::from_secs(2);
 
-/// The lists of the latest commands, each with what identifies the command and its phase, and when it was made.
-#[derive(Default)]
-pub(super) struct RecentLists(Mutex<VecDeque<(String, Instant, List)>>);
+/// What the latest commands have read, each with what identifies the command and its phase, and when it was read.
+pub(super) struct Recent<T>(Mutex<VecDeque<(String, Instant, T)>>);
 
-type List = Arc<[Value]>;
+pub(super) type List = Arc<[Value]>;
+
+impl<T: Clone> Recent<T> {
+    pub(super) fn new() -> Self {
+        Self(Mutex::default())
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.locked().clear();
+    }
+
+    /// Awaits `read` only if the command has no recent result. Without a command, nothing is reused.
+    async fn get_or(
+        &self,
+        command: Option<String>,
+        read: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        let (Some(command), now) = (command, Instant::now()) else {
+            return read.await;
+        };
+        let recent = {
+            let mut all = self.0.locked();
+            all.retain(|it| now - it.1 < LIFETIME);
+            all.iter().find(|it| it.0 == command).map(|it| it.2.clone())
+        };
+        if let Some(recent) = recent {
+            return Ok(recent);
+        }
+        let value = read.await?;
+        let mut all = self.0.locked();
+        all.push_front((command, now, value.clone()));
+        all.truncate(MAX_COMMANDS);
+        Ok(value)
+    }
+}
 
 /// Returns what identifies the command of a request, if that may reuse a list.
 fn command_of(ctx: &Context<'_>) -> Option<String> {
@@ -56,25 +92,26 @@ impl Shadow {
     }
 
     pub(super) async fn all_subscriptions(&self, ctx: &Context<'_>) -> Result<List, ApiError> {
-        let (command, now) = (command_of(ctx), Instant::now());
-        let recent = {
-            let mut lists = self.recent_lists.0.locked();
-            lists.retain(|it| now - it.1 < LIFETIME);
-            lists
-                .iter()
-                .find(|it| Some(&it.0) == command.as_ref())
-                .map(|it| Arc::clone(&it.2))
+        let list = async { Ok(self.client.list_subscriptions().await?.into()) };
+        self.recent_lists.get_or(command_of(ctx), list).await
+    }
+
+    /// Returns the Subscription that a request to the shadow API names.
+    pub(super) async fn application(&self, verb: &str, query: &Query) -> Result<Option<Scope>, ApiError> {
+        let Some(key) = query.get(copies::PARAMETER).filter(|it| !it.is_empty()) else {
+            return Ok(None);
         };
-        if let Some(recent) = recent {
-            return Ok(recent);
-        }
-        let all: List = self.client.list_subscriptions().await?.into();
-        if let Some(command) = command {
-            let mut lists = self.recent_lists.0.locked();
-            lists.push_front((command, now, Arc::clone(&all)));
-            lists.truncate(MAX_LISTS);
-        }
-        Ok(all)
+        let command = query.get(copies::COMMAND_PARAMETER);
+        let writes_nothing = verb == "get" || verb != "delete" && query.get("dryRun") == Some("All");
+        let reuse = command.filter(|_| writes_nothing).map(|it| format!("{key} {it}"));
+        let scope = self
+            .recent_scopes
+            .get_or(reuse, Scope::parse(&self.client, key))
+            .await?;
+        Ok(Some(Scope {
+            command: command.map(str::to_owned),
+            ..scope
+        }))
     }
 
     async fn holders(&self, all: &[Value], feed: &Feed) -> Result<Vec<Value>, ApiError> {
