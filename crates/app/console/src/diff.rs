@@ -75,7 +75,7 @@ pub(crate) fn blocks(changes: &[ObjectChange]) -> Vec<Block> {
     blocks.extend(
         changes
             .is_empty()
-            .then(|| Block::text("No template or override changes.")),
+            .then(|| Block::text("No change to its templates or its own overrides.")),
     );
     blocks
 }

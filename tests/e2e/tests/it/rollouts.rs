@@ -172,15 +172,16 @@ fn a_bad_version_is_seen_by_its_canary_alone() {
     up.ours(&["rollout", "resume", "shop"]);
     fleet.await_images("nginx:1.29");
 
-    // Without the Rollout it is as ever, and nothing is kept.
+    // Without the Rollout the templates are delivered directly. The history goes with the Subscription.
     let kept = || kubectl.run("-n clusternet-reserved get secrets -o name");
     contains(&kept(), &["secret/revision-"]);
     kubectl.run("delete rollout shop");
     fleet.await_images("nginx:bad");
+    let annotated = kubectl.run("get bases,descriptions -A -o yaml");
+    assert!(!annotated.contains("apps.tombolo.io/version"), "{annotated}");
+    kubectl.run("delete subscription shop");
     wait_for("nothing is kept", PATIENCE, || match kept() {
         empty if empty.is_empty() => Ok(()),
         some => Err(some),
     });
-    let annotated = kubectl.run("get bases,descriptions -A -o yaml");
-    assert!(!annotated.contains("apps.tombolo.io/version"), "{annotated}");
 }

@@ -348,8 +348,7 @@ fn secrets_overrides_and_history(visit: &Visit) {
         ];
         apply(&visit.up, &format!("{secret}\n---\n{config}"), &flags);
     };
-    app("green");
-    app("purple");
+    // These come first, so that they make no revision of their own.
     for (kind, patch) in [
         ("Secret", json!({"data": {"password": "aHVudGVyMw=="}})),
         ("ConfigMap", json!({"data": {"size": "large"}})),
@@ -362,6 +361,8 @@ fn secrets_overrides_and_history(visit: &Visit) {
         });
         visit.up.kubectl().with_input("apply -f -", &policy.to_string());
     }
+    app("green");
+    app("purple");
     let has_no_secret = || {
         let html = browser.evaluate("document.documentElement.outerHTML").to_string();
         assert!(!html.contains("hunter") && !html.contains("aHVudGVy"), "{html}");
