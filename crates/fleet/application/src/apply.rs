@@ -6,6 +6,7 @@ use fleet_api::change_set;
 use fleet_api::feed::Feed;
 use fleet_api::revisions::{Name, Origin, Request};
 
+use futures::future::{OptionFuture, join_all};
 use machinery::meta;
 use machinery::meta::namespaced_name;
 use serde_json::Value;
@@ -136,6 +137,48 @@ impl Step {
             .as_ref()
             .is_none_or(|live| comparable_content(live) != comparable_content(&self.dry_run_result.object))
     }
+
+    async fn write(&self, hub: &Hub, tracking: &Tracking) -> Result<WriteResult, Error> {
+        let is_client_side = *tracking == Tracking::Annotation;
+        let live = if is_client_side {
+            self.desired.live(hub).await?
+        } else {
+            None
+        };
+        write(hub, &self.desired, live.as_ref(), Some(tracking), DryRunMode::No).await
+    }
+}
+
+/// The most objects that are sent at a time. Concurrent writes share a sync of the hub's disk.
+const BATCH_SIZE: usize = 16;
+
+/// Splits the objects, in order, into batches in which none depends on another.
+fn batches<T>(items: Vec<T>, size: usize, desired: impl Fn(&T) -> &DesiredObject) -> Vec<Vec<T>> {
+    // The hub checks other templates against CRDs and roles, and its own objects against each other.
+    let is_independent = |it: &DesiredObject| {
+        applied::is_template(&it.resource)
+            && it.crd.is_none()
+            && !matches!(
+                &*meta::gvk(&it.object).group,
+                "apiextensions.k8s.io" | "rbac.authorization.k8s.io"
+            )
+    };
+    let mut batches: Vec<Vec<T>> = Vec::new();
+    for item in items {
+        let feed = Feed::from_object(&desired(&item).object);
+        let fits = |batch: &&mut Vec<T>| {
+            let is_unrelated =
+                |it: &DesiredObject| is_independent(it) && !Feed::from_object(&it.object).is_same(&feed);
+            batch.len() < size
+                && is_independent(desired(&item))
+                && batch.iter().map(&desired).all(is_unrelated)
+        };
+        match batches.last_mut().filter(fits) {
+            Some(batch) => batch.push(item),
+            None => batches.push(vec![item]),
+        }
+    }
+    batches
 }
 
 /// The writes of an apply, each checked by a dry run.
@@ -190,9 +233,13 @@ impl ApplyPlan {
             }
             plan.subscription = Some(subscribe.write(hub, &plan.feeds, dry_run, observer).await?);
         }
-        for desired in known {
-            let step = plan.dry_run_step(hub, desired, &options.tracking, dry_run).await;
-            failures.record(step.map(|it| plan.steps.push(it)))?;
+        for batch in batches(known, BATCH_SIZE, |it| it) {
+            let steps = batch
+                .into_iter()
+                .map(|it| plan.dry_run_step(hub, it, &options.tracking, dry_run));
+            for step in join_all(steps).await {
+                failures.record(step.map(|it| plan.steps.push(it)))?;
+            }
         }
         let after = plan.losses(subscriptions).after;
         let in_files = plan.steps.iter().map(|it| applied::feed_of(&it.desired.object));
@@ -343,7 +390,7 @@ impl ApplyPlan {
         }
     }
 
-    /// Performs the writes, stopping at the first failure.
+    /// Performs the writes, stopping after the first batch with a failure.
     async fn write(
         &mut self,
         hub: &Hub,
@@ -352,36 +399,35 @@ impl ApplyPlan {
         seen: &mut Request,
     ) -> Result<(), Error> {
         let (mut discovery, mut written) = (None, Vec::new());
-        for step in std::mem::take(&mut self.steps) {
-            let feed = Feed::from_object(&step.desired.object);
-            let is_unchanged = step.dry_run_result.action == "unchanged"
-                && !step.is_change()
-                && !applied::contains_feed(&written, &feed);
-            let Step {
-                mut desired,
-                mut dry_run_result,
-                ..
-            } = step;
-            if !is_unchanged {
-                use_served_name(hub, &mut desired, &mut discovery).await?;
-                let is_client_side = options.tracking == Tracking::Annotation;
-                let live = if is_client_side {
-                    desired.live(hub).await?
-                } else {
-                    None
-                };
-                dry_run_result = write(
-                    hub,
-                    &desired,
-                    live.as_ref(),
-                    Some(&options.tracking),
-                    DryRunMode::No,
-                )
-                .await?;
-                written.push(feed);
-                observe(seen, &desired.resource, &dry_run_result.object);
+        // Only an application's hold hides the order of the writes from the clusters.
+        let size = options.subscribe.as_ref().map_or(1, |_| BATCH_SIZE);
+        for mut batch in batches(std::mem::take(&mut self.steps), size, |it| &it.desired) {
+            let mut writes = Vec::new();
+            for step in &mut batch {
+                let feed = Feed::from_object(&step.desired.object);
+                let is_unchanged = step.dry_run_result.action == "unchanged"
+                    && !step.is_change()
+                    && !applied::contains_feed(&written, &feed);
+                if !is_unchanged {
+                    use_served_name(hub, &mut step.desired, &mut discovery).await?;
+                    written.push(feed);
+                }
+                writes.push(OptionFuture::from(
+                    (!is_unchanged).then(|| step.write(hub, &options.tracking)),
+                ));
             }
-            report(observer, &desired.title(), dry_run_result)?;
+            let (results, mut failure) = (join_all(writes).await, None);
+            for (step, result) in batch.into_iter().zip(results) {
+                match result {
+                    None => report(observer, &step.desired.title(), step.dry_run_result)?,
+                    Some(Ok(result)) => {
+                        observe(seen, &step.desired.resource, &result.object);
+                        report(observer, &step.desired.title(), result)?;
+                    }
+                    Some(Err(error)) => failure = failure.or(Some(error)),
+                }
+            }
+            failure.map_or(Ok(()), Err)?;
         }
         let Some(subscribe) = &options.subscribe else {
             return Ok(());
