@@ -43,11 +43,8 @@ pub(super) struct Users {
 }
 
 impl Users {
-    fn new(all: Vec<Value>, scope: Option<&Scope>, feed: &Feed, shared: Option<&Value>) -> Self {
-        let others = all
-            .into_iter()
-            .filter(|it| scope.is_none_or(|scope| scope.key != meta::namespaced_name(it)));
-        let (owners, mut rivals): (Vec<Value>, _) = others.partition(|it| copies::owns(it, feed));
+    fn new(others: Vec<Value>, feed: &Feed, shared: Option<&Value>) -> Self {
+        let (owners, mut rivals): (Vec<Value>, _) = others.into_iter().partition(|it| copies::owns(it, feed));
         // Only its templates tell that a Subscription was written through its kubeconfig.
         let has_written = |it: &Value| {
             let label = labels::scope(&meta::namespaced_name(it));
@@ -123,8 +120,7 @@ impl Shadow {
         shared: Option<&Value>,
     ) -> Result<Users, ApiError> {
         Ok(Users::new(
-            self.subscriptions_for(ctx, feed).await?,
-            ctx.application.as_ref(),
+            self.other_subscriptions_with(ctx, feed).await?,
             feed,
             shared,
         ))

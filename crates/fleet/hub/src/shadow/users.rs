@@ -16,6 +16,7 @@ use fleet_api::{change_set, copies};
 use kube_http::query::Query;
 use machinery::{ApiError, meta};
 use serde_json::Value;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::feeds::Scope;
@@ -25,7 +26,10 @@ const MAX_COMMANDS: usize = 4;
 const LIFETIME: Duration = Duration::from_secs(2);
 
 /// What the latest commands have read, each with what identifies the command and its phase, and when it was read.
-pub(super) struct Recent<T>(Mutex<VecDeque<(String, Instant, T)>>);
+pub(super) struct Recent<T>(Mutex<VecDeque<(String, Instant, Shared<T>)>>);
+
+/// Concurrent requests wait for one read.
+type Shared<T> = Arc<OnceCell<T>>;
 
 pub(super) type List = Arc<[Value]>;
 
@@ -47,19 +51,18 @@ impl<T: Clone> Recent<T> {
         let (Some(command), now) = (command, Instant::now()) else {
             return read.await;
         };
-        let recent = {
+        let shared = {
             let mut all = self.0.locked();
             all.retain(|it| now - it.1 < LIFETIME);
-            all.iter().find(|it| it.0 == command).map(|it| it.2.clone())
+            let recent = all.iter().find(|it| it.0 == command).map(|it| Arc::clone(&it.2));
+            recent.unwrap_or_else(|| {
+                let shared = Shared::default();
+                all.push_front((command, now, Arc::clone(&shared)));
+                all.truncate(MAX_COMMANDS);
+                shared
+            })
         };
-        if let Some(recent) = recent {
-            return Ok(recent);
-        }
-        let value = read.await?;
-        let mut all = self.0.locked();
-        all.push_front((command, now, value.clone()));
-        all.truncate(MAX_COMMANDS);
-        Ok(value)
+        shared.get_or_try_init(|| read).await.cloned()
     }
 }
 
@@ -79,16 +82,18 @@ fn command_of(ctx: &Context<'_>) -> Option<String> {
 impl Shadow {
     /// Reads uncached, because a stale result could change or delete a template that a Subscription has just added.
     pub(super) async fn subscriptions_with(&self, feed: &Feed) -> Result<Vec<Value>, ApiError> {
-        self.holders(&self.client.list_subscriptions().await?, feed).await
+        self.holders(&self.client.list_subscriptions().await?, feed, None)
+            .await
     }
 
-    /// The same, from the list of the request's command if it has one.
-    pub(super) async fn subscriptions_for(
+    /// The same without the request's application, from the list of its command if it has one.
+    pub(super) async fn other_subscriptions_with(
         &self,
         ctx: &Context<'_>,
         feed: &Feed,
     ) -> Result<Vec<Value>, ApiError> {
-        self.holders(&self.all_subscriptions(ctx).await?, feed).await
+        let own = ctx.application.as_ref().map(|it| &*it.key);
+        self.holders(&self.all_subscriptions(ctx).await?, feed, own).await
     }
 
     pub(super) async fn all_subscriptions(&self, ctx: &Context<'_>) -> Result<List, ApiError> {
@@ -114,10 +119,19 @@ impl Shadow {
         }))
     }
 
-    async fn holders(&self, all: &[Value], feed: &Feed) -> Result<Vec<Value>, ApiError> {
+    async fn holders(
+        &self,
+        all: &[Value],
+        feed: &Feed,
+        except: Option<&str>,
+    ) -> Result<Vec<Value>, ApiError> {
         let mut found = Vec::from_iter(
             all.iter()
-                .filter(|it| !meta::is_deleting(it) && copies::wants(it, feed))
+                .filter(|it| {
+                    !meta::is_deleting(it)
+                        && copies::wants(it, feed)
+                        && except != Some(&meta::namespaced_name(it))
+                })
                 .cloned(),
         );
         self.retain_holders(&mut found, feed).await?;
