@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::Bench;
 
 /// A background process whose output goes to a file. Dropping it ends it.
@@ -66,7 +68,10 @@ impl Process {
     /// # Errors
     /// When it is not gone within `limit`; it is killed then.
     pub fn stop(&mut self, limit: Duration) -> io::Result<ExitStatus> {
-        Command::new("kill").arg(self.child.id().to_string()).status()?;
+        if let Some(status) = self.child.try_wait()? {
+            return Ok(status);
+        }
+        kill_process(Pid::from_child(&self.child), Signal::TERM)?;
         let start = std::time::Instant::now();
         while start.elapsed() < limit {
             if let Some(status) = self.child.try_wait()? {
@@ -86,13 +91,13 @@ impl Process {
     /// # Panics
     /// When it is gone.
     pub fn held(&self, meanwhile: impl FnOnce()) {
-        let signal = |name: &str| {
-            let sent = Command::new("kill").args([name, &self.id().to_string()]).status();
-            assert!(sent.is_ok_and(|status| status.success()), "{} is gone", self.name);
+        let send = |signal: Signal| {
+            let sent = kill_process(Pid::from_child(&self.child), signal);
+            assert!(sent.is_ok(), "{} is gone", self.name);
         };
-        signal("-STOP");
+        send(Signal::STOP);
         meanwhile();
-        signal("-CONT");
+        send(Signal::CONT);
     }
 
     /// Ends it at once (SIGKILL).
