@@ -25,6 +25,11 @@ pub trait ObjectSource: Send + Sync + fmt::Debug {
     /// Objects of one resource in key order (namespace, then name).
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>>;
 
+    /// Like [`Self::list`], but the objects' JSON may be empty.
+    fn list_heads<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
+        self.list(request)
+    }
+
     /// Every change of one resource after a revision, in revision order, none left out.
     fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>>;
 
@@ -37,7 +42,8 @@ pub struct ListRequest<'a> {
     pub resource: &'a Resource,
     /// Only this namespace; `None` for all (and for cluster-scoped resources).
     pub namespace: Option<&'a str>,
-    /// Objects that answer false are left out and do not count towards `limit`. It must not call the source.
+    /// Objects that answer false are left out and do not count towards `limit`. It must not call the source. Where a
+    /// source compresses a resource, it may be shown objects without their JSON.
     pub filter: &'a (dyn Fn(&Object) -> bool + Send + Sync),
     /// The state at exactly this revision; `None` for the newest.
     pub at: Option<Revision>,

@@ -7,10 +7,7 @@ use crate::frame_reader::FrameReader;
 use crate::recover::{self, Replay};
 use crate::state::Limits;
 
-const LIMITS: Limits = Limits {
-    events: 1_000,
-    bytes: 1 << 20,
-};
+const LIMITS: Limits = Limits::new(1_000, 1 << 20);
 
 fn input(bytes: &[u8]) -> FrameReader<'_> {
     FrameReader::new("fuzz", Box::new(bytes)).expect("memory can be read")

@@ -13,6 +13,7 @@ mod error;
 pub mod frame;
 mod frame_reader;
 pub mod fuzz;
+mod held;
 mod history;
 mod options;
 mod recover;

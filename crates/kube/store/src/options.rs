@@ -14,6 +14,10 @@ pub struct Options {
     pub window_events: usize,
     /// The maximum bytes of events kept. Default 64 MiB.
     pub window_bytes: usize,
+    /// The resources whose objects are compressed in memory once they have left the window. Default none.
+    pub compressed: &'static [&'static str],
+    /// Nothing is compressed while all objects together are smaller than this. Default 128 MiB.
+    pub plain_bytes: u64,
     /// A log segment is closed once it has this many bytes. Default 64 MiB.
     pub segment_bytes: u64,
     /// A snapshot is taken when the log since the last one exceeds both this and the objects' size. On open, 4 MiB
@@ -40,6 +44,8 @@ impl Options {
             object_limit: 3 << 20,
             window_events: 100_000,
             window_bytes: 64 << 20,
+            compressed: &[],
+            plain_bytes: 128 << 20,
             segment_bytes: 64 << 20,
             snapshot_bytes: 64 << 20,
             reserve_bytes: 512 << 10,

@@ -14,6 +14,7 @@ use crate::codec::{DecodeError, Decoder, Record};
 use crate::error::OpenError;
 use crate::frame::{self, BadHeader, Header, Kind};
 use crate::frame_reader::FrameReader;
+use crate::held::Held;
 use crate::state::{Dropped, Limits, State};
 use crate::{segment, snapshot};
 
@@ -373,11 +374,12 @@ impl Replay {
             }
             self.state.apply(Arc::new(event), &mut dropped);
         }
+        dropped.compress().for_each(|it| self.state.replace(it));
         Ok(())
     }
 
     fn put(&self, object: Object) -> Event {
-        let previous = self.state.get(&object.key).cloned();
+        let previous = self.state.get(&object.key).map(Held::load);
         Event {
             kind: match previous {
                 Some(_) => EventKind::Modified,
@@ -393,11 +395,12 @@ impl Replay {
         let previous = self
             .state
             .get(key)
-            .ok_or("a record deletes an object that does not exist")?;
+            .ok_or("a record deletes an object that does not exist")?
+            .load();
         Ok(Event {
             kind: EventKind::Deleted,
             object: Arc::new(previous.at(revision)),
-            previous: Some(previous.clone()),
+            previous: Some(previous),
             encodings: EncodingCache::default(),
         })
     }

@@ -1,7 +1,6 @@
 //! Snapshots: all objects at one revision in one file, which replaces the log before it.
 
 use std::io;
-use std::sync::Arc;
 
 use clock::disk::Disk;
 use storage_api::packed::{Malformed, Reader};
@@ -12,6 +11,7 @@ use crate::encryption::Encryption;
 use crate::error::OpenError;
 use crate::frame::{self, Header};
 use crate::frame_reader::FrameReader;
+use crate::held::Held;
 use crate::recover::corrupt;
 use crate::segment::{Failure, failure, fatal};
 
@@ -32,7 +32,7 @@ pub(crate) fn name(revision: Revision) -> String {
 pub(crate) fn write(
     disk: &dyn Disk,
     header: &Header,
-    objects: &[Arc<Object>],
+    objects: &[Held],
     encryption: &Encryption,
 ) -> Result<u64, Failure> {
     let result = write_temporary(disk, header, objects, encryption);
@@ -55,7 +55,7 @@ pub(crate) fn write(
 fn write_temporary(
     disk: &dyn Disk,
     header: &Header,
-    objects: &[Arc<Object>],
+    objects: &[Held],
     encryption: &Encryption,
 ) -> Result<u64, Failure> {
     let mut file = disk
@@ -79,7 +79,7 @@ fn write_temporary(
             if buffer.len() >= CHUNK {
                 break;
             }
-            codec::put(&mut buffer, object, encryption);
+            codec::put(&mut buffer, &object.load(), encryption);
             rest = tail;
         }
         frame::end(&mut buffer, salt);

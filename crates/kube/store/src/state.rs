@@ -11,6 +11,7 @@ use smol_str::SmolStr;
 use storage_api::{Error, Event, EventKind, Key, ListRequest, Object, Resource, Revision};
 
 use crate::codec;
+use crate::held::Held;
 use crate::history::{History, cost, index_of};
 
 #[derive(Debug)]
@@ -33,12 +34,26 @@ pub(crate) struct State {
     closed: Option<String>,
 }
 
-/// The size limits of the watch window.
+/// The size limits of the watch window, and what is compressed outside it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     /// At least one event is always kept.
     pub(crate) events: usize,
     pub(crate) bytes: usize,
+    /// See [`Options`](crate::Options).
+    pub(crate) compressed: &'static [&'static str],
+    pub(crate) plain_bytes: u64,
+}
+
+impl Limits {
+    pub(crate) const fn new(events: usize, bytes: usize) -> Self {
+        Self {
+            events,
+            bytes,
+            compressed: &[],
+            plain_bytes: 0,
+        }
+    }
 }
 
 /// The objects and history of one resource.
@@ -59,11 +74,11 @@ pub(crate) struct Entry {
 struct Slot {
     revision: Revision,
     /// `None` for a delete.
-    object: Option<Arc<Object>>,
+    object: Option<Held>,
 }
 
 impl Entry {
-    fn visible(&self, at: Revision) -> Option<&Arc<Object>> {
+    fn visible(&self, at: Revision) -> Option<&Held> {
         if self.newest.revision <= at {
             return self.newest.object.as_ref();
         }
@@ -108,7 +123,7 @@ impl Table {
     }
 
     /// Moves the versions of a key that only reads before `revision` could see to `dropped`.
-    fn prune(&mut self, key: &Key, revision: Revision, dropped: &mut Vec<Arc<Object>>) {
+    fn prune(&mut self, key: &Key, revision: Revision, dropped: &mut Vec<Held>) {
         let Some(names) = self.namespaces.get_mut(key.namespace.as_str()) else {
             return;
         };
@@ -222,12 +237,12 @@ impl State {
         }
     }
 
-    pub(crate) fn get(&self, key: &Key) -> Option<&Arc<Object>> {
+    pub(crate) fn get(&self, key: &Key) -> Option<&Held> {
         self.tables.get(&key.resource)?.entry(key)?.newest.object.as_ref()
     }
 
     /// Returns all objects in key order.
-    pub(crate) fn all(&self) -> Vec<Arc<Object>> {
+    pub(crate) fn all(&self) -> Vec<Held> {
         let mut all = Vec::with_capacity(self.objects);
         for table in self.tables.values() {
             table.visit(None, None, |_, _, entry| {
@@ -243,7 +258,11 @@ impl State {
         self.update_totals(None, Some(&object));
         let slot = Slot {
             revision: object.revision,
-            object: Some(object.clone()),
+            object: Some(if self.compresses(&object.key) {
+                Held::compress(&object)
+            } else {
+                Held::Plain(object.clone())
+            }),
         };
         let base = self.base;
         let table = self.tables.entry(object.key.resource.clone());
@@ -273,7 +292,10 @@ impl State {
             EventKind::Deleted => None,
         };
         self.update_totals(event.previous.as_deref(), object.as_deref());
-        let slot = Slot { revision, object };
+        let slot = Slot {
+            revision,
+            object: object.map(Held::Plain),
+        };
         let table = match self.tables.get_mut(&key.resource) {
             Some(table) => table,
             None => {
@@ -321,7 +343,25 @@ impl State {
             table.history.evict(&event);
             table.prune(&event.object.key, revision, &mut dropped.objects);
         }
+        let key = &event.object.key;
+        if self.compresses(key) && self.get(key).is_some_and(|it| it.head().revision == revision) {
+            dropped.to_compress.push(Arc::clone(&event.object));
+        }
         dropped.events.push(event);
+    }
+
+    fn compresses(&self, key: &Key) -> bool {
+        self.live_bytes > self.limits.plain_bytes && self.limits.compressed.contains(&key.resource.as_str())
+    }
+
+    /// Replaces the form in which an object's version is held, if it is still the newest.
+    pub(crate) fn replace(&mut self, held: Held) {
+        let Object { key, revision, .. } = &**held.head();
+        let table = self.tables.get_mut(&key.resource);
+        let entry = table.and_then(|it| it.namespaces.get_mut(&key.namespace)?.get_mut(&key.name));
+        if let Some(entry) = entry.filter(|it| it.newest.revision == *revision) {
+            entry.newest.object = Some(held);
+        }
     }
 
     /// Jumps to a later revision and drops all history.
@@ -367,7 +407,7 @@ impl State {
         at: Revision,
         after: Option<(&str, &str)>,
         mut visits: usize,
-        found: &mut Vec<Arc<Object>>,
+        found: &mut Vec<Held>,
     ) -> Option<(SmolStr, SmolStr)> {
         let mut last = None;
         let table = self.tables.get(request.resource)?;
@@ -398,5 +438,14 @@ impl State {
 #[derive(Debug, Default)]
 pub(crate) struct Dropped {
     events: Vec<Arc<Event>>,
-    objects: Vec<Arc<Object>>,
+    objects: Vec<Held>,
+    /// Newest versions that have left the window.
+    to_compress: Vec<Arc<Object>>,
+}
+
+impl Dropped {
+    /// Frees the data, and returns the objects for [`State::replace`].
+    pub(crate) fn compress(self) -> impl Iterator<Item = Held> {
+        self.to_compress.into_iter().map(|it| Held::compress(&it))
+    }
 }

@@ -17,6 +17,7 @@ use crate::codec::Decoder;
 use crate::encryption::Encryption;
 use crate::error::OpenError;
 use crate::frame::{Header, Kind};
+use crate::held::Held;
 use crate::options::{Mode, Options};
 use crate::recover::{self, Recovered, disk_error};
 use crate::segment::{Failure, Segment, fatal};
@@ -78,6 +79,8 @@ impl Store {
         let limits = Limits {
             events: options.window_events,
             bytes: options.window_bytes,
+            compressed: options.compressed,
+            plain_bytes: options.plain_bytes,
         };
         let mut decoder = Decoder::new(options.encryption.clone());
         let mut recovered = recover::recover(disk.as_ref(), limits, &mut decoder)?;
@@ -249,7 +252,7 @@ impl Store {
         encryption: &Encryption,
     ) -> Result<BackupInfo, OpenError> {
         let mut decoder = Decoder::new(encryption.clone());
-        let recovered = recover::recover(from, Limits { events: 1, bytes: 1 }, &mut decoder)?;
+        let recovered = recover::recover(from, Limits::new(1, 1), &mut decoder)?;
         let incarnation = recovered.incarnation.ok_or(OpenError::Missing)?;
         write_backup(
             to,
@@ -306,8 +309,25 @@ impl Store {
         }
     }
 
+    async fn list_as(
+        &self,
+        request: &ListRequest<'_>,
+        load: fn(&Held) -> Arc<Object>,
+    ) -> Result<Page, Error> {
+        match self.page(request, SCAN_CHUNK, load).await {
+            // The newest revision expired between two chunks: retry under a single lock.
+            Err(Error::Expired { .. }) if request.at.is_none() => self.page(request, usize::MAX, load).await,
+            result => result,
+        }
+    }
+
     /// Lists a page, visiting `visits` entries per lock. The client's filter may be slow, so it runs unlocked.
-    async fn page(&self, request: &ListRequest<'_>, visits: usize) -> Result<Page, Error> {
+    async fn page(
+        &self,
+        request: &ListRequest<'_>,
+        visits: usize,
+        load: fn(&Held) -> Arc<Object>,
+    ) -> Result<Page, Error> {
         let (mut at, mut position) = (request.at, None::<(SmolStr, SmolStr)>);
         let (mut objects, mut remaining, mut part) = (Vec::new(), 0, Vec::new());
         loop {
@@ -320,9 +340,9 @@ impl Store {
                 position = state.scan(request, revision, after.or(request.after), visits, &mut part);
                 revision
             };
-            for object in part.drain(..).filter(|object| (request.filter)(object)) {
+            for object in part.drain(..).filter(|object| (request.filter)(object.head())) {
                 if request.limit == 0 || objects.len() < request.limit {
-                    objects.push(object);
+                    objects.push(load(&object));
                 } else {
                     remaining += 1;
                 }
@@ -351,7 +371,7 @@ pub struct BackupInfo {
 fn write_backup(
     disk: &dyn Disk,
     incarnation: u128,
-    objects: &[Arc<Object>],
+    objects: &[Held],
     revision: Revision,
     encryption: &Encryption,
 ) -> Result<BackupInfo, OpenError> {
@@ -540,20 +560,21 @@ impl ObjectSource for Store {
 
     fn get<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Arc<Object>>, Error>> {
         Box::pin(async move {
-            let state = self.shared.read();
-            state.check_open()?;
-            Ok(state.get(key).cloned())
+            let held = {
+                let state = self.shared.read();
+                state.check_open()?;
+                state.get(key).cloned()
+            };
+            Ok(held.as_ref().map(Held::load))
         })
     }
 
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
-        Box::pin(async move {
-            match self.page(request, SCAN_CHUNK).await {
-                // The newest revision expired between two chunks: retry under a single lock.
-                Err(Error::Expired { .. }) if request.at.is_none() => self.page(request, usize::MAX).await,
-                result => result,
-            }
-        })
+        Box::pin(self.list_as(request, Held::load))
+    }
+
+    fn list_heads<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
+        Box::pin(self.list_as(request, |it| Arc::clone(it.head())))
     }
 
     fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {

@@ -15,6 +15,7 @@ use crate::decide::decide;
 use crate::disk_full::DiskFull;
 use crate::encryption::Encryption;
 use crate::frame::{self, Header, Kind};
+use crate::held::Held;
 use crate::options::Mode;
 use crate::recover::{self, BATCH, Files};
 use crate::reserve::WriteClass;
@@ -169,7 +170,7 @@ impl Writer {
             let state = self.shared.read();
             let found: Vec<_> = writes
                 .iter()
-                .map(|write| state.get(&write.key).cloned())
+                .map(|write| state.get(&write.key).map(Held::load))
                 .collect();
             (state.revision(), found)
         };
@@ -265,7 +266,9 @@ impl Writer {
             state.apply(event, &mut dropped);
         }
         drop(state);
-        drop(dropped);
+        for held in dropped.compress() {
+            self.shared.write().replace(held);
+        }
         signals
     }
 
@@ -402,7 +405,7 @@ fn deletes(writes: &[Write]) -> Vec<(usize, Write)> {
 pub(crate) fn write_snapshot(
     disk: &dyn Disk,
     header: &Header,
-    objects: &[Arc<Object>],
+    objects: &[Held],
     encryption: &Encryption,
 ) -> Result<u64, Failure> {
     // List first: that needs a file descriptor, and a snapshot that replaces nothing only wastes space.

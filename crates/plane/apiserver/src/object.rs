@@ -71,7 +71,7 @@ pub(crate) fn metadata_offset(served: &Served, json: &[u8]) -> Option<usize> {
         .then_some(offset)
 }
 
-fn write_field(json: &mut Vec<u8>, key: &str, value: &Value) {
+pub(crate) fn write_field(json: &mut Vec<u8>, key: &str, value: &Value) {
     json.push(b',');
     serde_json::to_writer(&mut *json, key).expect("a string can be written to memory");
     json.push(b':');

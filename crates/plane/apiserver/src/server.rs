@@ -59,7 +59,8 @@ pub struct Config {
     pub describe: Option<Describe>,
     /// Refuses changes that rights alone would allow, if anybody does.
     pub guard: Option<Guard>,
-    /// Resources, as `GROUP/PLURAL`, whose objects have no `managedFields` until somebody applies to them.
+    /// Resources, as `GROUP/PLURAL`, whose objects have no `managedFields` until somebody applies to them. Until then, a
+    /// patch of their status does not parse their spec.
     pub untracked: &'static [&'static str],
     /// Resources, as `GROUP/PLURAL`, whose new objects get a label with their UID as its key and their kind as its
     /// value. A client would need a second write for it.

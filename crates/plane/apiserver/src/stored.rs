@@ -26,6 +26,19 @@ pub(crate) async fn all(source: &dyn ObjectSource, resource: &Resource) -> Resul
     matching(source, resource, None, &|_| true).await
 }
 
+/// The same, but their JSON may be empty.
+pub(crate) async fn heads(source: &dyn ObjectSource, resource: &Resource) -> Result<Page, Error> {
+    let request = ListRequest {
+        resource,
+        namespace: None,
+        filter: &|_| true,
+        at: None,
+        after: None,
+        limit: 0,
+    };
+    source.list_heads(&request).await
+}
+
 /// An object in the version in which it is stored; null if it is no JSON.
 pub(crate) fn parse(object: &Object) -> Value {
     serde_json::from_slice(&object.json).unwrap_or_default()

@@ -40,7 +40,7 @@ fn full_writer(names: &[&str]) -> (SimDisk, Writer) {
         revision: 1,
         count: 0,
     };
-    let limits = Limits { events: 1, bytes: 1 };
+    let limits = Limits::new(1, 1);
     let mut writer = Writer {
         shared: Arc::new(Shared::new(State::new(Revision(1), limits))),
         disk: Arc::new(disk.clone()),

@@ -6,6 +6,7 @@ mod archive;
 mod backup;
 mod batches;
 mod common;
+mod compression;
 mod conformance;
 mod corruption;
 mod crash;

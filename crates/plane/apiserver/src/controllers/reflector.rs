@@ -95,7 +95,11 @@ async fn list_and_watch<C: Controller>(
     observer: &Observer<C>,
     retired: &CancellationToken,
 ) -> Result<(), Error> {
-    let page = stored::all(source, resource).await?;
+    let page = if C::OBSERVES_JSON {
+        stored::all(source, resource).await?
+    } else {
+        stored::heads(source, resource).await?
+    };
     let after = page.revision;
     let shown = page.objects.into_iter().map(WatchEvent::Put);
     let first = std::iter::once(WatchEvent::Reset(resource.clone()));

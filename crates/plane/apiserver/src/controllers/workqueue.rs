@@ -37,6 +37,8 @@ pub(super) trait Controller: Send + Sync + 'static {
 
     /// For logs.
     const NAME: &'static str;
+    /// Whether [`Self::observe`] reads more than keys and heads.
+    const OBSERVES_JSON: bool = true;
 
     /// Takes a notice in; pushes what to look at because of it.
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Self::Key>);

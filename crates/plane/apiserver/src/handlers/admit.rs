@@ -15,6 +15,12 @@ use crate::authz::forbidden;
 use crate::object;
 use crate::registry::Served;
 
+/// Returns whether any plugin, webhook or policy may look at this update.
+pub(super) async fn has_chain(call: &Call<'_>) -> Result<bool, ApiError> {
+    let request = request(call, Operation::Update, "", &Value::Null);
+    Ok(Chain::for_request(call.server, &request).await?.is_some())
+}
+
 /// Lets admission change an object whose defaults are filled in and whose managers are noted.
 pub(super) async fn mutate(
     call: &mut Call<'_>,

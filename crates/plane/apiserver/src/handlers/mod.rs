@@ -10,6 +10,7 @@ pub(crate) mod fuzz;
 mod list;
 mod managers;
 mod metadata;
+mod opaque_spec;
 mod patch;
 mod present;
 mod scale;

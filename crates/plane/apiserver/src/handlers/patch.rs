@@ -61,7 +61,13 @@ pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Resul
             .as_str()
             .is_some_and(|revision| !revision.is_empty()),
     };
-    let outcome = update::update_object(call, part, !named, FieldTracking::ByDifference, |call, old| {
+    let skips_spec = kind == PatchType::Merge && super::opaque_spec::is_possible(call, part, &patch).await?;
+    let tracked = if skips_spec {
+        FieldTracking::WithoutSpec
+    } else {
+        FieldTracking::ByDifference
+    };
+    let outcome = update::update_object(call, part, !named, tracked, |call, old| {
         let served = &call.served;
         let schema = served.schema.as_ref().map(SchemaRef::get);
         let mut new = patched(kind, schema, old, &patch)?;

@@ -15,7 +15,9 @@ use serde_json::{Value, json};
 use storage_api::{Change, Error, Expect, Object, Write};
 
 use super::create::{self, Outcome};
-use super::{Call, Part, STRICT_ERROR_PREFIX, admit, managers, metadata, unknown_field_messages};
+use super::{
+    Call, Part, STRICT_ERROR_PREFIX, admit, managers, metadata, opaque_spec, unknown_field_messages,
+};
 use crate::registry::Served;
 use crate::{allocator, error, object};
 
@@ -82,18 +84,27 @@ pub(super) async fn update_object(
     let name = call.info.name.clone();
     loop {
         let stored = call.existing().await?;
-        let mut old = object::parse(&served, &stored.json)?;
+        let (mut old, spec) = match (tracked == FieldTracking::WithoutSpec)
+            .then(|| opaque_spec::split(&stored))
+            .flatten()
+        {
+            Some((old, spec)) => (old, Some(spec)),
+            None => (object::parse(&served, &stored.json)?, None),
+        };
         // What an earlier release stored is read as it would be stored now.
         canonical::normalize_stored(&mut old);
         let mut new = loop {
             let mut made = make(call, &old);
-            if let (Ok(new), FieldTracking::ByDifference) = (&mut made, tracked) {
+            if let (Ok(new), FieldTracking::ByDifference | FieldTracking::WithoutSpec) = (&mut made, tracked)
+            {
                 managers::track(call, part, Some(&old), new);
             }
             match (call.conversions.fetch(served.view()).await, tracked) {
                 (Ok(true), _) => {}
                 // Only an apply depends on who manages what: a finalizer can be removed while a webhook is down.
-                (Ok(false), _) | (Err(_), FieldTracking::ByDifference) => break made?,
+                (Ok(false), _) | (Err(_), FieldTracking::ByDifference | FieldTracking::WithoutSpec) => {
+                    break made?;
+                }
                 (Err(error), FieldTracking::Already) => return Err(error::from_source(error)),
             }
         };
@@ -136,7 +147,7 @@ pub(super) async fn update_object(
         {
             return Ok(Outcome::Stored(stored));
         }
-        match store(call, &stored, new, whole, allocation).await {
+        match store(call, &stored, new, whole, spec, allocation).await {
             Err(Error::Conflict { .. }) if retry => {}
             Err(error) => return Err(error::for_object(&served, &name, error)),
             Ok(outcome) => return Ok(outcome),
@@ -149,6 +160,8 @@ pub(super) async fn update_object(
 pub(super) enum FieldTracking {
     /// What differs from before is the writer's.
     ByDifference,
+    /// The same, for a patch that may treat the spec as [opaque](opaque_spec).
+    WithoutSpec,
     /// The new version says so already, as apply makes it.
     Already,
 }
@@ -157,8 +170,9 @@ pub(super) enum FieldTracking {
 async fn store(
     call: &Call<'_>,
     stored: &Arc<Object>,
-    new: Value,
+    mut new: Value,
     merge_with_stored: Option<Value>,
+    opaque_spec: Option<&str>,
     allocation: Option<allocator::Allocation>,
 ) -> Result<Outcome, Error> {
     let served = &call.served;
@@ -171,6 +185,8 @@ async fn store(
         expect: Expect::Revision(stored.revision),
         change: if gone {
             Change::Delete
+        } else if let Some(spec) = opaque_spec {
+            Change::Put(opaque_spec::draft(served, new.take(), spec))
         } else {
             let whole = merge_with_stored.map_or_else(|| to_storage(served, &new), Cow::Owned);
             Change::Put(object::draft(served, &whole))

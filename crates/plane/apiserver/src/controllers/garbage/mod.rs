@@ -286,6 +286,8 @@ impl Controller for GarbageCollector {
     type Key = Key;
     const NAME: &'static str = "garbage";
 
+    const OBSERVES_JSON: bool = false;
+
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Key>) {
         self.graph(|graph| match event {
             WatchEvent::Reset(resource) => graph.reset(resource),

@@ -1,0 +1,69 @@
+//! Objects that are compressed in memory are read, listed, watched, overwritten and stored like any other.
+
+use clock::disk::SimDisk;
+use storage_api::{ListRequest, ObjectSource, Resource, WatchRequest};
+use store::{Mode, Options, Store};
+
+use crate::common::{Expected, content, key, open, put};
+
+/// Returns the number of objects that are held without their JSON.
+async fn compressed(store: &Store) -> usize {
+    let request = ListRequest {
+        resource: &Resource::new("", "pods"),
+        namespace: None,
+        filter: &|it| it.head.label("n").is_some(),
+        at: None,
+        after: None,
+        limit: 0,
+    };
+    let heads = store.list_heads(&request).await.unwrap().objects;
+    heads.iter().filter(|it| it.json.is_empty()).count()
+}
+
+#[tokio::test]
+async fn compression_changes_nothing_that_is_read() {
+    let options = || Options {
+        window_events: 2,
+        compressed: &["pods"],
+        plain_bytes: 0,
+        segment_bytes: 20_000,
+        snapshot_bytes: 40_000,
+        ..Options::default()
+    };
+    let (disk, mut expected) = (SimDisk::new(1), Expected::new());
+    let store = open(&disk, options(), Mode::Inline).unwrap();
+    for round in 0..35 {
+        let (name, size) = (
+            format!("pod-{}", round % 7),
+            if round % 7 == 0 { 1 } else { 1_000 },
+        );
+        let (resource, after) = (&Resource::new("", "pods"), store.revision());
+        let mut watch = store
+            .watch(&WatchRequest {
+                resource,
+                namespace: None,
+                after,
+            })
+            .await
+            .unwrap();
+        let written = store
+            .write(put(&name, &format!("{round}:text").repeat(size)))
+            .await
+            .unwrap();
+        let before = expected.insert(name, (written.revision, written.json.to_vec()));
+        let previous = watch.next().await.unwrap()[0].previous.clone();
+        assert_eq!(previous.map(|it| (it.revision, it.json.to_vec())), before);
+        assert_eq!(content(&store).await, expected);
+    }
+    assert_eq!(
+        compressed(&store).await,
+        4,
+        "neither the small one nor the two in the window"
+    );
+    let object = store.get(&key("pod-1")).await.unwrap().unwrap();
+    assert!(object.json[object.splice..].starts_with(format!("{}\"", object.revision).as_bytes()));
+    drop(store);
+    let store = open(&disk, options(), Mode::Inline).unwrap();
+    assert!(compressed(&store).await >= 4);
+    assert_eq!(content(&store).await, expected);
+}

@@ -1,0 +1,68 @@
+//! A status patch that copies the stored spec as text, because nothing reads it.
+
+use machinery::ApiError;
+use machinery::raw::Fields;
+use serde_json::Value;
+use storage_api::{Draft, Object};
+
+use super::{Call, Part, admit};
+use crate::object;
+use crate::registry::Served;
+
+/// Returns whether a merge patch may leave the spec unparsed: no admission, rule, selector or response needs it.
+pub(super) async fn is_possible(call: &Call<'_>, part: Part, patch: &Value) -> Result<bool, ApiError> {
+    let served = &call.served;
+    let rules = served.schema.as_ref().and_then(|it| it.get().rules.as_deref());
+    let has_root_rules = rules.is_some_and(|it| {
+        !(it.validations.is_empty()
+            && it.all_of.is_empty()
+            && it.any_of.is_empty()
+            && it.one_of.is_empty()
+            && it.not.is_none())
+    });
+    Ok(part == Part::Status
+        && call.server.config.untracked.contains(&served.storage.as_str())
+        && served.api_version == served.storage_version
+        && served.selectable.is_empty()
+        && !has_root_rules
+        && !call.options.dry_run
+        && patch.get("spec").is_none()
+        && !admit::has_chain(call).await?)
+}
+
+/// Returns a stored object without its spec, and the spec's text. Returns `None` if it has field managers or is terminating.
+pub(super) fn split(stored: &Object) -> Option<(Value, &str)> {
+    let mut fields = Fields::from_json(&stored.json)
+        .ok()
+        .filter(|_| !stored.head.deleting)?;
+    let spec = fields.0.remove("spec")?;
+    let parsed = fields
+        .0
+        .into_iter()
+        .map(|(name, text)| Some((name, serde_json::from_str(text).ok()?)));
+    let object = Value::Object(parsed.collect::<Option<_>>()?);
+    object["metadata"]
+        .get("managedFields")
+        .is_none()
+        .then_some((object, spec))
+}
+
+/// Returns the draft of an object that [`split`] has taken the spec from.
+pub(super) fn draft(served: &Served, mut object: Value, spec: &str) -> Draft {
+    let status = object.as_object_mut().and_then(|it| it.remove("status"));
+    let draft = object::draft(served, &object);
+    let mut json = [
+        &draft.json[..draft.json.len() - 1],
+        b",\"spec\":",
+        spec.as_bytes(),
+    ]
+    .concat();
+    if let Some(status) = &status {
+        object::write_field(&mut json, "status", status);
+    }
+    json.push(b'}');
+    Draft {
+        json: json.into(),
+        ..draft
+    }
+}
