@@ -144,7 +144,11 @@ fn objects_with_data(description: &Value) -> Vec<String> {
             .map(|chart| chart.feed())
             .collect()
     } else {
-        let is_kept = |it: &Entry| matches!(it, Entry::Object(object) if meta::annotation(object, KEEP) == Some("true"));
+        let is_kept = |it: &Entry| {
+            it.clone()
+                .into_visible()
+                .is_some_and(|it| meta::annotation(&it, KEEP) == Some("true"))
+        };
         entry::entries(description)
             .filter(|it| !is_kept(it))
             .map(|it| it.feed())

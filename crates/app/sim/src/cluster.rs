@@ -182,6 +182,8 @@ impl Cluster {
         // The limits are small, so that events expire, segments roll over and snapshots are taken within a run.
         let options = Options {
             window_events: 300,
+            compressed: standalone::PER_PAIR,
+            plain_bytes: 0,
             segment_bytes: 128 << 10,
             snapshot_bytes: 256 << 10,
             reserve_bytes: 16 << 10,
@@ -221,6 +223,7 @@ impl Cluster {
         let server = ApiServer::start(apiserver::Config {
             authenticator: Some(Arc::new(authenticator)),
             pods: Some(Arc::new(SimulatedPods)),
+            untracked: standalone::PER_PAIR,
             guard: Some(write_guard(vec![fleet_api::labels::NODE_PREFIX.to_owned()])),
             ..apiserver::Config::new(
                 source.clone(),

@@ -14,6 +14,7 @@
 //! | An application delivers only its own content, and all of one apply | [`applications::runs_own_content`] |
 //! | A write to one application changes no other | [`applications::changes_no_other_application`] |
 //! | Ready means that every cluster runs the revision | [`applications::is_ready_only_with_its_revision`] |
+//! | A referenced Payload exists, and is granted | [`payloads::referenced_payloads_exist`] |
 //! | Minimum availability holds | [`keeps_min_available`] |
 //!
 //! Revisions are checked where they are assigned (`recorded.rs`), and acknowledged writes when a store restarts.
@@ -38,7 +39,7 @@ use super::world::{
     BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN_NAMESPACE, HUB, MANIFESTS, NAMESPACES, PODS,
     REQUESTS, SECRETS, SUBSCRIPTIONS, World, key_of, owner, request_key, subscription_of,
 };
-use super::{applications, order};
+use super::{applications, order, payloads};
 
 /// How long a component may act on stale state. It is longer than a killed role is down, and than a watch waits before
 /// it reconnects.
@@ -48,7 +49,8 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 17] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 18] = [
+    payloads::referenced_payloads_exist,
     applications::is_ready_only_with_its_revision,
     applications::runs_own_content,
     applications::changes_no_other_application,

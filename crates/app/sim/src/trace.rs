@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use clock::MutexExt as _;
 use sha2::{Digest as _, Sha256};
 use storage_api::Key;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -52,6 +53,8 @@ struct Inner {
     /// The limit on a cluster's writes in a run, excluding heartbeats.
     max_writes: u64,
     progress: ProgressSink,
+    /// Counts the writes of what is delivered, and of the objects on the hub that deliver it.
+    delivery_writes: watch::Sender<u64>,
 }
 
 /// The callback for progress messages, if any.
@@ -158,6 +161,9 @@ impl Trace {
     /// Records a write in a cluster and checks the per-write invariants. `new` is `None` if the object was deleted.
     pub(crate) fn observe_write(&self, cluster: &str, key: &Key, new: Option<&[u8]>) {
         let at = self.elapsed_ms();
+        if key.resource.as_str().starts_with("apps.") || key.namespace == super::world::APP_NAMESPACE {
+            self.inner().delivery_writes.send_modify(|it| *it += 1);
+        }
         let mut violations = Vec::new();
         self.inner().world.write(
             &Write {
@@ -173,6 +179,10 @@ impl Trace {
         for violation in violations {
             self.violation(violation);
         }
+    }
+
+    pub(crate) fn delivery_writes(&self) -> watch::Receiver<u64> {
+        self.inner().delivery_writes.subscribe()
     }
 
     /// Calls `f` with the model of the clusters' objects.

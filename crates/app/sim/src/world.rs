@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use fleet_api::apps::{Description, Subscription};
+use fleet_api::entry::{self, Digest};
 use fleet_api::feed::Feed;
 use fleet_api::view::unsigned;
 use fleet_api::{annotations, labels};
@@ -29,6 +28,7 @@ pub(crate) const REVISIONS: &str = "apps.tombolo.io/subscriptionrevisions";
 pub(crate) const BASES: &str = "apps.clusternet.io/bases";
 pub(crate) const DESCRIPTIONS: &str = "apps.clusternet.io/descriptions";
 pub(crate) const MANIFESTS: &str = "apps.clusternet.io/manifests";
+pub(crate) const PAYLOADS: &str = "apps.tombolo.io/payloads";
 pub(crate) const CLUSTERS: &str = "clusters.clusternet.io/managedclusters";
 pub(crate) const REQUESTS: &str = "clusters.clusternet.io/clusterregistrationrequests";
 pub(crate) const NAMESPACES: &str = "namespaces";
@@ -37,7 +37,8 @@ pub(crate) const PODS: &str = "pods";
 pub(crate) const SECRETS: &str = "secrets";
 
 /// The resources that are tracked in the hub, and those tracked in a member.
-const TRACKED_IN_HUB: [&str; 9] = [
+const TRACKED_IN_HUB: [&str; 10] = [
+    PAYLOADS,
     REVISIONS,
     SECRETS,
     SUBSCRIPTIONS,
@@ -95,6 +96,8 @@ pub(crate) struct Requested {
     generation: i64,
     /// The objects that it requests now.
     pub(crate) now: BTreeSet<Key>,
+    /// The payloads that it references now.
+    pub(crate) payloads: BTreeSet<Digest>,
     /// The objects that it has ever requested.
     pub(crate) ever: BTreeSet<Key>,
     /// When each object was last dropped from the Description, even if it is requested again.
@@ -425,11 +428,11 @@ impl World {
             return;
         }
         let spec = Description::view(new).spec();
-        let raws = spec.raw().iter();
-        let raws = raws.filter_map(|raw| STANDARD.decode(raw.as_str()?).ok());
-        let objects = raws.filter_map(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
+        requested.payloads = entry::references(new).map(|it| it.digest).collect();
         let now = if spec.charts().is_empty() {
-            objects.map(|object| key_of(&object)).collect()
+            entry::entries(new)
+                .map(|it| key_of(&it.feed().to_value()))
+                .collect()
         } else {
             spec.charts()
                 .iter()

@@ -34,7 +34,7 @@ pub use ensure::{EnsureCounts, ensure};
 pub use error::Error;
 pub use hub_roles::Role;
 pub use member::{MemberConfig, start_member};
-pub use plane::{ControlPlane, write_guard};
+pub use plane::{ControlPlane, PER_PAIR, write_guard};
 pub use search::{SearchConfig, SearchPart, serve_search};
 pub use settings::Settings;
 pub use store::archive::Contents;

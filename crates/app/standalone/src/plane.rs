@@ -28,6 +28,9 @@ use crate::certificates::{CertificateRenewer, MIN_UPTIME_BEFORE_ROTATION};
 use crate::data_dir::Files;
 use crate::{Error, Settings, data_dir, encryption};
 
+/// The resources that have an object for every application in every cluster.
+pub const PER_PAIR: &[&str] = &["apps.clusternet.io/bases", "apps.clusternet.io/descriptions"];
+
 /// The subdirectories for a control plane's keys and objects.
 pub(crate) const PKI_DIR: &str = "pki";
 pub(crate) const STORE_DIR: &str = "store";
@@ -83,6 +86,7 @@ impl ControlPlane {
         let components = pods.as_ref().map_or(Components::Expected, |_| Components::Absent);
         let pki = Pki::load_or_create(&*keys, &names, env)?;
         let options = Options {
+            compressed: PER_PAIR,
             encryption: encryption::read(settings.encryption_config.as_deref(), data_dir)?,
             ..Options::new(env.clone())
         };
@@ -341,8 +345,8 @@ pub(crate) async fn start_api_server(
         authenticator: Some(Arc::new(authenticator)),
         pods,
         describe: Some(fleet_api::descriptions::describe),
-        // They exist for every application in every cluster, and their managers would be two fifths of their size.
-        untracked: &["apps.clusternet.io/bases", "apps.clusternet.io/descriptions"],
+        // Their managers would be two fifths of their size.
+        untracked: PER_PAIR,
         self_labelled: &["apps.clusternet.io/bases"],
         guard: Some(write_guard(settings.member_label_prefixes.clone())),
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(authorizer))

@@ -62,6 +62,8 @@ pub struct UpConfig {
     pub settings: Settings,
     /// The Helm binary of the controllers and of the simulated members.
     pub helm: helm::Helm,
+    /// See [`controllers::Config::shared_payloads`].
+    pub shared_payloads: bool,
     /// The controllers of Sources and of the fleet's metrics.
     pub extensions: Vec<std::sync::Arc<dyn controllers::Extension>>,
     pub search: SearchConfig,
@@ -369,6 +371,7 @@ async fn start_roles(
         profile_server: hub_plane.url.clone(),
         // Concurrent writes share an fsync.
         workers: 40,
+        shared_payloads: config.shared_payloads,
         helm: config.helm.clone(),
         admin_namespaces: config.settings.admin_namespaces.clone(),
         extensions: config.extensions.clone(),

@@ -173,6 +173,7 @@ fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::con
     config.custom_kinds = args.replica_path.iter().cloned().collect();
     config.election = election(&args.role, names::CONTROLLERS, env)?;
     config.settle = args.settle;
+    config.shared_payloads = !args.payloads.no_shared_payloads;
     config
         .profile_namespace
         .clone_from(&args.cluster_profile_namespace);

@@ -582,6 +582,7 @@ fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
     Ok(UpConfig {
         search: args.search.config()?,
         helm: args.helm.on_hub(),
+        shared_payloads: !args.payloads.no_shared_payloads,
         data_dir: args.data_dir,
         listen: args.listen,
         members: args.members.unwrap_or(if args.demo { 3 } else { 0 }),

@@ -4,7 +4,7 @@
 //! [`Env`] (or a value from it) as an argument, so that a simulation can hand in its own. Monotonic time is
 //! tokio's, which a paused runtime controls. The entry types are [`Env`] and [`disk::Disk`].
 //!
-//! It also has two helpers that every layer needs: [`MutexExt`] and [`fnv1a`].
+//! It also has helpers that every layer needs: [`MutexExt`], [`fnv1a`] and the cache [`Recent`].
 
 pub mod backoff;
 pub mod disk;
@@ -12,6 +12,7 @@ mod env;
 mod hash;
 mod lock;
 mod random;
+mod recent;
 pub mod settle;
 
 pub use backoff::Backoff;
@@ -19,3 +20,4 @@ pub use env::{Clock, Env, OsRandom, Random, StandingClock, SystemClock};
 pub use hash::fnv1a;
 pub use lock::{MutexExt, RwLockExt};
 pub use random::{SeededRandom, SplitMix};
+pub use recent::Recent;

@@ -1,10 +1,13 @@
 //! Fetches the payloads that Descriptions refer to from the hub.
 
+use std::io::Read as _;
 use std::sync::Arc;
 
 use deployer::Contents;
-use deployer::contents::{MAX_PAYLOAD_BYTES, Source};
+use deployer::contents::{Fetched, MAX_PAYLOAD_BYTES, Source};
+use flate2::read::MultiGzDecoder;
 use fleet_api::entry::{self, Reference};
+use fleet_api::payloads::PREFIX_DIGITS;
 use fleet_api::proxies;
 use futures::future::BoxFuture;
 use http::{Request, StatusCode};
@@ -29,34 +32,74 @@ struct HubPayloads {
     cluster_id: String,
 }
 
+impl HubPayloads {
+    /// Returns the response's body, or else its status.
+    async fn get(&self, rest: &str) -> Result<Result<Vec<u8>, ApiError>, String> {
+        let path = format!("{}/sockets/{}/payloads{rest}", api_root(), self.cluster_id);
+        let request = Request::get(path)
+            .body(Vec::new())
+            .map_err(|error| error.to_string())?;
+        // Compression adds a little to what it cannot shorten.
+        let limit = usize::try_from(2 * MAX_PAYLOAD_BYTES).unwrap_or(usize::MAX);
+        let response = self
+            .client
+            .request_at_most(request, limit)
+            .await
+            .map_err(|error| Chain(&error).to_string())?;
+        Ok(if response.status() == StatusCode::OK {
+            Ok(response.into_body().into())
+        } else {
+            Err(ApiError::from_body(response.status().as_u16(), response.body()))
+        })
+    }
+
+    /// Asks a hub of an earlier release, which serves one payload at a time.
+    async fn fetch_each(&self, description: &str, references: &[&Reference]) -> Result<Fetched, String> {
+        let mut fetched = Vec::new();
+        for reference in references {
+            match self
+                .get(&format!("/{}?description={description}", reference.digest))
+                .await?
+            {
+                Ok(bytes) => fetched.push(bytes.into()),
+                Err(error) if references.len() == 1 => return Err(describe(&error)),
+                Err(_) => {}
+            }
+        }
+        Ok(fetched)
+    }
+}
+
+fn describe(error: &ApiError) -> String {
+    format!("the hub returned {}: {}", error.code, error.message)
+}
+
 impl Source for HubPayloads {
     fn fetch<'a>(
         &'a self,
         description: &'a ObjectKey,
-        reference: &'a Reference,
-    ) -> BoxFuture<'a, Result<Vec<u8>, String>> {
+        references: &'a [&'a Reference],
+    ) -> BoxFuture<'a, Result<Fetched, String>> {
         Box::pin(async move {
-            let path = format!(
-                "{}/sockets/{}/payloads/{}?description={}",
-                api_root(),
-                self.cluster_id,
-                reference.digest,
-                description.name
-            );
-            let request = Request::get(path)
-                .body(Vec::new())
-                .map_err(|error| error.to_string())?;
-            let limit = usize::try_from(MAX_PAYLOAD_BYTES).unwrap_or(usize::MAX);
-            let response = self
-                .client
-                .request_at_most(request, limit)
-                .await
-                .map_err(|error| Chain(&error).to_string())?;
-            if response.status() == StatusCode::OK {
-                return Ok(response.into_body().into());
-            }
-            let error = ApiError::from_body(response.status().as_u16(), response.body());
-            Err(format!("the hub returned {}: {}", error.code, error.message))
+            let prefixes =
+                Vec::from_iter(references.iter().map(|it| &it.digest.hex()[..PREFIX_DIGITS])).join(",");
+            let compressed = match self
+                .get(&format!("?description={}&digests={prefixes}", description.name))
+                .await?
+            {
+                Ok(compressed) if compressed.is_empty() => return Ok(Vec::new()),
+                Ok(compressed) => compressed,
+                Err(error) if error.code == 400 => {
+                    return self.fetch_each(&description.name, references).await;
+                }
+                Err(error) => return Err(describe(&error)),
+            };
+            let (size, mut lines) = (references.iter().map(|it| it.size + 1).sum(), Vec::new());
+            let read = MultiGzDecoder::new(&*compressed)
+                .take(size)
+                .read_to_end(&mut lines);
+            read.map_err(|error| format!("the hub's response is not valid gzip: {error}"))?;
+            Ok(lines.split(|byte| *byte == b'\n').map(Arc::from).collect())
         })
     }
 }
@@ -75,6 +118,7 @@ fn served(resources: &Value) -> Vec<&'static str> {
     let serves = |name: &str| machinery::json::items(&resources["resources"]).any(|it| it["name"] == name);
     let features = [
         (proxies::PAYLOADS, entry::PAYLOAD_REFERENCES),
+        (proxies::PAYLOAD_BATCHES, entry::SHARED_PAYLOADS),
         (proxies::DEMAND, proxies::DEMAND_FEATURE),
         // This needs no route of its own, only a Tombolo hub.
         (proxies::DEMAND, fleet_api::chart_values::FEATURE),

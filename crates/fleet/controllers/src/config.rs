@@ -44,6 +44,8 @@ pub struct Config {
     /// How long to wait for further edits before updating existing Descriptions. A Subscription can override it.
     /// Default 250 ms.
     pub settle: Duration,
+    /// Whether objects of any size are stored once, as Payloads, for the agents that support it. Default true.
+    pub shared_payloads: bool,
     /// The namespace that holds the Manifests and the revisions that Rollouts can roll back to. Default
     /// `clusternet-reserved`.
     pub reserved_namespace: String,
@@ -76,6 +78,7 @@ impl Default for Config {
             cluster_init: false,
             multi_cluster_service: false,
             settle: settle::DEFAULT,
+            shared_payloads: true,
             reserved_namespace: fleet_api::names::RESERVED_NAMESPACE.to_owned(),
             profile_namespace: fleet_api::names::SYSTEM_NAMESPACE.to_owned(),
             profile_server: "https://kubernetes.default.svc".to_owned(),

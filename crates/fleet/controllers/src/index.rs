@@ -1,7 +1,5 @@
 //! Indexes of cached objects by what they belong to or use.
 
-use fleet_api::entry::Digest;
-
 /// Something that an object belongs to or uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum IndexKey {
@@ -16,7 +14,10 @@ pub(crate) enum IndexKey {
     Cluster(String),
     /// A template: kind, namespace, name.
     Feed(String, String, String),
-    Payload(Digest),
+    /// The Bases with [this list of feeds](distribution::rows::feed_list_id).
+    FeedList(u64),
+    /// The Descriptions that reference payloads.
+    HasPayloads,
     /// A Subscription: namespace, name.
     Subscription(String, String),
     /// The heartbeat after which a wave waits for the next: cluster namespace, time.
@@ -26,4 +27,4 @@ pub(crate) enum IndexKey {
 }
 
 /// The objects of an informer by [`IndexKey`].
-pub(crate) type Index = k8s_client::controller::Index<IndexKey>;
+pub(crate) type Index<V = std::sync::Arc<serde_json::Value>> = k8s_client::controller::Index<IndexKey, V>;

@@ -93,7 +93,7 @@ impl Shared {
             .is_err()
         {
             tracing::warn!(
-                "cannot read Payloads, so large objects are delivered inline; apply the output of `tombolo \
+                "cannot read Payloads, so all objects are delivered inline; apply the output of `tombolo \
                  install` again"
             );
         }
@@ -144,7 +144,7 @@ fn informer_options(resource: &ApiResource, config: &Config) -> CacheOptions {
         _ => CacheOptions::default(),
     };
     let project = match &*resource.plural {
-        "payloads" => project_payload,
+        "payloads" => crate::deployer::payloads::project,
         "subscriptions" => project_subscription,
         _ => project,
     };
@@ -160,14 +160,6 @@ fn informer_options(resource: &ApiResource, config: &Config) -> CacheOptions {
         is_packed,
         ..selected
     }
-}
-
-/// Drops a chunk's data, because only its existence matters.
-fn project_payload(mut object: Value) -> Value {
-    if let Some(object) = object.as_object_mut() {
-        object.remove("spec");
-    }
-    project(object)
 }
 
 fn project_subscription(mut object: Value) -> Value {

@@ -1,24 +1,27 @@
 //! Resolves the referenced and sealed entries of a Description into objects.
 //!
-//! Every payload is verified against its digest, whatever its source. Recently used payloads are cached in memory,
-//! because a Description is reconciled more often than it changes.
+//! Every payload is verified against its digest, whatever its source. It stays in memory for as long as its
+//! Description references it, so that drift is repaired while the hub is unreachable.
 
-use std::collections::BTreeMap;
+mod store;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
 use fleet_api::entry::{Digest, Entry, Reference};
 use fleet_api::feed::Feed;
-use fleet_api::payloads::{self, PAYLOADS};
+
 use futures::future::BoxFuture;
-use k8s_client::{Client, ObjectKey};
-use runtime::Chain;
+use k8s_client::ObjectKey;
 use sealing::KeyRing;
 use serde_json::Value;
 
-/// The capacity of the payload cache.
-const CACHE_BYTES: usize = 16 << 20;
+pub use self::store::{ReadError, Store, read};
+
+/// The most payloads in one request, which keeps its URL below 8 KiB.
+const BATCH_LENGTH: usize = 400;
 /// The size limit of a fetched payload. No object is larger.
 pub const MAX_PAYLOAD_BYTES: u64 = 8 << 20;
 
@@ -54,25 +57,32 @@ impl fmt::Display for ContentError {
     }
 }
 
+/// Payloads, in any order.
+pub type Fetched = Vec<Arc<[u8]>>;
+
 /// A source of payloads.
 pub trait Source: Send + Sync {
-    /// Fetches a payload that a Description refers to. The caller verifies the bytes.
+    /// Fetches payloads that a Description refers to, and omits those that the hub does not have for it. The caller
+    /// verifies the bytes.
     ///
     /// # Errors
-    /// A human-readable message if the payload cannot be fetched.
+    /// A human-readable message if the request fails.
     fn fetch<'a>(
         &'a self,
         description: &'a ObjectKey,
-        reference: &'a Reference,
-    ) -> BoxFuture<'a, Result<Vec<u8>, String>>;
+        references: &'a [&'a Reference],
+    ) -> BoxFuture<'a, Result<Fetched, String>>;
 }
 
-/// Resolves entries into objects. Clones share the payload cache.
+/// A Description's payloads, or why the last request for one failed.
+type Held = BTreeMap<Digest, Result<Arc<[u8]>, ContentError>>;
+
+/// Resolves the entries of one cluster's Descriptions into objects. Clones share the payloads.
 #[derive(Clone)]
 pub struct Contents {
     source: Arc<dyn Source>,
     keys: Arc<KeyRing>,
-    cache: Arc<Mutex<PayloadCache>>,
+    held: Arc<Mutex<BTreeMap<ObjectKey, Held>>>,
 }
 
 impl fmt::Debug for Contents {
@@ -87,7 +97,57 @@ impl Contents {
         Self {
             source,
             keys,
-            cache: Arc::default(),
+            held: Arc::default(),
+        }
+    }
+
+    /// Forgets the payloads of a Description that are not among these, and all failures.
+    pub(crate) fn retain(&self, description: &ObjectKey, references: &[&Reference]) {
+        let (mut all, wanted) = (
+            self.held.locked(),
+            BTreeSet::from_iter(references.iter().map(|it| &it.digest)),
+        );
+        let mut held = all.remove(description).unwrap_or_default();
+        held.retain(|digest, it| it.is_ok() && wanted.contains(digest));
+        if !held.is_empty() {
+            all.insert(description.clone(), held);
+        }
+    }
+
+    /// Fetches those of a Description's payloads that were not asked for yet, in as few requests as possible.
+    pub(crate) async fn load(&self, description: &ObjectKey, references: &[&Reference]) {
+        let mut lacking = references.to_vec();
+        if let Some(held) = self.held.locked().get(description) {
+            lacking.retain(|it| !held.contains_key(&it.digest));
+        }
+        lacking.retain(|it| it.size <= MAX_PAYLOAD_BYTES);
+        let mut rest = &lacking[..];
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fits = |it: &&&Reference| {
+                bytes += it.size;
+                bytes <= MAX_PAYLOAD_BYTES
+            };
+            let (batch, others) = rest.split_at(rest.iter().take(BATCH_LENGTH).take_while(fits).count());
+            let fetched = self.source.fetch(description, batch).await;
+            let by_digest = |all: Fetched| BTreeMap::from_iter(all.into_iter().map(intern));
+            let fetched = fetched.map(by_digest).map_err(ContentError::Payload);
+            let result = |digest: &Digest| {
+                let found = fetched.as_ref().map_err(Clone::clone)?.get(digest).cloned();
+                found.ok_or_else(|| {
+                    ContentError::Payload(
+                        "its Payload is missing or damaged on the hub, or was not rendered for this cluster"
+                            .to_owned(),
+                    )
+                })
+            };
+            let results = batch.iter().map(|it| (it.digest.clone(), result(&it.digest)));
+            self.held
+                .locked()
+                .entry(description.clone())
+                .or_default()
+                .extend(results);
+            rest = others;
         }
     }
 
@@ -115,27 +175,37 @@ impl Contents {
     }
 
     async fn payload(&self, description: &ObjectKey, reference: &Reference) -> Result<Value, ContentError> {
-        let cached = self.cache.locked().get(&reference.digest);
-        if let Some(bytes) = cached {
-            return parse(&bytes, &reference.object);
-        }
         if reference.size > MAX_PAYLOAD_BYTES {
             let message = format!("too large: {} bytes (limit {MAX_PAYLOAD_BYTES})", reference.size);
             return Err(ContentError::Mismatch(message));
         }
-        let fetched = self.source.fetch(description, reference).await;
-        let bytes = fetched.map_err(ContentError::Payload)?;
-        let actual = Digest::from_bytes(&bytes);
-        if actual != reference.digest {
-            return Err(ContentError::Mismatch(format!(
-                "expected {}, got {actual}",
-                reference.digest
-            )));
-        }
-        let object = parse(&bytes, &reference.object)?;
-        self.cache.locked().put(actual, Arc::from(bytes));
-        Ok(object)
+        self.load(description, &[reference]).await;
+        let held = self
+            .held
+            .locked()
+            .get(description)
+            .and_then(|it| it.get(&reference.digest).cloned());
+        let bytes =
+            held.unwrap_or_else(|| Err(ContentError::Payload("the Description has changed".to_owned())))?;
+        parse(&bytes, &reference.object)
     }
+}
+
+/// Returns a payload's digest, and the copy that the deployers of all clusters in this process share.
+fn intern(payload: Arc<[u8]>) -> (Digest, Arc<[u8]>) {
+    /// The payloads, and their number after the last purge.
+    type Copies = (BTreeMap<Digest, Arc<[u8]>>, usize);
+    static COPIES: Mutex<Copies> = Mutex::new((BTreeMap::new(), 0));
+    let digest = Digest::from_bytes(&payload);
+    let (copies, purged_at) = &mut *COPIES.locked();
+    if copies.len() > *purged_at + *purged_at / 8 {
+        copies.retain(|_, it| Arc::strong_count(it) > 1);
+        *purged_at = copies.len();
+    }
+    (
+        digest.clone(),
+        Arc::clone(copies.entry(digest).or_insert(payload)),
+    )
 }
 
 /// Parses an object and checks that it is the expected one.
@@ -154,65 +224,6 @@ fn parse(bytes: &[u8], expected: &Feed) -> Result<Value, ContentError> {
     }
 }
 
-/// An LRU cache of payloads.
-#[derive(Default)]
-struct PayloadCache {
-    payloads: BTreeMap<Digest, (u64, Arc<[u8]>)>,
-    bytes: usize,
-    clock: u64,
-}
-
-impl PayloadCache {
-    fn get(&mut self, digest: &Digest) -> Option<Arc<[u8]>> {
-        self.clock += 1;
-        let (last_used, bytes) = self.payloads.get_mut(digest)?;
-        *last_used = self.clock;
-        Some(Arc::clone(bytes))
-    }
-
-    fn put(&mut self, digest: Digest, bytes: Arc<[u8]>) {
-        self.clock += 1;
-        self.bytes += bytes.len();
-        if let Some((_, old)) = self.payloads.insert(digest, (self.clock, bytes)) {
-            self.bytes -= old.len();
-        }
-        while self.bytes > CACHE_BYTES {
-            let oldest = self.payloads.iter().min_by_key(|(_, (last_used, _))| *last_used);
-            let Some(oldest) = oldest.map(|(digest, _)| digest.clone()) else {
-                return;
-            };
-            if let Some((_, evicted)) = self.payloads.remove(&oldest) {
-                self.bytes -= evicted.len();
-            }
-        }
-    }
-}
-
-/// Reads payloads from the hub's Payload objects.
-#[derive(Debug, Clone)]
-pub struct Store(pub Client);
-
-impl Source for Store {
-    fn fetch<'a>(
-        &'a self,
-        _: &'a ObjectKey,
-        reference: &'a Reference,
-    ) -> BoxFuture<'a, Result<Vec<u8>, String>> {
-        Box::pin(async move {
-            let mut bytes = Vec::new();
-            for index in 0..payloads::count(reference.size) {
-                let name = payloads::name(&reference.digest, index);
-                let chunk = self.0.get(&PAYLOADS, Some(payloads::NAMESPACE), &name).await;
-                let chunk = chunk.map_err(|error| Chain(&error).to_string())?;
-                let data = payloads::data(&chunk)
-                    .ok_or_else(|| format!("Payload {name}: spec.data is not valid base64"))?;
-                bytes.extend(data);
-            }
-            Ok(bytes)
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -222,14 +233,18 @@ mod tests {
     struct FakeSource(Mutex<Vec<Result<Vec<u8>, String>>>);
 
     impl Source for FakeSource {
-        fn fetch<'a>(&'a self, _: &'a ObjectKey, _: &'a Reference) -> BoxFuture<'a, Result<Vec<u8>, String>> {
+        fn fetch<'a>(
+            &'a self,
+            _: &'a ObjectKey,
+            _: &'a [&'a Reference],
+        ) -> BoxFuture<'a, Result<Fetched, String>> {
             let response = self
                 .0
                 .lock()
                 .unwrap()
                 .pop()
                 .unwrap_or_else(|| Err("asked again".to_owned()));
-            Box::pin(async move { response })
+            Box::pin(async move { Ok(vec![response?.into()]) })
         }
     }
 
@@ -242,6 +257,7 @@ mod tests {
             digest: Digest::from_bytes(bytes),
             size,
             object: Feed::from_object(&config_map("a")),
+            outline: serde_json::Map::new(),
         })
     }
 
@@ -264,7 +280,7 @@ mod tests {
                 "wrong digest",
                 reference(&good, 9),
                 Ok(other.clone()),
-                Some(", got sha256:"),
+                Some("is missing or damaged"),
             ),
             (
                 "wrong object",
@@ -338,19 +354,5 @@ mod tests {
             assert_eq!(error.reason(), reason);
             assert!(!format!("{error} {error:?}").contains("hunter2"), "{error}");
         }
-    }
-
-    #[test]
-    fn cache_evicts_the_least_recently_used_payload() {
-        let mut cache = PayloadCache::default();
-        let digest = |index: usize| Digest::from_bytes(&index.to_be_bytes());
-        for index in 0..40 {
-            cache.put(digest(index), vec![0; 1 << 20].into());
-            cache.get(&digest(0));
-            assert!(cache.bytes <= CACHE_BYTES);
-        }
-        assert!(cache.get(&digest(0)).is_some() && cache.get(&digest(39)).is_some());
-        assert!(cache.get(&digest(1)).is_none());
-        assert_eq!(cache.payloads.len(), 16);
     }
 }

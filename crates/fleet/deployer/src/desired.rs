@@ -4,6 +4,7 @@ use fleet_api::entry::Digest;
 use fleet_api::{annotations, labels, secret};
 use k8s_client::ObjectKey;
 use machinery::meta;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::disposal::Origin;
@@ -191,14 +192,34 @@ pub(crate) fn exposes_values(live: &Value) -> bool {
     is_secret(live) && redacted(&last_applied(live)).is_some()
 }
 
+/// The fields that name the object of a last applied configuration. Parsing the rest would allocate the whole object.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Identity {
+    kind: Option<String>,
+    metadata: IdentityMetadata,
+}
+
+#[derive(Default, Deserialize)]
+struct IdentityMetadata {
+    name: Option<String>,
+    namespace: Option<String>,
+}
+
 /// Removes the markers from an object that was copied from an applied one, as Secret replicators, `kubectl get -o yaml
 /// | kubectl create` and the Deployment controller do. The deployer does not own such a copy.
 pub(crate) fn unmark_copy(mut live: Value) -> Value {
-    let source = last_applied(&live);
-    let differs = |read: fn(&Value) -> &str| {
-        !read(&source).is_empty() && !read(&live).is_empty() && read(&source) != read(&live)
+    let text = meta::annotation(&live, annotations::LAST_APPLIED).unwrap_or_default();
+    let source: Identity = serde_json::from_str(text).unwrap_or_default();
+    let fields = [
+        (source.kind, meta::kind(&live)),
+        (source.metadata.name, meta::name(&live)),
+        (source.metadata.namespace, meta::namespace(&live)),
+    ];
+    let differs = |(source, live): &(Option<String>, &str)| {
+        !live.is_empty() && source.as_deref().is_some_and(|it| !it.is_empty() && it != *live)
     };
-    if differs(meta::kind) || differs(meta::name) || differs(meta::namespace) {
+    if fields.iter().any(differs) {
         meta::ensure_annotations(&mut live).retain(|key, _| !MARKERS.contains(&key.as_str()));
     }
     live

@@ -178,6 +178,8 @@ pub(crate) struct Record {
     /// The number of times its watch had listed when the object was last seen.
     pub(crate) list_count: Option<usize>,
     conflict: Option<Conflict>,
+    /// The fingerprint of the entry, and the object's resource version, when the two were last found in sync.
+    verified: Option<(u64, String)>,
 }
 
 /// A conflict with another writer that keeps reverting our writes.
@@ -201,6 +203,7 @@ impl Record {
             warnings,
             list_count: None,
             conflict: None,
+            verified: None,
         }
     }
 
@@ -222,6 +225,17 @@ impl Record {
         let is_retry_due = self.dropped_field_warnings().next().is_some()
             && now >= saturating_add(self.written, DROPPED_RETRY);
         !is_retry_due && self.fingerprint == fingerprint(desired, view)
+    }
+
+    /// Records that an object is in sync with its entry. A warning or conflict needs attention in each pass.
+    pub(crate) fn verify(&mut self, entry: u64, view: &Value) {
+        let is_quiet = self.warnings.is_empty() && self.conflict.is_none();
+        self.verified = is_quiet.then(|| (entry, meta::resource_version(view).to_owned()));
+    }
+
+    /// Returns whether neither the entry nor the object has changed since they were verified.
+    pub(crate) fn is_verified(&self, entry: u64, view: &Value) -> bool {
+        (self.verified.as_ref()).is_some_and(|it| it.0 == entry && it.1 == meta::resource_version(view))
     }
 
     /// Returns the warnings about fields that the member dropped.

@@ -25,6 +25,7 @@ mod namespaces;
 mod needs;
 mod order;
 pub mod outcome;
+mod pacing;
 pub mod plan;
 mod problem;
 pub mod release;

@@ -60,7 +60,12 @@ pub(crate) fn defined_by(description: &Value) -> Vec<Arc<Value>> {
             .then(|| Arc::new(object)),
         Entry::Reference(_) | Entry::Sealed(_) => None,
     };
-    entry::entries(description).filter_map(namespace).collect()
+    let raw = fleet_api::apps::Description::view(description)
+        .spec()
+        .raw()
+        .iter();
+    let inline = raw.filter(|it| !entry::is_reference(it) && !entry::is_sealed(it));
+    inline.filter_map(|it| namespace(Entry::read(it).ok()?)).collect()
 }
 
 /// Returns the Namespace that `owner` applies, if it defines it. Of two values of a key, the owner's or else the older wins.

@@ -106,7 +106,10 @@ pub fn last_seen<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value>
 /// Returns an object's last reported entry of `manifestStatuses`.
 pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<ManifestStatusView<'a>> {
     let mut entries = Description::view(description).status().manifest_statuses().iter();
-    entries.find(|entry| ObjectId::from_json(entry.json()).is_some_and(|other| other.is_same_object(id)))
+    entries.find(|entry| {
+        entry.json()["name"] == id.key.name
+            && ObjectId::from_json(entry.json()).is_some_and(|other| other.is_same_object(id))
+    })
 }
 
 /// The stage of a pass that a Description's status reports.
@@ -197,6 +200,22 @@ pub fn status_patch(description: &Value, status: Value) -> Option<Value> {
             .into_iter()
             .any(|field| old[field] != status[field]);
     (differs || conditions_differ).then(|| json!({"status": status}))
+}
+
+/// Returns a Description as a status patch has left it, given the `response`, which may have only its metadata. Returns
+/// `None` if the spec is no longer that of `cached`.
+pub(crate) fn after_patch(cached: &Value, patch: &Value, mut response: Value) -> Option<Value> {
+    if response.get("spec").is_some() {
+        return Some(response);
+    }
+    if meta::uid(cached) != meta::uid(&response) || meta::generation(cached) != meta::generation(&response) {
+        return None;
+    }
+    for field in ["apiVersion", "kind", "spec", "status"] {
+        response[field] = cached[field].clone();
+    }
+    machinery::patch::merge_patch(&mut response, patch);
+    Some(response)
 }
 
 fn without_generations(mut status: Value) -> Value {

@@ -1,10 +1,11 @@
 //! Lists the objects that a Description specifies and those it has applied. Pure.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use fleet_api::annotations;
 use fleet_api::apps::Description;
-use fleet_api::entry::Entry;
+use fleet_api::entry::{Entry, Reference};
 use fleet_api::feed::Feed;
 use k8s_client::ObjectKey;
 use machinery::{Gvk, builtin, meta};
@@ -18,6 +19,9 @@ pub struct ObjectId {
     pub kind: Gvk,
     pub key: ObjectKey,
 }
+
+/// An object's key, kind and API group.
+pub(crate) type Identity<'a> = (&'a ObjectKey, &'a str, &'a str);
 
 impl ObjectId {
     pub fn from_object(object: &Value) -> Self {
@@ -74,7 +78,12 @@ impl ObjectId {
 
     /// Returns whether both IDs name the same object, ignoring the API version.
     pub fn is_same_object(&self, other: &Self) -> bool {
-        self.kind.group == other.kind.group && self.kind.kind == other.kind.kind && self.key == other.key
+        self.identity() == other.identity()
+    }
+
+    /// Returns what is equal in the IDs of one object.
+    pub(crate) fn identity(&self) -> Identity<'_> {
+        (&self.key, &self.kind.kind, &self.kind.group)
     }
 }
 
@@ -90,6 +99,30 @@ pub struct DesiredEntry {
     pub id: ObjectId,
     /// The object itself, a reference to it or its sealed form.
     pub entry: Entry,
+    /// A hash of the entry's text.
+    pub fingerprint: u64,
+}
+
+/// Returns the entries that are references.
+pub(crate) fn references(entries: &[DesiredEntry]) -> Vec<&Reference> {
+    let references = entries.iter().filter_map(|it| match &it.entry {
+        Entry::Reference(reference) => Some(reference),
+        Entry::Object(_) | Entry::Sealed(_) => None,
+    });
+    references.collect()
+}
+
+/// Returns the [identities](ObjectId::identity) of objects.
+pub(crate) fn identities<'a>(ids: impl IntoIterator<Item = &'a ObjectId>) -> BTreeSet<Identity<'a>> {
+    ids.into_iter().map(ObjectId::identity).collect()
+}
+
+/// Appends those of `more` that are not in the list yet.
+fn add_new(all: &mut Vec<ObjectId>, more: impl IntoIterator<Item = ObjectId>) {
+    let more = Vec::from_iter(more);
+    let mut known = identities(&*all);
+    let new = Vec::from_iter(more.iter().filter(|it| known.insert(it.identity())).cloned());
+    all.extend(new);
 }
 
 /// Returns a Description's entries in order, and a problem for each undecodable one. Of two entries for one object, the
@@ -102,11 +135,18 @@ pub fn entries(description: &Value) -> (Vec<DesiredEntry>, Vec<Problem>) {
             Err(cause) => problems.push(Problem::Undecodable { index, cause }),
             Ok(entry) => {
                 let id = ObjectId::from_feed(&entry.feed());
-                all.retain(|other| !other.id.is_same_object(&id));
-                all.push(DesiredEntry { id, entry });
+                let fingerprint = crate::drift::hash_of(raw);
+                all.push(DesiredEntry {
+                    id,
+                    entry,
+                    fingerprint,
+                });
             }
         }
     }
+    let mut seen = BTreeSet::new();
+    let mut is_last = Vec::from_iter(all.iter().rev().map(|it| seen.insert(it.id.identity())));
+    all.retain(|_| is_last.pop().unwrap_or(true));
     (all, problems)
 }
 
@@ -156,12 +196,9 @@ pub fn leftovers(
     desired: &[ObjectId],
 ) -> Vec<ObjectId> {
     let mut all: Vec<ObjectId> = recorded(description);
-    for id in owned {
-        if !all.iter().any(|other| other.is_same_object(&id)) {
-            all.push(id);
-        }
-    }
-    all.retain(|id| !desired.iter().any(|desired| desired.is_same_object(id)));
+    add_new(&mut all, owned);
+    let desired = identities(desired);
+    all.retain(|id| !desired.contains(&id.identity()));
     all
 }
 
@@ -182,19 +219,16 @@ pub fn dropped(old: &Value, new: &Value) -> Vec<ObjectId> {
         return Vec::new();
     }
     let (old, new) = (ids(&entries(old).0), ids(&entries(new).0));
+    let new = identities(&new);
     old.into_iter()
-        .filter(|id| !new.iter().any(|other| other.is_same_object(id)))
+        .filter(|id| !new.contains(&id.identity()))
         .collect()
 }
 
 /// Returns every object that a Description may have applied: those in its spec, in its status and in `owned`.
 pub fn managed_ids(description: &Value, owned: impl IntoIterator<Item = ObjectId>) -> Vec<ObjectId> {
     let mut all = desired_ids(description);
-    for id in leftovers(description, owned, &[]) {
-        if !all.iter().any(|other| other.is_same_object(&id)) {
-            all.push(id);
-        }
-    }
+    add_new(&mut all, leftovers(description, owned, &[]));
     all
 }
 

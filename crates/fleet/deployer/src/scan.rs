@@ -34,6 +34,8 @@ pub struct AppliedObjects {
     pub missed: Vec<String>,
     /// The aggregated APIs whose servers are unavailable.
     pub unavailable: Vec<String>,
+    /// Whether the client may not list some kind.
+    pub is_restricted: bool,
 }
 
 /// Lists the applied objects of every kind that can be listed and deleted.
@@ -59,7 +61,7 @@ pub fn find_applied<'a>(member: &'a Client) -> BoxFuture<'a, Result<AppliedObjec
                     found.objects.extend(owned.map(|(owner, id)| (Some(owner), id)));
                 }
                 // An agent with these RBAC permissions could not have applied a kind that it may not list.
-                Err(error) if is_permanent(&error) => {}
+                Err(error) if is_permanent(&error) => found.is_restricted |= error.is_forbidden(),
                 Err(error) => found
                     .missed
                     .push(format!("{} ({})", resource.kind, Chain(&error))),
@@ -104,6 +106,13 @@ pub(crate) fn listable(discovery: &Discovery) -> impl Iterator<Item = &ApiResour
 /// Returns whether a retry is pointless: the request is forbidden, or the kind or verb is not served.
 pub(crate) fn is_permanent(error: &k8s_client::Error) -> bool {
     error.is_forbidden() || error.is_not_found() || error.api().is_some_and(|error| error.code == 405)
+}
+
+/// Returns whether a scan finds an object once it is applied.
+pub(crate) fn can_find(object: &Value) -> bool {
+    let creator = meta::label(object, labels::CREATED_BY).unwrap_or_default();
+    [labels::CREATED_BY_CONTROLLERS, labels::CREATED_BY_HUB].contains(&creator)
+        && meta::controller(object).is_none()
 }
 
 /// Returns the owner and ID of an applied object. Objects with a controller are skipped: they may have copied the

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::cleanup::protection::InUse;
-use crate::dividing::moves::{MoveContext, ReplicaCounts};
+use crate::dividing::moves::MoveContext;
 use crate::dividing::replicas::CustomKinds;
 use crate::overrides::Overrides;
+use crate::rows::{BaseRow, DescriptionRow};
 use crate::{
     FeedIndex, cleanup::description, cleanup::protection, dividing::division, dividing::inventory,
     dividing::min_available, dividing::stateful, overrides::policy, render::base, render::pack,
@@ -34,7 +35,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
         inventory: Some(&a_base),
         namespace: &namespace,
         descriptions: &descriptions,
-        all: &|| vec![Arc::new(ReplicaCounts::new(&a_description))],
+        all: &|| vec![Arc::new(DescriptionRow::new(&a_description))],
         clusters: &|_| clusters.to_vec(),
     };
     let listed = crate::Feed::all_from_spec(&a_base);
@@ -72,9 +73,8 @@ pub fn fuzz_plans(bytes: &[u8]) {
             descriptions: &descriptions,
             overrides: &overrides,
             packing: &pack::Packing {
-                stored: Some(&|_| false),
-                seal: None,
-                rejected_size: None,
+                stored: Some(&|_, _| false),
+                ..pack::Packing::default()
             },
         }),
         description::plan(&description::View {
@@ -100,7 +100,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
         protection::plan(&protection::View {
             template: &template,
             subscriptions: &[Arc::clone(&sub)],
-            bases: &bases,
+            bases: &Vec::from_iter(bases.iter().map(|it| Arc::new(BaseRow::new(it)))),
             in_use: InUse::Drop,
         }),
         policy::plan(&policy::View {
@@ -111,7 +111,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             revision: None,
             subscription: &sub,
             descriptions: &(context.all)(),
-            bases: &bases,
+            bases: &Vec::from_iter(bases.iter().map(|it| Arc::new(BaseRow::new(it)))),
             dependency_problem: None,
             is_outdated: &|_| false,
             cluster: &|_, _| clusters.first().cloned(),

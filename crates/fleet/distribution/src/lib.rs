@@ -19,6 +19,7 @@ pub mod overrides;
 pub mod render;
 pub mod revision;
 pub mod rollout;
+pub mod rows;
 pub mod services;
 pub mod status;
 pub mod sync;

@@ -114,6 +114,8 @@ pub const UNDO: &str = "apps.tombolo.io/undo";
 pub const REVISION_OF: &str = "apps.tombolo.io/revision-of";
 /// On a Base: a digest of the spec of its Helm Description. A member can write the Description but not the Base.
 pub const CHARTS_DIGEST: &str = "apps.tombolo.io/charts-digest";
+/// On a Base: the [grants](crate::payloads::Grant) of its Description's latest two lists of payloads.
+pub const PAYLOAD_GRANTS: &str = "apps.tombolo.io/payload-grants";
 /// On a Helm release Secret in a member: digests of the chart reference and of the values.
 pub const RELEASE_INPUTS: &str = "apps.tombolo.io/release-inputs";
 /// On a HelmRelease: the resourceVersion of its copy of the pull secret. A change retries a failed release.

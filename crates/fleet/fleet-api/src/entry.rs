@@ -6,11 +6,12 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use machinery::meta;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::apps::Description;
@@ -19,6 +20,10 @@ use crate::payloads::{GROUP, VERSION};
 
 /// The value in `ManagedCluster.status.features` of an agent that supports [`Reference`]s.
 pub const PAYLOAD_REFERENCES: &str = "payload-references";
+
+/// The same for an agent that fetches a Description's payloads in one request and keeps them, so that an object of any
+/// size may be a [`Reference`].
+pub const SHARED_PAYLOADS: &str = "shared-payloads";
 
 /// Kind of a [`Reference`].
 const REFERENCE: &str = "PayloadReference";
@@ -47,11 +52,11 @@ impl std::error::Error for InvalidDigest {}
 
 impl Digest {
     pub fn from_bytes(bytes: &[u8]) -> Self {
-        let hex: String = Sha256::digest(bytes)
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        Self(format!("sha256:{hex}"))
+        let digits = Sha256::digest(bytes)
+            .into_iter()
+            .flat_map(|byte| [byte >> 4, byte & 15]);
+        let digits = digits.filter_map(|digit| char::from_digit(digit.into(), 16));
+        Self("sha256:".chars().chain(digits).collect())
     }
 
     /// Returns the digits without the `sha256:` prefix.
@@ -86,6 +91,8 @@ pub struct Reference {
     /// The size of its JSON in bytes.
     pub size: u64,
     pub object: Feed,
+    /// See [`crate::outline`].
+    pub outline: Map<String, Value>,
 }
 
 /// An object that only its recipient can read (HPKE, RFC 9180).
@@ -159,6 +166,7 @@ impl Entry {
                     .map_err(|error: InvalidDigest| error.to_string())?,
                 size: object["size"].as_u64().ok_or("it has no size")?,
                 object: feed,
+                outline: object["outline"].as_object().cloned().unwrap_or_default(),
             }));
         }
         Ok(Self::Sealed(Sealed {
@@ -179,6 +187,9 @@ impl Entry {
                 let mut value = document(REFERENCE, &reference.object);
                 value["digest"] = json!(reference.digest.to_string());
                 value["size"] = json!(reference.size);
+                if !reference.outline.is_empty() {
+                    value["outline"] = reference.outline.clone().into();
+                }
                 value
             }
             Self::Sealed(sealed) => {
@@ -193,6 +204,17 @@ impl Entry {
         json!(STANDARD.encode(value.to_string()))
     }
 
+    /// Returns the object, or only its [outline](crate::outline) if it is a reference. A sealed object has none.
+    pub fn into_visible(self) -> Option<Value> {
+        match self {
+            Self::Object(object) => Some(object),
+            Self::Reference(reference) => {
+                Some(crate::outline::to_object(&reference.object, reference.outline))
+            }
+            Self::Sealed(_) => None,
+        }
+    }
+
     /// Returns the feed that identifies the object.
     pub fn feed(&self) -> Feed {
         match self {
@@ -203,11 +225,23 @@ impl Entry {
     }
 }
 
-/// Returns the base64 prefix of every wrapper document. Fields are sorted, so `apiVersion` comes first; the text is cut
-/// to a multiple of three bytes, which encode to four characters.
-fn document_prefix() -> String {
-    let text = format!("{{\"apiVersion\":\"{}\"", api_version());
+/// Returns the base64 prefix of the wrapper documents whose second field is `field`. Fields are sorted, so `apiVersion`
+/// comes first; the text is cut to a multiple of three bytes, which encode to four characters.
+fn document_prefix(field: &str) -> String {
+    let text = format!("{{\"apiVersion\":\"{}\",\"{field}\"", api_version());
     STANDARD.encode(&text[..text.len() / 3 * 3])
+}
+
+/// Returns whether an entry starts as the controllers write a [`Reference`], without decoding it.
+pub fn is_reference(raw: &Value) -> bool {
+    static PREFIX: LazyLock<String> = LazyLock::new(|| document_prefix("digest"));
+    raw.as_str().is_some_and(|text| text.starts_with(&*PREFIX))
+}
+
+/// The same for a [`Sealed`].
+pub fn is_sealed(raw: &Value) -> bool {
+    static PREFIX: LazyLock<String> = LazyLock::new(|| document_prefix("ciphertext"));
+    raw.as_str().is_some_and(|text| text.starts_with(&*PREFIX))
 }
 
 fn api_version() -> String {
@@ -228,20 +262,14 @@ pub fn entries(description: &Value) -> impl Iterator<Item = Entry> {
         .filter_map(|entry| Entry::read(entry).ok())
 }
 
-/// Returns the digests of the payloads that a Description references. This is a hot path, so only entries with the
-/// prefix of a wrapper document are decoded.
-pub fn digests(description: &Value) -> impl Iterator<Item = Digest> {
-    let prefix = document_prefix();
-    let has_prefix = move |entry: &&Value| entry.as_str().is_some_and(|text| text.starts_with(&prefix));
-    let documents = Description::view(description)
-        .spec()
-        .raw()
-        .iter()
-        .filter(has_prefix);
-    documents.filter_map(|entry| match Entry::read(entry) {
-        Ok(Entry::Reference(reference)) => Some(reference.digest),
-        Ok(Entry::Object(_) | Entry::Sealed(_)) | Err(_) => None,
-    })
+/// Returns a Description's references, in order. It decodes no other entries.
+pub fn references(description: &Value) -> impl Iterator<Item = Reference> {
+    let raw = Description::view(description).spec().raw().iter();
+    raw.filter(|it| is_reference(it))
+        .filter_map(|it| match Entry::read(it) {
+            Ok(Entry::Reference(reference)) => Some(reference),
+            Ok(Entry::Object(_) | Entry::Sealed(_)) | Err(_) => None,
+        })
 }
 
 #[cfg(test)]
@@ -264,6 +292,7 @@ mod tests {
             digest: Digest::from_bytes(b"x"),
             size: 1,
             object: feed(),
+            outline: Map::from_iter([("spec".to_owned(), json!({"replicas": 2}))]),
         };
         let sealed = Sealed {
             object: feed(),
@@ -279,6 +308,11 @@ mod tests {
         ] {
             assert_eq!(entry.feed(), feed());
             assert_eq!(Entry::read(&entry.to_raw()).unwrap(), entry);
+            assert_eq!(
+                is_reference(&entry.to_raw()),
+                matches!(entry, Entry::Reference(_))
+            );
+            assert_eq!(is_sealed(&entry.to_raw()), matches!(entry, Entry::Sealed(_)));
         }
     }
 
@@ -357,12 +391,13 @@ mod tests {
                 digest: Digest::from_bytes(name.as_bytes()),
                 size: 1,
                 object,
+                outline: Map::new(),
             })
             .to_raw()
         };
         let long = "x".repeat(253);
         let description = json!({"spec": {"raw": ["?", reference("a"), Entry::Object(json!({})).to_raw(), reference(&long)]}});
-        let found: Vec<Digest> = digests(&description).collect();
+        let found: Vec<Digest> = references(&description).map(|it| it.digest).collect();
         assert_eq!(
             found,
             [Digest::from_bytes(b"a"), Digest::from_bytes(long.as_bytes())]

@@ -26,6 +26,7 @@ pub mod kubernetes;
 pub mod labels;
 pub mod mcs;
 pub mod names;
+pub mod outline;
 pub mod overrides;
 mod patterns;
 pub mod payloads;

@@ -3,13 +3,14 @@
 use crd::Column;
 use crd_derive::View;
 use k8s_openapi::ByteString;
-use machinery::ApiResource;
+use machinery::{ApiResource, meta};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::annotations::PAYLOAD_GRANTS;
 use crate::crd_spec::CrdSpec;
-use crate::entry::Digest;
+use crate::entry::{self, Digest};
 use crate::names::RESERVED_NAMESPACE;
 use crate::secret;
 
@@ -21,8 +22,48 @@ pub const NAMESPACE: &str = RESERVED_NAMESPACE;
 /// The size of a chunk in bytes, chosen so that a Payload fits in etcd with base64 encoding and metadata.
 pub const CHUNK_SIZE: usize = 900 << 10;
 
+/// The number of a digest's digits by which an agent asks for a payload. The hub compares them with the cluster's own
+/// payloads only, and the agent verifies the whole digest.
+pub const PREFIX_DIGITS: usize = 16;
+
+/// A digest of the list of payloads that the controllers have rendered into a Description. They record it on the Base,
+/// which a member cannot write, so a member that edits its Description gets no payload at all.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Grant(String);
+
+impl Grant {
+    /// Returns `None` for an empty list, which needs no grant.
+    pub fn new<'a>(digests: impl IntoIterator<Item = &'a Digest>) -> Option<Self> {
+        let list = String::from_iter(digests.into_iter().map(Digest::hex));
+        (!list.is_empty()).then(|| Self(Digest::from_bytes(list.as_bytes()).hex().to_owned()))
+    }
+
+    /// Returns the grant that a Description's references need.
+    pub fn for_description(description: &Value) -> Option<Self> {
+        Self::new(&Vec::from_iter(
+            entry::references(description).map(|it| it.digest),
+        ))
+    }
+
+    pub fn is_recorded_on(&self, base: &Value) -> bool {
+        meta::annotation(base, PAYLOAD_GRANTS).is_some_and(|all| all.split(',').any(|it| it == self.0))
+    }
+
+    /// Returns the Base's annotation with this grant. That of the `current` Description stays valid if it was, because
+    /// the Base is written first.
+    pub fn annotation(&self, base: &Value, current: Option<&Value>) -> String {
+        match current
+            .and_then(Self::for_description)
+            .filter(|it| it.is_recorded_on(base))
+        {
+            Some(previous) => format!("{},{}", self.0, previous.0),
+            None => self.0.clone(),
+        }
+    }
+}
+
 crd::kind! {
-    /// A Payload is a chunk of a large object's JSON, which Descriptions reference by digest. Created by the
+    /// A Payload is a chunk of an object's JSON, which Descriptions reference by digest. Created by the
     /// controllers; do not edit.
     Payload {
         /// The chunk.

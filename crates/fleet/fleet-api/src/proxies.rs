@@ -6,6 +6,8 @@ pub const GROUP: &str = "proxies.clusternet.io";
 pub const VERSION: &str = "v1alpha1";
 /// The discovery name of the subresource from which a member fetches its Descriptions' payloads.
 pub const PAYLOADS: &str = "sockets/payloads";
+/// A discovery entry without a route of its own: [`PAYLOADS`] serves several payloads in one response.
+pub const PAYLOAD_BATCHES: &str = "sockets/payloadbatches";
 /// The subresource that lists the objects that the hub's Subscriptions still require in a member.
 pub const DEMAND: &str = "sockets/demand";
 /// In `ManagedCluster.status.features`: the agent reads [`DEMAND`] before it deletes anything.

@@ -1,4 +1,4 @@
-//! Clients that act as another user.
+//! Clients that add headers to their requests, for example to act as another user.
 
 use http::{HeaderMap, HeaderValue};
 
@@ -14,6 +14,16 @@ impl Client {
             for (name, value) in &pairs {
                 headers.append(*name, HeaderValue::try_from(value)?);
             }
+            Ok(())
+        })
+    }
+
+    /// Returns a client that asks for only the metadata of the objects in responses. A server may still send all.
+    #[must_use]
+    pub fn with_metadata_responses(self) -> Self {
+        let accept = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+        self.with_headers(move |headers| {
+            headers.insert(http::header::ACCEPT, HeaderValue::from_static(accept));
             Ok(())
         })
     }

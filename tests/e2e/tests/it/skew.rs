@@ -360,3 +360,96 @@ fn newer_features_behave_as_documented_with_an_old_agent() {
     admin.run("wait mcls -A --all --for=delete --timeout=3m");
     member.run("-n suite get deployment shop shop-chart");
 }
+
+/// The application `large`, whose objects are worth storing as Payloads.
+impl Fleet {
+    fn apply_large(&self, version: &str) {
+        let settings = (0..6).map(|index| {
+            let mut object = config_map("suite", &format!("large-{index}"));
+            let version = if index == 0 { version } else { "unchanged" };
+            object["data"] = json!({"version": version, "file": "setting: value\n".repeat(200)});
+            object
+        });
+        let objects: Vec<_> = settings.chain([deployment("large", 1, 1)]).collect();
+        self.apply("large", &objects, &[]);
+        until(
+            &self.member,
+            "-n suite get configmap large-0 -o jsonpath={.data.version}",
+            version,
+        );
+        self.hub
+            .kubectl()
+            .run("wait subscription large --for=condition=Available --timeout=3m");
+    }
+
+    fn wait_until_large_is_inline(&self, expected: bool) {
+        wait_for("the Description has the expected form", LIMIT, || {
+            let size = self.hub.kubectl().try_run(
+                "get descriptions -A -l apps.clusternet.io/subs.name=large -o jsonpath={.items[0].spec.raw}",
+            )?.len();
+            ((size > 18_000) == expected)
+                .then_some(())
+                .ok_or(format!("{size} bytes"))
+        });
+    }
+
+    /// Returns the UID and resource version of each object that no version changes.
+    fn unchanged_objects(&self) -> String {
+        self.member.run(
+            "-n suite get deployment/large configmap/large-1 configmap/large-2 configmap/large-3 configmap/large-4 \
+             -o custom-columns=UID:.metadata.uid,VERSION:.metadata.resourceVersion",
+        )
+    }
+
+    fn restart_hub_with(&mut self, flags: &[&str]) {
+        let charts = self.charts.flag();
+        self.hub.stay_here(&[&[charts.as_str()], flags].concat());
+        self.hub.restart();
+    }
+}
+
+#[test]
+fn converting_to_payloads_and_back_applies_nothing_again() {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("convert", &old, &new, "Pull");
+    fleet.apply_large("first");
+    fleet.wait_until_large_is_inline(true);
+    let before = fleet.unchanged_objects();
+
+    fleet.hub.bench = new;
+    fleet.hub.restart();
+    until(
+        &fleet.hub.kubectl(),
+        "get mcls -A -o jsonpath={.items[0].status.features}",
+        "shared-payloads",
+    );
+    fleet.apply_large("second");
+    fleet.wait_until_large_is_inline(false);
+    assert_eq!(fleet.unchanged_objects(), before);
+
+    fleet.restart_hub_with(&["--no-shared-payloads"]);
+    fleet.wait_until_large_is_inline(true);
+    fleet.apply_large("third");
+    assert_eq!(fleet.unchanged_objects(), before);
+}
+
+#[test]
+fn an_old_agent_keeps_every_object_of_a_description_with_payloads() {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("payloads", &new, &new, "Pull");
+    fleet.apply_large("first");
+    fleet.wait_until_large_is_inline(false);
+    let before = fleet.unchanged_objects();
+
+    fleet.restart_hub_with(&["--without=controllers,scheduler"]);
+    fleet.run_agent(&old);
+    // The repair shows that the old agent has processed the Description.
+    fleet.member.run("-n suite delete configmap large-5");
+    until(&fleet.member, "-n suite get configmap large-5", "large-5");
+    fleet.wait_until_large_is_inline(false);
+    assert_eq!(fleet.unchanged_objects(), before);
+
+    fleet.restart_hub_with(&[]);
+    fleet.apply_large("second");
+    assert_eq!(fleet.unchanged_objects(), before);
+}

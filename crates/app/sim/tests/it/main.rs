@@ -67,6 +67,16 @@ fn two_applications_with_the_same_names_never_change_each_other() {
 }
 
 #[test]
+fn no_referenced_payload_is_missing_wherever_the_hub_or_the_agents_are_killed() {
+    let report = run_ok(SimConfig::new(9));
+    let count = |lines: &[String], text: &str| lines.iter().filter(|it| it.contains(text)).count();
+    assert!(count(&report.trace, "delete apps.tombolo.io/payloads") >= 3);
+    for victim in ["killed: Hub", "killed: Agents"] {
+        assert!(count(&report.faults, victim) >= 20, "{:?}", report.faults);
+    }
+}
+
+#[test]
 fn a_desired_object_keeps_its_uid_when_it_changes_owner() {
     let report = run_ok(SimConfig::new(11));
     assert!(

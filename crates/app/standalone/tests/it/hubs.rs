@@ -57,6 +57,7 @@ impl Hub {
         let kubeconfig = dir.join("kubeconfig");
         let config = UpConfig {
             helm: helm::Helm::default(),
+            shared_payloads: true,
             search: standalone::SearchConfig::default(),
             data_dir: dir.to_owned(),
             listen: listen.parse().unwrap(),

@@ -54,6 +54,8 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "ROLE", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
+    pub(crate) payloads: PayloadArgs,
+    #[command(flatten)]
     pub(crate) plane: ControlPlaneArgs,
     #[command(flatten)]
     pub(crate) console: super::console::UpConsoleArgs,
@@ -109,6 +111,14 @@ pub(crate) struct MemberPolicyArgs {
     pub(crate) child_label_prefix: Vec<String>,
     #[command(flatten)]
     pub(crate) teams: TeamArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PayloadArgs {
+    /// Copy objects into each cluster's Description instead of storing them once, and convert the existing Descriptions.
+    /// Use this before a downgrade.
+    #[arg(long, env = "TOMBOLO_NO_SHARED_PAYLOADS")]
+    pub(crate) no_shared_payloads: bool,
 }
 
 #[derive(Debug, Args)]

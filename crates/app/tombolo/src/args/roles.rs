@@ -105,6 +105,8 @@ pub(crate) struct ControllersArgs {
     pub(crate) reserved_namespace: String,
     #[command(flatten)]
     pub(crate) teams: super::local::TeamArgs,
+    #[command(flatten)]
+    pub(crate) payloads: super::local::PayloadArgs,
     /// The number of workers of each controller.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) threadiness: u16,

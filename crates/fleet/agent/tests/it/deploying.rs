@@ -675,6 +675,7 @@ async fn fetches_referenced_objects_from_the_hub() {
             digest: digest.clone(),
             size: text.len() as u64,
             object: fleet_api::feed::Feed::from_object(object),
+            outline: serde_json::Map::new(),
         })
         .to_raw();
         (digest.to_string(), text.into_bytes(), raw)
@@ -683,13 +684,16 @@ async fn fetches_referenced_objects_from_the_hub() {
     let (old, new) = (config_map("c", "1"), config_map("c", &"2".repeat(1_000_000)));
     let (digest, bytes, raw) = reference(&old);
     fixture.payloads.lock().unwrap().insert(digest, bytes);
-    fixture.set_raw_description("app", vec![shop.clone(), raw]).await;
+    let dropped = Entry::Object(config_map("dropped", "1")).to_raw();
+    fixture
+        .set_raw_description("app", vec![shop.clone(), raw, dropped])
+        .await;
     fixture.await_phase("app", "Success").await;
     let maps = &kubernetes::CONFIG_MAPS;
     let applied = fixture.member.get(maps, Some("shop"), "c").await.unwrap();
     assert_eq!(applied["data"]["key"], "1");
 
-    // A missing or mismatched payload leaves the object unchanged.
+    // A missing or mismatched payload leaves the object unchanged, and nothing is deleted.
     let (digest, bytes, raw) = reference(&new);
     fixture.set_raw_description("app", vec![shop, raw]).await;
     let description = fixture.await_phase("app", "Failure").await;
@@ -704,7 +708,9 @@ async fn fetches_referenced_objects_from_the_hub() {
         .insert(digest.clone(), old.to_string().into_bytes());
     let description = fixture
         .wait(&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app", |it| {
-            it["status"]["conditions"][0]["reason"] == "PayloadWrong"
+            it["status"]["reason"]
+                .as_str()
+                .is_some_and(|it| it.contains("damaged"))
         })
         .await;
     assert!(
@@ -713,8 +719,12 @@ async fn fetches_referenced_objects_from_the_hub() {
     );
     let applied = fixture.member.get(maps, Some("shop"), "c").await.unwrap();
     assert_eq!(applied["data"]["key"], "1");
+    assert!(fixture.member.get(maps, Some("shop"), "dropped").await.is_ok());
     fixture.payloads.lock().unwrap().insert(digest, bytes);
     fixture.await_phase("app", "Success").await;
+    fixture
+        .await_gone(&fixture.member, maps, Some("shop"), "dropped")
+        .await;
     let applied = fixture.member.get(maps, Some("shop"), "c").await.unwrap();
     assert_eq!(applied["data"], new["data"]);
 

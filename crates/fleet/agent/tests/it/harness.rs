@@ -73,7 +73,7 @@ impl Agent {
 /// Payloads by digest.
 pub(crate) type Payloads = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// A fake of the hub's `sockets/ID/payloads/DIGEST`.
+/// A fake of `sockets/ID/payloads/DIGEST`, as a hub that has no batches serves it.
 struct PayloadServer(Payloads);
 
 impl GroupHandler for PayloadServer {
@@ -98,6 +98,9 @@ impl GroupHandler for PayloadServer {
         request: Request<kube_http::Body>,
     ) -> BoxFuture<'_, Response<kube_http::Body>> {
         assert_eq!(info.subresource, "payloads");
+        if info.rest.is_empty() {
+            return Box::pin(async { error_response(Reason::BadRequest, "\"\" is not a digest") });
+        }
         assert_eq!(request.uri().query(), Some("description=app"));
         let found = self.0.lock().unwrap().get(&info.rest).cloned();
         Box::pin(async move {

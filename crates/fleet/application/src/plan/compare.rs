@@ -119,6 +119,9 @@ impl ClusterChange {
 /// A cluster's objects, by group, kind, namespace and name.
 type Objects = BTreeMap<(String, Feed), Content>;
 
+/// The objects that references stand for.
+pub(super) type Payloads = BTreeMap<Digest, Value>;
+
 /// What is known of an object.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Content {
@@ -148,11 +151,21 @@ impl Content {
         }
     }
 
-    fn pointer_mut(&mut self, path: &str) -> Option<&mut Value> {
+    /// Returns a replica count, and removes it from a complete object.
+    fn take_replicas(&mut self, path: &str) -> Option<i64> {
         match self {
-            Self::Full(object) => object.pointer_mut(path),
-            // Divided objects are always stored in full.
-            Self::Digest(_) | Self::Sealed(_) => None,
+            Self::Full(object) => object.pointer_mut(path)?.take().as_i64(),
+            Self::Digest(reference) => Value::from(reference.outline.clone()).pointer(path)?.as_i64(),
+            Self::Sealed(_) => None,
+        }
+    }
+
+    /// Replaces a digest by its object, if that is known.
+    pub(super) fn resolve(&mut self, payloads: &Payloads) {
+        if let Self::Digest(reference) = self
+            && let Some(object) = payloads.get(&reference.digest)
+        {
+            *self = Self::Full(object.clone());
         }
     }
 
@@ -184,6 +197,7 @@ pub(super) struct Comparison<'a> {
     pub(super) after: &'a Value,
     pub(super) divided: Vec<(Feed, String)>,
     pub(super) ranges: Ranges,
+    pub(super) payloads: &'a Payloads,
 }
 
 impl Comparison<'_> {
@@ -254,13 +268,13 @@ impl Comparison<'_> {
         mut old: Objects,
         mut new: Objects,
     ) -> ClusterChange {
+        for content in old.values_mut().chain(new.values_mut()) {
+            content.resolve(self.payloads);
+        }
         let mut replicas = Vec::new();
         for (feed, path) in &self.divided {
-            let number = |objects: &mut Objects| {
-                let number = objects.get_mut(&identity(feed))?.pointer_mut(path)?;
-                // The replica count is reported separately.
-                number.take().as_i64()
-            };
+            // The replica count is reported separately.
+            let number = |objects: &mut Objects| objects.get_mut(&identity(feed))?.take_replicas(path);
             let (current, planned) = (number(&mut old), number(&mut new));
             let range = self.ranges.get(&(cluster.clone(), feed.key()));
             let planned = match range {
@@ -427,6 +441,7 @@ mod tests {
                 digest: Digest::from_bytes(text.as_bytes()),
                 size: text.len() as u64,
                 object: Feed::from_object(&map("")),
+                outline: serde_json::Map::new(),
             })
         };
         for (old, new, expected) in [

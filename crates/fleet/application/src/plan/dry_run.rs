@@ -14,9 +14,9 @@ use distribution::{
     render::base, render::subscription,
 };
 use fleet_api::apps::FeedInventory;
-use fleet_api::entry::{self, Entry};
+use fleet_api::entry::{self, Digest};
 use fleet_api::teams::Tenancy;
-use fleet_api::{annotations, apps, clusters, labels};
+use fleet_api::{annotations, apps, clusters, labels, payloads, secret};
 use jiff::Timestamp;
 use machinery::patch::merge_patch;
 use machinery::{ApiResource, Gvk, builtin, meta, resource};
@@ -26,7 +26,7 @@ use placement::{
 };
 use serde_json::{Value, json};
 
-use super::compare::{ChangeKind, ClusterChange, Comparison, Ranges};
+use super::compare::{ChangeKind, ClusterChange, Comparison, Payloads, Ranges};
 use super::{Note, PlanError};
 use crate::Error;
 
@@ -64,8 +64,10 @@ pub(super) struct LiveState {
     pub(super) inventory: Option<Value>,
     pub(super) bases: Vec<Arc<Value>>,
     pub(super) descriptions: Vec<Arc<Value>>,
-    /// The Descriptions that [`LiveState::render`] produces, if one has an encrypted object.
+    /// The Descriptions that [`LiveState::render`] produces, if one has an object that is not inline.
     pub(super) unedited: Vec<Arc<Value>>,
+    /// The objects that the Descriptions reference, as far as they are known.
+    pub(super) payloads: Payloads,
     /// The Secrets that store the overrides in effect, if an edit of one is waiting.
     pub(super) stored_overrides: Vec<Arc<Value>>,
 }
@@ -75,15 +77,68 @@ impl LiveState {
         self.bases.iter().any(|it| has_waiting_overrides(it))
     }
 
-    pub(super) fn has_encrypted(&self) -> bool {
-        let mut entries = self.descriptions.iter().flat_map(|it| entry::entries(it));
-        entries.any(|it| matches!(it, Entry::Sealed(_)))
+    /// Returns whether a Description has an object that is encrypted or a reference.
+    pub(super) fn has_hidden_objects(&self) -> bool {
+        let mut raw = self
+            .descriptions
+            .iter()
+            .flat_map(|it| apps::Description::view(it).spec().raw());
+        raw.any(|it| entry::is_sealed(it) || entry::is_reference(it))
     }
 
-    /// Renders the Descriptions, unencrypted, from the hub's objects without the edit.
+    /// Renders the Descriptions, with all objects inline, from the hub's objects without the edit.
     pub(super) fn render(&mut self, subscription: &Value, unedited: &HubObjects) {
+        let descriptions = std::mem::take(&mut self.descriptions);
         self.unedited =
             descriptions_after(subscription, self.inventory.as_ref(), self, &self.bases, unedited).0;
+        self.descriptions = descriptions;
+        let raw = self
+            .unedited
+            .iter()
+            .flat_map(|it| apps::Description::view(it).spec().raw());
+        for bytes in BTreeSet::from_iter(raw.filter_map(Value::as_str))
+            .into_iter()
+            .filter_map(|it| secret::decode(&it.into()))
+        {
+            self.payloads.extend(
+                serde_json::from_slice(&bytes)
+                    .ok()
+                    .map(|it| (Digest::from_bytes(&bytes), it)),
+            );
+        }
+    }
+
+    /// Reads the payloads that rendering did not reproduce, such as those of an earlier revision. One that is damaged or that
+    /// the user may not read stays unknown.
+    pub(super) async fn read_payloads(
+        &mut self,
+        client: &k8s_client::Client,
+    ) -> Result<(), k8s_client::Error> {
+        let references = self.descriptions.iter().flat_map(|it| entry::references(it));
+        let unknown = references.filter(|it| !self.payloads.contains_key(&it.digest));
+        for (digest, size) in BTreeMap::from_iter(unknown.map(|it| (it.digest, it.size))) {
+            let mut bytes = Vec::new();
+            for index in 0..payloads::count(size) {
+                match client
+                    .get(
+                        &payloads::PAYLOADS,
+                        Some(payloads::NAMESPACE),
+                        &payloads::name(&digest, index),
+                    )
+                    .await
+                {
+                    Ok(chunk) => bytes.extend(payloads::data(&chunk).unwrap_or_default()),
+                    Err(error) if error.is_forbidden() => return Ok(()),
+                    Err(error) if error.is_not_found() => break,
+                    Err(error) => return Err(error),
+                }
+            }
+            let object = serde_json::from_slice(&bytes)
+                .ok()
+                .filter(|_| Digest::from_bytes(&bytes) == digest);
+            self.payloads.extend(object.map(|it| (digest, it)));
+        }
+        Ok(())
     }
 }
 
@@ -168,6 +223,7 @@ pub(super) fn simulate(
         after: &after,
         divided: divided(&after, inventory.as_ref()),
         ranges,
+        payloads: &live.payloads,
     }
     .cluster_changes(&live.bases, &live.descriptions, &live.unedited, &descriptions)?;
     // A Team's namespaces outlive the applications that deliver them too.

@@ -412,7 +412,7 @@ impl Edits {
             };
             for subscription in &self.apply_template_deletions(subscriptions, &hub_objects, &mut notes) {
                 let mut live = read_live_state(hub, subscription).await?;
-                if live.has_encrypted() {
+                if live.has_hidden_objects() {
                     let unedited = match &mut unedited {
                         Some(hub_objects) => hub_objects,
                         None => unedited.insert(Self(Vec::new()).hub_objects(hub).await?),
@@ -420,6 +420,9 @@ impl Edits {
                     let mut before = unedited.subscriptions.iter();
                     let before = before.find(|it| meta::uid(it) == meta::uid(subscription));
                     live.render(before.unwrap_or(subscription), unedited);
+                    live.read_payloads(&hub.client)
+                        .await
+                        .map_err(Error::hub("cannot get a Payload"))?;
                 }
                 let mut subscription = Value::clone(subscription);
                 let key = meta::namespaced_name(&subscription);

@@ -33,28 +33,26 @@ pub async fn render(hub: &Hub, name: &str, cluster: &str) -> Result<Rendered, Er
     }
     let decode_all =
         |all: &[std::sync::Arc<Value>]| all.iter().map(|it| decode(it)).collect::<Result<Vec<_>, _>>();
-    let contents = decode_all(&live.descriptions)?.concat();
-    // A Description has only the digest of a large object, and a Team's member may not read Payloads.
+    let mut contents = decode_all(&live.descriptions)?.concat();
+    // A Team's member may not read Payloads.
     if contents.iter().any(|it| matches!(it, Content::Digest(_))) {
-        // Rendering would reuse their references.
-        live.descriptions.clear();
         live.render(&subscription, &Edits(Vec::new()).hub_objects(hub).await?);
+        live.read_payloads(&hub.client)
+            .await
+            .map_err(Error::hub("cannot get a Payload"))?;
     }
-    let current = decode_all(&live.unedited)?.concat();
+    contents.iter_mut().for_each(|it| it.resolve(&live.payloads));
     let printable = |content: &Content| {
         let feed = content.feed();
         let is_secret = feed.kind == "Secret" && feed.api_version == "v1";
-        let same = current
-            .iter()
-            .find(|it| it.feed() == feed && it.digest() == content.digest());
-        if let (Content::Full(object), false) = (same.unwrap_or(content), is_secret) {
+        if let (Content::Full(object), false) = (content, is_secret) {
             return object.clone();
         }
         // This is no valid object, so applying the output cannot overwrite the real one.
         let reason = if is_secret {
             "(masked)"
         } else {
-            "(not shown: a large object of an earlier revision)"
+            "(not shown: it is of an earlier revision, and its Payload cannot be read)"
         };
         json!({"apiVersion": feed.api_version, "kind": feed.kind, "metadata": {"namespace": feed.namespace, "name": feed.name}, "data": reason})
     };

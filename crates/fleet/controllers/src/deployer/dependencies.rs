@@ -10,6 +10,7 @@ use std::time::Duration;
 use distribution::ordering::dependencies::{self, Graph, InCluster};
 use distribution::revision::version::Version;
 use distribution::rollout;
+use distribution::rows::BaseRow;
 use fleet_api::apps::Subscription;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::{apps, labels};
@@ -17,8 +18,7 @@ use k8s_client::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
 
-use super::indexes::subscription_key;
-use super::reconcile::lookup;
+use super::indexes::{lookup, subscription_key};
 use super::rollout::BaseSource;
 use super::{Deployer, Job};
 
@@ -111,18 +111,18 @@ impl Deployer {
     }
 
     /// Describes the clusters that a Subscription no longer selects, but stays in for its dependents.
-    pub(super) fn held_for_dependents(&self, subscription: &Value, bases: &[Arc<Value>]) -> Option<String> {
+    pub(super) fn held_for_dependents(&self, subscription: &Value, bases: &[Arc<BaseRow>]) -> Option<String> {
         self.dependents(subscription).first()?;
         let (bound, job) = (
             BTreeSet::from_iter(Subscription::view(subscription).status().bound_namespaces()),
             Job::Status(ObjectKey::from_object(subscription)),
         );
         let mut causes = distribution::status::Causes::default();
-        for base in bases.iter().filter(|it| !bound.contains(meta::namespace(it))) {
-            if let Some(reason) = self.remaining_dependent(subscription, meta::namespace(base), &job) {
+        for base in bases.iter().filter(|it| !bound.contains(&*it.namespace)) {
+            if let Some(reason) = self.remaining_dependent(subscription, &base.namespace, &job) {
                 causes.add(
                     &format!("no longer selected, but still running and not monitored: {reason}"),
-                    meta::label(base, labels::CLUSTER_NAME).unwrap_or(meta::namespace(base)),
+                    &base.cluster,
                 );
             }
         }
@@ -165,7 +165,7 @@ impl Deployer {
             BaseSource::Version(version) => {
                 let newest = Version::current(
                     subscription,
-                    &|feed| lookup(&templates, feed),
+                    &lookup(&templates),
                     &self.versioned_overrides(subscription),
                 );
                 newest.is_ok_and(|it| it.name() == version.name())

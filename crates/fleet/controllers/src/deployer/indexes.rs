@@ -1,16 +1,19 @@
 //! The informer indexes that relate the deployer's objects to each other.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
 
-use distribution::dividing::moves::ReplicaCounts;
+use clock::MutexExt as _;
+use distribution::rows::{self, BaseRow, DescriptionRow, Rows};
 use distribution::{Feed, FeedIndex};
 use fleet_api::apps::{Description, Subscription};
+use fleet_api::entry::Digest;
 use fleet_api::overrides::{OVERRIDES, Override};
 use fleet_api::rollouts::Rollout;
-use fleet_api::{annotations, apps, entry, kubernetes, labels, payloads, rollouts};
+use fleet_api::{annotations, apps, entry, kubernetes, labels, rollouts};
 use k8s_client::{Changes, ObjectKey};
-use machinery::{ApiResource, meta};
+use machinery::meta;
 use serde_json::Value;
 
 use crate::index::{Index, IndexKey};
@@ -20,11 +23,12 @@ use crate::shared::Shared;
 pub(crate) struct Indexes {
     /// By UID, bound namespace, feed, dependency and completed change set.
     pub(crate) subscriptions: Index,
-    /// By their own UID, their Subscription's UID, feed and last heartbeat.
-    pub(crate) bases: Index,
-    /// By referenced payload, by namespace if terminating, by whether they need a reconcile, and by the Base and
+    /// By their own UID, their Subscription's UID, list of feeds and last heartbeat.
+    pub(crate) bases: Index<Arc<BaseRow>>,
+    /// By whether they reference payloads, by namespace if terminating, by whether they need a reconcile, and by the Base and
     /// Subscription UID labels, which the member can modify.
-    pub(crate) descriptions: Index,
+    pub(crate) descriptions: Index<Arc<DescriptionRow>>,
+    rows: Arc<Mutex<Rows>>,
     /// By the Description's uid.
     pub(crate) releases: Index,
     /// By feed.
@@ -44,42 +48,42 @@ pub(crate) struct Indexes {
     deferred: Index,
     /// SubscriptionRevisions, by their Subscription's UID.
     pub(crate) records: Index,
-    /// By the digest of the payload that they are chunks of.
-    pub(crate) payloads: Index,
+
     templates: FeedIndex,
     manifests: Changes,
     charts: Changes,
-    recent: VecDeque<Recent>,
 }
 
-/// Keeps the objects of a Subscription parsed, because each of its Bases reads all of them while replicas move.
-struct Recent {
-    uid: IndexKey,
-    _bases: Vec<Arc<Value>>,
-    counts: Vec<Arc<ReplicaCounts>>,
+/// Fills an index in a task of its own.
+fn fill<V: Clone + Send + 'static>(index: Index<V>) -> impl Future<Output = Index<V>> {
+    let task = tokio::spawn(async move {
+        index.fill().await;
+        index
+    });
+    async { task.await.expect("filling an index does not panic") }
 }
-
-const RECENT_SUBSCRIPTIONS: usize = 4;
 
 impl Indexes {
     /// Fills the indexes that have an entry for each application in each cluster, in parallel.
     pub(crate) async fn new(shared: &Shared) -> Self {
-        let fill = |resource: &ApiResource, keys| {
-            let index = Index::new(shared.cache(resource), keys);
-            let task = tokio::spawn(async move {
-                index.fill().await;
-                index
-            });
-            async { task.await.expect("filling an index does not panic") }
-        };
-        let bases = fill(&apps::BASES, base_keys);
-        let descriptions = fill(&apps::DESCRIPTIONS, description_keys);
-        let releases = fill(&apps::HELM_RELEASES, release_keys);
+        let rows = Arc::<Mutex<Rows>>::default();
+        let [for_bases, for_descriptions] = [Arc::clone(&rows), Arc::clone(&rows)];
+        let bases = fill(Index::with_values(
+            shared.cache(&apps::BASES),
+            base_keys,
+            move |it| Arc::new(for_bases.locked().base(it)),
+        ));
+        let descriptions = fill(Index::with_values(
+            shared.cache(&apps::DESCRIPTIONS),
+            description_keys,
+            move |it| Arc::new(for_descriptions.locked().description(it)),
+        ));
+        let releases = fill(Index::new(shared.cache(&apps::HELM_RELEASES), release_keys));
         Self {
             subscriptions: Index::new(shared.cache(&apps::SUBSCRIPTIONS), subscription_keys),
             bases: bases.await,
             descriptions: descriptions.await,
-            recent: VecDeque::new(),
+            rows,
             releases: releases.await,
             localizations: Index::new(shared.cache(&apps::LOCALIZATIONS), policy_keys),
             globalizations: Index::new(shared.cache(&apps::GLOBALIZATIONS), policy_keys),
@@ -111,7 +115,7 @@ impl Indexes {
                 shared.cache(&fleet_api::revisions::REVISIONS),
                 super::revisions::record_keys,
             ),
-            payloads: Index::new(shared.cache(&payloads::PAYLOADS), payload_keys),
+
             templates: FeedIndex::default(),
             manifests: shared.cache(&apps::MANIFESTS).subscribe(),
             charts: shared.cache(&apps::HELM_CHARTS).subscribe(),
@@ -154,37 +158,47 @@ impl Indexes {
         [localizations.find(&key), globalizations.find(&key)].concat()
     }
 
-    /// Returns the replica counts of a Subscription's Descriptions in the namespaces of its Bases. Descriptions
-    /// elsewhere have forged labels.
-    pub(crate) fn replica_counts(&mut self, subscription: &Value) -> Vec<Arc<ReplicaCounts>> {
-        let uid = IndexKey::Uid(meta::uid(subscription).to_owned());
-        let bases = self.bases.find(&uid);
-        let namespaces: BTreeSet<&str> = bases.iter().map(|base| meta::namespace(base)).collect();
-        let earlier = self
-            .recent
-            .iter()
-            .filter(|it| it.uid == uid)
-            .flat_map(|it| &it.counts);
-        let earlier = BTreeMap::from_iter(earlier.map(|it| (Arc::as_ptr(it.description()), it)));
-        let count = |it: Arc<Value>| {
-            earlier
-                .get(&Arc::as_ptr(&it))
-                .map_or_else(|| Arc::new(ReplicaCounts::new(&it)), |it| Arc::clone(it))
-        };
-        let own = self
+    pub(crate) fn base_rows(&self, subscription: &Value) -> Vec<Arc<BaseRow>> {
+        self.bases
+            .find(&IndexKey::Uid(meta::uid(subscription).to_owned()))
+    }
+
+    /// Returns the rows of a Subscription's Descriptions in the namespaces of its Bases. Descriptions elsewhere have
+    /// forged labels.
+    pub(crate) fn description_rows(&self, subscription: &Value) -> Vec<Arc<DescriptionRow>> {
+        let bases = self.base_rows(subscription);
+        let namespaces = BTreeSet::from_iter(bases.iter().map(|it| &it.namespace));
+        let mut rows = self
             .descriptions
-            .find(&uid)
-            .into_iter()
-            .filter(|it| namespaces.contains(meta::namespace(it)));
-        let counts = Vec::from_iter(own.map(count));
-        self.recent.retain(|it| it.uid != uid);
-        self.recent.push_front(Recent {
-            uid,
-            _bases: bases,
-            counts: counts.clone(),
-        });
-        self.recent.truncate(RECENT_SUBSCRIPTIONS);
-        counts
+            .find(&IndexKey::Uid(meta::uid(subscription).to_owned()));
+        rows.retain(|it| namespaces.contains(&it.namespace));
+        rows
+    }
+
+    /// Returns the keys under which [`Self::bases`] has the Bases with any of these keys, which may be [feeds](feed_key).
+    pub(crate) fn base_keys(&self, keys: &[IndexKey]) -> Vec<IndexKey> {
+        self.bases.catch_up();
+        let (rows, mut found) = (self.rows.locked(), BTreeSet::new());
+        for key in keys {
+            if let IndexKey::Feed(kind, namespace, name) = key {
+                found.extend(rows.lists_with(kind, namespace, name).map(IndexKey::FeedList));
+            } else {
+                found.insert(key.clone());
+            }
+        }
+        found.into_iter().collect()
+    }
+
+    /// Returns the rows of the Bases that list a feed.
+    pub(crate) fn bases_with(&self, feed: &IndexKey) -> Vec<Arc<BaseRow>> {
+        let keys = self.base_keys(std::slice::from_ref(feed));
+        keys.iter().flat_map(|it| self.bases.find(it)).collect()
+    }
+
+    /// Returns the payloads that any Description references, with their sizes.
+    pub(crate) fn referenced_payloads(&self) -> BTreeMap<Digest, u64> {
+        self.descriptions.catch_up();
+        self.rows.locked().payloads()
     }
 
     pub(crate) fn overrides_of(&self, subscription: &Value) -> Vec<Arc<Value>> {
@@ -216,6 +230,15 @@ impl Indexes {
             (feed, template)
         };
         feeds.into_iter().map(with_template).collect()
+    }
+}
+
+/// Returns a function that finds a feed's template in a snapshot.
+pub(crate) fn lookup(templates: &[(Feed, Option<Arc<Value>>)]) -> impl Fn(&Feed) -> Option<Arc<Value>> {
+    let by_feed = OnceCell::new();
+    move |feed| {
+        let index = || HashMap::<_, _>::from_iter(templates.iter().map(|(feed, it)| (feed, it.as_ref())));
+        by_feed.get_or_init(index).get(feed).copied()?.cloned()
     }
 }
 
@@ -280,7 +303,7 @@ fn base_keys(object: &Value) -> Vec<IndexKey> {
     keys.extend(label_keys(object, &[labels::CONFIG_UID]));
     let heartbeat = meta::annotation(object, annotations::LAST_HEARTBEAT);
     keys.extend(heartbeat.map(|it| IndexKey::Heartbeat(meta::namespace(object).to_owned(), it.to_owned())));
-    keys.extend(feed_keys(object));
+    keys.push(IndexKey::FeedList(rows::feed_list_id(object)));
     keys
 }
 
@@ -296,7 +319,14 @@ fn description_keys(object: &Value) -> Vec<IndexKey> {
     owners
         .chain(terminating)
         .chain(needs_reconcile(object).then_some(IndexKey::NeedsReconcile))
-        .chain(entry::digests(object).map(IndexKey::Payload))
+        .chain(
+            Description::view(object)
+                .spec()
+                .raw()
+                .iter()
+                .any(entry::is_reference)
+                .then_some(IndexKey::HasPayloads),
+        )
         .collect()
 }
 
@@ -307,11 +337,6 @@ fn change_set_keys(object: &Value) -> Vec<IndexKey> {
     let mut keys = policy_keys(object);
     keys.push(IndexKey::ChangeSet(set.to_owned()));
     keys
-}
-
-fn payload_keys(object: &Value) -> Vec<IndexKey> {
-    let digest = payloads::digest_from_name(meta::name(object));
-    digest.map(IndexKey::Payload).into_iter().collect()
 }
 
 fn policy_keys(object: &Value) -> Vec<IndexKey> {

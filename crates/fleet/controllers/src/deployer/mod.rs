@@ -6,6 +6,7 @@
 mod dependencies;
 mod handlers;
 mod indexes;
+pub(crate) mod payloads;
 mod reconcile;
 mod rendering;
 mod revisions;
@@ -26,8 +27,9 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use distribution::cleanup::protection::InUse;
 use distribution::dividing::replicas::CustomKinds;
+use distribution::render::object::RenderCache;
 use distribution::revision::version::Version;
-use fleet_api::entry::Digest;
+
 use fleet_api::teams::Tenancy;
 use k8s_client::{ObjectKey, Queue, QueueOptions};
 use runtime::CancellationToken;
@@ -57,8 +59,8 @@ pub(crate) enum Job {
     Inventory(ObjectKey),
     /// A Manifest's in-use protection.
     Manifest(ObjectKey),
-    /// A payload that may have become unused.
-    Payload(Digest),
+    /// All Payloads, of which some may be unused or missing.
+    Payloads,
     /// A HelmChart's in-use protection.
     Chart(ObjectKey),
     /// A Localization, or without a namespace a Globalization.
@@ -92,6 +94,9 @@ pub(crate) struct Deployer {
     dependency_waits: Waits,
     values_sources: ObjectWatches<Job>,
     rendering: Rendering,
+    render_cache: RenderCache,
+    shared_payloads: bool,
+    payloads: payloads::Ledger,
     template_statuses: template_status::Queued,
     tenancy: Mutex<Arc<Tenancy>>,
     reserved_namespace: String,
@@ -136,6 +141,9 @@ pub(crate) async fn run(
         summaries: Mutex::default(),
         waits: Waits::default(),
         rendering: Rendering::default(),
+        render_cache: RenderCache::default(),
+        shared_payloads: config.shared_payloads,
+        payloads: payloads::Ledger::new(),
         template_statuses: template_status::Queued::default(),
         tenancy: Mutex::new(tenancy::read(shared)),
         reserved_namespace: config.reserved_namespace.clone(),

@@ -11,22 +11,28 @@ use distribution::ordering::change_set::ChangeSetState;
 use distribution::overrides::Overrides;
 use distribution::overrides::deferred::EffectiveOverrides;
 use distribution::render::pack::{self, Packing};
+use distribution::rows::DescriptionRow;
 use distribution::{
-    EventKind, Feed, Next, cleanup::copy, cleanup::description, cleanup::payload, cleanup::protection,
-    dividing::division, dividing::inventory, dividing::min_available, dividing::stateful,
-    dividing::undivided, overrides::deferred, overrides::policy, render::base, render::release,
-    render::subscription, render::team,
+    EventKind, Feed, Next, cleanup::copy, cleanup::description, cleanup::protection, dividing::division,
+    dividing::inventory, dividing::min_available, dividing::stateful, dividing::undivided,
+    overrides::deferred, overrides::policy, render::base, render::release, render::subscription,
+    render::team,
 };
 use fleet_api::entry::Digest;
 use fleet_api::{apps, clusters, copies, kubernetes, labels, payloads, reasons};
 use jiff::Timestamp;
+use k8s_client::controller::FailedAction;
 use k8s_client::{ObjectKey, Outcome};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 
+use super::indexes::lookup;
 use super::settle::BaseInputs;
 use super::{Deployer, Job};
 use crate::index::IndexKey;
+
+/// The number of a Subscription's Bases that are written at a time.
+const BASE_CONCURRENCY: usize = 32;
 
 impl Deployer {
     pub(super) async fn reconcile(&self, job: Job) -> Outcome {
@@ -37,7 +43,7 @@ impl Deployer {
             Job::Status(key) => self.sync_status(&key).await,
             Job::Inventory(key) => self.sync_inventory(&key).await,
             Job::Manifest(key) => self.protect(&apps::MANIFESTS, &key).await,
-            Job::Payload(digest) => self.sync_payload(&digest).await,
+            Job::Payloads => self.sweep_payloads().await,
             Job::Chart(key) => self.protect(&apps::HELM_CHARTS, &key).await,
             Job::Policy(key) => self.sync_policy(&key).await,
             Job::Revisions(key) => self.sync_rollout(&key).await,
@@ -51,7 +57,6 @@ impl Deployer {
         let Some(object) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key) else {
             return Outcome::Done;
         };
-        let namespaces = self.shared.cache(&kubernetes::NAMESPACES);
         let uid = meta::uid(&object);
         if meta::is_deleting(&object) {
             // Descriptions that were kept for a handover no longer have a successor to wait for.
@@ -63,16 +68,29 @@ impl Deployer {
         if min_available::MinAvailable::from_subscription(&object).is_some() {
             self.waits.begin(uid, &job);
         }
-        let (bases, templates) = {
-            let mut indexes = self.indexes();
-            (
-                indexes.bases.find(&IndexKey::Uid(uid.to_owned())),
-                indexes.templates_of(&object),
-            )
+        let (mut plan, is_retained) = self.plan_subscription(&object);
+        if !is_retained {
+            self.waits.end(uid, &job);
+        }
+        let (before, for_bases) = subscription::take_leading_writes(&mut plan);
+        let context = &self.shared.context;
+        let written = async {
+            context.execute_actions(before).await?;
+            context.execute_concurrently(for_bases, BASE_CONCURRENCY).await
         };
-        let change_sets = self.change_set_state(&object);
+        match written.await {
+            Ok(()) => self.execute(&object, reasons::FAILED_SYNCED, plan).await,
+            Err(failed) => self.report_failed(&object, reasons::FAILED_SYNCED, &failed),
+        }
+    }
+
+    /// Returns a Subscription's plan, and whether it keeps the Base of a cluster that is no longer bound.
+    fn plan_subscription(&self, object: &Value) -> (distribution::Plan, bool) {
+        let (uid, namespaces) = (meta::uid(object), self.shared.cache(&kubernetes::NAMESPACES));
+        let (bases, templates) = (self.bases_of(object), self.indexes().templates_of(object));
+        let change_sets = self.change_set_state(object);
         let is_retained = Cell::new(false);
-        let owner = self.tenancy().owner(&key.namespace);
+        let owner = self.tenancy().owner(meta::namespace(object));
         let is_outside = |namespace: &str| {
             owner
                 .bounds()
@@ -80,14 +98,14 @@ impl Deployer {
         };
         let mut plan = subscription::plan(&subscription::View {
             is_outside_team: owner.team().is_some().then_some(&is_outside),
-            subscription: &object,
+            subscription: object,
             change_sets: &change_sets,
             records_revisions: self.records_revisions(),
             namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_removing(name)),
             bases: &bases,
-            template: &|feed| lookup(&templates, feed),
+            template: &lookup(&templates),
             hold_reason: &|base| {
-                let reason = self.retain_reason(&object, &change_sets, base);
+                let reason = self.retain_reason(object, &change_sets, base);
                 is_retained.set(is_retained.get() || reason.is_some());
                 reason
             },
@@ -96,31 +114,46 @@ impl Deployer {
                 existing.is_some_and(|base| meta::label(&base, labels::CONFIG_UID) != Some(uid))
             },
         });
-        if !meta::is_deleting(&object) {
-            plan.actions.extend(deferred::report(&object, &bases));
-            plan.actions.extend(subscription::guard_copies(&object));
-        } else if bases.is_empty() && copies::has_any(&object) {
-            let owner = meta::namespaced_name(&object);
+        if !meta::is_deleting(object) {
+            plan.actions.extend(deferred::report(object, &bases));
+            plan.actions.extend(subscription::guard_copies(object));
+        } else if bases.is_empty() && copies::has_any(object) {
+            let owner = meta::namespaced_name(object);
             plan.actions.splice(
                 ..0,
                 copy::delete_all(self.indexes().templates().copies_of(&owner)),
             );
         }
-        if !is_retained.get() {
-            self.waits.end(uid, &job);
-        }
-        self.execute(&object, reasons::FAILED_SYNCED, plan).await
+        (plan, is_retained.get())
+    }
+
+    /// Returns a Subscription's Bases. Decoding them is slow, so summaries read their rows instead.
+    pub(super) fn bases_of(&self, subscription: &Value) -> Vec<Arc<Value>> {
+        let keys = self
+            .indexes()
+            .bases
+            .keys(&[IndexKey::Uid(meta::uid(subscription).to_owned())]);
+        keys.iter()
+            .filter_map(|it| self.shared.cache(&apps::BASES).get_key(it))
+            .collect()
+    }
+
+    pub(super) fn description_of(&self, row: &DescriptionRow) -> Option<Arc<Value>> {
+        self.shared
+            .cache(&apps::DESCRIPTIONS)
+            .get(Some(&row.namespace), &row.name)
     }
 
     /// Returns the Descriptions of a Base. They are found by name as well as by UID label, because a member can remove
     /// the label or add it in another namespace.
     pub(super) fn descriptions_of(&self, base: &Value) -> Vec<Arc<Value>> {
         let namespace = meta::namespace(base);
-        let mut found = self
+        let mut rows = self
             .indexes()
             .descriptions
             .find(&IndexKey::Uid(meta::uid(base).to_owned()));
-        found.retain(|it| meta::namespace(it) == namespace);
+        rows.retain(|it| *it.namespace == *namespace);
+        let mut found = Vec::from_iter(rows.iter().filter_map(|it| self.description_of(it)));
         let all = self.shared.cache(&apps::DESCRIPTIONS);
         for name in base::description_names(meta::name(base)) {
             let is_known = found.iter().any(|it| meta::name(it) == name);
@@ -183,7 +216,7 @@ impl Deployer {
             inventory: inventory.as_deref(),
             namespace: cluster_namespace,
             descriptions: &self.descriptions_of(base),
-            all: &|| self.indexes().replica_counts(subscription),
+            all: &|| self.indexes().description_rows(subscription),
             clusters: &|cluster_namespace| self.clusters_of(cluster_namespace),
         };
         let source = self.base_source(base, Some(subscription));
@@ -247,7 +280,7 @@ impl Deployer {
                 base: &object,
                 subscription,
                 inventory: inventory.as_deref(),
-                template: &|feed| lookup(&templates, feed),
+                template: &lookup(&templates),
             })
         {
             return outcome;
@@ -278,14 +311,15 @@ impl Deployer {
                 !self.changed_feeds(&object, it, &rendered, &effective).is_empty()
             })
         });
-        let payloads = self.shared.cache(&payloads::PAYLOADS);
-        let is_stored = |name: &str| payloads.get(Some(payloads::NAMESPACE), name).is_some();
+        let is_stored = |name: &str, digest: &Digest| self.claim_payload(name, digest);
+        let is_read = |feed: &Feed| self.reads_content(reader.unwrap_or_default(), feed);
+        let has_payloads = self.shared.cache(&payloads::PAYLOADS).has_synced();
         let mut plan = base::plan_without(
             &base::View {
                 tenancy: &self.tenancy(),
                 base: &object,
                 content: waiting.map_or_else(|| source.content(), base::Content::Waiting),
-                template: &|feed| lookup(&templates, feed),
+                template: &lookup(&templates),
                 descriptions: &descriptions,
                 overrides: &Overrides {
                     globalizations: &effective.globalizations,
@@ -294,9 +328,9 @@ impl Deployer {
                     division: Some(&division),
                 },
                 packing: &Packing {
-                    stored: payloads.has_synced().then_some(&is_stored),
-                    seal: Some(&*self.sealer),
-                    rejected_size: self.rejected_size(),
+                    stored: has_payloads.then_some(&is_stored),
+                    is_read: Some(&is_read),
+                    ..self.packing()
                 },
             },
             &withheld,
@@ -311,6 +345,11 @@ impl Deployer {
                 self.rendering.expect(key, &description);
             }
         }
+        if let Err(error) = self.store_payloads(&mut plan).await {
+            return self
+                .shared
+                .report_failure(&object, reasons::FAILED_SYNCING_DESCRIPTION, &error);
+        }
         let outcome = self
             .execute(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
             .await;
@@ -319,6 +358,25 @@ impl Deployer {
             self.finish_rendering(&object, &subscription, content);
         }
         outcome
+    }
+
+    /// Returns how to pack objects without storing any.
+    pub(super) fn packing(&self) -> Packing<'_> {
+        Packing {
+            stored: None,
+            shares_payloads: self.shared_payloads,
+            is_read: None,
+            cache: Some(&self.render_cache),
+            seal: Some(&*self.sealer),
+            rejected_size: Some(self.rejected_size.load(Ordering::Relaxed)).filter(|size| *size < usize::MAX),
+        }
+    }
+
+    /// Returns whether a health check or a custom kind's replica path reads a rendered object.
+    fn reads_content(&self, subscription: &Value, feed: &Feed) -> bool {
+        !fleet_api::outline::covers_workload(feed)
+            && (self.custom_kinds.contains(feed)
+                || distribution::status::rules_naming(subscription, feed).is_some())
     }
 
     /// Returns the division to render a Base with for now, and the undivided feeds to withhold.
@@ -336,7 +394,7 @@ impl Deployer {
             inventory,
             namespace: &base.namespace,
             descriptions,
-            all: &|| self.indexes().replica_counts(subscription),
+            all: &|| self.indexes().description_rows(subscription),
             clusters: &|namespace| self.clusters_of(namespace),
         };
         let division = undivided::fill_missing_shares(&move_context, rendered, &self.custom_kinds, division);
@@ -431,26 +489,6 @@ impl Deployer {
         self.execute(&object, reasons::HELM_RELEASE_FAILURE, plan).await
     }
 
-    async fn sync_payload(&self, digest: &Digest) -> Outcome {
-        let index_key = IndexKey::Payload(digest.clone());
-        let (chunks, is_used) = {
-            let indexes = self.indexes();
-            (
-                indexes.payloads.find(&index_key),
-                indexes.descriptions.has(&index_key),
-            )
-        };
-        let Some(first) = chunks.first().cloned() else {
-            return Outcome::Done;
-        };
-        let plan = payload::plan(&payload::View {
-            chunks: &chunks,
-            is_used,
-            now: self.shared.env.now(),
-        });
-        self.execute(&first, reasons::FAILED_SYNCED, plan).await
-    }
-
     async fn sync_inventory(&self, key: &ObjectKey) -> Outcome {
         let Some(object) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(key) else {
             return Outcome::Done;
@@ -469,7 +507,7 @@ impl Deployer {
         let plan = inventory::plan(&inventory::View {
             subscription: &object,
             inventory: current.as_deref(),
-            template: &|feed| lookup(&templates, feed),
+            template: &lookup(&templates),
             custom_kinds: &self.custom_kinds,
         });
         self.execute(&object, reasons::FEED_INVENTORY_NOT_SYNCED, plan)
@@ -486,7 +524,7 @@ impl Deployer {
                 let indexes = self.indexes();
                 let (mut subscriptions, tenancy) = (indexes.subscriptions.find(&index_key), self.tenancy());
                 subscriptions.retain(|it| tenancy.may_hold(meta::namespace(it), &feed));
-                (subscriptions, indexes.bases.find(&index_key))
+                (subscriptions, indexes.bases_with(&index_key))
             }
             None => Default::default(),
         };
@@ -521,25 +559,21 @@ impl Deployer {
         self.execute(&object, reasons::FAILED_SYNCED, plan).await
     }
 
-    /// Returns the smallest Description size that the hub is known to reject.
-    pub(super) fn rejected_size(&self) -> Option<usize> {
-        Some(self.rejected_size.load(Ordering::Relaxed)).filter(|size| *size < usize::MAX)
+    fn report_failed(&self, object: &Value, reason: &str, failed: &FailedAction) -> Outcome {
+        let reason = distribution::action::failure_reason(&failed.action, object).unwrap_or(reason);
+        self.shared.report_failure(object, reason, &failed.error)
     }
 
     pub(super) async fn execute(&self, object: &Value, reason: &str, plan: distribution::Plan) -> Outcome {
         let (next, size) = (plan.next.clone(), pack::oversize_candidate(&plan));
         if let Err(failed) = self.shared.context.execute_actions(plan.actions).await {
-            let (failure_reason, error) = (
-                distribution::action::failure_reason(&failed.action, object),
-                failed.error,
-            );
             // The API server reports an oversized object with 413, but etcd's limit only shows in the text of a 500.
-            if let Some(size) = size.filter(|_| error.api().is_some_and(|it| matches!(it.code, 413 | 500))) {
+            if let Some(size) =
+                size.filter(|_| failed.error.api().is_some_and(|it| matches!(it.code, 413 | 500)))
+            {
                 self.rejected_size.fetch_min(size, Ordering::Relaxed);
             }
-            return self
-                .shared
-                .report_failure(object, failure_reason.unwrap_or(reason), &error);
+            return self.report_failed(object, reason, &failed);
         }
         match next {
             Next::Done => Outcome::Done,
@@ -553,12 +587,6 @@ impl Deployer {
             }
         }
     }
-}
-
-/// Returns a feed's template from a snapshot.
-pub(super) fn lookup(templates: &[(Feed, Option<Arc<Value>>)], feed: &Feed) -> Option<Arc<Value>> {
-    let (_, template) = templates.iter().find(|(it, _)| it == feed)?;
-    template.clone()
 }
 
 /// Returns how long a cluster's `Ready` condition has been `False`.

@@ -23,8 +23,8 @@ use machinery::{ApiResource, meta};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::indexes::lookup;
 use super::indexes::{feed_key, subscription_key};
-use super::reconcile::lookup;
 use super::{Deployer, Job};
 use crate::index::IndexKey;
 
@@ -92,12 +92,7 @@ impl Inputs {
     }
 
     fn version(&self, subscription: &Value) -> Option<Version> {
-        Version::current(
-            subscription,
-            &|feed| lookup(&self.templates, feed),
-            &self.versioned,
-        )
-        .ok()
+        Version::current(subscription, &lookup(&self.templates), &self.versioned).ok()
     }
 
     fn snapshot(&self, subscription: &Value) -> Snapshot {
@@ -293,15 +288,10 @@ impl Deployer {
                 &Vec::from_iter(listed.items.into_iter().map(Arc::new)),
             );
         }
-        let bases = || {
-            self.indexes()
-                .bases
-                .find(&IndexKey::Uid(meta::uid(subscription).to_owned()))
-        };
         let rollout_versions = inputs
             .rollout
             .as_ref()
-            .map(|it| rollout::versions_in_use(it, &bases()));
+            .map(|it| rollout::versions_in_use(it, &self.bases_of(subscription)));
         let secrets = stored.secrets_by_name();
         let recording = record::plan(&record::View {
             subscription,

@@ -1,26 +1,29 @@
 //! Reconciles Rollouts, and determines what a Base is rendered from: a version or the current templates, and the
 //! effective overrides.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ::deployer::contents::ReadError;
 use clock::MutexExt as _;
+use distribution::Plan;
 use distribution::dividing::division::Division;
 use distribution::dividing::moves::MoveContext;
 use distribution::overrides::Overrides;
 use distribution::overrides::deferred::{self, EffectiveOverrides};
 use distribution::render::base::{self, Content};
-use distribution::render::pack::Packing;
 use distribution::revision::version::Version;
 use distribution::rollout::{self, Assignment};
 use distribution::{Feed, dividing::undivided, ordering::dependencies};
+use fleet_api::entry::{Digest, Reference};
+use fleet_api::payloads::Grant;
 use fleet_api::{apps, clusters, kubernetes, reasons, rollouts};
 use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::indexes::{feed_key, subscription_key};
-use super::reconcile::lookup;
+use super::indexes::{feed_key, lookup, subscription_key};
 use super::{Deployer, Job};
 use crate::index::IndexKey;
 
@@ -64,6 +67,16 @@ impl BaseSource {
             Self::Held(_) => Vec::new(),
         }
     }
+}
+
+/// The parts of [`rollout::View`] that are read before planning.
+struct RolloutInputs<'a> {
+    key: &'a ObjectKey,
+    subscription: Option<&'a Value>,
+    rollouts: &'a [Arc<Value>],
+    secrets: &'a BTreeMap<&'a str, &'a Arc<Value>>,
+    recorded_secrets: Option<&'a BTreeSet<String>>,
+    history: &'a [(String, fleet_api::revisions::Name)],
 }
 
 impl Deployer {
@@ -129,44 +142,85 @@ impl Deployer {
         if has_no_garbage && !self.indexes().rollouts.has(&index_key) {
             return Outcome::Done;
         }
-        let (rollouts, bases, descriptions, templates) = {
-            let mut indexes = self.indexes();
-            let (bases, counts) = match subscription.as_deref() {
-                Some(it) => (
-                    indexes.bases.find(&IndexKey::Uid(meta::uid(it).to_owned())),
-                    indexes.replica_counts(it),
-                ),
-                None => (Vec::new(), Vec::new()),
-            };
-            let descriptions: Vec<_> = counts.iter().map(|it| Arc::clone(it.description())).collect();
-            (
-                indexes.rollouts.find(&index_key),
-                bases,
-                descriptions,
-                indexes.templates_of(subscription.as_deref().unwrap_or(&Value::Null)),
-            )
-        };
         if !self.shared.cache(&rollouts::ROLLOUTS).has_synced() {
             return Outcome::Done;
         }
-        let globalizations = subscription
-            .as_deref()
-            .map(|it| self.versioned_overrides(it))
-            .unwrap_or_default();
-        let plan = rollout::plan(&rollout::View {
+        let rollouts = self.indexes().rollouts.find(&index_key);
+        let inputs = RolloutInputs {
+            key,
             subscription: subscription.as_deref(),
             rollouts: &rollouts,
+            secrets: &stored.secrets_by_name(),
+            recorded_secrets,
+            history: &history,
+        };
+        let (mut plan, unread) = self.plan_rollouts(&inputs, &BTreeMap::new());
+        let event_object = rollout::active(&rollouts).map_or_else(
+            || json!({"kind": kubernetes::SECRETS.kind, "metadata": {"namespace": self.reserved_namespace}}),
+            |it| Value::clone(it),
+        );
+        if !unread.is_empty() {
+            let mut payloads = BTreeMap::new();
+            for reference in unread {
+                match ::deployer::contents::read(&self.shared.client, &reference).await {
+                    Ok(bytes) => payloads.extend(
+                        serde_json::from_slice(&bytes)
+                            .ok()
+                            .map(|it| (reference.digest, it)),
+                    ),
+                    Err(ReadError::Damaged(_)) => {}
+                    Err(ReadError::Request(error)) => {
+                        return self.shared.report_failure(
+                            &event_object,
+                            reasons::FAILED_ROLLING_OUT,
+                            &error,
+                        );
+                    }
+                }
+            }
+            plan = self.plan_rollouts(&inputs, &payloads).0;
+        }
+        self.execute(&event_object, reasons::FAILED_ROLLING_OUT, plan)
+            .await
+    }
+
+    /// Returns the Rollouts' plan, and the references that it needs beyond `payloads`. Only a first Rollout needs any.
+    fn plan_rollouts(
+        &self,
+        inputs: &RolloutInputs<'_>,
+        payloads: &BTreeMap<Digest, Value>,
+    ) -> (Plan, Vec<Reference>) {
+        let (key, subscription, unread) = (inputs.key, inputs.subscription, RefCell::new(Vec::new()));
+        let templates = self.indexes().templates_of(subscription.unwrap_or_default());
+        let globalizations = subscription
+            .map(|it| self.versioned_overrides(it))
+            .unwrap_or_default();
+        let bases = subscription.map(|it| self.bases_of(it)).unwrap_or_default();
+        let descriptions = subscription
+            .map(|it| self.indexes().description_rows(it))
+            .unwrap_or_default();
+        let plan = rollout::plan(&rollout::View {
+            subscription,
+            rollouts: inputs.rollouts,
             bases: &bases,
             descriptions: &descriptions,
+            description: &|row| self.description_of(row).filter(|it| self.is_granted(it)),
+            payload: &|reference| {
+                let found = payloads.get(&reference.digest).cloned();
+                unread
+                    .borrow_mut()
+                    .extend(found.is_none().then(|| reference.clone()));
+                found
+            },
             cluster: &|namespace, name| {
                 self.shared
                     .cache(&clusters::MANAGED_CLUSTERS)
                     .get(Some(namespace), name)
             },
-            template: &|feed| lookup(&templates, feed),
+            template: &lookup(&templates),
             globalizations: &globalizations,
             changed_feeds: &|base, version| {
-                let Some(subscription) = subscription.as_deref() else {
+                let Some(subscription) = subscription else {
                     return BTreeSet::new();
                 };
                 let rendered: Vec<(&Feed, &Value)> = version.templates().collect();
@@ -174,20 +228,26 @@ impl Deployer {
                 self.changed_feeds(base, subscription, &rendered, &effective)
             },
             unmet_dependency: &|namespace| {
-                self.unmet_dependency(subscription.as_deref()?, namespace, &Job::Revisions(key.clone()))
+                self.unmet_dependency(subscription?, namespace, &Job::Revisions(key.clone()))
             },
-            secrets: &stored.secrets_by_name(),
-            recorded_secrets,
-            history: &history,
+            secrets: inputs.secrets,
+            recorded_secrets: inputs.recorded_secrets,
+            history: inputs.history,
             reserved_namespace: &self.reserved_namespace,
             now: self.shared.env.now(),
         });
-        let event_object = rollout::active(&rollouts).map_or_else(
-            || json!({"kind": kubernetes::SECRETS.kind, "metadata": {"namespace": self.reserved_namespace}}),
-            |it| Value::clone(it),
-        );
-        self.execute(&event_object, reasons::FAILED_ROLLING_OUT, plan)
-            .await
+        (plan, unread.into_inner())
+    }
+
+    /// Returns whether the controllers have rendered a Description's references, which its member could have edited.
+    fn is_granted(&self, description: &Value) -> bool {
+        let name = base::base_name(meta::name(description)).unwrap_or_default();
+        let base = self
+            .shared
+            .cache(&apps::BASES)
+            .get(Some(meta::namespace(description)), name);
+        Grant::for_description(description)
+            .is_none_or(|grant| base.is_some_and(|it| grant.is_recorded_on(&it)))
     }
 
     /// Returns the overrides that can be part of a Subscription's version.
@@ -282,11 +342,7 @@ impl Deployer {
                 clusters: &self.clusters_of(namespace),
                 division: Some(&division),
             },
-            packing: &Packing {
-                stored: None,
-                seal: Some(&*self.sealer),
-                rejected_size: self.rejected_size(),
-            },
+            packing: &self.packing(),
         };
         base::changed_feeds(&view, rendered)
     }

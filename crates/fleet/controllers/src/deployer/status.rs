@@ -12,10 +12,9 @@ use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
 
-use super::reconcile::lookup;
+use super::indexes::lookup;
 use super::rendering::Rendered;
 use super::{Deployer, Job};
-use crate::index::IndexKey;
 
 /// Identifies what a Base is rendered from: a Rollout's version, or else these generations of the templates.
 pub(super) fn content_id(version: Option<&Version>, templates: &[(Feed, Option<Arc<Value>>)]) -> u64 {
@@ -36,31 +35,31 @@ impl Deployer {
         read: impl FnOnce(&status::View<'_>) -> T,
     ) -> T {
         let revision = self.observed_revision(subscription);
-        let counts = self.indexes().replica_counts(subscription);
+        let descriptions = self.indexes().description_rows(subscription);
         let templates = self.indexes().templates_of(subscription);
-        let bases = self
-            .indexes()
-            .bases
-            .find(&IndexKey::Uid(meta::uid(subscription).to_owned()));
+        let bases = self.indexes().base_rows(subscription);
         read(&status::View {
             subscription,
-            descriptions: &counts,
+            descriptions: &descriptions,
             bases: &bases,
             dependency_problem: self
                 .with_graph(|it| it.problem(subscription))
                 .or_else(|| self.held_for_dependents(subscription, &bases))
                 .as_deref(),
-            is_outdated: &|base| self.rendering.is_outdated(&ObjectKey::from_object(base)),
+            is_outdated: &|base| {
+                self.rendering
+                    .is_outdated(&ObjectKey::new(&*base.namespace, &*base.name))
+            },
             cluster: &|namespace, name| {
                 self.shared
                     .cache(&clusters::MANAGED_CLUSTERS)
                     .get(Some(namespace), name)
             },
-            template: &|feed| lookup(&templates, feed),
+            template: &lookup(&templates),
             generation: status::observed_generation(
                 subscription,
                 self.inventory_of(subscription).as_deref(),
-                &counts,
+                &descriptions,
             ),
             revision,
             now: self.shared.env.now(),

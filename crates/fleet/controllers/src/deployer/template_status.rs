@@ -121,11 +121,13 @@ impl Deployer {
         let mut folded = Vec::from_iter(manifests.iter().map(|_| Vec::new()));
         for (user, indexes) in users.into_values() {
             self.with_status_view(&user, |view| {
-                let rendered = self.rendered_namespaces(view);
+                let (rendered, clusters) = (self.rendered_namespaces(view), status::Clusters::new(view));
+                let lookups = template::Lookups {
+                    is_rendered: &|namespace| rendered.contains(namespace),
+                    description: &|row| self.description_of(row),
+                };
                 for index in indexes {
-                    folded[index].push(template::fold(view, &manifests[index], &|it| {
-                        rendered.contains(it)
-                    }));
+                    folded[index].push(template::fold(&clusters, &manifests[index], lookups));
                 }
             });
         }
@@ -168,10 +170,10 @@ impl Deployer {
         let contents = self.rendering.contents.locked();
         let rendered = view.bases.iter().filter(|it| {
             contents
-                .get(&ObjectKey::from_object(it))
+                .get(&ObjectKey::new(&*it.namespace, &*it.name))
                 .is_some_and(|it| it.content == current)
         });
-        rendered.map(|it| meta::namespace(it)).collect()
+        rendered.map(|it| &*it.namespace).collect()
     }
 }
 

@@ -56,7 +56,8 @@ pub(crate) async fn run(
         shared: Arc::clone(shared),
         errors: Arc::clone(&errors),
         metrics: metrics.clone(),
-        contents: Contents::new(Arc::new(Store(shared.client.clone())), Arc::clone(keys)),
+        payloads: Arc::new(Store::new(shared.client.clone(), std::convert::identity)),
+        keys: Arc::clone(keys),
         demand: Arc::new(demand::Reader::new(shared.client.clone())),
         active: BTreeMap::new(),
         tasks: JoinSet::new(),
@@ -90,8 +91,9 @@ struct Pusher {
     shared: Arc<Shared>,
     errors: Arc<DeliveryErrors>,
     metrics: Metrics,
-    /// Shared by all clusters, so that each payload is cached once.
-    contents: Contents,
+    /// Shared by all clusters, so that each payload is in memory once.
+    payloads: Arc<Store>,
+    keys: Arc<KeyRing>,
     /// Shared by all clusters, so that they share list requests.
     demand: Arc<demand::Reader>,
     /// By ManagedCluster.
@@ -158,7 +160,8 @@ impl Pusher {
             done: done.clone(),
         };
         let (shared, metrics) = (Arc::clone(&self.shared), self.metrics.clone());
-        let (errors, contents) = (Arc::clone(&self.errors), self.contents.clone());
+        let errors = Arc::clone(&self.errors);
+        let contents = Contents::new(self.payloads.clone(), Arc::clone(&self.keys));
         let demand = Arc::clone(&self.demand);
         self.tasks.spawn(async move {
             let _done = done.drop_guard();

@@ -449,19 +449,8 @@ async fn the_hub_applies_referenced_objects() {
         digest: digest.clone(),
         size: text.len() as u64,
         object: fleet_api::feed::Feed::from_object(&object),
+        outline: serde_json::Map::new(),
     });
-    let raw = json!({"spec": {"raw": [Entry::Object(shop()).to_raw(), reference.to_raw()]}});
-    fixture
-        .hub
-        .patch(&apps::DESCRIPTIONS, Some(NAMESPACE), "app", &raw)
-        .await;
-    let description = fixture.await_phase("Failure").await;
-    let reason = description["status"]["reason"].as_str().unwrap();
-    assert!(
-        reason.starts_with("ConfigMap shop/big: its content cannot be fetched:")
-            && reason.contains("not found"),
-        "{reason}"
-    );
     for chunk in fleet_api::payloads::chunks(&digest, text.as_bytes()) {
         fixture
             .hub
@@ -472,7 +461,31 @@ async fn the_hub_applies_referenced_objects() {
             )
             .await;
     }
-    fixture.await_phase("Success").await;
+    // A member could write this reference itself.
+    let description = json!({"apiVersion": apps::DESCRIPTIONS.api_version(), "kind": "Description",
+        "metadata": {"name": "big-generic"}, "spec": {"deployer": "Generic", "raw": [reference.to_raw()]}});
+    fixture
+        .hub
+        .create(&apps::DESCRIPTIONS, Some(NAMESPACE), &description)
+        .await;
+    let has_failed = |it: &Value| it["status"]["phase"] == "Failure";
+    let failed = fixture
+        .hub
+        .await_object(&apps::DESCRIPTIONS, Some(NAMESPACE), "big-generic", has_failed)
+        .await;
+    let reason = failed["status"]["reason"].as_str().unwrap();
+    assert!(
+        reason.starts_with("ConfigMap shop/big: its content cannot be fetched:")
+            && reason.contains("not rendered for this cluster"),
+        "{reason}"
+    );
+    let grant = fleet_api::payloads::Grant::new([&digest])
+        .unwrap()
+        .annotation(&Value::Null, None);
+    let base = json!({"apiVersion": apps::BASES.api_version(), "kind": "Base",
+        "metadata": {"name": "big", "annotations": {fleet_api::annotations::PAYLOAD_GRANTS: grant}},
+        "spec": {"feeds": [{"apiVersion": "v1", "kind": "ConfigMap", "namespace": "shop", "name": "big"}]}});
+    fixture.hub.create(&apps::BASES, Some(NAMESPACE), &base).await;
     fixture.await_value("big", &"x".repeat(1_000_000)).await;
     fixture.stop().await;
 }

@@ -1,6 +1,8 @@
 //! Reconciles a Description in `Deploy` mode.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
 
 use fleet_api::{annotations, finalizers, reasons, teams};
 use futures::StreamExt;
@@ -12,15 +14,36 @@ use tokio::time::Instant;
 
 use super::{Deployer, POLL_PERIOD, RESYNC_PERIOD};
 use crate::apply::{DescriptionExists, Reconciled};
+use crate::contents::ContentError;
 use crate::desired::Desired;
 use crate::drift::Record;
 use crate::order::Stage;
 use crate::outcome::{self, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, DesiredEntry, ObjectId};
-use crate::{fields, finished, namespaces, team};
+use crate::{fields, finished, namespaces, scan, team};
 
 /// The number of a Description's objects that are applied concurrently.
 const CONCURRENCY: usize = 8;
+
+/// A first apply that takes longer is reported as `Pending`.
+const SLOW_APPLY: Duration = Duration::from_secs(2);
+
+/// An entry, as far as a pass needs it.
+enum Resolved {
+    /// With the fingerprint of its entry.
+    Desired(Desired, u64),
+    /// Neither the entry nor the object has changed since they were in sync. Holds what a report needs of the object.
+    Unchanged(ObjectId, Value),
+}
+
+impl Resolved {
+    fn id(&self) -> &ObjectId {
+        match self {
+            Self::Desired(desired, _) => &desired.id,
+            Self::Unchanged(id, _) => id,
+        }
+    }
+}
 
 /// The results of one pass over the desired objects.
 #[derive(Default)]
@@ -54,21 +77,35 @@ impl Deployer {
         let candidates = self.removal_candidates(key, description).await?;
         let held = candidates.held;
         let leftovers = plan::leftovers(description, candidates.ids.iter().cloned(), &desired_ids);
-        self.record_before_apply(key, description, &desired_ids, &leftovers)
-            .await?;
-        let mut pass = self.apply_all(key, description, &desired_objects, &[]).await;
+        let recorded = plan::recorded(description);
+        let recorded = plan::identities(&recorded);
+        let unrecorded = Vec::from_iter(
+            desired_ids
+                .iter()
+                .filter(|it| !recorded.contains(&it.identity()))
+                .cloned(),
+        );
+        let mut pass = if unrecorded.is_empty() {
+            self.apply_all(key, description, &desired_objects, &[]).await
+        } else {
+            self.apply_new(
+                key,
+                description,
+                &desired_objects,
+                &[&desired_ids[..], &leftovers].concat(),
+            )
+            .await?
+        };
         let yielding = self.yielding_owners(key, description, &pass.problems).await;
         if !yielding.is_empty() {
             pass = self
                 .apply_all(key, description, &desired_objects, &yielding)
                 .await;
         }
-        // A template with a mistake in its scope, group or kind must not delete its object.
-        let is_misnamed = |id: &ObjectId| {
-            pass.problems.iter().any(|it| matches!(it, Problem::WrongScope(other) if other.is(&id.kind.group, &id.kind.kind) && other.key.name == id.key.name)
-|| matches!(it, Problem::NoSuchKind(other) if other.key == id.key && (other.kind.kind == id.kind.kind || other.kind.group == id.kind.group)))
-        };
-        desired_ids.extend(leftovers.into_iter().filter(is_misnamed));
+        // What replaces a leftover may be among the objects that could not be fetched.
+        let is_incomplete = problems.iter().any(is_payload_missing);
+        let is_kept = |id: &ObjectId| is_incomplete || pass.problems.iter().any(|it| is_misnamed(id, it));
+        desired_ids.extend(leftovers.into_iter().filter(is_kept));
         let mut removed = self
             .prune_leftovers(key, description, &desired_ids, candidates)
             .await;
@@ -88,14 +125,16 @@ impl Deployer {
         });
         let observed: Vec<Observed> = observed.chain(removed.remaining).collect();
         let manifests = outcome::manifest_statuses(&observed, description);
-        self.report(
-            key,
-            description,
-            Progress::Done(&problems),
-            &pass.warnings,
-            manifests,
-        )
-        .await?;
+        let reported = self
+            .report(
+                key,
+                description,
+                Progress::Done(&problems),
+                &pass.warnings,
+                manifests,
+            )
+            .await;
+        reported.inspect_err(|_| self.orphans.remember(key, &unrecorded))?;
         self.record_result(key, description, &problems);
         for problem in &problems {
             self.config.metrics.count_problem(problem.reason());
@@ -158,14 +197,26 @@ impl Deployer {
         key: &ObjectKey,
         entries: Vec<DesiredEntry>,
         problems: &mut Vec<Problem>,
-    ) -> Result<Vec<Desired>, k8s_client::Error> {
+    ) -> Result<Vec<Resolved>, k8s_client::Error> {
+        let references = plan::references(&entries);
+        self.config.contents.retain(key, &references);
+        self.config.contents.load(key, &references).await;
         let mut desired_objects = Vec::new();
-        for DesiredEntry { id, entry } in entries {
+        for DesiredEntry {
+            id,
+            entry,
+            fingerprint,
+        } in entries
+        {
+            if let Some(live) = self.unchanged(key, &id, fingerprint) {
+                desired_objects.push(Resolved::Unchanged(id, live));
+                continue;
+            }
             match self.config.contents.object(key, entry).await {
                 Ok(mut object) => match fields::malformed_ignore(&object) {
                     None => {
                         team::keep_pod_security(&self.config.member, &mut object).await?;
-                        desired_objects.push(Desired::new(object, key));
+                        desired_objects.push(Resolved::Desired(Desired::new(object, key), fingerprint));
                     }
                     Some(pointer) => {
                         let annotation = annotations::IGNORE_FIELDS;
@@ -181,34 +232,54 @@ impl Deployer {
         Ok(desired_objects)
     }
 
-    /// Lists new objects in the status before they are first applied, so that they can be found after any failure.
-    async fn record_before_apply(
+    /// Returns what a report needs of an object that is still as it was when it was in sync with this entry. A Namespace also
+    /// depends on other Descriptions, and a Job on its history.
+    fn unchanged(&self, key: &ObjectKey, id: &ObjectId, entry: u64) -> Option<Value> {
+        let view = self
+            .applier
+            .watches
+            .get(id)?
+            .filter(|_| !id.is("", "Namespace") && !finished::runs_once(id))?;
+        let is_verified = self.records().get(key)?.get(id)?.is_verified(entry, &view);
+        is_verified.then(|| serde_json::json!({"metadata": {"generation": meta::generation(&view)}, "status": view["status"]}))
+    }
+
+    /// Applies objects of which some are not in the status yet, and lists `all` there if that takes long. They must be found
+    /// after a crash, so unless a scan would find them, they are listed first.
+    async fn apply_new(
         &self,
         key: &ObjectKey,
         description: &Value,
-        desired: &[ObjectId],
-        leftovers: &[ObjectId],
-    ) -> Result<(), k8s_client::Error> {
-        let recorded = plan::recorded(description);
-        if desired
-            .iter()
-            .all(|desired| recorded.iter().any(|id| id.is_same_object(desired)))
-        {
-            return Ok(());
+        desired_objects: &[Resolved],
+        all: &[ObjectId],
+    ) -> Result<Pass, k8s_client::Error> {
+        let report_pending = async {
+            let entries = all.iter().map(|id| {
+                outcome::last_entry(description, id)
+                    .map_or_else(|| id.to_json(), |entry| entry.json().clone())
+            });
+            self.report(key, description, Progress::Started, &[], entries.collect())
+                .await
+        };
+        let mut applying = pin!(self.apply_all(key, description, desired_objects, &[]));
+        let is_hidden =
+            |it: &Resolved| matches!(it, Resolved::Desired(desired, _) if !scan::can_find(&desired.object));
+        if !self.orphans.sees_everything() || desired_objects.iter().any(is_hidden) {
+            report_pending.await?;
+            return Ok(applying.await);
         }
-        let entries = desired.iter().chain(leftovers);
-        let entries = entries.map(|id| {
-            outcome::last_entry(description, id).map_or_else(|| id.to_json(), |entry| entry.json().clone())
-        });
-        self.report(key, description, Progress::Started, &[], entries.collect())
-            .await
+        Ok(match tokio::time::timeout(SLOW_APPLY, &mut applying).await {
+            Ok(pass) => pass,
+            // The report of the result follows, also if this one fails.
+            Err(_) => futures::future::join(applying, report_pending).await.0,
+        })
     }
 
     async fn apply_all(
         &self,
         key: &ObjectKey,
         description: &Value,
-        desired_objects: &[Desired],
+        desired_objects: &[Resolved],
         yielding: &[ObjectKey],
     ) -> Pass {
         let mut previous = self.records().remove(key).unwrap_or_default();
@@ -217,11 +288,11 @@ impl Deployer {
         let mut failed_namespaces: BTreeSet<&str> = BTreeSet::new();
         for stage in Stage::ALL {
             let mut applying = Vec::new();
-            for desired in desired_objects
+            for resolved in desired_objects
                 .iter()
-                .filter(|desired| Stage::for_object(&desired.id) == stage)
+                .filter(|it| Stage::for_object(it.id()) == stage)
             {
-                let id = &desired.id;
+                let id = resolved.id();
                 if !resources.contains_key(&id.kind) {
                     resources.insert(id.kind.clone(), self.resolve_and_watch(key, id).await);
                 }
@@ -239,13 +310,13 @@ impl Deployer {
                             }
                         })
                 };
-                applying.push(self.apply_one(desired, resource, description, previous.remove(id), yielding));
+                applying.push(self.apply_one(resolved, resource, description, previous.remove(id), yielding));
             }
             let results: Vec<_> = futures::stream::iter(applying)
                 .buffered(CONCURRENCY)
                 .collect()
                 .await;
-            for (Desired { id, .. }, result) in results {
+            for (id, result) in results {
                 // A namespace that has another owner, or that another writer keeps changing, still exists.
                 let is_benign = |it: &Problem| {
                     matches!(
@@ -339,12 +410,12 @@ impl Deployer {
     /// Boxed for the same reason as [`Self::reconcile`].
     fn apply_one<'a>(
         &'a self,
-        desired: &'a Desired,
+        resolved: &'a Resolved,
         resource: Result<ApiResource, Problem>,
         description: &'a Value,
         record: Option<Record>,
         yielding: &'a [ObjectKey],
-    ) -> BoxFuture<'a, (&'a Desired, Reconciled)> {
+    ) -> BoxFuture<'a, (&'a ObjectId, Reconciled)> {
         Box::pin(async move {
             let resource = match resource {
                 Ok(resource) => resource,
@@ -354,7 +425,20 @@ impl Deployer {
                         result.state = ObjectState::NotOwned;
                     }
                     result.problem = Some(problem);
-                    return (desired, result);
+                    return (resolved.id(), result);
+                }
+            };
+            let (desired, fingerprint) = match resolved {
+                Resolved::Desired(desired, fingerprint) => (desired, *fingerprint),
+                Resolved::Unchanged(id, live) => {
+                    let state = ObjectState::Owned(live.clone());
+                    return (
+                        id,
+                        Reconciled {
+                            state,
+                            ..Reconciled::new(record)
+                        },
+                    );
                 }
             };
             // A Team takes its namespaces over from applications, which then share them.
@@ -368,7 +452,7 @@ impl Deployer {
             let merged = self
                 .merge_namespace(desired, &resource, description, &exists)
                 .await;
-            let result = self
+            let mut result = self
                 .applier
                 .reconcile(
                     merged.as_ref().unwrap_or(desired),
@@ -383,7 +467,31 @@ impl Deployer {
             {
                 self.applier.wait_established(&resource, live).await;
             }
-            (desired, result)
+            if let (ObjectState::Owned(view), Some(record), None, None) =
+                (&result.state, &mut result.record, &result.problem, result.due)
+            {
+                record.verify(fingerprint, view);
+            }
+            (&desired.id, result)
         })
     }
+}
+
+fn is_payload_missing(problem: &Problem) -> bool {
+    matches!(
+        problem,
+        Problem::Unavailable {
+            cause: ContentError::Payload(_),
+            ..
+        }
+    )
+}
+
+/// Returns whether a problem is a mistake in the scope, group or kind of an object's template, which must not delete it.
+fn is_misnamed(id: &ObjectId, problem: &Problem) -> bool {
+    if let Problem::WrongScope(other) = problem {
+        return other.is(&id.kind.group, &id.kind.kind) && other.key.name == id.key.name;
+    }
+    matches!(problem, Problem::NoSuchKind(other)
+        if other.key == id.key && (other.kind.kind == id.kind.kind || other.kind.group == id.kind.group))
 }

@@ -26,10 +26,11 @@ impl Deployer {
         let entries = plan::entries(description).0;
         // Keep the entries of objects that the applying deployer has yet to remove.
         let leftovers = plan::leftovers(description, [], &plan::ids(&entries));
+        self.config.contents.retain(key, &plan::references(&entries));
         let mut resources = BTreeMap::new();
         let mut observed = Vec::new();
         let mut needs_polling = false;
-        for DesiredEntry { id, entry } in entries {
+        for DesiredEntry { id, entry, .. } in entries {
             let Ok(resource) = self.applier.resource(&id).await else {
                 needs_polling = true;
                 let state = ObjectState::Unknown;
@@ -71,8 +72,12 @@ impl Deployer {
         {
             self.record_reported(key, description);
         } else {
-            self.patch_status(key, &json!({"status": {"manifestStatuses": manifests}}))
-                .await?;
+            self.patch_status(
+                key,
+                description,
+                &json!({"status": {"manifestStatuses": manifests}}),
+            )
+            .await?;
         }
         Ok(if needs_polling {
             Outcome::After(POLL_PERIOD)

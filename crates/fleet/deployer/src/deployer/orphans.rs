@@ -46,6 +46,8 @@ struct State {
     released: BTreeSet<String>,
     /// The held orphans, as last reported.
     held: BTreeMap<ObjectKey, Vec<ObjectId>>,
+    /// Whether the last scan could list every kind.
+    sees_everything: bool,
 }
 
 /// The objects that may be removed for a Description, in addition to those it lists itself.
@@ -151,6 +153,7 @@ impl Orphans {
     pub(super) fn forget(&self, key: &ObjectKey, ids: &[ObjectId]) {
         let mut state = self.lock();
         if let Some(objects) = state.objects.get_mut(key) {
+            let ids = BTreeSet::from_iter(ids);
             objects.retain(|id| !ids.contains(id));
             if objects.is_empty() {
                 state.objects.remove(key);
@@ -164,6 +167,11 @@ impl Orphans {
         self.remember(key, ids);
         let mut state = self.lock();
         state.held.insert(key.clone(), ids.to_vec()).as_deref() != Some(ids)
+    }
+
+    /// Returns whether a scan after a crash would find the objects that no status lists.
+    pub(super) fn sees_everything(&self) -> bool {
+        self.lock().sees_everything
     }
 
     /// Requests a full scan.
@@ -207,14 +215,17 @@ impl Deployer {
         for (owner, mut ids) in by_owner {
             if let Some(description) = self.descriptions.get_key(&owner) {
                 let known = plan::managed_ids(&description, []);
-                ids.retain(|id| !known.iter().any(|known| known.is_same_object(id)));
+                let known = plan::identities(&known);
+                ids.retain(|id| !known.contains(&id.identity()));
             }
             if !ids.is_empty() {
                 self.orphans.remember(&owner, &ids);
                 self.queue.add(owner);
             }
         }
-        found.missed.is_empty() && found.unavailable.is_empty()
+        let is_complete = found.missed.is_empty() && found.unavailable.is_empty();
+        self.orphans.lock().sees_everything = is_complete && !found.is_restricted;
+        is_complete
     }
 
     /// Removes the orphans of a Description that is not in the cache, once the hub confirms its deletion.
@@ -222,6 +233,7 @@ impl Deployer {
         self.last_event.locked().remove(key);
         self.reported.locked().remove(key);
         self.records().remove(key);
+        self.config.contents.retain(key, &[]);
         let mut ids = self.orphans.get(key);
         ids.extend(self.applier.watches.owned(key));
         ids.sort();
@@ -293,10 +305,11 @@ impl Deployer {
         ids.extend(self.orphans.get(key));
         // The status usually lists them all, which spares decoding the entries.
         let mut known = plan::recorded(description);
-        if !ids.iter().all(|id| known.contains(id)) {
+        if !plan::identities(&ids).is_subset(&plan::identities(&known)) {
             known = plan::managed_ids(description, []);
         }
-        let is_known = |id: &ObjectId| known.iter().any(|known| known.is_same_object(id));
+        let known = plan::identities(&known);
+        let is_known = |id: &ObjectId| known.contains(&id.identity());
         let mut unknown: Vec<ObjectId> = ids.iter().filter(|id| !is_known(id)).cloned().collect();
         unknown.sort();
         unknown.dedup();

@@ -8,14 +8,19 @@ use fleet_api::{apps, reasons};
 use k8s_client::{EventType, ObjectKey, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::{Deployer, Mode, RESYNC_PERIOD};
 use crate::drift::hash_of;
 use crate::outcome::{self, Problem, Progress};
+use crate::pacing;
 
 /// The delay before rewriting a status that another writer overwrote, since two writers may observe the member at
 /// different times. It doubles each time, because two writers that disagree would otherwise loop forever.
 const OVERWRITTEN_DELAY: Duration = Duration::from_secs(1);
+
+/// The shortest time between a report and an [interim](pacing::is_interim) one.
+const INTERIM_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The status last written to a Description.
 pub(super) struct Reported {
@@ -24,6 +29,7 @@ pub(super) struct Reported {
     overwritten: u32,
     /// While a write is in flight, events still show the status before it.
     is_pending: bool,
+    written: Option<Instant>,
 }
 
 impl Deployer {
@@ -44,7 +50,7 @@ impl Deployer {
         let mut status = outcome::status(&current, progress, manifests, now);
         outcome::set_warnings(&mut status, warnings, now);
         match outcome::status_patch(&current, status) {
-            Some(patch) => self.patch_status(key, &patch).await,
+            Some(patch) => self.patch_status(key, &current, &patch).await,
             None => {
                 self.record_reported(key, &current);
                 Ok(())
@@ -84,6 +90,7 @@ impl Deployer {
                     hash,
                     overwritten,
                     is_pending: false,
+                    written: None,
                 },
             );
         }
@@ -102,19 +109,35 @@ impl Deployer {
         Some(delay.min(RESYNC_PERIOD))
     }
 
-    pub(super) async fn patch_status(&self, key: &ObjectKey, patch: &Value) -> Result<(), k8s_client::Error> {
+    /// Writes the status of a Description, unless the report can wait for the next one.
+    pub(super) async fn patch_status(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+        patch: &Value,
+    ) -> Result<(), k8s_client::Error> {
+        let written = self.reported.locked().get(key).and_then(|it| it.written);
+        if let Some(left) = written.and_then(|it| INTERIM_INTERVAL.checked_sub(it.elapsed()))
+            && !left.is_zero()
+            && pacing::is_interim(description, &patch["status"])
+        {
+            self.queue.add_after(key.clone(), left);
+            return Ok(());
+        }
         // Remember it first, because the watch event may arrive before the response.
         self.record_reported(key, patch);
         let set_pending = |is_pending| {
             self.reported
                 .locked()
                 .get_mut(key)
-                .map(|it| it.is_pending = is_pending)
+                .map(|it| (it.is_pending, it.written) = (is_pending, Some(Instant::now())))
         };
         set_pending(true);
         let response = self
             .config
             .hub
+            .clone()
+            .with_metadata_responses()
             .patch(
                 &apps::DESCRIPTIONS,
                 key.namespace(),
@@ -125,7 +148,14 @@ impl Deployer {
             )
             .await;
         set_pending(false);
-        self.descriptions.put(response?);
+        let response = response?;
+        if let Some(stored) = self
+            .descriptions
+            .get_key(key)
+            .and_then(|it| outcome::after_patch(&it, patch, response))
+        {
+            self.descriptions.put(stored);
+        }
         if let Some(delay) = self
             .descriptions
             .get_key(key)

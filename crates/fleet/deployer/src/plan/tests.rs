@@ -82,6 +82,7 @@ fn referenced_and_sealed_entries_have_their_objects_ids() {
         name: "big".to_owned(),
     };
     let reference = Entry::Reference(entry::Reference {
+        outline: serde_json::Map::new(),
         digest: entry::Digest::from_bytes(b"x"),
         size: 1,
         object: feed.clone(),

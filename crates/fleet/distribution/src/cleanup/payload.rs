@@ -1,48 +1,81 @@
-//! Garbage-collects payloads that no Description references and that are older than a grace period.
+//! Garbage-collects the Payloads that have been unused for a grace period.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleet_api::entry::Digest;
 use fleet_api::payloads;
-use jiff::Timestamp;
 use machinery::meta;
 use serde_json::Value;
 
 use crate::action::{Action, Next, Plan};
 
-/// The minimum age for deletion. A payload is created before the Description that references it, and may be needed
-/// again.
+/// How long a Payload stays after its last use. It is created before the Description that references it, and may be
+/// needed again.
 pub const GRACE: Duration = Duration::from_mins(10);
 
-/// The inputs of [`plan`].
-#[derive(Debug, Clone, Copy)]
-pub struct View<'a> {
-    /// The stored chunks of one payload.
-    pub chunks: &'a [Arc<Value>],
-    /// Whether a Description references the payload.
-    pub is_used: bool,
-    pub now: Timestamp,
+/// The limit for one plan, because no Payload is stored while it runs.
+const MAX_DELETIONS: usize = 100;
+
+/// The Payloads that are on their way to deletion, by name. Times are [`Duration`]s since any fixed instant.
+#[derive(Debug, Default)]
+pub struct Usage(BTreeMap<String, State>);
+
+#[derive(Debug)]
+enum State {
+    UnusedSince(Duration),
+    /// The deletion of the object with this UID may have been sent.
+    Deleted(String),
 }
 
-/// Reconciles a payload.
-pub fn plan(view: &View<'_>) -> Plan {
-    let mut plan = Plan::default();
-    if view.is_used {
-        return plan;
-    }
-    for chunk in view.chunks.iter().filter(|it| !meta::is_deleting(it)) {
-        let created = meta::creation_timestamp(chunk).parse::<Timestamp>();
-        let age = created
-            .ok()
-            .and_then(|created| Duration::try_from(view.now.duration_since(created)).ok());
-        let age = age.unwrap_or(Duration::ZERO);
-        if age >= GRACE {
-            plan.push(Action::delete(&payloads::PAYLOADS, chunk));
-        } else {
-            plan.next = Next::RequeueAfter(GRACE - age);
+impl Usage {
+    /// Records that a rendering needs a Payload. Returns whether its `cached` object can be relied on.
+    pub fn claim(&mut self, name: &str, cached: Option<&Value>) -> bool {
+        match self.0.get(name) {
+            Some(State::Deleted(uid)) if cached.is_none_or(|it| meta::uid(it) == uid) => return false,
+            Some(State::Deleted(_) | State::UnusedSince(_)) => self.stored(name),
+            None => {}
         }
+        cached.is_some()
     }
-    plan
+
+    /// Records that a Payload was written.
+    pub fn stored(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
+    /// Plans the deletions among all stored `chunks`.
+    pub fn plan(&mut self, chunks: &[Arc<Value>], referenced: &BTreeMap<Digest, u64>, now: Duration) -> Plan {
+        let (mut plan, mut earlier, mut next) = (Plan::default(), std::mem::take(&mut self.0), None);
+        for chunk in chunks.iter().filter(|it| !meta::is_deleting(it)) {
+            let name = meta::name(chunk);
+            if payloads::digest_from_name(name).is_none_or(|it| referenced.contains_key(&it)) {
+                self.0.extend(
+                    earlier
+                        .remove_entry(name)
+                        .filter(|it| matches!(it.1, State::Deleted(_))),
+                );
+                continue;
+            }
+            let since = match earlier.remove(name) {
+                Some(State::UnusedSince(since)) => since,
+                Some(State::Deleted(uid)) if uid == meta::uid(chunk) => Duration::ZERO,
+                Some(State::Deleted(_)) | None => now,
+            };
+            let left = (since + GRACE).saturating_sub(now);
+            let state = if !left.is_zero() || plan.actions.len() == MAX_DELETIONS {
+                next = Some(next.map_or(left, |it: Duration| it.min(left)));
+                State::UnusedSince(since)
+            } else {
+                plan.push(Action::delete(&payloads::PAYLOADS, chunk));
+                State::Deleted(meta::uid(chunk).to_owned())
+            };
+            self.0.insert(name.to_owned(), state);
+        }
+        plan.next = next.map_or(Next::Done, Next::RequeueAfter);
+        plan
+    }
 }
 
 #[cfg(test)]
@@ -52,36 +85,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deletes_an_unused_payload_after_the_grace_period() {
-        let chunk = |created: &str| {
-            Arc::new(json!({"metadata": {"name": "p", "namespace": "n", "creationTimestamp": created}}))
+    fn deletes_only_what_nothing_has_needed_for_the_grace_period() {
+        let digest = Digest::from_bytes(b"a");
+        let name = payloads::name(&digest, 0);
+        let chunks = [Arc::new(json!({"metadata": {"name": name, "uid": "1"}}))];
+        let (mut usage, unused, used) = (Usage::default(), BTreeMap::new(), BTreeMap::from([(digest, 1)]));
+        let sweep = |usage: &mut Usage, referenced, minute| {
+            let plan = usage.plan(&chunks, referenced, Duration::from_mins(minute));
+            (plan.actions.len(), plan.next)
         };
-        let now: Timestamp = "2026-01-01T01:00:00Z".parse().unwrap();
-        for (case, created, is_used, deletes, next) in [
-            ("used", "2026-01-01T00:00:00Z", true, 0, Next::Done),
-            ("old", "2026-01-01T00:00:00Z", false, 1, Next::Done),
-            (
-                "new",
-                "2026-01-01T00:59:00Z",
-                false,
-                0,
-                Next::RequeueAfter(Duration::from_mins(9)),
-            ),
-            (
-                "created in the future",
-                "2026-01-01T02:00:00Z",
-                false,
-                0,
-                Next::RequeueAfter(GRACE),
-            ),
-            ("without a time", "", false, 0, Next::RequeueAfter(GRACE)),
-        ] {
-            let plan = plan(&View {
-                chunks: &[chunk(created)],
-                is_used,
-                now,
-            });
-            assert_eq!((plan.actions.len(), &plan.next), (deletes, &next), "{case}");
-        }
+        let waits = |minutes| (0, Next::RequeueAfter(Duration::from_mins(minutes)));
+        assert_eq!(
+            sweep(&mut usage, &unused, 100),
+            waits(10),
+            "its age does not count"
+        );
+        assert_eq!(sweep(&mut usage, &used, 109), (0, Next::Done));
+        assert_eq!(sweep(&mut usage, &unused, 110), waits(10));
+        assert_eq!(sweep(&mut usage, &unused, 119), waits(1));
+        assert!(usage.claim(&name, Some(&chunks[0])));
+        assert_eq!(
+            sweep(&mut usage, &unused, 120),
+            waits(10),
+            "a rendering has claimed it"
+        );
+        assert_eq!(sweep(&mut usage, &unused, 130), (1, Next::Done));
+        assert_eq!(
+            sweep(&mut usage, &unused, 131),
+            (1, Next::Done),
+            "a failed deletion is repeated"
+        );
+        assert!(
+            !usage.claim(&name, Some(&chunks[0])),
+            "the cache lags behind the deletion"
+        );
+        assert!(usage.claim(&name, Some(&json!({"metadata": {"uid": "2"}}))));
     }
 }

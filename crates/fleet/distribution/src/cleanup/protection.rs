@@ -16,6 +16,7 @@ use serde_json::{Map, Value, json};
 use crate::action::{Action, Next, Plan, add_finalizer, remove_finalizers};
 use crate::feed::{Feed, HELM_CHART};
 use crate::labels as names;
+use crate::rows::BaseRow;
 
 /// The value of the label whose key is a Base's UID.
 const BASE: &str = "Base";
@@ -34,7 +35,7 @@ pub struct View<'a> {
     /// All Subscriptions. Those that do not list the template are ignored.
     pub subscriptions: &'a [Arc<Value>],
     /// All Bases. Those that do not list the template are ignored.
-    pub bases: &'a [Arc<Value>],
+    pub bases: &'a [Arc<BaseRow>],
     pub in_use: InUse,
 }
 
@@ -130,22 +131,21 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
 /// Subscriptions take precedence, and then existing labels.
 fn labels(view: &View<'_>) -> Map<String, Value> {
     let target = Feed::from_template(view.template);
-    let reads = |base: &Value| {
-        let uid = meta::label(base, labels::SUBSCRIPTION_UID);
+    let reads = |base: &BaseRow| {
+        let uid = base.subscription_uid.as_deref();
         let subscription = view.subscriptions.iter().find(|it| Some(meta::uid(it)) == uid);
         copies::reads(subscription.map_or(&Value::Null, |it| it), view.template)
     };
     let using = view
         .bases
         .iter()
-        .filter(|base| uses(base, target.as_ref()) && reads(base));
+        .filter(|base| target.as_ref().is_some_and(|it| base.has_feed(it)) && reads(base));
     let mut users = BTreeMap::new();
     for base in using {
-        if let Some(subscription) = meta::label(base, labels::SUBSCRIPTION_UID).filter(|uid| !uid.is_empty())
-        {
+        if let Some(subscription) = base.subscription_uid.as_deref().filter(|uid| !uid.is_empty()) {
             users.insert(subscription, SUBSCRIPTION);
         }
-        users.insert(meta::uid(base), BASE);
+        users.insert(&*base.uid, BASE);
     }
     let mut users: Vec<(&str, &str)> = users.into_iter().collect();
     users.sort_by_cached_key(|(uid, kind)| (*kind == BASE, meta::label(view.template, uid).is_none()));
@@ -293,7 +293,7 @@ mod tests {
             plan(&View {
                 template,
                 subscriptions: &[],
-                bases,
+                bases: &Vec::from_iter(bases.iter().map(|it| Arc::new(BaseRow::new(it)))),
                 in_use: InUse::Protect,
             })
         };
@@ -335,7 +335,7 @@ mod tests {
             let planned = plan(&View {
                 template: &template,
                 subscriptions: &[],
-                bases,
+                bases: &Vec::from_iter(bases.iter().map(|it| Arc::new(BaseRow::new(it)))),
                 in_use: InUse::Protect,
             });
             if let [Action::Patch { patch, .. }] = &planned.actions[..] {

@@ -21,9 +21,10 @@ use machinery::{meta, resource};
 use serde_json::Value;
 
 use crate::dividing::division::Division;
-use crate::dividing::moves::{self, MoveContext, REPLICAS_PATH, ReplicaCounts, by_namespace, delivered};
+use crate::dividing::moves::{self, MoveContext, REPLICAS_PATH, by_namespace, delivered};
 use crate::dividing::replicas::CustomKinds;
 use crate::feed::Feed;
+use crate::rows::DescriptionRow;
 
 /// The number of a feed's replicas that must stay ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -188,13 +189,12 @@ fn undivided_hold(
     let by_cluster = by_namespace(&all);
     let counts_in = |namespace: &str| by_cluster.get(namespace).into_iter().flatten();
     let is_dividing = Subscription::view(context.subscription).is_dividing();
-    let lacks_feed =
-        |namespace: &str| !counts_in(namespace).any(|it| moves::contains_feed(it.description(), feed));
+    let lacks_feed = |namespace: &str| !counts_in(namespace).any(|it| it.contains_feed(feed));
     // A cluster that takes over a stateful feed waits for this one, so holding would deadlock.
     if stateful::is_stateful_object(object) && (is_dividing || context.bound().any(lacks_feed)) {
         return None;
     }
-    let is_available = |replicas: &&ReplicaCounts| {
+    let is_available = |replicas: &&DescriptionRow| {
         let mut workloads = feeds.iter().filter(|it| reports_readiness(it));
         workloads.all(|it| replicas.ready(it) >= replicas.delivered_replicas(it, REPLICAS_PATH).unwrap_or(0))
     };
@@ -270,7 +270,7 @@ fn ready_elsewhere(
     context: &MoveContext<'_>,
     feed: &Feed,
     shares: Vec<(&str, u64)>,
-    reports: &BTreeMap<&str, Vec<&ReplicaCounts>>,
+    reports: &BTreeMap<&str, Vec<&DescriptionRow>>,
 ) -> u64 {
     let elsewhere = shares
         .into_iter()
@@ -316,7 +316,7 @@ fn has_readiness(context: &MoveContext<'_>, feed: &Feed) -> bool {
         || context
             .descriptions
             .iter()
-            .any(|it| ReplicaCounts::new(it).ready(feed) > 0)
+            .any(|it| DescriptionRow::new(it).ready(feed) > 0)
 }
 
 /// Returns whether a feed's kind always reports `readyReplicas`.
@@ -350,13 +350,13 @@ mod tests {
     }
 
     /// Returns the reports of the three clusters with these ready replicas.
-    fn reports(ready: [u64; 3]) -> Vec<Arc<ReplicaCounts>> {
+    fn reports(ready: [u64; 3]) -> Vec<Arc<DescriptionRow>> {
         let report = |(namespace, ready): (&str, u64)| {
             let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web",
                 "observedStatus": {"readyReplicas": ready}});
             let reported =
                 json!({"metadata": {"namespace": namespace}, "status": {"manifestStatuses": [web]}});
-            Arc::new(ReplicaCounts::new(&Arc::new(reported)))
+            Arc::new(DescriptionRow::new(&Arc::new(reported)))
         };
         ["ns-a", "ns-b", "ns-c"]
             .into_iter()
@@ -625,7 +625,7 @@ mod tests {
             inventory: Some(&inventory),
             namespace: "a",
             descriptions: &all[..1],
-            all: &|| all.iter().map(|it| Arc::new(ReplicaCounts::new(it))).collect(),
+            all: &|| all.iter().map(|it| Arc::new(DescriptionRow::new(it))).collect(),
             clusters: &|namespace| cluster(namespace, ""),
         };
         let custom_kinds = CustomKinds::from_iter(["Shard.x.io=/spec/replicas".parse().unwrap()]);

@@ -78,6 +78,11 @@ impl FromIterator<CustomKind> for CustomKinds {
 }
 
 impl CustomKinds {
+    pub fn contains(&self, feed: &Feed) -> bool {
+        let (group, _) = resource::split_api_version(&feed.api_version);
+        self.0.keys().any(|it| it.0 == group && it.1 == feed.kind)
+    }
+
     /// Returns an object's paths, or `None` if it cannot be divided.
     pub fn paths(&self, feed: &Feed, object: &Value) -> Option<ReplicaPaths> {
         let (group, _) = resource::split_api_version(&feed.api_version);

@@ -15,8 +15,9 @@ use fleet_api::stateful;
 use serde_json::Value;
 
 use crate::dividing::division::{Division, Share};
-use crate::dividing::moves::{self, MoveContext, REPLICAS_PATH, ReplicaCounts, by_namespace, delivered};
+use crate::dividing::moves::{self, MoveContext, REPLICAS_PATH, by_namespace, delivered};
 use crate::feed::Feed;
+use crate::rows::DescriptionRow;
 
 /// Why a cluster does not get its full share yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +76,7 @@ pub fn delay(
         } else if !context
             .descriptions
             .iter()
-            .any(|it| moves::contains_feed(it, feed))
+            .any(|it| DescriptionRow::new(it).contains_feed(feed))
         {
             let desired = object.pointer(REPLICAS_PATH).and_then(Value::as_u64).unwrap_or(1);
             delayed.extend(delay_for_unbound(context, feed, REPLICAS_PATH, (0, desired)));
@@ -89,9 +90,8 @@ fn is_stateful(inventory: Option<&Value>, feed: &Feed, object: &Value) -> bool {
 }
 
 /// Returns how many replicas of a feed a cluster may be running. An object without a replica count is one.
-fn max_running(counts: &ReplicaCounts, feed: &Feed, path: &str) -> u64 {
-    let is_one =
-        counts.spec_replicas(feed, path).is_none() && moves::object(counts.description(), feed).is_some();
+fn max_running(counts: &DescriptionRow, feed: &Feed, path: &str) -> u64 {
+    let is_one = counts.spec_replicas(feed, path).is_none() && counts.state.content.object(feed).is_some();
     counts.max_running(feed, path).max(u64::from(is_one))
 }
 
@@ -106,7 +106,7 @@ fn delay_for_unbound(
     let all = (context.all)();
     let unbound = all
         .iter()
-        .filter(|it| !bound.contains(it.namespace()) && context.may_run(it.namespace()));
+        .filter(|it| !bound.contains(&*it.namespace) && context.may_run(&it.namespace));
     let elsewhere = unbound
         .map(|it| max_running(it, feed, path))
         .fold(0, u64::saturating_add);
@@ -122,7 +122,7 @@ fn delay_for_unbound(
 /// Returns a stateful feed that a Description's cluster may still be running. Other clusters wait to take it over as
 /// long as the Description exists.
 pub fn possibly_running(inventory: Option<&Value>, description: &Arc<Value>) -> Option<Feed> {
-    let counts = ReplicaCounts::new(description);
+    let counts = DescriptionRow::new(description);
 
     moves::objects(description).find_map(|object| {
         let feed = Feed::from_object(&object);
@@ -269,7 +269,7 @@ mod tests {
                 all: &|| {
                     descriptions
                         .iter()
-                        .map(|it| Arc::new(ReplicaCounts::new(it)))
+                        .map(|it| Arc::new(DescriptionRow::new(it)))
                         .collect()
                 },
                 clusters: &clusters,
@@ -433,7 +433,7 @@ mod tests {
                 all: &|| {
                     a.iter()
                         .chain(&b)
-                        .map(|it| Arc::new(ReplicaCounts::new(it)))
+                        .map(|it| Arc::new(DescriptionRow::new(it)))
                         .collect()
                 },
                 clusters: &|_| {

@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
     use crate::dividing::division;
-    use crate::dividing::moves::ReplicaCounts;
+    use crate::rows::DescriptionRow;
 
     const NAMESPACES: [&str; 3] = ["ns-a", "ns-b", "ns-c"];
 
@@ -163,7 +163,7 @@ mod tests {
                 all: &|| {
                     descriptions
                         .iter()
-                        .map(|it| Arc::new(ReplicaCounts::new(it)))
+                        .map(|it| Arc::new(DescriptionRow::new(it)))
                         .collect()
                 },
                 clusters: &|_| Vec::new(),

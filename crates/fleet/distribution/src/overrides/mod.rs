@@ -111,6 +111,11 @@ impl Applied {
         Ok(())
     }
 
+    pub(crate) fn extend(&mut self, other: &Self) {
+        self.policies.extend_from_slice(&other.policies);
+        self.dropped.extend_from_slice(&other.dropped);
+    }
+
     /// Returns the dropped JSON patches and chart override fields, each with its policy, its name and the cause.
     pub fn dropped(&self) -> &[String] {
         &self.dropped
@@ -153,6 +158,17 @@ pub fn manifest(
     }
     strip(&mut document);
     Ok(document)
+}
+
+/// Returns all that a policy's effect on a template depends on in one cluster.
+pub(crate) fn effect<'a>(policy: &'a Value, overrides: &Overrides<'_>) -> impl std::hash::Hash + use<'a> {
+    let scoped = is_override(policy).then(|| {
+        (
+            scoped::problem(policy),
+            scoped::expanded(policy, overrides.clusters),
+        )
+    });
+    (display_name(policy), &policy["spec"], scoped)
 }
 
 /// Renders a HelmChart and returns its values (empty if there are none) and the overridden HelmChart.

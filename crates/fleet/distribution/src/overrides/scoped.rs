@@ -193,6 +193,15 @@ pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Valu
     Ok(())
 }
 
+/// Returns an Override's patch for a cluster if it has templates, and so differs among clusters.
+pub(super) fn expanded(resolved: &Value, clusters: &[Arc<Value>]) -> Option<Result<Value, String>> {
+    let spec = Override::view(resolved).spec();
+    (spec.template() == Some(true)).then(|| {
+        let data = clusters.first().map_or(json!({}), |it| template_data(it));
+        expand(spec, &|template| template.evaluate_strictly(&data))
+    })
+}
+
 /// Merges as Helm merges several values files. A null stays, so that it also removes the chart's default.
 pub fn merge_values(merged: &mut Value, values: Value) {
     match (merged, values) {

@@ -8,19 +8,21 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use fleet_api::apps::Description;
 use fleet_api::apps::Manifest;
 use fleet_api::chart_values::SealedValues;
-use fleet_api::entry::{self, Entry};
+use fleet_api::entry::{self, Digest, Entry};
+use fleet_api::payloads::Grant;
 use fleet_api::teams::{self, Tenancy};
-use fleet_api::{annotations, apps, finalizers, payloads, reasons, stateful};
+use fleet_api::{annotations, apps, finalizers, payloads, reasons, secret};
 use machinery::meta::{self, OwnerReference};
 use serde_json::{Value, json};
 
 use crate::action::{Action, Next, Plan, add_finalizer, remove_finalizers, update_patch};
 use crate::dividing::division::{self, Division};
-use crate::dividing::min_available;
+
 use crate::feed::{self, Feed};
 use crate::labels as names;
 use crate::overrides::{self, Applied, OverrideError, Overrides, values_from};
 use crate::render::kept;
+use crate::render::object::Input;
 use crate::render::pack::{self, Item, PackError, Packing, TooLarge};
 use crate::render::release;
 use crate::render::team;
@@ -47,6 +49,15 @@ pub enum Content<'a> {
     Held(String),
     /// The same while another Subscription must go first. The status reports this reason, and a deletion waits too.
     Waiting(String),
+}
+
+impl<'a> Content<'a> {
+    fn version(&self) -> Option<&'a Version> {
+        match self {
+            Self::Version(version) => Some(version),
+            Self::Current | Self::Held(_) | Self::Waiting(_) => None,
+        }
+    }
 }
 
 /// The inputs of [`plan`].
@@ -137,6 +148,17 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
     }
     let mut rest = Plan::default();
     let blocked = sync_descriptions(view, withheld, &mut rest).err().map(truncate);
+    // One write of the Base has the annotations that its Descriptions need.
+    for action in rest.actions.extract_if(
+        ..,
+        |it| matches!(it, Action::Patch { resource, .. } if *resource == apps::BASES),
+    ) {
+        if let Action::Patch { patch: later, .. } = action {
+            for (key, value) in machinery::json::entries(&later["metadata"]["annotations"]) {
+                patch["metadata"]["annotations"][key] = value.clone();
+            }
+        }
+    }
     if meta::annotation(base, annotations::BLOCKED) != blocked.as_deref() {
         patch["metadata"]["annotations"][annotations::BLOCKED] = json!(blocked);
     }
@@ -251,10 +273,7 @@ pub fn final_description(
         }
         _ => return None,
     });
-    // A payload may be collected before the Description that references it is seen.
-    let is_final = entry::digests(&written).next().is_none()
-        && !plan_sync(subscription, std::slice::from_ref(&written)).has_writes();
-    is_final.then_some(written)
+    (!plan_sync(subscription, std::slice::from_ref(&written)).has_writes()).then_some(written)
 }
 
 /// Truncates a message so that it fits in an annotation.
@@ -338,6 +357,7 @@ fn render_and_sync(
     let Rendered {
         descriptions: desired,
         chunks,
+        grant,
         too_large,
     } = render(view, &templates).map_err(|error| {
         let message = error.to_string();
@@ -349,6 +369,11 @@ fn render_and_sync(
     let digest = charts.map(release::digest);
     if meta::annotation(view.base, annotations::CHARTS_DIGEST) != digest.as_deref() {
         let patch = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest}}});
+        plan.push(Action::patch(&apps::BASES, view.base, patch));
+    }
+    if let Some(grant) = grant.filter(|it| !it.is_recorded_on(view.base)) {
+        let grants = grant.annotation(view.base, current_generic(view));
+        let patch = json!({"metadata": {"annotations": {annotations::PAYLOAD_GRANTS: grants}}});
         plan.push(Action::patch(&apps::BASES, view.base, patch));
     }
     // Payloads are created before the Description that references them.
@@ -378,6 +403,14 @@ fn render_and_sync(
         message.clone(),
     ));
     Err(message)
+}
+
+fn current_generic<'a>(view: &View<'a>) -> Option<&'a Value> {
+    let name = DescriptionKind::Generic.name(meta::name(view.base));
+    view.descriptions
+        .iter()
+        .find(|it| meta::name(it) == name)
+        .map(|it| &**it)
 }
 
 fn delete_description(view: &View<'_>, description: &Value, plan: &mut Plan) {
@@ -457,18 +490,40 @@ pub fn changed_feeds(view: &View<'_>, templates: &[(&Feed, &Value)]) -> BTreeSet
         .collect()
 }
 
-/// Returns the raw entries of Descriptions, by feed.
-fn entries<'a>(descriptions: impl Iterator<Item = &'a Value>) -> BTreeMap<Feed, [&'a Value; 2]> {
+/// What a Description has for one feed.
+#[derive(PartialEq)]
+enum Delivered<'a> {
+    /// The digest of an object's JSON, whether it is inline or a reference.
+    Object(Digest),
+    Sealed(&'a Value),
+    /// The values and the HelmChart.
+    Chart(&'a Value, &'a Value),
+}
+
+fn entries<'a>(descriptions: impl Iterator<Item = &'a Value>) -> BTreeMap<Feed, Delivered<'a>> {
     let mut entries = BTreeMap::new();
     for description in descriptions {
         let spec = Description::view(description).spec();
         for (index, chart) in spec.charts().iter().enumerate() {
-            entries.insert(chart.feed(), [spec.raw().at(index), spec.chart_raw().at(index)]);
+            entries.insert(
+                chart.feed(),
+                Delivered::Chart(spec.raw().at(index), spec.chart_raw().at(index)),
+            );
         }
-        if !Description::view(description).is_helm() {
-            let objects = spec.raw().iter();
-            let objects = objects.filter_map(|raw| Some((Entry::read(raw).ok()?.feed(), raw)));
-            entries.extend(objects.map(|(feed, raw)| (feed, [raw, &Value::Null])));
+        for raw in spec
+            .raw()
+            .iter()
+            .filter(|_| !Description::view(description).is_helm())
+        {
+            let Ok(entry) = Entry::read(raw) else { continue };
+            let delivered = match &entry {
+                Entry::Object(_) => {
+                    Delivered::Object(Digest::from_bytes(&secret::decode(raw).unwrap_or_default()))
+                }
+                Entry::Reference(reference) => Delivered::Object(reference.digest.clone()),
+                Entry::Sealed(_) => Delivered::Sealed(raw),
+            };
+            entries.insert(entry.feed(), delivered);
         }
     }
     entries
@@ -480,6 +535,7 @@ struct Rendered {
     descriptions: Vec<Value>,
     /// The payload chunks that the Descriptions need and that are not stored yet.
     chunks: Vec<Value>,
+    grant: Option<Grant>,
     /// The objects that were left out or not updated.
     too_large: Vec<TooLarge>,
 }
@@ -518,35 +574,31 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
     if !manifests.is_empty() {
         let (mut items, mut applied, mut moved) = (Vec::new(), Applied::default(), Vec::new());
         for (feed, manifest) in manifests {
-            let object = overrides::manifest(view.overrides, feed, manifest, &mut applied)?;
-            let rendered_feed = Feed::from_object(&object);
-            if entry::is_document(&rendered_feed) {
-                return Err(RenderError::ReservedKind(rendered_feed));
+            let input = Input {
+                feed,
+                manifest,
+                version: view.content.version().map(Version::name),
+                overrides: view.overrides,
+            };
+            let object = input.render(view.packing.cache)?;
+            applied.extend(&object.applied);
+            if entry::is_document(&object.feed) {
+                return Err(RenderError::ReservedKind(object.feed.clone()));
             }
             let original = Feed::from_object(Manifest::view(manifest).template());
             moved.extend(
-                team::check_identity(view.tenancy, &owner, &original, &rendered_feed)
+                team::check_identity(view.tenancy, &owner, &original, &object.feed)
                     .map_err(RenderError::Team)?,
             );
-            let division = view.overrides.division;
-            let must_inline = min_available::reports_readiness(feed)
-                || feed.kind == "DaemonSet"
-                || object["spec"]["replicas"].is_u64()
-                || stateful::is_stateful_object(&object)
-                || division.is_some_and(|it| it.share(feed).is_some());
-            items.push(Item { object, must_inline });
+            let share = view.overrides.division.and_then(|it| it.share(feed));
+            let divided = share.map(|it| it.path.as_str());
+            items.push(Item { object, divided });
         }
-        let name = DescriptionKind::Generic.name(meta::name(view.base));
-        let current = view.descriptions.iter().find(|it| meta::name(it) == name);
-        let clusters = view.overrides.clusters;
-        let packed = pack::pack(
-            items,
-            clusters.first().map(|it| &**it),
-            current.map(|it| &**it),
-            view.packing,
-        )?;
-        (rendered.chunks, rendered.too_large) = (packed.chunks, packed.too_large);
-        let spec = json!({"raw": packed.raw});
+        let cluster = view.overrides.clusters.first().map(|it| &**it);
+        let packed = pack::pack(&items, view.base, cluster, current_generic(view), view.packing)?;
+        (rendered.chunks, rendered.grant, rendered.too_large) =
+            (packed.chunks, packed.grant, packed.too_large);
+        let spec = Value::from_iter([("raw", packed.raw)]);
         let mut generic = description(view, DescriptionKind::Generic, spec, &applied);
         if !moved.is_empty() {
             meta::set_annotation(
@@ -624,9 +676,9 @@ fn description(view: &View<'_>, deployer: DescriptionKind, mut spec: Value, appl
             "labels": names::inherited(&apps::BASES, base), "finalizers": [finalizers::APP],
             "ownerReferences": [owner.to_value()],
         },
-        "spec": spec,
     });
-    if let Content::Version(version) = view.content {
+    object["spec"] = spec;
+    if let Some(version) = view.content.version() {
         meta::set_annotation(&mut object, annotations::VERSION, version.name());
     }
     if !applied.dropped().is_empty() {

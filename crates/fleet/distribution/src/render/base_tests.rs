@@ -77,13 +77,12 @@ fn reconcile_divided(world: &World, division: &Division) -> Plan {
             ..Overrides::default()
         },
         packing: &Packing {
-            stored: Some(&|name| {
+            stored: Some(&|name, _| {
                 world
                     .get(&payloads::PAYLOADS, payloads::NAMESPACE, name)
                     .is_some()
             }),
-            seal: None,
-            rejected_size: None,
+            ..Packing::default()
         },
     })
 }
@@ -305,7 +304,7 @@ fn stores_payloads_before_referencing_them() {
     assert!(!reconcile(&world).has_writes());
     let description = Value::clone(&world.list(&apps::DESCRIPTIONS)[0]);
     assert!(description.to_string().len() < 4_096);
-    let digests: Vec<entry::Digest> = entry::digests(&description).collect();
+    let digests: Vec<entry::Digest> = entry::references(&description).map(|it| it.digest).collect();
     let stored = world.list(&payloads::PAYLOADS);
     let joined: Vec<u8> = stored
         .iter()

@@ -68,17 +68,18 @@ pub(crate) fn annotation(
     (!kept.is_empty()).then(|| json!(kept.iter().map(Feed::to_value).collect::<Vec<_>>()).to_string())
 }
 
-/// Returns the entries of `spec` that `other` lacks, each with whether it is annotated (`None` if it is not inline).
+/// Returns the entries of `spec` that `other` lacks, each with whether it is annotated (`None` if it is sealed).
 fn removed_entries(
     spec: DescriptionSpecView<'_>,
     other: DescriptionSpecView<'_>,
 ) -> Vec<(Feed, Option<bool>)> {
     let is_helm = spec.deployer() == Deployer::Helm;
     let [entries, others] = [spec, other].map(|it| if is_helm { it.chart_raw() } else { it.raw() });
+    let others = BTreeSet::from_iter(others.iter().map(Value::as_str));
     let changed = entries
         .iter()
         .enumerate()
-        .filter(|(_, raw)| !others.as_slice().contains(raw));
+        .filter(|(_, raw)| !others.contains(&raw.as_str()));
     let read = |(index, raw): (usize, &Value)| {
         let entry = Entry::read(raw).ok()?;
         let feed = if is_helm {
@@ -86,10 +87,7 @@ fn removed_entries(
         } else {
             entry.feed()
         };
-        Some(match entry {
-            Entry::Object(object) => (feed, Some(is_annotated(&object))),
-            Entry::Reference(_) | Entry::Sealed(_) => (feed, None),
-        })
+        Some((feed, entry.into_visible().map(|it| is_annotated(&it))))
     };
     changed.filter_map(read).collect()
 }

@@ -3,6 +3,7 @@
 pub mod base;
 pub mod chart;
 pub mod kept;
+pub mod object;
 pub mod pack;
 pub mod release;
 pub mod subscription;

@@ -5,26 +5,34 @@
 //! other objects are still delivered.
 //!
 //! Only agents that advertise support get references or sealed objects; all others get every object inline. An
-//! unchanged entry is reused, so that planning again yields no writes.
+//! unchanged entry is reused, so that planning again yields no writes. A Description whose objects are inline gets
+//! [shared payloads](entry::SHARED_PAYLOADS) with its next edit, so that an upgrade rewrites nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use fleet_api::apps::Description;
 use fleet_api::chart_values::{self, SealedValues};
 use fleet_api::clusters::ManagedCluster;
-use fleet_api::entry::{self, Digest, Entry, Reference, Sealed};
-use fleet_api::{apps, payloads, secret};
-use machinery::{meta, resource};
-use serde_json::{Value, json};
+use fleet_api::entry::{self, Digest, Entry, Sealed};
+use fleet_api::payloads::Grant;
+use fleet_api::{apps, outline, payloads};
+use machinery::resource;
+use serde_json::{Map, Value, json};
 
 use crate::action::{Action, Plan};
+use crate::dividing::moves::REPLICAS_PATH;
 use crate::feed::Feed;
+use crate::render::object::{RenderCache, RenderedObject};
 use crate::sync;
 
 /// Objects larger than this are stored as payloads.
 const LARGE_OBJECT_BYTES: usize = 32 << 10;
 /// While a Description's entries exceed this size, smaller objects are stored as payloads too, largest first.
 const MAX_INLINE_BYTES: usize = 1 << 20;
+
+/// Shared payloads must save this much of a Description, because they cost each agent a request.
+const MIN_SAVED_BYTES: usize = 4 << 10;
 
 /// Every hub can store a Description whose entries are smaller than this; etcd's limit is 1.5 MiB.
 const ALWAYS_STORABLE_BYTES: usize = 1_400_000;
@@ -52,12 +60,19 @@ pub struct PackError {
     pub reason: String,
 }
 
+/// Returns whether the Payload with this name is stored, and its data has this digest.
+pub type IsStored<'a> = &'a dyn Fn(&str, &Digest) -> bool;
+
 /// The dependencies of packing.
 #[derive(Clone, Copy, Default)]
 pub struct Packing<'a> {
-    /// Returns whether a payload chunk with this name is stored. If `None`, payloads cannot be stored and only existing
-    /// references are reused.
-    pub stored: Option<&'a dyn Fn(&str) -> bool>,
+    /// If `None`, payloads cannot be stored and only existing references are reused.
+    pub stored: Option<IsStored<'a>>,
+    /// Whether agents that support [shared payloads](entry::SHARED_PAYLOADS) get them.
+    pub shares_payloads: bool,
+    /// Returns whether the controllers read more of an object than its outline, so that it must be inline.
+    pub is_read: Option<&'a dyn Fn(&Feed) -> bool>,
+    pub cache: Option<&'a RenderCache>,
     /// Encrypts Secrets. If `None`, the result must not be delivered.
     pub seal: Option<&'a dyn Seal>,
     /// The size in bytes of the entries of a Description that the hub rejected as too large.
@@ -82,10 +97,26 @@ fn length(entry: &Value) -> usize {
 }
 
 /// An object to deliver.
-pub(crate) struct Item {
-    pub(crate) object: Value,
-    /// Whether the controllers read the object's content, such as its replicas, so that it cannot be a reference.
-    pub(crate) must_inline: bool,
+pub(crate) struct Item<'a> {
+    pub(crate) object: Arc<RenderedObject>,
+    /// The path of its replicas, if they are divided.
+    pub(crate) divided: Option<&'a str>,
+}
+
+impl Item<'_> {
+    /// Returns whether a reference without an outline may stand for it.
+    fn is_opaque(&self) -> bool {
+        !self.object.is_workload && self.divided.is_none()
+    }
+
+    /// Returns whether a reference with an outline may. Agents merge Namespaces without fetching them.
+    fn is_outlined(&self) -> bool {
+        let feed = &self.object.feed;
+        if outline::covers_workload(feed) {
+            return self.divided.is_none_or(|path| path == REPLICAS_PATH);
+        }
+        self.is_opaque() && !self.object.is_divisible && feed.kind != "Namespace"
+    }
 }
 
 /// The entries of a Description.
@@ -95,6 +126,8 @@ pub(crate) struct Packed {
     pub(crate) raw: Vec<Value>,
     /// The payload chunks that must be stored first.
     pub(crate) chunks: Vec<Value>,
+    /// What the Base must record first.
+    pub(crate) grant: Option<Grant>,
     /// The objects that do not fit.
     pub(crate) too_large: Vec<TooLarge>,
 }
@@ -111,15 +144,9 @@ pub(crate) struct TooLarge {
     rejected_size: usize,
 }
 
-/// Returns whether a cluster's agent supports payload references.
-pub fn supports_references(cluster: &Value) -> bool {
-    ManagedCluster::view(cluster).has_feature(entry::PAYLOAD_REFERENCES)
-}
-
 /// Returns whether an object must be encrypted.
-fn is_secret(object: &Value) -> bool {
-    let group = resource::split_api_version(meta::api_version(object)).0;
-    group.is_empty() && meta::kind(object) == "Secret"
+fn is_secret(object: &Feed) -> bool {
+    resource::split_api_version(&object.api_version).0.is_empty() && object.kind == "Secret"
 }
 
 /// Returns the key that a cluster's Secrets are encrypted to, which belongs to the component that applies them, or
@@ -139,25 +166,40 @@ fn recipient(cluster: Option<&Value>, seal: &dyn Seal) -> Result<Option<String>,
     Ok(None)
 }
 
+/// Encrypted objects, each with its entry.
+type SealedEntries<'a> = BTreeMap<Feed, (Sealed, &'a Value)>;
+
+fn sealed_entries(raw: &[Value]) -> SealedEntries<'_> {
+    let read = |raw| match Entry::read(raw) {
+        Ok(Entry::Sealed(sealed)) => Some((sealed.object.clone(), (sealed, raw))),
+        Ok(Entry::Object(_) | Entry::Reference(_)) | Err(_) => None,
+    };
+    raw.iter()
+        .filter(|it| entry::is_sealed(it))
+        .filter_map(read)
+        .collect()
+}
+
 /// Returns the entry with a Secret encrypted to one recipient, reusing the existing entry if it still matches.
 fn sealed(
-    object: &Value,
+    feed: &Feed,
     text: &str,
     key: &str,
-    current: &[Value],
+    current: &SealedEntries<'_>,
     seal: &dyn Seal,
 ) -> Result<Value, PackError> {
-    let feed = Feed::from_object(object);
-    let existing = current.iter().find(|raw| match Entry::read(raw) {
-        Ok(Entry::Sealed(sealed)) => sealed.object == feed && seal.matches(&sealed, key, text.as_bytes()),
-        Ok(Entry::Object(_) | Entry::Reference(_)) | Err(_) => false,
-    });
-    if let Some(existing) = existing {
-        return Ok(existing.clone());
+    if let Some((_, raw)) = current
+        .get(feed)
+        .filter(|it| seal.matches(&it.0, key, text.as_bytes()))
+    {
+        return Ok(Value::clone(raw));
     }
-    match seal.seal(key, &feed, text.as_bytes()) {
+    match seal.seal(key, feed, text.as_bytes()) {
         Ok(sealed) => Ok(Entry::Sealed(sealed).to_raw()),
-        Err(reason) => Err(PackError { object: feed, reason }),
+        Err(reason) => Err(PackError {
+            object: feed.clone(),
+            reason,
+        }),
     }
 }
 
@@ -189,95 +231,177 @@ pub(crate) fn seal_values(
         .into_iter()
         .flat_map(raw_entries)
         .filter_map(|it| Some(SealedValues::read(it)?.sealed));
-    sealed(&object, &object.to_string(), &key, &Vec::from_iter(current), seal)
+    sealed(
+        chart,
+        &object.to_string(),
+        &key,
+        &sealed_entries(&Vec::from_iter(current)),
+        seal,
+    )
 }
 
 /// Packs objects for a cluster. `current` is the existing Description.
 pub(crate) fn pack(
-    items: Vec<Item>,
+    items: &[Item<'_>],
+    base: &Value,
     cluster: Option<&Value>,
     current: Option<&Value>,
     packing: &Packing<'_>,
 ) -> Result<Packed, PackError> {
+    let has_feature = |name| cluster.is_some_and(|it| ManagedCluster::view(it).has_feature(name));
+    let current_raw = current.map_or(&[][..], raw_entries);
+    let packer = Packer {
+        items,
+        secrets: seal_secrets(items, cluster, current_raw, packing)?,
+        packing,
+        references: has_feature(entry::PAYLOAD_REFERENCES),
+        existing: (packing.stored.is_none()).then(|| {
+            current
+                .into_iter()
+                .flat_map(entry::references)
+                .map(|it| it.digest)
+                .collect()
+        }),
+    };
+    let saved = items.iter().filter(|it| packer.is_shared(it));
+    let saved: usize = saved
+        .map(|it| it.object.inline_length() - length(&it.object.reference))
+        .sum();
+    let shares = packing.shares_payloads && has_feature(entry::SHARED_PAYLOADS) && saved >= MIN_SAVED_BYTES;
+    let mut raw = packer.entries(shares);
+    if shares && current.is_some() && raw != current_raw && packer.entries(false) == current_raw {
+        raw = current_raw.to_vec();
+    }
     let mut packed = Packed::default();
-    let supports_references = cluster.is_some_and(supports_references);
-    let referenced: Vec<Digest> = current.into_iter().flat_map(entry::digests).collect();
-    let mut texts: Vec<String> = Vec::new();
-    let mut raw: Vec<Value> = Vec::new();
-    let recipient = packing.seal.map(|seal| (seal, recipient(cluster, seal)));
-    for Item { object, .. } in &items {
-        let text = object.to_string();
-        let inline = || json!(secret::encode(&text));
-        raw.push(match &recipient {
-            Some((seal, key)) if is_secret(object) => match key {
-                Ok(Some(key)) => sealed(object, &text, key, current.map_or(&[], raw_entries), *seal)?,
-                Ok(None) => inline(),
-                Err(reason) => {
-                    let (object, reason) = (Feed::from_object(object), (*reason).to_owned());
-                    return Err(PackError { object, reason });
-                }
-            },
-            Some(_) | None => inline(),
-        });
-        texts.push(text);
+    let referenced = items.iter().zip(&raw).filter(|it| entry::is_reference(it.1));
+    let referenced = Vec::from_iter(referenced.map(|it| &*it.0.object));
+    for (object, is_stored) in referenced.iter().filter_map(|it| Some((it, packing.stored?))) {
+        let is_missing = Vec::from_iter(
+            object
+                .chunks
+                .iter()
+                .map(|(name, digest)| !is_stored(name, digest)),
+        );
+        if is_missing.contains(&true) {
+            let chunks = payloads::chunks(&object.digest, object.json.as_bytes()).into_iter();
+            packed
+                .chunks
+                .extend(chunks.zip(is_missing).filter(|it| it.1).map(|it| it.0));
+        }
     }
-    let mut total: usize = raw.iter().map(length).sum();
-    // Largest first, with ties in their original order.
-    let mut order: Vec<usize> = (0..items.len()).collect();
-    order.sort_by_key(|index| std::cmp::Reverse(texts[*index].len()));
-    for index in order {
-        let (item, text) = (&items[index], &texts[index]);
-        let is_large = text.len() > LARGE_OBJECT_BYTES || total > MAX_INLINE_BYTES;
-        // A Secret never goes into a payload, because payloads are shared between clusters.
-        if !supports_references || item.must_inline || is_secret(&item.object) || !is_large {
-            continue;
-        }
-        let digest = Digest::from_bytes(text.as_bytes());
-        let reference = Entry::Reference(Reference {
-            digest: digest.clone(),
-            size: text.len() as u64,
-            object: Feed::from_object(&item.object),
-        })
-        .to_raw();
-        if length(&reference) >= length(&raw[index]) {
-            continue;
-        }
-        match packing.stored {
-            Some(is_stored) => {
-                let count = payloads::count(text.len() as u64);
-                if !(0..count).all(|chunk| is_stored(&payloads::name(&digest, chunk))) {
-                    let missing = payloads::chunks(&digest, text.as_bytes()).into_iter();
-                    let missing = missing.filter(|it| !is_stored(meta::name(it)));
-                    packed.chunks.extend(missing);
-                }
-            }
-            None if referenced.contains(&digest) => {}
-            None => continue,
-        }
-        total -= length(&raw[index]) - length(&reference);
-        raw[index] = reference;
-    }
-    if let Some(rejected_size) = packing
-        .rejected_size
-        .filter(|rejected_size| total >= *rejected_size)
-    {
-        packed.too_large = shrink_to_fit(&mut raw, &items, current, rejected_size);
+    packed.grant = Grant::new(referenced.iter().map(|it| &it.digest));
+    let total: usize = raw.iter().map(length).sum();
+    if let Some(rejected_size) = packing.rejected_size.filter(|it| total >= *it) {
+        // The member may have written the references that the Description has now.
+        let is_granted = current
+            .and_then(Grant::for_description)
+            .is_some_and(|it| it.is_recorded_on(base));
+        packed.too_large = shrink_to_fit(&mut raw, items, current, rejected_size, is_granted);
+        packed.grant = Grant::for_description(&json!({"spec": {"raw": raw}}));
     }
     packed.raw = raw;
     Ok(packed)
+}
+
+/// Returns the sealed entry of each item that is a Secret, if the cluster has a key.
+fn seal_secrets(
+    items: &[Item<'_>],
+    cluster: Option<&Value>,
+    current: &[Value],
+    packing: &Packing<'_>,
+) -> Result<Vec<Option<Value>>, PackError> {
+    let recipient = packing.seal.map(|seal| (seal, recipient(cluster, seal)));
+    let current = sealed_entries(current);
+    let seal = |Item { object, .. }: &Item<'_>| match recipient.as_ref().filter(|_| is_secret(&object.feed)) {
+        Some((seal, Ok(Some(key)))) => sealed(&object.feed, &object.json, key, &current, *seal).map(Some),
+        Some((_, Err(reason))) => Err(PackError {
+            object: object.feed.clone(),
+            reason: (*reason).to_owned(),
+        }),
+        Some((_, Ok(None))) | None => Ok(None),
+    };
+    items.iter().map(seal).collect()
+}
+
+/// Chooses the form of each entry.
+struct Packer<'a> {
+    items: &'a [Item<'a>],
+    /// For each item, its sealed entry.
+    secrets: Vec<Option<Value>>,
+    packing: &'a Packing<'a>,
+    /// Whether the agent supports references.
+    references: bool,
+    /// The payloads that may be referenced, if no others can be stored.
+    existing: Option<BTreeSet<Digest>>,
+}
+
+impl Packer<'_> {
+    /// A Secret never goes into a payload, because payloads are shared between clusters.
+    fn may_reference(&self, object: &RenderedObject) -> bool {
+        self.references
+            && !is_secret(&object.feed)
+            && self
+                .existing
+                .as_ref()
+                .is_none_or(|it| it.contains(&object.digest))
+            && !self.packing.is_read.is_some_and(|is_read| is_read(&object.feed))
+    }
+
+    fn is_shared(&self, item: &Item<'_>) -> bool {
+        let object = &item.object;
+        item.is_outlined() && length(&object.reference) < object.inline_length() && self.may_reference(object)
+    }
+
+    /// Returns `spec.raw`. Unless it `shares` payloads, only large objects are references.
+    fn entries(&self, shares: bool) -> Vec<Value> {
+        let (items, mut raw) = (self.items, self.secrets.clone());
+        for (raw, item) in raw
+            .iter_mut()
+            .zip(items)
+            .filter(|it| shares && self.is_shared(it.1))
+        {
+            *raw = Some(item.object.reference.clone());
+        }
+        let lengths = raw.iter().zip(items);
+        let mut total: usize = lengths
+            .map(|(raw, item)| raw.as_ref().map_or(item.object.inline_length(), length))
+            .sum();
+        // Largest first, with ties in their original order.
+        let mut order =
+            Vec::from_iter((0..items.len()).filter(|it| raw[*it].is_none() && items[*it].is_opaque()));
+        order.sort_by_key(|index| std::cmp::Reverse(items[*index].object.json.len()));
+        for index in order {
+            let object = &items[index].object;
+            if (object.json.len() > LARGE_OBJECT_BYTES || total > MAX_INLINE_BYTES)
+                && self.may_reference(object)
+            {
+                let reference = object.reference_with(Map::new());
+                if length(&reference) < object.inline_length() {
+                    total -= object.inline_length() - length(&reference);
+                    raw[index] = Some(reference);
+                }
+            }
+        }
+        let entries = raw.into_iter().zip(items);
+        entries
+            .map(|(raw, item)| raw.unwrap_or_else(|| item.object.inline()))
+            .collect()
+    }
 }
 
 /// Omits the largest entries until the rest is below the rejected size. An object that the cluster already has keeps
 /// its previous entry.
 fn shrink_to_fit(
     raw: &mut Vec<Value>,
-    items: &[Item],
+    items: &[Item<'_>],
     current: Option<&Value>,
     rejected_size: usize,
+    may_keep_references: bool,
 ) -> Vec<TooLarge> {
     let old: BTreeMap<Feed, &Value> = current
         .into_iter()
         .flat_map(raw_entries)
+        .filter(|raw| may_keep_references || !entry::is_reference(raw))
         .filter_map(|raw| Some((Entry::read(raw).ok()?.feed(), raw)))
         .collect();
     let mut total: usize = raw.iter().map(length).sum();
@@ -285,7 +409,7 @@ fn shrink_to_fit(
     order.sort_by_key(|index| std::cmp::Reverse(length(&raw[*index])));
     let mut too_large = Vec::new();
     for index in order {
-        let object = Feed::from_object(&items[index].object);
+        let object = items[index].object.feed.clone();
         let (size, old) = (length(&raw[index]), old.get(&object).copied().cloned());
         let kept = old.as_ref().map_or(0, length);
         if total >= rejected_size && kept < size {
@@ -310,393 +434,5 @@ fn raw_entries(description: &Value) -> &[Value] {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    fn config_map(name: &str, bytes: usize) -> Item {
-        Item {
-            object: json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "shop", "name": name},
-                "data": {"x": "y".repeat(bytes)}}),
-            must_inline: false,
-        }
-    }
-
-    fn supporting_cluster() -> Value {
-        json!({"status": {"features": ["payload-references"]}})
-    }
-
-    /// Returns `O` for each inline object, `R` for each reference and `S` for each sealed object.
-    fn shape(packed: &Packed) -> String {
-        let letter = |raw: &Value| match Entry::read(raw).unwrap() {
-            Entry::Object(_) => 'O',
-            Entry::Reference(_) => 'R',
-            Entry::Sealed(_) => 'S',
-        };
-        packed.raw.iter().map(letter).collect()
-    }
-
-    fn none(_: &str) -> bool {
-        false
-    }
-
-    fn storing() -> Packing<'static> {
-        Packing {
-            stored: Some(&none),
-            seal: None,
-            rejected_size: None,
-        }
-    }
-
-    /// A fake whose ciphertext is the number of times that it has sealed.
-    #[derive(Default)]
-    struct CountingSeal(std::cell::Cell<u8>);
-
-    impl Seal for CountingSeal {
-        fn hub_key(&self) -> String {
-            "parent".to_owned()
-        }
-
-        fn seal(&self, key: &str, object: &Feed, json: &[u8]) -> Result<Sealed, String> {
-            if key == "bad" {
-                return Err("it is no key".to_owned());
-            }
-            self.0.set(self.0.get() + 1);
-            Ok(Sealed {
-                object: object.clone(),
-                key: key.to_owned(),
-                fingerprint: String::from_utf8(json.to_vec()).unwrap(),
-                enc: vec![1],
-                ciphertext: vec![self.0.get()],
-            })
-        }
-
-        fn matches(&self, sealed: &Sealed, key: &str, json: &[u8]) -> bool {
-            sealed.key == key && sealed.fingerprint.as_bytes() == json
-        }
-    }
-
-    fn secret(value: &str) -> Item {
-        Item {
-            object: json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"},
-                "stringData": {"a": value}}),
-            must_inline: false,
-        }
-    }
-
-    /// Returns the first entry's recipient and sequence number, or `clear` if it is inline.
-    fn seal_of(packed: &Packed) -> String {
-        match Entry::read(&packed.raw[0]).unwrap() {
-            Entry::Sealed(sealed) => format!("{} {}", sealed.key, sealed.ciphertext[0]),
-            Entry::Object(_) => "clear".to_owned(),
-            Entry::Reference(_) => "reference".to_owned(),
-        }
-    }
-
-    #[test]
-    fn encrypts_secrets_to_the_deployer() {
-        let counting = CountingSeal::default();
-        let packing = Packing {
-            stored: Some(&none),
-            seal: Some(&counting),
-            rejected_size: None,
-        };
-        let cluster = |key: &str, mode: &str| {
-            json!({"spec": {"syncMode": mode}, "status": {"encryptionKey": key, "appPusher": true,
-                "features": ["payload-references"], "lastObservedTime": "2026-01-01T00:00:00Z"}})
-        };
-        let large = || secret(&"x".repeat(100_000));
-        for (case, item, cluster, expected) in [
-            ("pull mode", secret("1"), cluster("agent", "Pull"), "agent 1"),
-            ("push mode", secret("1"), cluster("agent", "Push"), "parent 2"),
-            ("large Secret", large(), cluster("agent", "Pull"), "agent 3"),
-            (
-                "an agent without a key",
-                secret("1"),
-                cluster("", "Push"),
-                "clear",
-            ),
-            ("large, no key", large(), cluster("", "Pull"), "clear"),
-            (
-                "a third-party agent",
-                secret("1"),
-                json!({"status": {"lastObservedTime": "2026-01-01T00:00:00Z"}}),
-                "clear",
-            ),
-            (
-                "not a Secret",
-                config_map("a", 10),
-                cluster("agent", "Pull"),
-                "clear",
-            ),
-        ] {
-            let packed = pack(vec![item], Some(&cluster), None, &packing).unwrap();
-            assert_eq!(seal_of(&packed), expected, "{case}");
-        }
-        for (cluster, expected) in [
-            (Some(cluster("bad", "Pull")), "it is no key"),
-            (
-                Some(json!({"status": {}})),
-                "the cluster's agent has not reported yet",
-            ),
-            (None, "the cluster is not known yet"),
-        ] {
-            let error = pack(vec![secret("1")], cluster.as_ref(), None, &packing).unwrap_err();
-            assert_eq!(
-                error.to_string(),
-                format!("Secret shop/s cannot be encrypted for its cluster: {expected}")
-            );
-            let packed = pack(vec![config_map("a", 10)], cluster.as_ref(), None, &packing).unwrap();
-            assert_eq!(seal_of(&packed), "clear", "other kinds need no key");
-        }
-    }
-
-    #[test]
-    fn reseals_only_when_content_or_recipient_changes() {
-        let counting = CountingSeal::default();
-        let packing = Packing {
-            stored: None,
-            seal: Some(&counting),
-            rejected_size: None,
-        };
-        let mut current = json!({"spec": {"raw": []}});
-        for (value, key, expected) in [
-            ("1", "a", "a 1"),
-            ("1", "a", "a 1"),
-            ("2", "a", "a 2"),
-            ("2", "b", "b 3"),
-            ("2", "b", "b 3"),
-        ] {
-            let cluster = json!({"status": {"encryptionKey": key}});
-            let packed = pack(vec![secret(value)], Some(&cluster), Some(&current), &packing).unwrap();
-            assert_eq!(seal_of(&packed), expected);
-            current["spec"]["raw"] = json!(packed.raw);
-        }
-    }
-
-    /// Descriptions can overflow because encrypted objects are never payloads and some agents get every object inline.
-    #[test]
-    fn an_oversized_object_does_not_block_the_others() {
-        let config_maps = |sizes: &[(&str, usize)]| -> Vec<Item> {
-            sizes
-                .iter()
-                .map(|(name, bytes)| config_map(name, *bytes))
-                .collect()
-        };
-        let packing = |rejected_size| Packing {
-            rejected_size,
-            ..Packing::default()
-        };
-        let names = |packed: &Packed| -> String {
-            let entries = packed.raw.iter().map(|raw| match Entry::read(raw).unwrap() {
-                Entry::Object(object) => format!(
-                    "{}{}",
-                    meta::name(&object),
-                    object["data"]["x"].as_str().unwrap().len()
-                ),
-                Entry::Reference(_) | Entry::Sealed(_) => "?".to_owned(),
-            });
-            entries.collect::<Vec<_>>().join(" ")
-        };
-        let before = pack(config_maps(&[("a", 10), ("b", 5)]), None, None, &packing(None)).unwrap();
-        let current = json!({"spec": {"raw": before.raw}});
-        for (case, current, rejected_size, sizes, expected, too_large) in [
-            (
-                "no size was rejected",
-                None,
-                None,
-                &[("a", 10), ("b", 9_000)][..],
-                "a10 b9000",
-                0,
-            ),
-            (
-                "below the rejected size",
-                None,
-                Some(20_000),
-                &[("a", 10), ("b", 9_000)],
-                "a10 b9000",
-                0,
-            ),
-            (
-                "the largest is left out",
-                None,
-                Some(9_000),
-                &[("b", 9_000), ("a", 10)],
-                "a10",
-                1,
-            ),
-            (
-                "the previous entry is kept",
-                Some(&current),
-                Some(9_000),
-                &[("a", 11), ("b", 9_000)],
-                "a11 b5",
-                1,
-            ),
-            (
-                "the two largest are left out",
-                None,
-                Some(9_000),
-                &[("a", 10), ("b", 9_000), ("c", 8_000)],
-                "a10",
-                2,
-            ),
-        ] {
-            let packed = pack(config_maps(sizes), None, current, &packing(rejected_size)).unwrap();
-            assert_eq!(
-                (&*names(&packed), packed.too_large.len()),
-                (expected, too_large),
-                "{case}"
-            );
-            let again = json!({"spec": {"raw": packed.raw.clone()}});
-            let again = pack(config_maps(sizes), None, Some(&again), &packing(rejected_size)).unwrap();
-            assert_eq!(again.raw, packed.raw, "{case}: not idempotent");
-        }
-        let packed = pack(config_maps(&[("b", 9_000)]), None, None, &packing(Some(9_000))).unwrap();
-        let reason = packed.too_large[0].to_string();
-        assert!(
-            reason.starts_with("ConfigMap shop/b is too large") && reason.contains("9000"),
-            "{reason}"
-        );
-    }
-
-    #[test]
-    fn references_large_objects_if_the_agent_supports_it() {
-        let storing = storing();
-        let workload = Item {
-            must_inline: true,
-            ..config_map("read", 100_000)
-        };
-        for (case, items, cluster, packing, expected, chunks) in [
-            (
-                "small",
-                vec![config_map("a", 10)],
-                Some(supporting_cluster()),
-                &storing,
-                "O",
-                0,
-            ),
-            (
-                "large",
-                vec![config_map("a", 10), config_map("b", 40_000)],
-                Some(supporting_cluster()),
-                &storing,
-                "OR",
-                1,
-            ),
-            (
-                "two chunks",
-                vec![config_map("a", 1_000_000)],
-                Some(supporting_cluster()),
-                &storing,
-                "R",
-                2,
-            ),
-            (
-                "a third-party agent",
-                vec![config_map("a", 40_000)],
-                Some(json!({"status": {}})),
-                &storing,
-                "O",
-                0,
-            ),
-            (
-                "no cluster",
-                vec![config_map("a", 40_000)],
-                None,
-                &storing,
-                "O",
-                0,
-            ),
-            (
-                "must be inline",
-                vec![workload],
-                Some(supporting_cluster()),
-                &storing,
-                "O",
-                0,
-            ),
-            (
-                "no payload store",
-                vec![config_map("a", 40_000)],
-                Some(supporting_cluster()),
-                &Packing::default(),
-                "O",
-                0,
-            ),
-        ] {
-            let packed = pack(items, cluster.as_ref(), None, packing).unwrap();
-            assert_eq!(
-                (shape(&packed).as_str(), packed.chunks.len()),
-                (expected, chunks),
-                "{case}"
-            );
-        }
-    }
-
-    #[test]
-    fn references_small_objects_in_a_full_description() {
-        let items: Vec<Item> = (0..100)
-            .map(|index| config_map(&format!("m-{index}"), 20_000))
-            .collect();
-        let storing = storing();
-        let packed = pack(items, Some(&supporting_cluster()), None, &storing).unwrap();
-        let size: usize = packed.raw.iter().map(|raw| raw.as_str().unwrap().len()).sum();
-        assert!(size <= MAX_INLINE_BYTES, "{size}");
-        let shape = shape(&packed);
-        assert!(shape.contains('R') && shape.contains('O'), "{shape}");
-    }
-
-    #[test]
-    fn stores_only_missing_chunks_and_keeps_references() {
-        let objects = || vec![config_map("a", 1_000_000)];
-        let storing = storing();
-        let first = pack(objects(), Some(&supporting_cluster()), None, &storing).unwrap();
-        let names: BTreeSet<&str> = first.chunks.iter().map(machinery::meta::name).collect();
-        let some = |name: &str| names.contains(name) && name.ends_with("-0");
-        let again = pack(
-            objects(),
-            Some(&supporting_cluster()),
-            None,
-            &Packing {
-                stored: Some(&some),
-                seal: None,
-                rejected_size: None,
-            },
-        )
-        .unwrap();
-        assert_eq!((again.raw == first.raw, again.chunks.len()), (true, 1));
-        let all = |name: &str| names.contains(name);
-        let again = pack(
-            objects(),
-            Some(&supporting_cluster()),
-            None,
-            &Packing {
-                stored: Some(&all),
-                seal: None,
-                rejected_size: None,
-            },
-        )
-        .unwrap();
-        assert_eq!((again.raw == first.raw, again.chunks.len()), (true, 0));
-        // While the stored chunks are unknown, an existing reference is kept.
-        let current = json!({"spec": {"raw": first.raw}});
-        let again = pack(
-            objects(),
-            Some(&supporting_cluster()),
-            Some(&current),
-            &Packing::default(),
-        )
-        .unwrap();
-        assert_eq!((again.raw == first.raw, again.chunks.len()), (true, 0));
-        let other = pack(
-            vec![config_map("a", 999_999)],
-            Some(&supporting_cluster()),
-            Some(&current),
-            &Packing::default(),
-        )
-        .unwrap();
-        assert_eq!(shape(&other), "O");
-    }
-}
+#[path = "pack_tests.rs"]
+mod tests;

@@ -132,6 +132,26 @@ pub fn plan(view: &View<'_>) -> Plan {
     plan
 }
 
+/// Takes the actions up to the last write of a Base out of a plan. Returns those before the first such write, and then each
+/// write with its events. These do not depend on each other.
+pub fn take_leading_writes(plan: &mut Plan) -> (Vec<Action>, Vec<Vec<Action>>) {
+    let writes_base = |action: &Action| match action {
+        Action::Create { resource, .. }
+        | Action::Patch { resource, .. }
+        | Action::Delete { resource, .. } => *resource == apps::BASES,
+        Action::Apply { .. } | Action::Event { .. } => false,
+    };
+    let end = plan.actions.iter().rposition(writes_base).map_or(0, |it| it + 1);
+    let (mut before, mut sequences) = (Vec::new(), Vec::<Vec<Action>>::new());
+    for action in plan.actions.drain(..end) {
+        if writes_base(&action) {
+            sequences.push(Vec::new());
+        }
+        sequences.last_mut().unwrap_or(&mut before).push(action);
+    }
+    (before, sequences)
+}
+
 /// Returns the patch that gives a Subscription its [guard](change_set::guard) while it has copies, and no other change set.
 pub fn guard_copies(subscription: &Value) -> Option<Action> {
     let desired = copies::has_any(subscription).then(|| change_set::guard(meta::uid(subscription)));

@@ -47,13 +47,15 @@ pub(super) fn running_version(
     if let Some(version) = recent.find(|it| changed_feeds(it).is_empty()) {
         return Some(version);
     }
-    let version = reconstruct(subscription, &first.descriptions, current, &changed)?;
+    let descriptions = Vec::from_iter(first.descriptions.iter().filter_map(|it| (view.description)(it)));
+    let version = reconstruct(view, subscription, &descriptions, current, &changed)?;
     changed_feeds(&version).is_empty().then_some(version)
 }
 
-/// Builds a version from one cluster's copies of the changed objects. That fails for a referenced or sealed object,
-/// whose previous content the hub cannot read.
+/// Builds a version from one cluster's copies of the changed objects. That fails for a sealed object, whose previous
+/// content the hub cannot read.
 fn reconstruct(
+    view: &View<'_>,
     subscription: &Value,
     descriptions: &[Arc<Value>],
     current: &Version,
@@ -66,6 +68,7 @@ fn reconstruct(
             .find(|(it, _)| it.is_same(feed))
             .map(|(_, it)| it.clone())
     };
+    let to_template = |object: Value| json!({"apiVersion": apps::MANIFESTS.api_version(), "kind": apps::MANIFESTS.kind, "template": object});
     let mut templates = Vec::new();
     for description in descriptions {
         let spec = Description::view(description).spec();
@@ -83,13 +86,16 @@ fn reconstruct(
             let feed = manifest.feed();
             let template = match manifest {
                 _ if !is_changed(&feed) => current_template(&feed)?,
-                Entry::Object(object) => {
-                    json!({"apiVersion": apps::MANIFESTS.api_version(), "kind": apps::MANIFESTS.kind, "template": object})
-                }
-                Entry::Reference(_) | Entry::Sealed(_) => return None,
+                Entry::Object(object) => to_template(object),
+                // Asks for all of them before it gives up.
+                Entry::Reference(reference) => (view.payload)(&reference).map_or(Value::Null, to_template),
+                Entry::Sealed(_) => return None,
             };
             templates.push((feed, template));
         }
+    }
+    if templates.iter().any(|it| it.1.is_null()) {
+        return None;
     }
     // The delivered objects already have their overrides applied.
     let globalizations = current.globalizations().iter();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_api::apps::{Description, Subscription};
+use fleet_api::apps::Subscription;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::{annotations, apps, clusters};
 use jiff::Timestamp;
@@ -13,13 +13,14 @@ use serde_json::{Value, json};
 use super::gates::Gate;
 use crate::action::Action;
 use crate::revision::version::Index;
+use crate::rows::DescriptionRow;
 use crate::status;
 
 /// A bound cluster.
 pub(super) struct Member {
     pub(super) cluster: Arc<Value>,
     pub(super) base: Option<Arc<Value>>,
-    pub(super) descriptions: Vec<Arc<Value>>,
+    pub(super) descriptions: Vec<Arc<DescriptionRow>>,
     /// The version in the Base's annotation.
     pub(super) version: Option<String>,
     /// When the Rollout started waiting for the cluster to become available.
@@ -48,12 +49,12 @@ impl Member {
     pub(super) fn all(
         subscription: &Value,
         all_bases: &[Arc<Value>],
-        all_descriptions: &[Arc<Value>],
+        all_descriptions: &[Arc<DescriptionRow>],
         cluster: &dyn Fn(&str, &str) -> Option<Arc<Value>>,
     ) -> Vec<Self> {
-        let mut descriptions: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
-        for description in all_descriptions.iter().filter(|it| !meta::is_deleting(it)) {
-            let in_namespace = descriptions.entry(meta::namespace(description)).or_default();
+        let mut descriptions: BTreeMap<&str, Vec<Arc<DescriptionRow>>> = BTreeMap::new();
+        for description in all_descriptions.iter().filter(|it| !it.state.is_deleting) {
+            let in_namespace = descriptions.entry(&description.namespace).or_default();
             in_namespace.push(Arc::clone(description));
         }
         let mut bases: BTreeMap<&str, &Arc<Value>> = BTreeMap::new();
@@ -112,16 +113,12 @@ impl Member {
     pub(super) fn is_rendered(&self, version: &str) -> bool {
         self.descriptions
             .iter()
-            .any(|it| meta::annotation(it, annotations::VERSION) == Some(version))
+            .any(|it| it.state.version.as_deref() == Some(version))
     }
 
     /// Returns whether the cluster has observed its current Descriptions.
     pub(super) fn has_observed(&self) -> bool {
-        !self.descriptions.is_empty()
-            && self
-                .descriptions
-                .iter()
-                .all(|it| Description::view(it).is_observed())
+        !self.descriptions.is_empty() && self.descriptions.iter().all(|it| it.state.is_observed)
     }
 
     /// Returns whether the cluster has sent a heartbeat since the first call. The timestamps come from the cluster's
@@ -144,20 +141,19 @@ impl Member {
         if self.descriptions.len() < deployers.count() {
             return Stage::Pending(blocked.unwrap_or("its Description does not exist yet").to_owned());
         }
-        for description in &self.descriptions {
-            if meta::annotation(description, annotations::VERSION) != Some(expected) {
+        for description in self.descriptions.iter().map(|it| &it.state) {
+            if description.version.as_deref() != Some(expected) {
                 return Stage::Pending(
                     blocked
                         .unwrap_or("its Description has another version")
                         .to_owned(),
                 );
             }
-            let description = Description::view(description);
-            let is_current = description.is_observed();
-            if !description.is_success() || !is_current {
+            let is_current = description.is_observed;
+            if !description.is_success || !is_current {
                 let reason = description
-                    .status()
-                    .reason()
+                    .reason
+                    .as_deref()
                     .filter(|it| is_current && !it.is_empty());
                 return Stage::Pending(reason.unwrap_or("the cluster has not applied it").to_owned());
             }

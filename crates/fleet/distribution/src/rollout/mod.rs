@@ -21,6 +21,7 @@ mod window;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use fleet_api::entry::Reference;
 use fleet_api::revisions::Name;
 use fleet_api::rollouts::Rollout;
 use fleet_api::{annotations, kubernetes, reasons};
@@ -31,6 +32,7 @@ use serde_json::Value;
 use crate::action::{Action, Next, Plan};
 use crate::feed::Feed;
 use crate::revision::version::{Index, Version};
+use crate::rows::DescriptionRow;
 
 use self::member::Member;
 pub use self::reconciler::is_final;
@@ -47,7 +49,11 @@ pub struct View<'a> {
     pub rollouts: &'a [Arc<Value>],
     pub bases: &'a [Arc<Value>],
     /// The Descriptions that are labelled with the Subscription's UID.
-    pub descriptions: &'a [Arc<Value>],
+    pub descriptions: &'a [Arc<DescriptionRow>],
+    /// Returns the Description of a row.
+    pub description: &'a dyn Fn(&DescriptionRow) -> Option<Arc<Value>>,
+    /// Returns the object that a reference stands for, if it can be read.
+    pub payload: &'a dyn Fn(&Reference) -> Option<Value>,
     /// Looks up a ManagedCluster by namespace and name.
     pub cluster: &'a dyn Fn(&str, &str) -> Option<Arc<Value>>,
     /// Looks up a feed's template.

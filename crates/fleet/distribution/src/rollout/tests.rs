@@ -177,7 +177,18 @@ impl Fleet {
             subscription: subscription.map(|it| &**it),
             rollouts: &self.world.list(&rollouts::ROLLOUTS),
             bases: &self.world.list(&apps::BASES),
-            descriptions: &self.world.list(&apps::DESCRIPTIONS),
+            descriptions: &Vec::from_iter(
+                self.world
+                    .list(&apps::DESCRIPTIONS)
+                    .iter()
+                    .map(|it| Arc::new(DescriptionRow::new(it))),
+            ),
+            description: &|row| {
+                self.world
+                    .get(&apps::DESCRIPTIONS, &row.namespace, &row.name)
+                    .cloned()
+            },
+            payload: &|_| None,
             cluster: &|namespace, name| {
                 self.world
                     .get(&clusters::MANAGED_CLUSTERS, namespace, name)

@@ -4,45 +4,43 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::apps::{Description, DescriptionPhase};
-use fleet_api::{annotations, finalizers, labels, reasons};
+use fleet_api::{finalizers, reasons};
 use machinery::meta;
 use serde_json::Value;
 
 use super::causes::Causes;
 use super::{View, health, report};
-use crate::dividing::moves::{self, ReplicaCounts};
+use crate::dividing::moves;
+use crate::rows::BaseRow;
 
 /// Returns the message for its conditions, or `None` if nothing blocks the deletion.
 pub(super) fn waiting_message(view: &View<'_>) -> Option<String> {
-    let counts = moves::by_namespace(view.descriptions);
-    let bases: BTreeMap<&str, &Arc<Value>> = view.bases.iter().map(|it| (meta::namespace(it), it)).collect();
+    let descriptions = moves::by_namespace(view.descriptions);
+    let bases: BTreeMap<&str, &Arc<BaseRow>> = view.bases.iter().map(|it| (&*it.namespace, it)).collect();
     if bases.is_empty() {
         return foreign_finalizers(view.subscription).map(|cause| format!("waiting for deletion: {cause}"));
     }
     let mut causes = Causes::default();
     for (namespace, base) in &bases {
-        let own = counts.get(namespace).into_iter().flatten();
-        let cause = own
-            .copied()
-            .map(ReplicaCounts::description)
-            .map(|it| description_cause(it))
-            .next();
-        let dependent = meta::annotation(base, annotations::BLOCKED).filter(|_| cause.is_some());
-        let cause = dependent
-            .map(str::to_owned)
-            .or(cause)
-            .or_else(|| foreign_finalizers(base));
-        let cluster = meta::label(base, labels::CLUSTER_NAME).unwrap_or(namespace);
-        causes.add(cause.as_deref().unwrap_or("its Base is not deleted yet"), cluster);
+        let cause = match descriptions.get(namespace).and_then(|it| it.first()) {
+            Some(row) => (base.blocked.as_deref().or(row.state.notices.deletion.as_deref()))
+                .unwrap_or("the cluster has not confirmed that its objects are removed"),
+            None => base
+                .finalizers
+                .as_deref()
+                .unwrap_or("its Base is not deleted yet"),
+        };
+        causes.add(cause, &base.cluster);
     }
     Some(format!("waiting for deletion in {}", causes.to_text(bases.len())))
 }
 
-fn description_cause(description: &Value) -> String {
+/// Returns what a Description's deletion is known to wait for.
+pub(super) fn description_cause(description: &Value) -> Option<String> {
     if !meta::has_finalizer(description, finalizers::APP)
         && let Some(cause) = foreign_finalizers(description)
     {
-        return cause;
+        return Some(cause);
     }
     let status = Description::view(description).status();
     let applied = health::condition(status.json(), reasons::APPLIED)
@@ -50,13 +48,11 @@ fn description_cause(description: &Value) -> String {
     let message = applied
         .and_then(|it| it["message"].as_str())
         .filter(|text| !text.is_empty());
-    message.map_or_else(
-        || "the cluster has not confirmed that its objects are removed".to_owned(),
-        |message| report::without_namespace(description, message),
-    )
+    message.map(|it| report::without_namespace(description, it))
 }
 
-fn foreign_finalizers(object: &Value) -> Option<String> {
+/// Names the finalizers that others have put on an object.
+pub(crate) fn foreign_finalizers(object: &Value) -> Option<String> {
     let foreign: Vec<&str> = meta::finalizers(object)
         .filter(|it| *it != finalizers::APP)
         .collect();

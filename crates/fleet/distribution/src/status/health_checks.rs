@@ -1,15 +1,16 @@
 //! The user's health rules for custom kinds, in the form of Flux's `healthCheckExprs`.
 
 use fleet_api::annotations::HEALTH_CHECKS;
-use fleet_api::apps::ManifestStatusView;
+use fleet_api::apps::{Description, ManifestStatusView};
+use fleet_api::entry::Entry;
 use machinery::cel::{Binding, Budget, Program};
 use machinery::json::{entries, items, text};
 use machinery::meta;
 use serde_json::{Value, json};
 
 use super::report::FeedReport;
-use crate::dividing::moves;
 use crate::feed::Feed;
+use crate::rows::Content;
 
 /// In the order of evaluation.
 const EXPRESSIONS: [&str; 3] = ["inProgress", "failed", "current"];
@@ -50,11 +51,17 @@ fn parse(yaml: &str) -> Result<Value, String> {
     Ok(rules)
 }
 
+/// Returns the rules of a Subscription or Description if one may be for this feed's kind.
+pub fn rules_naming<'a>(object: &'a Value, feed: &Feed) -> Option<&'a str> {
+    meta::annotation(object, HEALTH_CHECKS).filter(|it| it.contains(&feed.kind))
+}
+
 /// Judges an entry of a Description's `manifestStatuses`, if there is a rule for its kind.
 pub(super) fn evaluate(
     feed: &Feed,
     entry: ManifestStatusView<'_>,
     description: &Value,
+    content: &Content,
 ) -> Option<FeedReport> {
     let report = |cause: Option<String>, has_failed| {
         Some(FeedReport {
@@ -63,14 +70,26 @@ pub(super) fn evaluate(
             ..FeedReport::default()
         })
     };
-    let rules =
-        match parse(meta::annotation(description, HEALTH_CHECKS).filter(|it| it.contains(&feed.kind))?) {
-            Ok(rules) => rules,
-            Err(problem) => return report(Some(format!("cannot be judged: {problem}")), true),
-        };
+    let rules = match parse(rules_naming(description, feed)?) {
+        Ok(rules) => rules,
+        Err(problem) => return report(Some(format!("cannot be judged: {problem}")), true),
+    };
     let rule = items(&rules)
         .find(|it| it["kind"] == feed.kind && meta::gvk(it).group == meta::gvk(entry.json()).group)?;
-    let mut object = moves::object(description, feed).unwrap_or_else(|| feed.to_value());
+    let raw = content
+        .find(feed)
+        .map(|(_, position)| Description::view(description).spec().raw().at(position));
+    let mut object = match raw.map(Entry::read) {
+        Some(Ok(Entry::Object(object))) => object,
+        // The controllers are about to render it inline.
+        Some(Ok(Entry::Reference(_))) => {
+            return report(
+                Some("has not been judged by its health check yet".to_owned()),
+                false,
+            );
+        }
+        Some(Ok(Entry::Sealed(_)) | Err(_)) | None => feed.to_value(),
+    };
     meta::ensure_metadata(&mut object)
         .insert("generation".to_owned(), json!(entry.generation().unwrap_or(1)));
     object["status"] = entry.observed_status().clone();
@@ -133,6 +152,7 @@ mod tests {
                 &Feed::from_value(&entry),
                 fleet_api::apps::ManifestStatus::view(&entry),
                 &description,
+                &crate::rows::DescriptionRow::new(&description).state.content,
             )
             .unwrap();
             assert_eq!((report.is_available(), report.has_failed), expected, "{status}");

@@ -7,6 +7,7 @@
 //! [`shorten`].
 
 mod causes;
+mod clusters;
 mod deletion;
 mod health;
 mod health_checks;
@@ -17,27 +18,31 @@ mod shorten;
 mod stale;
 pub mod template;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fleet_api::apps::{Description, Subscription};
+use fleet_api::apps::Subscription;
 use fleet_api::cause::{Cause, Reason};
-use fleet_api::{annotations, apps, change_set, labels, reasons};
+use fleet_api::{annotations, apps, labels, reasons};
 use jiff::Timestamp;
-use machinery::json::{items, text};
+use machinery::json::items;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
 
 pub use self::causes::Causes;
-pub use self::health_checks::validate_health_checks;
+pub use self::clusters::Clusters;
+use self::clusters::{Group, State};
+pub(crate) use self::deletion::foreign_finalizers;
+pub use self::health_checks::{rules_naming, validate_health_checks};
 pub use self::observed::observed_generation;
 pub use self::report::unapplied;
-use self::report::{ClusterReport, FeedReport, ReplicaNumbers};
+use self::report::{ClusterReport, ReplicaNumbers};
+pub(crate) use self::report::{FeedReport, Notices, parse_entry};
 use self::shorten::{Detail, Entry};
 pub use self::stale::mark_stale;
 use crate::action::{Action, Next, Plan, Target};
-use crate::dividing::moves::{self, ReplicaCounts};
 use crate::feed::{self, Feed};
+use crate::rows::{BaseRow, DescriptionRow};
 
 /// The maximum size of a Subscription to write. etcd's default limit is 1.5 MiB, and the API server adds managed
 /// fields.
@@ -57,11 +62,11 @@ const NOTICES: [&str; 5] = [
 pub struct View<'a> {
     pub subscription: &'a Value,
     /// The Descriptions that are labelled with the Subscription's UID.
-    pub descriptions: &'a [Arc<ReplicaCounts>],
+    pub descriptions: &'a [Arc<DescriptionRow>],
     /// The Bases that are labelled with the Subscription's UID.
-    pub bases: &'a [Arc<Value>],
+    pub bases: &'a [Arc<BaseRow>],
     /// Returns whether a Base has edits that are not in its Descriptions yet.
-    pub is_outdated: &'a dyn Fn(&Value) -> bool,
+    pub is_outdated: &'a dyn Fn(&BaseRow) -> bool,
     /// Looks up a ManagedCluster by namespace and name.
     pub cluster: &'a dyn Fn(&str, &str) -> Option<Arc<Value>>,
     /// Looks up a feed's template.
@@ -175,32 +180,20 @@ pub fn feed_states(
     cluster: &Arc<Value>,
     descriptions: &[Arc<Value>],
 ) -> Vec<FeedState> {
-    let view = View {
-        subscription,
-        descriptions: &[],
-        bases: &[],
-        dependency_problem: None,
-        is_outdated: &|_| false,
-        cluster: &|_, _| None,
-        template: &|_| None,
-        generation: None,
-        revision: None,
-        now: Timestamp::UNIX_EPOCH,
-    };
-    let counts: Vec<ReplicaCounts> = descriptions.iter().map(ReplicaCounts::new).collect();
-    let member = Member::new(&view, cluster.clone(), &[], counts.iter().collect(), None);
+    let rows = Vec::from_iter(descriptions.iter().map(|it| DescriptionRow::new(it)));
+    let group = Group::new(subscription, &State::new(cluster, &Vec::from_iter(&rows)));
     let state = |row: FeedReport| {
         let ready = row.numbers.get("readyReplicas").copied().unwrap_or(0);
         FeedState {
             replicas: row.numbers.get("replicas").map(|all| (ready, *all)),
-            cause: member
+            cause: group
                 .unapplied
                 .clone()
                 .filter(|_| row.is_unreported)
                 .or(row.cause),
         }
     };
-    member.rows(feeds).into_iter().map(state).collect()
+    group.feed_reports(feeds).into_iter().map(state).collect()
 }
 
 /// Returns why the hub withholds a Subscription's edits from one cluster. The cluster's Descriptions do not show
@@ -265,74 +258,6 @@ fn check_size(subscription: &Value, fields: &Map<String, Value>) -> Result<(), S
     ))
 }
 
-/// One bound cluster.
-struct Member<'a> {
-    cluster: Arc<Value>,
-    counts: Vec<&'a ReplicaCounts>,
-    report: ClusterReport,
-    is_offline: bool,
-    /// Why the cluster's report does not count: it is not ready or lacks the latest edit.
-    stale: Option<String>,
-    /// Why not everything is applied in the cluster.
-    unapplied: Option<String>,
-}
-
-impl<'a> Member<'a> {
-    fn new(
-        view: &View<'_>,
-        cluster: Arc<Value>,
-        bases: &[&Arc<Value>],
-        counts: Vec<&'a ReplicaCounts>,
-        only: Option<&Feed>,
-    ) -> Self {
-        let descriptions: Vec<&Arc<Value>> = counts.iter().map(|it| it.description()).collect();
-        let report = ClusterReport::from_descriptions(&descriptions, only);
-        // A cluster without a heartbeat yet becomes `Unknown` after its grace period.
-        let ready =
-            health::condition(&cluster["status"], reasons::READY).and_then(|it| it["status"].as_str());
-        let stale = if let Some(ready) = ready.filter(|ready| *ready != "True") {
-            Some(Reason::ClusterNotReady(ready.to_owned()).to_string())
-        } else if change_set::is_frozen(view.subscription) {
-            let message = change_set::interrupted(view.subscription);
-            Some(message.map_or_else(|| Reason::ChangeSetIncomplete.to_string(), str::to_owned))
-        } else {
-            let is_outdated = report.is_outdated || bases.iter().any(|base| (view.is_outdated)(base));
-            is_outdated.then(|| Reason::Outdated.to_string())
-        };
-        let blocked = bases.iter().find_map(|base| {
-            let gate = meta::annotation(base, annotations::WAITING_FOR).filter(|_| descriptions.is_empty());
-            meta::annotation(base, annotations::BLOCKED).or(gate)
-        });
-        let unapplied = blocked.or(stale.as_deref()).or(report.unapplied.as_deref());
-        Self {
-            unapplied: unapplied.map(str::to_owned),
-            is_offline: ready.is_some_and(|it| it != "True"),
-            cluster,
-            counts,
-            report,
-            stale,
-        }
-    }
-
-    fn row(&self, feed: &Feed, object_count: usize) -> FeedReport {
-        let mut row = self.report.feed_report(feed, object_count);
-        if self.stale.is_some() {
-            row.cause.clone_from(&self.stale);
-            row.is_unreported = false;
-        }
-        row.require_replicas(feed, &self.counts);
-        row
-    }
-
-    /// Returns the status of each feed, with refused updates.
-    fn rows(&self, feeds: &[Feed]) -> Vec<FeedReport> {
-        let object_count = object_count(feeds);
-        let mut rows = Vec::from_iter(feeds.iter().map(|it| self.row(it, object_count)));
-        self.report.mark_refused(feeds, &mut rows);
-        rows
-    }
-}
-
 /// The status of all clusters combined.
 #[derive(Default)]
 struct Aggregate {
@@ -355,47 +280,19 @@ struct Aggregate {
 
 impl Aggregate {
     fn new(view: &View<'_>) -> Self {
+        let (clusters, feeds) = (Clusters::new(view), Feed::all_from_spec(view.subscription));
         let mut aggregate = Self::default();
-        let members = aggregate.add_clusters(view, None);
-        let mut completed: Vec<bool> = members.iter().map(|it| it.unapplied.is_none()).collect();
+        aggregate.add_clusters(&clusters);
+        let by_group = Vec::from_iter(clusters.groups.iter().map(|it| it.feed_reports(&feeds)));
         let mut entries = Vec::new();
-        let feeds = Feed::all_from_spec(view.subscription);
-        let mut by_member = Vec::from_iter(members.iter().map(|it| it.rows(&feeds).into_iter()));
-        for feed in feeds {
-            let rows: Vec<FeedReport> = by_member.iter_mut().filter_map(Iterator::next).collect();
-            let blocker = if rows.iter().any(|row| row.undelivered) {
-                feed::blocker(&feed, (view.template)(&feed).as_deref())
-            } else {
-                None
-            };
-            for ((completed, row), member) in completed.iter_mut().zip(&rows).zip(&members) {
-                *completed &= row.is_available();
-                aggregate.has_failed |= row.has_failed && member.unapplied.is_none();
-                let Some(state) = row.cause.as_ref().filter(|_| member.stale.is_none()) else {
-                    continue;
-                };
-                let message = match &blocker {
-                    Some(blocker) if row.undelivered => blocker.note.clone(),
-                    Some(_) | None => unavailable(&feed, state.clone()),
-                };
-                // The cluster's own cause already covers this, and a line per object would crowd it out.
-                if member
-                    .unapplied
-                    .as_ref()
-                    .is_some_and(|cause| row.is_unreported || row.is_refused || *cause == message)
-                {
-                    continue;
-                }
-                if row.undelivered {
-                    aggregate.unapplied.add(&message, meta::name(&member.cluster));
-                }
-                aggregate.unavailable.add(&message, meta::name(&member.cluster));
-            }
+        for (index, feed) in feeds.iter().enumerate() {
+            let reports = Vec::from_iter(by_group.iter().map(|it| &it[index]));
+            aggregate.add_feed(view, &clusters, feed, &reports);
             let mut head = feed.to_value();
-            head["feedStatusSummary"] = summary(&rows);
-            let details = members.iter().zip(rows).map(|(member, row)| Detail {
+            head["feedStatusSummary"] = summary(&reports, &clusters.groups);
+            let details = clusters.members.iter().map(|member| Detail {
                 cluster: &member.cluster,
-                report: row,
+                report: reports[member.group],
             });
             entries.push(Entry {
                 head,
@@ -403,57 +300,78 @@ impl Aggregate {
             });
         }
         (aggregate.aggregated, aggregate.shortened) = shorten::fit(entries);
-        aggregate.completed = completed.into_iter().filter(|completed| *completed).count();
+        let applied = clusters
+            .groups
+            .iter()
+            .zip(&by_group)
+            .filter(|it| it.0.unapplied.is_none());
+        for (group, reports) in applied {
+            aggregate.has_failed |= reports.iter().any(|it| it.has_failed);
+            if reports.iter().all(FeedReport::is_available) {
+                aggregate.completed += group.size;
+            }
+        }
         aggregate
     }
 
-    /// Counts the bound clusters and records their cluster-wide problems. Returns the clusters that exist, with the
-    /// status of `only` that feed if it is given.
-    fn add_clusters<'a>(&mut self, view: &View<'a>, only: Option<&Feed>) -> Vec<Member<'a>> {
-        let counts = moves::by_namespace(view.descriptions);
-        let mut bases: BTreeMap<&str, Vec<&Arc<Value>>> = BTreeMap::new();
-        for base in view.bases {
-            bases.entry(meta::namespace(base)).or_default().push(base);
+    /// Counts the bound clusters and records their cluster-wide problems.
+    fn add_clusters(&mut self, clusters: &Clusters<'_>) {
+        self.bound = clusters.bound();
+        for name in &clusters.unknown {
+            self.unapplied.add(&Reason::ClusterUnknown, name);
+            self.unavailable.add(&Reason::ClusterUnknown, name);
         }
-
-        let mut members = Vec::new();
-        for (namespace, name) in Subscription::view(view.subscription).status().bound_clusters() {
-            self.bound += 1;
-            let Some(cluster) = (view.cluster)(namespace, name) else {
-                self.unapplied.add(&Reason::ClusterUnknown, name);
-                self.unavailable.add(&Reason::ClusterUnknown, name);
-                continue;
-            };
-            let (bases, counts) = (bases.get(namespace), counts.get(namespace).cloned());
-            let member = Member::new(
-                view,
-                cluster,
-                bases.map_or(&[], |own| own),
-                counts.unwrap_or_default(),
-                only,
-            );
-            if let Some(message) = &member.unapplied {
+        for member in &clusters.members {
+            let (group, name) = (&clusters.groups[member.group], member.name);
+            if let Some(message) = &group.unapplied {
                 self.unapplied.add(message, name);
                 self.unavailable.add(message, name);
             }
-            // The rest is delivered and runs, so availability and Rollouts do not wait for a dropped override.
-            for message in &member.report.dropped {
-                self.unapplied.add(&format!("dropped {message}"), name);
-                self.dropped.add(message, name);
-            }
-            for warning in &member.report.warnings {
-                self.warnings.add(warning, name);
-            }
-            for counts in &member.counts {
-                if let Some(drift) =
-                    health::with_status(&counts.description()["status"], reasons::DRIFTED, "True")
-                {
-                    self.drift.add(text(&drift["message"]), name);
+            for notices in group.report.descriptions.iter().map(|it| &it.notices) {
+                // The rest is delivered and runs, so availability and Rollouts do not wait for a dropped override.
+                for message in &notices.dropped {
+                    self.unapplied.add(&format!("dropped {message}"), name);
+                    self.dropped.add(message, name);
+                }
+                for warning in &notices.warnings {
+                    self.warnings.add(warning, name);
                 }
             }
-            members.push(member);
+            for drift in group
+                .descriptions
+                .iter()
+                .filter_map(|it| it.notices.drift.as_ref())
+            {
+                self.drift.add(drift, name);
+            }
         }
-        members
+    }
+
+    /// Records why a feed is unavailable. `reports` has one for each group.
+    fn add_feed(&mut self, view: &View<'_>, clusters: &Clusters<'_>, feed: &Feed, reports: &[&FeedReport]) {
+        let is_undelivered = reports.iter().any(|it| it.undelivered);
+        let blocker = is_undelivered
+            .then(|| feed::blocker(feed, (view.template)(feed).as_deref()))
+            .flatten();
+        let message = |(group, report): (&Group<'_>, &&FeedReport)| {
+            let state = report.cause.as_ref().filter(|_| group.stale.is_none())?;
+            let message = match &blocker {
+                Some(blocker) if report.undelivered => blocker.note.clone(),
+                Some(_) | None => unavailable(feed, state.clone()),
+            };
+            // The cluster's own cause already covers this, and a line per object would crowd it out.
+            let covers = |cause: &String| report.is_unreported || report.is_refused || *cause == message;
+            (!group.unapplied.as_ref().is_some_and(covers)).then_some(message)
+        };
+        let messages = Vec::from_iter(clusters.groups.iter().zip(reports).map(message));
+        for member in &clusters.members {
+            if let Some(message) = &messages[member.group] {
+                if reports[member.group].undelivered {
+                    self.unapplied.add(message, member.name);
+                }
+                self.unavailable.add(message, member.name);
+            }
+        }
     }
 
     /// Returns the Subscription's conditions, with this controller's updated and all others unchanged.
@@ -505,9 +423,8 @@ impl Aggregate {
 }
 
 /// Returns the first feed that is unavailable according to a cluster's Descriptions, and why.
-pub(crate) fn first_unavailable(descriptions: &[Arc<Value>], feeds: &[Feed]) -> Option<String> {
-    let own: Vec<&Arc<Value>> = descriptions.iter().collect();
-    let report = ClusterReport::from_descriptions(&own, None);
+pub(crate) fn first_unavailable(descriptions: &[Arc<DescriptionRow>], feeds: &[Feed]) -> Option<String> {
+    let report = ClusterReport::new(descriptions.iter().map(|it| &*it.state));
     let object_count = object_count(feeds);
     let message = |feed: &Feed| {
         report
@@ -529,33 +446,28 @@ fn object_count(feeds: &[Feed]) -> usize {
 }
 
 /// Returns the distinct messages of deployers that have no `helm` binary.
-fn missing_helm(descriptions: &[Arc<ReplicaCounts>]) -> BTreeSet<&str> {
-    let lacks_helm = |description: &Value| {
-        let mut conditions = Description::view(description).status().conditions().iter();
-        conditions.any(|it| it["reason"] == reasons::CHARTS_NOT_EXECUTED)
-    };
-    let affected = descriptions
-        .iter()
-        .map(|it| it.description())
-        .filter(|it| lacks_helm(it));
-    affected
-        .filter_map(|it| Description::view(it).status().reason())
-        .collect()
+fn missing_helm(descriptions: &[Arc<DescriptionRow>]) -> BTreeSet<&str> {
+    let affected = descriptions.iter().filter(|it| it.state.notices.lacks_helm);
+    affected.filter_map(|it| it.state.reason.as_deref()).collect()
 }
 
 /// Sums the replica counts and takes the newest generation. A feed is available if it is available in every cluster.
-fn summary(rows: &[FeedReport]) -> Value {
+fn summary(reports: &[&FeedReport], groups: &[Group<'_>]) -> Value {
     let mut numbers = ReplicaNumbers::new();
-    for (field, n) in rows.iter().flat_map(|row| &row.numbers) {
-        let total = numbers.entry(field).or_insert(0);
-        *total = if *field == "observedGeneration" {
-            (*total).max(*n)
-        } else {
-            total.saturating_add(*n)
-        };
+    for (report, group) in reports.iter().zip(groups) {
+        for (field, n) in &report.numbers {
+            let total = numbers.entry(field).or_insert(0);
+            *total = if *field == "observedGeneration" {
+                (*total).max(*n)
+            } else {
+                total.saturating_add(n.saturating_mul(group.size.try_into().unwrap_or(i64::MAX)))
+            };
+        }
     }
-    json!({"available": !rows.is_empty() && rows.iter().all(FeedReport::is_available), "replicaStatus": numbers})
+    json!({"available": !reports.is_empty() && reports.iter().all(|it| it.is_available()), "replicaStatus": numbers})
 }
 
+#[cfg(test)]
+mod properties;
 #[cfg(test)]
 mod tests;

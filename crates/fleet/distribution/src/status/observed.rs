@@ -11,7 +11,8 @@ use fleet_api::{reasons, spec_hash};
 use machinery::meta;
 use serde_json::Value;
 
-use crate::dividing::moves::{self, ReplicaCounts};
+use crate::dividing::moves;
+use crate::rows::DescriptionRow;
 
 /// Returns the `observedGeneration` of `Applied` and `Available`. It advances to the current generation once the
 /// scheduler has bound the current spec and the Descriptions have their shares. It is `None` if the scheduler does not
@@ -19,7 +20,7 @@ use crate::dividing::moves::{self, ReplicaCounts};
 pub fn observed_generation(
     subscription: &Value,
     inventory: Option<&Value>,
-    counts: &[Arc<ReplicaCounts>],
+    counts: &[Arc<DescriptionRow>],
 ) -> Option<i64> {
     let status = Subscription::view(subscription).status();
     let condition = |kind: &str| status.conditions().iter().find(|it| it["type"] == kind);
@@ -34,7 +35,7 @@ pub fn observed_generation(
 }
 
 /// Returns whether every bound cluster's Descriptions deliver exactly its share.
-fn have_shares(subscription: &Value, inventory: &Value, counts: &[Arc<ReplicaCounts>]) -> bool {
+fn have_shares(subscription: &Value, inventory: &Value, counts: &[Arc<DescriptionRow>]) -> bool {
     let by_cluster = moves::by_namespace(counts);
     let mut entries = FeedInventory::view(inventory).spec().feeds().iter();
     entries.all(|entry| {
@@ -81,7 +82,7 @@ mod tests {
                                 "metadata": {"namespace": "n", "name": "web"}, "spec": {"replicas": sent}});
             let raw = fleet_api::secret::encode(object.to_string());
             let description = Arc::new(json!({"metadata": {"namespace": "ns"}, "spec": {"raw": [raw]}}));
-            let counts = [Arc::new(ReplicaCounts::new(&description))];
+            let counts = [Arc::new(DescriptionRow::new(&description))];
             let observed = observed_generation(&subscription, Some(&inventory), &counts);
             assert_eq!(observed, expected, "{case}");
         }

@@ -1,7 +1,6 @@
 //! Interprets one cluster's reported status, and explains why an object is unavailable.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use fleet_api::apps::{Description, ManifestStatus, ManifestStatusView};
 use fleet_api::cause::{self, Reason};
@@ -12,8 +11,8 @@ use machinery::{meta, resource};
 use serde_json::Value;
 
 use super::health;
-use crate::dividing::moves::{self, ReplicaCounts};
 use crate::feed::Feed;
+use crate::rows::{Content, DescriptionState};
 
 const NOT_APPLIED: &str = "is not applied";
 const NOT_REPORTED: &str = "has no reported status";
@@ -22,8 +21,8 @@ const NOT_REPORTED: &str = "has no reported status";
 pub(super) type ReplicaNumbers = BTreeMap<&'static str, i64>;
 
 /// The status of one object in one cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct FeedReport {
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub(crate) struct FeedReport {
     /// Why the object is unavailable, worded so that clusters with the same problem share the text.
     pub(super) cause: Option<String>,
     /// Whether the object was not delivered, although the cluster has applied everything that it received.
@@ -44,13 +43,12 @@ impl FeedReport {
 
     /// Marks an available workload unavailable if it has fewer ready replicas than were delivered. Its status alone
     /// does not show pods that are not yet created or cannot be created.
-    pub(super) fn require_replicas(&mut self, feed: &Feed, counts: &[&ReplicaCounts]) {
+    pub(super) fn require_replicas(&mut self, desired: impl FnOnce() -> Option<i64>) {
         if self.cause.is_some() || !self.numbers.contains_key("observedGeneration") {
             return;
         }
         let ready = self.numbers.get("readyReplicas").copied().unwrap_or(0);
-        let desired = counts.iter().find_map(|it| it.required_replicas(feed));
-        if let Some(desired) = desired.filter(|desired| ready < *desired) {
+        if let Some(desired) = desired().filter(|desired| ready < *desired) {
             self.cause = Some(format!("has {ready} of {desired} replicas ready"));
         }
     }
@@ -63,7 +61,7 @@ impl FeedReport {
         }
     }
 
-    fn without_numbers(cause: Option<&str>) -> Self {
+    pub(crate) fn without_numbers(cause: Option<&str>) -> Self {
         Self {
             cause: cause.map(str::to_owned),
             ..Self::default()
@@ -71,10 +69,57 @@ impl FeedReport {
     }
 }
 
+/// What a Description says about itself as a whole. The texts omit the cluster namespace, so that clusters share them.
+#[derive(Debug, Hash)]
+pub(crate) struct Notices {
+    /// Why its current spec is not applied.
+    unapplied: Option<String>,
+    /// Whether the status is for an earlier generation.
+    is_outdated: bool,
+    /// Tombolo's agent reports every object. Clusternet's, which writes no conditions, reports some or none.
+    lists_every_object: bool,
+    /// The overrides that were dropped.
+    pub(super) dropped: Vec<String>,
+    /// The warnings from the cluster's API server, and those about objects that overrides moved.
+    pub(super) warnings: Vec<String>,
+    pub(super) drift: Option<String>,
+    /// Whether its deployer has no `helm` binary.
+    pub(super) lacks_helm: bool,
+    /// What its deletion waits for.
+    pub(super) deletion: Option<String>,
+}
+
+impl Notices {
+    pub(crate) fn from_description(description: &Value) -> Self {
+        let conditions = Description::view(description).status().conditions();
+        let message =
+            |kind| health::with_status(&description["status"], kind, "True").map(|it| &it["message"]);
+        let lines = |key| meta::annotation(description, key).unwrap_or_default().lines();
+        let warnings = message(reasons::WARNINGS).and_then(Value::as_str).into_iter();
+        Self {
+            unapplied: unapplied(description),
+            is_outdated: is_outdated(description),
+            lists_every_object: conditions.is_present(),
+            dropped: lines(annotations::DROPPED_OVERRIDES)
+                .map(|it| without_namespace(description, it))
+                .collect(),
+            warnings: warnings
+                .chain(lines(annotations::MOVED_OBJECTS))
+                .map(str::to_owned)
+                .collect(),
+            drift: message(reasons::DRIFTED).map(|it| machinery::json::text(it).to_owned()),
+            lacks_helm: conditions
+                .iter()
+                .any(|it| it["reason"] == reasons::CHARTS_NOT_EXECUTED),
+            deletion: super::deletion::description_cause(description),
+        }
+    }
+}
+
 /// The status that one cluster reports.
-pub(super) struct ClusterReport {
-    /// By kind, API group, namespace and name.
-    feeds: BTreeMap<(String, String, String, String), FeedReport>,
+pub(super) struct ClusterReport<'a> {
+    /// Its Descriptions that are not terminating.
+    pub(super) descriptions: Vec<&'a DescriptionState>,
     /// The number of delivered objects, if the agent might not report each of them.
     unlisted: Option<usize>,
     /// Why the current content is not fully applied, or `None` if it is.
@@ -83,68 +128,30 @@ pub(super) struct ClusterReport {
     refusal: String,
     /// Whether the status is for an earlier generation of a Description.
     pub(super) is_outdated: bool,
-    /// The overrides that were dropped.
-    pub(super) dropped: Vec<String>,
-    /// The warnings from the cluster's API server, and those about objects that overrides moved.
-    pub(super) warnings: Vec<String>,
 }
 
-impl ClusterReport {
-    /// Builds the report from the Descriptions in a cluster namespace. With `only`, it may omit all other objects.
-    pub(super) fn from_descriptions(descriptions: &[&Arc<Value>], only: Option<&Feed>) -> Self {
-        let own = descriptions.iter().filter(|it| !meta::is_deleting(it));
-        let own: Vec<&Arc<Value>> = own.copied().collect();
-        let mut feeds = BTreeMap::new();
-        for description in &own {
-            let applied = Description::view(description).is_success();
-            let entries = Description::view(description).status().manifest_statuses().iter();
-            for entry in entries.filter(|it| only.is_none_or(|feed| it.json()["name"] == feed.name)) {
-                feeds.insert(identity(&entry.feed()), parse_entry(entry, description));
-            }
-            for chart in Description::view(description).spec().charts() {
-                let chart = chart.feed();
-                let cause = (!applied).then_some("is not deployed");
-                // Clusternet's agent does not report charts individually.
-                feeds
-                    .entry(identity(&chart))
-                    .or_insert_with(|| FeedReport::without_numbers(cause));
-            }
-        }
-        let generic = || own.iter().filter(|it| !Description::view(it).is_helm());
-        let count = |it: &&Arc<Value>| Description::view(it).spec().raw().len();
-        // Tombolo's agent reports every object. Clusternet's, which writes no conditions, reports some or none.
+impl<'a> ClusterReport<'a> {
+    /// Builds the report from the Descriptions in a cluster namespace.
+    pub(super) fn new(descriptions: impl Iterator<Item = &'a DescriptionState>) -> Self {
+        let own = Vec::from_iter(descriptions.filter(|it| !it.is_deleting));
+        let generic = || own.iter().filter(|it| !it.is_helm);
         let unlisted = generic()
-            .any(|it| !Description::view(it).status().conditions().is_present())
-            .then(|| generic().map(count).sum());
+            .any(|it| !it.notices.lists_every_object)
+            .then(|| generic().map(|it| it.content.count).sum());
         let unapplied = if own.is_empty() {
             Some(Reason::NothingDelivered.to_string())
         } else {
-            own.iter().find_map(|it| unapplied(it))
+            own.iter().find_map(|it| it.notices.unapplied.clone())
         };
-        let dropped = own.iter().flat_map(|it| {
-            let lines = meta::annotation(it, annotations::DROPPED_OVERRIDES)
-                .unwrap_or_default()
-                .lines();
-            lines.map(|line| without_namespace(it, line))
-        });
-        let warnings = own.iter().filter_map(|it| {
-            let warnings = health::with_status(&it["status"], reasons::WARNINGS, "True")?;
-            Some(warnings["message"].as_str()?.to_owned())
-        });
-        let moved = own
-            .iter()
-            .filter_map(|it| meta::annotation(it, annotations::MOVED_OBJECTS));
-        let refused = own.iter().filter(|it| !Description::view(it).is_success());
+        let refused = own.iter().filter(|it| !it.is_success);
         Self {
-            feeds,
             unlisted,
             unapplied,
-            refusal: cause::join(&Vec::from_iter(refused.filter_map(|it| self::unapplied(it)))),
-            is_outdated: own.iter().any(|it| is_outdated(it)),
-            dropped: dropped.collect(),
-            warnings: warnings
-                .chain(moved.flat_map(str::lines).map(str::to_owned))
-                .collect(),
+            refusal: cause::join(&Vec::from_iter(
+                refused.filter_map(|it| it.notices.unapplied.clone()),
+            )),
+            is_outdated: own.iter().any(|it| it.notices.is_outdated),
+            descriptions: own,
         }
     }
 
@@ -152,8 +159,8 @@ impl ClusterReport {
     /// if it is not a workload and was applied. If the agent does not list every object, it counts as applied once all
     /// objects are delivered.
     pub(super) fn feed_report(&self, feed: &Feed, objects: usize) -> FeedReport {
-        if let Some(feed_report) = self.feeds.get(&identity(feed)) {
-            return feed_report.clone();
+        if let Some(object) = self.descriptions.iter().rev().find_map(|it| it.object(feed)) {
+            return object.report.clone();
         }
         let undelivered = match self.unlisted {
             _ if self.unapplied.is_some() => None,
@@ -224,16 +231,6 @@ pub(super) fn without_namespace(description: &Value, text: &str) -> String {
     text.replace(&format!("{}/", meta::namespace(description)), "")
 }
 
-fn identity(feed: &Feed) -> (String, String, String, String) {
-    let (group, _) = resource::split_api_version(&feed.api_version);
-    (
-        feed.kind.clone(),
-        group.to_owned(),
-        feed.namespace.clone(),
-        feed.name.clone(),
-    )
-}
-
 fn has_replicas(feed: &Feed) -> bool {
     matches!(
         (
@@ -246,11 +243,15 @@ fn has_replicas(feed: &Feed) -> bool {
 
 /// Parses an element of a Description's `manifestStatuses`. If the Description was not fully applied, only objects with
 /// an `observedStatus`, even an empty one, are known to exist.
-pub(super) fn parse_entry(entry: ManifestStatusView<'_>, description: &Value) -> FeedReport {
+pub(crate) fn parse_entry(
+    entry: ManifestStatusView<'_>,
+    description: &Value,
+    content: &Content,
+) -> FeedReport {
     let feed = entry.feed();
     let status = entry.observed_status();
     if feed.is_chart() {
-        return chart_report(status, description);
+        return chart_report(status, description, content);
     }
     let (group, _) = resource::split_api_version(&feed.api_version);
     let reported = reported_counts(group, &feed.kind, status);
@@ -279,7 +280,7 @@ pub(super) fn parse_entry(entry: ManifestStatusView<'_>, description: &Value) ->
                 .collect();
             let report = if status.is_object() {
                 behind().map_or_else(
-                    || judge(&feed, entry, description),
+                    || judge(&feed, entry, description, content),
                     |it| FeedReport::without_numbers(Some(&it)),
                 )
             } else {
@@ -298,7 +299,7 @@ pub(super) fn parse_entry(entry: ManifestStatusView<'_>, description: &Value) ->
     FeedReport {
         is_unreported: !available && !status.is_object(),
         has_failed: observed && !available && health::with_status(status, "Progressing", "False").is_some(),
-        cause: cause.or_else(|| is_set.then(|| pending_update(entry, description, counts))?),
+        cause: cause.or_else(|| is_set.then(|| pending_update(entry, content, counts))?),
         numbers: replica_numbers(reported),
         ..FeedReport::default()
     }
@@ -336,8 +337,8 @@ fn replica_numbers(counts: Counts<Option<i64>>) -> ReplicaNumbers {
 }
 
 /// Judges an object without replicas by the user's rule for its kind, or else by its conditions.
-fn judge(feed: &Feed, entry: ManifestStatusView<'_>, description: &Value) -> FeedReport {
-    super::health_checks::evaluate(feed, entry, description).unwrap_or_else(|| {
+fn judge(feed: &Feed, entry: ManifestStatusView<'_>, description: &Value, content: &Content) -> FeedReport {
+    super::health_checks::evaluate(feed, entry, description, content).unwrap_or_else(|| {
         let status = entry.observed_status();
         let cause = health::problem(feed, status);
         let is_true = |kind| health::with_status(status, kind, "True").is_some();
@@ -350,14 +351,14 @@ fn judge(feed: &Feed, entry: ManifestStatusView<'_>, description: &Value) -> Fee
 }
 
 /// A deployed chart is available if all workloads of its release are, and reports the sum of their replicas.
-fn chart_report(status: &Value, description: &Value) -> FeedReport {
+fn chart_report(status: &Value, description: &Value, content: &Content) -> FeedReport {
     let mut sum = FeedReport::default();
     for entry in items(&status["workloads"]).map(ManifestStatus::view) {
         let workload = entry.feed();
         if workload.is_chart() {
             continue;
         }
-        let FeedReport { cause, numbers, .. } = parse_entry(entry, description);
+        let FeedReport { cause, numbers, .. } = parse_entry(entry, description, content);
         let ready = numbers.get("readyReplicas").copied().unwrap_or(0);
         let unmet = desired_replicas(entry.json()).filter(|desired| ready < *desired);
         let cause = if entry.observed_status().is_null() {
@@ -382,18 +383,18 @@ fn chart_report(status: &Value, description: &Value) -> FeedReport {
 
 /// Returns the pending update of a StatefulSet or DaemonSet whose pods are all ready, counted as `kubectl rollout
 /// status` does. With 3 replicas and `partition: 2`, one pod must be updated.
-fn pending_update(entry: ManifestStatusView<'_>, description: &Value, counts: Counts) -> Option<String> {
+fn pending_update(entry: ManifestStatusView<'_>, content: &Content, counts: Counts) -> Option<String> {
     let (replicas, updated) = (counts.total, counts.updated);
-    // The common case avoids decoding, which would otherwise run for every cluster on every report.
+
     if updated >= replicas.max(1) {
         return None;
     }
     // A chart's workload is not in a Description, so its entry includes the required part of its spec.
-    let object = moves::object(description, &entry.feed()).unwrap_or_else(|| entry.json().clone());
+    let object = content.object(&entry.feed()).unwrap_or(entry.json());
     let strategy = &object["spec"]["updateStrategy"];
     let partition = strategy["rollingUpdate"]["partition"].as_i64().unwrap_or(0);
     // While a pod is being replaced, the status counts neither the old nor the new one.
-    let to_update = desired_replicas(&object)
+    let to_update = desired_replicas(object)
         .unwrap_or(replicas)
         .saturating_sub(partition);
     (strategy["type"] != "OnDelete" && updated < to_update)
@@ -464,7 +465,11 @@ mod tests {
                 2,
             ),
         ] {
-            let feed_report = chart_report(&json!({"workloads": [healthy, second]}), &json!({}));
+            let feed_report = chart_report(
+                &json!({"workloads": [healthy, second]}),
+                &json!({}),
+                &crate::rows::DescriptionRow::new(&json!({})).state.content,
+            );
             let found = feed_report.cause.unwrap_or_default();
             assert_eq!(
                 (

@@ -29,7 +29,7 @@ pub(super) struct Entry<'a> {
 pub(super) struct Detail<'a> {
     /// The ManagedCluster.
     pub(super) cluster: &'a Value,
-    pub(super) report: FeedReport,
+    pub(super) report: &'a FeedReport,
 }
 
 impl Detail<'_> {

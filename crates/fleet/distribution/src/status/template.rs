@@ -2,6 +2,9 @@
 //!
 //! The result is the status of the worst cluster, with replica counts that relate to the template's `spec.replicas`.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use fleet_api::apps::Description;
 use fleet_api::apps::Manifest;
 use fleet_api::cause::Reason;
@@ -11,10 +14,12 @@ use machinery::json::{items, text};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::{Aggregate, Causes, Member, View, health, object_count, shorten};
+use super::clusters::Group;
+use super::{Causes, Clusters, health, shorten};
 use crate::action::{Action, Plan};
 use crate::dividing::moves;
 use crate::feed::Feed;
+use crate::rows::DescriptionRow;
 
 /// The counts that equal `spec.replicas` when a workload is complete.
 const COUNTS: [&str; 6] = [
@@ -97,19 +102,40 @@ impl Folded {
     }
 }
 
-fn in_cluster(member: &Member<'_>, feed: &Feed, objects: usize, is_rendered: bool) -> Folded {
-    let mut descriptions = member.counts.iter().map(|it| Description::view(it.description()));
-    let entry = descriptions.find_map(|it| it.status_of(feed));
-    let entry = entry.unwrap_or(fleet_api::apps::ManifestStatus::view(&Value::Null));
-    let mut status = entry.observed_status().as_object().cloned().unwrap_or_default();
+/// Returns the part of an object's status that decides which cluster is the worst, and what the counts add up to.
+pub(crate) fn progress(status: &Value) -> Value {
+    let counts = COUNTS
+        .into_iter()
+        .filter_map(|field| Some((field, status.get(field)?.clone())));
+    let mut progress = Value::from_iter(counts);
+    if status["phase"] == "Pending" || status["loadBalancer"] == json!({}) {
+        progress["phase"] = json!("Pending");
+    }
+    if status["phase"] == "Succeeded" || health::with_status(status, "Complete", "True").is_some() {
+        progress["conditions"] = json!([{"type": "Complete", "status": "True"}]);
+    }
+    progress
+}
+
+/// Returns a template's status in the clusters of a group. Without the `observed` status, it has only the [`progress`].
+fn in_group(
+    group: &Group<'_>,
+    feed: &Feed,
+    objects: usize,
+    is_rendered: bool,
+    observed: Option<&Value>,
+) -> Folded {
+    let object = group.descriptions.iter().find_map(|it| it.same_object(feed));
+    let status = observed
+        .or(object.map(|it| &it.progress))
+        .and_then(Value::as_object);
+    let mut status = status.cloned().unwrap_or_default();
     status.retain(|field, _| {
-        !(field.contains('/') || member.is_offline && READY_COUNTS.contains(&field.as_str()))
+        !(field.contains('/') || group.is_offline && READY_COUNTS.contains(&field.as_str()))
     });
-    let is_behind = entry.observed_status()["observedGeneration"]
-        .as_i64()
-        .is_some_and(|it| Some(it) < entry.generation());
-    let row = member.row(feed, objects);
-    let pending = member
+    let is_behind = object.is_some_and(|it| it.is_behind);
+    let row = group.feed_report(feed, objects);
+    let pending = group
         .unapplied
         .clone()
         .or_else(|| (!is_rendered).then(|| Reason::Outdated.to_string()));
@@ -128,13 +154,19 @@ fn in_cluster(member: &Member<'_>, feed: &Feed, objects: usize, is_rendered: boo
     }
 }
 
-/// Folds a template's status over a Subscription's clusters. `is_rendered` tells whether the Descriptions in a cluster
-/// namespace have the current templates.
-pub fn fold(view: &View<'_>, manifest: &Value, is_rendered: &dyn Fn(&str) -> bool) -> Folded {
-    let (template, mut aggregate) = (Manifest::view(manifest).template(), Aggregate::default());
+/// What folding reads beyond the rows.
+#[derive(Clone, Copy)]
+pub struct Lookups<'a> {
+    /// Returns whether the Descriptions in a cluster namespace have the current templates.
+    pub is_rendered: &'a dyn Fn(&str) -> bool,
+    /// Returns the Description of a row. Only the worst cluster's is read.
+    pub description: &'a dyn Fn(&DescriptionRow) -> Option<Arc<Value>>,
+}
+
+/// Folds a template's status over a Subscription's clusters.
+pub fn fold(clusters: &Clusters<'_>, manifest: &Value, lookups: Lookups<'_>) -> Folded {
+    let template = Manifest::view(manifest).template();
     let feed = Feed::from_object(template);
-    let members = aggregate.add_clusters(view, Some(&feed));
-    let objects = object_count(&Feed::all_from_spec(view.subscription));
     let was_observed = observed_generation(manifest) == meta::generation(manifest);
     let is_builtin = matches!(&*feed.api_version, "v1" | "apps/v1");
     let has_replicas = is_builtin
@@ -146,42 +178,59 @@ pub fn fold(view: &View<'_>, manifest: &Value, is_rendered: &dyn Fn(&str) -> boo
         .as_i64()
         .unwrap_or(1)
         .clamp(0, i32::MAX.into());
-    let is_divided = moves::shares(view.subscription, &feed).is_some_and(|it| !it.is_empty());
+    let is_divided = moves::shares(clusters.subscription, &feed).is_some_and(|it| !it.is_empty());
 
-    let (mut all, mut causes) = (Vec::new(), Causes::default());
-    for member in &members {
-        let mut one = in_cluster(
-            member,
-            &feed,
-            objects,
-            was_observed || is_rendered(meta::namespace(&member.cluster)),
-        );
+    let in_group = |(group, is_rendered): (usize, bool), observed: Option<&Value>| {
+        let group = &clusters.groups[group];
+        let mut one = in_group(group, &feed, clusters.object_count, is_rendered, observed);
         if has_replicas && !is_divided {
-            one.scale(
-                member.counts.iter().find_map(|it| it.required_replicas(&feed)),
-                desired,
-            );
+            one.scale(group.required_replicas(&feed), desired);
         }
+        one
+    };
+    // In the order of their first clusters, each with that cluster and the number of all.
+    let (mut all, mut indexes, mut causes) = (Vec::new(), BTreeMap::new(), Causes::default());
+    for member in &clusters.members {
+        let key = (
+            member.group,
+            was_observed || (lookups.is_rendered)(member.namespace),
+        );
+        let index = *indexes.entry(key).or_insert_with(|| {
+            all.push((in_group(key, None), (key, member), 0));
+            all.len() - 1
+        });
+        let (one, _, size) = &mut all[index];
+        *size += 1;
         if one.health != Health::Ready {
-            causes.add(&one.message, meta::name(&member.cluster));
+            causes.add(&one.message, member.name);
         }
-        all.push(one);
     }
-    let mut folded = match worst(&all) {
-        Some(folded) if all.len() == aggregate.bound => Folded {
-            message: causes.to_text(all.len()),
-            ..folded
-        },
-        _ if aggregate.bound == 0 => Folded::unknown("not bound to any cluster"),
+    let mut folded = match all.iter().rev().max_by_key(|it| it.0.badness()) {
+        Some((_, (key, member), _)) if clusters.unknown.is_empty() => {
+            let row = member
+                .descriptions
+                .iter()
+                .find(|it| it.state.same_object(&feed).is_some());
+            let description = row.and_then(|it| (lookups.description)(it));
+            let entry = description
+                .as_deref()
+                .and_then(|it| Description::view(it).status_of(&feed));
+            Folded {
+                message: causes.to_text(clusters.bound()),
+                is_current: all.iter().all(|it| it.0.is_current),
+                ..in_group(*key, Some(entry.map_or(&Value::Null, |it| it.observed_status())))
+            }
+        }
+        _ if clusters.bound() == 0 => Folded::unknown("not bound to any cluster"),
         _ => Folded::unknown("a bound cluster is not known"),
     };
     for field in COUNTS
         .into_iter()
-        .filter(|field| is_divided && all.iter().any(|it| it.count(field) > 0))
+        .filter(|field| is_divided && all.iter().any(|it| it.0.count(field) > 0))
     {
         folded.status[field] = json!(
             all.iter()
-                .map(|it| it.count(field))
+                .map(|(one, _, size)| one.count(field) * size)
                 .sum::<i64>()
                 .min(i32::MAX.into())
         );

@@ -1,3 +1,5 @@
+use machinery::json::text;
+
 use super::*;
 use fleet_api::apps::ManifestStatus;
 
@@ -26,6 +28,14 @@ fn description(cluster: &str, phase: &str, observed: &Value) -> Arc<Value> {
     )
 }
 
+fn parse_entry(entry: fleet_api::apps::ManifestStatusView<'_>, description: &Value) -> FeedReport {
+    report::parse_entry(
+        entry,
+        description,
+        &DescriptionRow::new(description).state.content,
+    )
+}
+
 fn run(subscription: &Value, descriptions: &[Arc<Value>]) -> Plan {
     run_with(subscription, descriptions, &[])
 }
@@ -46,11 +56,11 @@ fn run_with(subscription: &Value, descriptions: &[Arc<Value>], bases: &[Arc<Valu
         subscription,
         descriptions: &descriptions
             .iter()
-            .map(|it| Arc::new(ReplicaCounts::new(it)))
+            .map(|it| Arc::new(DescriptionRow::new(it)))
             .collect::<Vec<_>>(),
-        bases,
+        bases: &Vec::from_iter(bases.iter().map(|it| Arc::new(BaseRow::new(it)))),
         dependency_problem: None,
-        is_outdated: &|base| meta::name(base) == "outdated",
+        is_outdated: &|base| &*base.name == "outdated",
         cluster: &cluster,
         template: &|feed| (feed.name != "nonesuch").then(|| Arc::new(json!({}))),
         generation: None,
@@ -128,7 +138,7 @@ fn a_status_about_an_earlier_generation_does_not_count() {
         ] {
             entry["generation"] = generation;
             assert_eq!(
-                report::parse_entry(ManifestStatus::view(&entry), &Value::Null)
+                parse_entry(ManifestStatus::view(&entry), &Value::Null)
                     .cause
                     .as_deref(),
                 expected,
@@ -202,7 +212,7 @@ fn evaluates_availability_by_kind() {
         let entry = json!({"apiVersion": api_version, "kind": kind, "name": "x", "observedStatus": status});
         for phase in ["Success", "Failure"] {
             assert_eq!(
-                report::parse_entry(ManifestStatus::view(&entry), &json!({"status": {"phase": phase}}))
+                parse_entry(ManifestStatus::view(&entry), &json!({"status": {"phase": phase}}))
                     .is_available(),
                 expected,
                 "{kind} {status}"
@@ -250,7 +260,8 @@ fn a_rejected_object_is_unavailable() {
     let charts = json!([{"namespace": "foo", "name": "sql"}]);
     for (phase, expected) in [("Success", true), ("Installing", false)] {
         let helm = json!({"metadata": {"namespace": "ns-a"}, "spec": {"charts": charts}, "status": {"phase": phase}});
-        let report = ClusterReport::from_descriptions(&[&Arc::new(helm)], None);
+        let row = DescriptionRow::new(&helm);
+        let report = ClusterReport::new([&*row.state].into_iter());
         assert_eq!(
             report
                 .feed_report(&Feed::from_value(&feed(CHART)), 0)
@@ -714,7 +725,7 @@ fn old_pods_that_are_ready_do_not_make_a_workload_available() {
         let entry = json!({"apiVersion": "apps/v1", "kind": kind, "name": "x", "observedStatus": {
             "observedGeneration": 1, "replicas": pods, "readyReplicas": ready, "updatedReplicas": updated,
             "desiredNumberScheduled": pods, "numberAvailable": ready, "updatedNumberScheduled": updated}});
-        let message = report::parse_entry(ManifestStatus::view(&entry), &description).cause;
+        let message = parse_entry(ManifestStatus::view(&entry), &description).cause;
         assert_eq!(message.unwrap_or_default(), expected, "{object} {entry}");
     }
 }

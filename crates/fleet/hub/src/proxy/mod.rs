@@ -5,8 +5,8 @@
 //!   request into the cluster. It authenticates with the member credential in the caller's impersonation extras
 //!   ([`credentials`]). The caller's own credential is never forwarded.
 //! - `members/{id}/proxy/…` forwards a request to the cluster's API server as the caller ([`as_caller`]).
-//! - `GET sockets/{id}/payloads/{digest}?description=NAME` returns a payload that one of the cluster's Descriptions
-//!   references.
+//! - `GET sockets/{id}/payloads/{digest}?description=NAME` returns a payload that was rendered into one of the cluster's
+//!   Descriptions, and `…/payloads?description=NAME&digests=PREFIX,…` several, compressed.
 //! - `GET sockets/{id}/demand` returns the objects that Subscriptions require in the cluster ([`deployer::demand`]).
 //! - `templates/{name}/proxy/…` is the [templates endpoint](crate::shadow::endpoint_path).
 //! - `teams/{name}/proxy/…` is a [Team's view](team_view) of the hub.
@@ -56,6 +56,7 @@ pub struct Proxy {
     clusters: Clusters,
     cluster_labels: team_view::ClusterLabels,
     demand: demand::Reader,
+    payloads: payloads::Payloads,
     pool: Arc<Pool>,
     shadow: Arc<Shadow>,
     shutdown: CancellationToken,
@@ -76,6 +77,7 @@ impl Proxy {
             clusters: Clusters::start(client.clone()),
             cluster_labels: team_view::ClusterLabels::default(),
             demand: demand::Reader::new(client.clone()),
+            payloads: payloads::Payloads::new(client.clone()),
             client,
             pool: Arc::new(Pool::default()),
             shadow,
@@ -107,7 +109,7 @@ impl Proxy {
                 return Err(kube_http::error::no_such_verb());
             }
             let (id, digest) = (info.name.as_str(), info.rest.as_str());
-            return payloads::get(&self.client, &self.clusters, id, digest, request.uri()).await;
+            return self.payloads.get(&self.clusters, id, digest, request.uri()).await;
         }
         if info.subresource == "demand" && *info.resource == *fleet_api::proxies::SOCKETS.plural {
             if request.method() != Method::GET {
@@ -326,6 +328,7 @@ impl GroupHandler for StartingProxy {
                     "name": fleet_api::proxies::PAYLOADS, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],
                 },
+                {"name": fleet_api::proxies::PAYLOAD_BATCHES, "singularName": "", "namespaced": false, "kind": "Socket", "verbs": []},
                 {
                     "name": fleet_api::proxies::DEMAND, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],

@@ -1,102 +1,137 @@
-//! Serves an agent the payloads that its cluster's Descriptions reference.
+//! Serves an agent the payloads that the controllers have rendered for its cluster.
 //!
-//! Payloads are stored once for all clusters. A cluster may read only those referenced by the Descriptions in its
-//! cluster namespace. RBAC on `sockets/payloads` checks by name that the caller is that cluster.
+//! RBAC on `sockets/payloads` checks by name that the caller is that cluster.
 
-use fleet_api::apps::DESCRIPTIONS;
-use fleet_api::entry::{self, Digest, Entry, Reference};
-use fleet_api::payloads::{self, NAMESPACE, PAYLOADS};
+use std::collections::BTreeSet;
+use std::io::{Read as _, Write as _};
+
+use deployer::contents::{ReadError, Store};
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use fleet_api::entry::{self, Digest, Reference};
+use fleet_api::payloads::{PAYLOADS, PREFIX_DIGITS};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, Uri};
-use k8s_client::Client;
+use k8s_client::{Client, ObjectKey};
 use kube_http::Body;
 use machinery::{ApiError, Reason, meta};
-use serde_json::Value;
 
 use super::Clusters;
 
-const MAX_PAYLOAD_BYTES: u64 = 8 << 20;
+pub(super) struct Payloads(Store);
 
-pub(super) async fn get(
-    client: &Client,
-    clusters: &Clusters,
-    id: &str,
-    digest: &str,
-    uri: &Uri,
-) -> Result<Response<Body>, ApiError> {
-    let digest: Digest = digest
-        .parse()
-        .map_err(|error: entry::InvalidDigest| ApiError::bad_request(error.to_string()))?;
-    let name = description_name(uri)
-        .ok_or_else(|| ApiError::bad_request("the query parameter description=NAME is required"))?;
-    let cluster = clusters
-        .find(id)
-        .await?
-        .ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))?;
-    let namespace = meta::namespace(&cluster);
-    let description = client
-        .get_opt(&DESCRIPTIONS, Some(namespace), name)
-        .await
-        .map_err(extension::to_api_error)?
-        .ok_or_else(|| ApiError::not_found(DESCRIPTIONS.group.as_ref(), &DESCRIPTIONS.plural, name))?;
-    let reference = find_reference(&description, &digest)
-        .ok_or_else(|| ApiError::not_found(PAYLOADS.group.as_ref(), &PAYLOADS.plural, &digest.to_string()))?;
-    let bytes = read(client, &reference).await?;
-    let mut response = Response::new(Body::from(bytes));
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    Ok(response)
-}
-
-/// Returns the `description` query parameter. Valid names need no percent-encoding.
-fn description_name(uri: &Uri) -> Option<&str> {
-    let pairs = uri.query()?.split('&');
-    let names = pairs.filter_map(|pair| pair.strip_prefix("description="));
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.';
-    names
-        .into_iter()
-        .next()
-        .filter(|name| !name.is_empty() && name.bytes().all(is_allowed))
-}
-
-fn find_reference(description: &Value, digest: &Digest) -> Option<Reference> {
-    entry::entries(description).find_map(|entry| match entry {
-        Entry::Reference(reference) if reference.digest == *digest => Some(reference),
-        Entry::Reference(_) | Entry::Object(_) | Entry::Sealed(_) => None,
-    })
-}
-
-async fn read(client: &Client, reference: &Reference) -> Result<Vec<u8>, ApiError> {
-    let Reference { digest, size, .. } = reference;
-    if *size > MAX_PAYLOAD_BYTES {
-        return Err(ApiError::bad_request(format!(
-            "payload {digest} declares {size} bytes (limit {MAX_PAYLOAD_BYTES})"
-        )));
+impl Payloads {
+    pub(super) fn new(client: Client) -> Self {
+        Self(Store::new(client, compress))
     }
-    let mut bytes = Vec::new();
-    for index in 0..payloads::count(*size) {
-        let name = payloads::name(digest, index);
-        let chunk = client
-            .get_opt(&PAYLOADS, Some(NAMESPACE), &name)
+
+    /// Answers with the payload of one `digest`, or without one with those in the parameter `digests`.
+    pub(super) async fn get(
+        &self,
+        clusters: &Clusters,
+        id: &str,
+        digest: &str,
+        uri: &Uri,
+    ) -> Result<Response<Body>, ApiError> {
+        let digest = match (digest, parameter(uri, "digests")) {
+            ("", Some(_)) => None,
+            (text, _) => Some(
+                text.parse::<Digest>()
+                    .map_err(|error: entry::InvalidDigest| ApiError::bad_request(error.to_string()))?,
+            ),
+        };
+        let name = parameter(uri, "description")
+            .ok_or_else(|| ApiError::bad_request("the query parameter description=NAME is required"))?;
+        let cluster = clusters
+            .find(id)
+            .await?
+            .ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))?;
+        let description = ObjectKey::new(meta::namespace(&cluster), name);
+        let granted = self
+            .0
+            .granted(&description)
             .await
             .map_err(extension::to_api_error)?;
-        let data = chunk.as_ref().and_then(payloads::data).ok_or_else(|| {
-            ApiError::new(
-                Reason::ServiceUnavailable,
-                format!("piece {name} of payload {digest} was not found"),
-            )
-        })?;
-        bytes.extend(data);
+        let (bytes, content_type) = match digest {
+            Some(digest) => (self.one(&granted, &digest).await?, "application/octet-stream"),
+            None => (
+                self.batch(&granted, parameter(uri, "digests").unwrap_or_default())
+                    .await?,
+                "application/gzip",
+            ),
+        };
+        let mut response = Response::new(Body::from(bytes));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        Ok(response)
     }
-    Ok(bytes)
+
+    async fn one(&self, granted: &[Reference], digest: &Digest) -> Result<Vec<u8>, ApiError> {
+        let reference = granted.iter().find(|it| it.digest == *digest);
+        let reference = reference.ok_or_else(|| {
+            ApiError::not_found(PAYLOADS.group.as_ref(), &PAYLOADS.plural, &digest.to_string())
+        })?;
+        let mut line = Vec::new();
+        for read in self.0.read_all(&[reference]).await {
+            let compressed = read.map_err(to_api_error)?;
+            GzDecoder::new(&*compressed)
+                .read_to_end(&mut line)
+                .map_err(|error| ApiError::internal(error.to_string()))?;
+        }
+        line.pop();
+        Ok(line)
+    }
+
+    /// Returns a gzip stream with one line for each payload whose digest starts with one of the comma-separated `prefixes`.
+    /// It omits those that are damaged or not granted.
+    async fn batch(&self, granted: &[Reference], prefixes: &str) -> Result<Vec<u8>, ApiError> {
+        let mut prefixes = BTreeSet::from_iter(prefixes.split(','));
+        let wanted = Vec::from_iter(
+            granted
+                .iter()
+                .filter(|it| prefixes.remove(&it.digest.hex()[..PREFIX_DIGITS])),
+        );
+        let mut body = Vec::new();
+        for read in self.0.read_all(&wanted).await {
+            match read {
+                Ok(compressed) => body.extend_from_slice(&compressed),
+                Err(ReadError::Damaged(_)) => {}
+                Err(error @ ReadError::Request(_)) => return Err(to_api_error(error)),
+            }
+        }
+        Ok(body)
+    }
+}
+
+/// Returns a payload and a newline as a gzip member. Members can be concatenated, so each is compressed only once.
+fn compress(mut payload: Vec<u8>) -> Vec<u8> {
+    payload.push(b'\n');
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder
+        .write_all(&payload)
+        .and_then(|()| encoder.finish())
+        .expect("writing to memory cannot fail")
+}
+
+fn to_api_error(error: ReadError) -> ApiError {
+    match error {
+        ReadError::Request(error) => extension::to_api_error(error),
+        ReadError::Damaged(message) => ApiError::new(Reason::ServiceUnavailable, message),
+    }
+}
+
+/// Returns a query parameter. Valid names and digests need no percent-encoding.
+fn parameter<'a>(uri: &'a Uri, name: &str) -> Option<&'a str> {
+    let mut pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-.,".contains(&byte);
+    let (_, value) = pairs.find(|it| it.0 == name)?;
+    (!value.is_empty() && value.bytes().all(is_allowed)).then_some(value)
 }
 
 #[cfg(test)]
 mod tests {
-    use fleet_api::feed::Feed;
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -110,28 +145,7 @@ mod tests {
             ("", None),
         ] {
             let uri: Uri = format!("/x{query}").parse().unwrap();
-            assert_eq!(description_name(&uri), expected, "{query}");
+            assert_eq!(parameter(&uri, "description"), expected, "{query}");
         }
-    }
-
-    #[test]
-    fn finds_only_referenced_payloads() {
-        let (referenced, other) = (Digest::from_bytes(b"a"), Digest::from_bytes(b"b"));
-        let entry = Entry::Reference(Reference {
-            digest: referenced.clone(),
-            size: 1,
-            object: Feed {
-                api_version: "v1".to_owned(),
-                kind: "ConfigMap".to_owned(),
-                namespace: String::new(),
-                name: "a".to_owned(),
-            },
-        });
-        let description = json!({"spec": {"raw": ["?", entry.to_raw()]}});
-        assert_eq!(
-            find_reference(&description, &referenced).map(|it| it.size),
-            Some(1)
-        );
-        assert_eq!(find_reference(&description, &other), None);
     }
 }

@@ -681,6 +681,7 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
                 namespace: String::new(),
                 name: "big".to_owned(),
             },
+            outline: serde_json::Map::new(),
         });
         json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Description",
             "metadata": {"name": "app-generic", "namespace": namespace, "resourceVersion": "1"},
@@ -693,6 +694,14 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
     fixture.api.put(chunks[0].clone());
     let path = |digest: &str, name: &str| format!("/payloads/{digest}?description={name}");
     let own_path = path(&digest.to_string(), "app-generic");
+    let grant = |digest: &Digest| {
+        let grant = fleet_api::payloads::Grant::new([digest])
+            .unwrap()
+            .annotation(&serde_json::Value::Null, None);
+        fixture.api.put(json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Base", "metadata": {"name": "app",
+            "namespace": "clusternet-x", "resourceVersion": "1", "annotations": {fleet_api::annotations::PAYLOAD_GRANTS: grant}}}));
+    };
+    grant(&digest);
     let (status, body) = fixture.get(&own_path, &[]).await;
     assert_eq!(
         status,
@@ -726,6 +735,9 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
         let (status, body) = fixture.get(&path, &[]).await;
         assert_eq!(status, expected, "{case}: {body}");
     }
+    // The member has put the reference into its Description, and the hub has the payload in its cache.
+    grant(&Digest::from_bytes(b"what was rendered"));
+    assert_eq!(fixture.get(&own_path, &[]).await.0, StatusCode::NOT_FOUND);
     let unknown_cluster = ROOT.replace("0001", "0002");
     let (status, _) = call(
         &fixture.hub,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use machinery::meta;
 use machinery::reconcile::{Action, EventKind, Next, Plan, Target};
 use runtime::Chain;
@@ -47,6 +48,25 @@ impl Context {
                 }
             }
             Ok(())
+        })
+    }
+
+    /// Executes sequences of actions that do not depend on each other, up to `limit` at a time, so that their writes can
+    /// share a sync of the store. After a failure it starts no further ones, and returns the first.
+    pub fn execute_concurrently(
+        &self,
+        sequences: Vec<Vec<Action>>,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<(), Box<FailedAction>>> {
+        Box::pin(async move {
+            let (mut waiting, mut result) =
+                (sequences.into_iter().map(|it| self.execute_actions(it)), Ok(()));
+            let mut running = FuturesUnordered::from_iter(waiting.by_ref().take(limit));
+            while let Some(finished) = running.next().await {
+                result = result.and(finished);
+                running.extend(waiting.next().filter(|_| result.is_ok()));
+            }
+            result
         })
     }
 

@@ -15,9 +15,13 @@ use crate::{Cache, Changes, ObjectKey};
 pub struct Index<K, V = Arc<Value>> {
     informer: Cache,
     keys: fn(&Value) -> Vec<K>,
-    derive: fn(&Arc<Value>) -> V,
+    derive: Box<Derive<V>>,
+    /// Whether the values of a packed informer are derived at each lookup.
+    is_lazy: bool,
     state: Mutex<State<K, V>>,
 }
+
+type Derive<V> = dyn Fn(&Arc<Value>) -> V + Send + Sync;
 
 struct State<K, V> {
     changes: Changes,
@@ -71,17 +75,25 @@ impl<K, V> fmt::Debug for Index<K, V> {
 impl<K: Ord> Index<K> {
     /// Indexes each object under the keys that `keys` returns for it.
     pub fn new(informer: &Cache, keys: fn(&Value) -> Vec<K>) -> Self {
-        Self::with_values(informer, keys, Arc::clone)
+        Self {
+            is_lazy: true,
+            ..Self::with_values(informer, keys, Arc::clone)
+        }
     }
 }
 
 impl<K: Ord, V: Clone> Index<K, V> {
     /// Like [`Index::new`], but stores the result of `derive`, which is computed once per change.
-    pub fn with_values(informer: &Cache, keys: fn(&Value) -> Vec<K>, derive: fn(&Arc<Value>) -> V) -> Self {
+    pub fn with_values(
+        informer: &Cache,
+        keys: fn(&Value) -> Vec<K>,
+        derive: impl Fn(&Arc<Value>) -> V + Send + Sync + 'static,
+    ) -> Self {
         Self {
             informer: informer.clone(),
             keys,
-            derive,
+            derive: Box::new(derive),
+            is_lazy: false,
             state: Mutex::new(State {
                 changes: informer.subscribe(),
                 objects: BTreeMap::new(),
@@ -146,10 +158,11 @@ impl<K: Ord, V: Clone> Index<K, V> {
                 }
             }
             let Some(new) = new else { continue };
-            let (keys, name) = ((self.keys)(&new.get()), Arc::new(name));
+            let object = new.get();
+            let (keys, name) = ((self.keys)(&object), Arc::new(name));
             let item = match new {
-                Stored::Plain(object) => Item::Derived((self.derive)(&object)),
-                Stored::Packed(_) => Item::Packed(new),
+                Stored::Packed(_) if self.is_lazy => Item::Packed(new),
+                Stored::Packed(_) | Stored::Plain(_) => Item::Derived((self.derive)(&object)),
             };
             for key in keys {
                 state

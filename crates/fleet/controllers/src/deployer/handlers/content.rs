@@ -122,16 +122,28 @@ impl Deployer {
             if Globalization::view(state).spec().override_policy() == OverridePolicy::ApplyNow {
                 continue;
             }
-            let bases = self.shared.cache(&apps::BASES);
-            let mut users = if change.key.namespace.is_empty() {
-                self.indexes().bases.find(&feed)
-            } else {
-                bases.list_namespace(&change.key.namespace)
-            };
             // Skip Bases without a Subscription: they cannot defer an override, so a reconcile would apply it.
-            users.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID).is_some());
-            for base in &users {
-                self.queue.add(Job::Base(ObjectKey::from_object(base)));
+            if change.key.namespace.is_empty() {
+                for base in self
+                    .indexes()
+                    .bases_with(&feed)
+                    .iter()
+                    .filter(|it| it.subscription_uid.is_some())
+                {
+                    self.queue
+                        .add(Job::Base(ObjectKey::new(&*base.namespace, &*base.name)));
+                }
+            } else {
+                let bases = self
+                    .shared
+                    .cache(&apps::BASES)
+                    .list_namespace(&change.key.namespace);
+                for base in bases
+                    .iter()
+                    .filter(|it| meta::label(it, labels::SUBSCRIPTION_UID).is_some())
+                {
+                    self.queue.add(Job::Base(ObjectKey::from_object(base)));
+                }
             }
         }
         let states = [&change.old, &change.new].into_iter().flatten();
@@ -141,7 +153,8 @@ impl Deployer {
             .map(|it| feed_key(&Globalization::view(it).target()))
             .collect();
         self.edited(&feeds);
-        let mut bases = self.indexes().bases.keys(&feeds);
+        let keys = self.indexes().base_keys(&feeds);
+        let mut bases = self.indexes().bases.keys(&keys);
         bases.retain(|key| change.key.namespace.is_empty() || change.key.namespace == key.namespace);
         self.mark_outdated(bases);
         for feed in &feeds {

@@ -1,11 +1,10 @@
 //! Handles changes of what is rendered for a cluster: Bases, Descriptions, HelmReleases and payloads.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use distribution::Feed;
-use fleet_api::entry::{self, Digest};
+use fleet_api::apps::Description;
+use fleet_api::entry::{self};
 use fleet_api::{annotations, labels, payloads};
 use k8s_client::{Change, ObjectKey};
 use machinery::meta;
@@ -13,6 +12,7 @@ use serde_json::Value;
 
 use super::{DELETION, FINALIZERS, annotated, changed, differs, template_job, uid_key};
 use crate::deployer::indexes::needs_reconcile;
+use crate::deployer::payloads::SWEEP_DELAY;
 use crate::deployer::{Deployer, Job};
 use crate::index::IndexKey;
 
@@ -20,12 +20,23 @@ impl Deployer {
     pub(super) fn on_base(&self, change: &Change) {
         fn view(base: &Value) -> impl PartialEq + use<'_> {
             let metadata = machinery::json::entries(&base["metadata"])
-                .filter(|it| it.0 != "resourceVersion" && it.0 != "labels");
+                .filter(|it| !["resourceVersion", "labels", "annotations"].contains(&it.0.as_str()));
+            let annotations = machinery::json::entries(&base["metadata"]["annotations"])
+                .filter(|it| it.0 != annotations::PAYLOAD_GRANTS);
             let labels = meta::labels(base)
                 .into_iter()
                 .flatten()
                 .filter(|it| it.0 != meta::uid(base));
-            (Vec::from_iter(metadata.chain(labels)), &base["spec"])
+            (
+                Vec::from_iter(metadata.chain(labels)),
+                Vec::from_iter(annotations),
+                &base["spec"],
+            )
+        }
+        // The index reads the trees that this change has decoded.
+        self.indexes().bases.catch_up();
+        if self.lacks_grant(change.object()) {
+            self.queue.add(Job::Base(change.key.clone()));
         }
         let lacks_own_label = meta::label(change.object(), meta::uid(change.object())).is_none();
         if lacks_own_label || differs(change, view) {
@@ -49,6 +60,17 @@ impl Deployer {
         }
     }
 
+    fn lacks_grant(&self, base: &Value) -> bool {
+        let descriptions = self
+            .indexes()
+            .descriptions
+            .find(&IndexKey::Uid(meta::uid(base).to_owned()));
+        descriptions
+            .iter()
+            .filter_map(|it| it.grant())
+            .any(|it| !it.is_recorded_on(base))
+    }
+
     /// Queues the templates that a Base uses or used, with a delay that batches the Bases of its Subscription.
     fn enqueue_templates(&self, change: &Change) {
         let states = [&change.old, &change.new].into_iter().flatten();
@@ -69,18 +91,16 @@ impl Deployer {
     }
 
     pub(super) fn on_description(&self, change: &Change) {
+        // The index reads the trees that this change has decoded.
+        self.indexes().descriptions.catch_up();
         self.wake_waiting(change.object());
         let is_changed = changed(change, &["/metadata", "/spec"]);
         if is_changed && change.new.as_deref().is_some_and(needs_reconcile) {
             self.queue.add(Job::Description(change.key.clone()));
         }
-        if changed(change, &["/spec"]) {
-            let digests = |state: &Option<Arc<Value>>| -> BTreeSet<Digest> {
-                state.iter().flat_map(|it| entry::digests(it)).collect()
-            };
-            for dropped in digests(&change.old).difference(&digests(&change.new)) {
-                self.queue.add(Job::Payload(dropped.clone()));
-            }
+        let has_references = |it: &Value| Description::view(it).spec().raw().iter().any(entry::is_reference);
+        if change.states().any(has_references) && changed(change, &["/spec"]) {
+            self.queue.add_after(Job::Payloads, SWEEP_DELAY);
         }
         let ownership = [
             DELETION,
@@ -138,18 +158,12 @@ impl Deployer {
         let Some(digest) = payloads::digest_from_name(&change.key.name) else {
             return;
         };
-        if change.new.is_none() {
-            let users = self
-                .indexes()
-                .descriptions
-                .keys(&[IndexKey::Payload(digest.clone())]);
-            for user in users {
-                if let Some(base) = distribution::render::base::base_name(&user.name) {
-                    self.queue.add(Job::Base(ObjectKey::new(&*user.namespace, base)));
-                }
-            }
+        if change.old.is_some() {
+            self.payloads.mark_damaged(digest);
+            self.queue.add(Job::Payloads);
+        } else {
+            self.queue.add_after(Job::Payloads, SWEEP_DELAY);
         }
-        self.queue.add(Job::Payload(digest));
     }
 }
 

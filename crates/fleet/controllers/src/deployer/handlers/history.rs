@@ -12,7 +12,6 @@ use serde_json::Value;
 use super::{differs, is_deleting};
 use crate::deployer::indexes::{is_deferred_override, subscription_key};
 use crate::deployer::{Deployer, Job};
-use crate::index::IndexKey;
 
 impl Deployer {
     pub(super) fn on_rollout(&self, change: &Change) {
@@ -56,10 +55,7 @@ impl Deployer {
             // A Base stores its overrides itself, and does so again if one is deleted.
             (true, None) => {
                 self.enqueue_batched(&subscription, Job::Revisions);
-                let bases = self
-                    .indexes()
-                    .bases
-                    .find(&IndexKey::Uid(meta::uid(&subscription).to_owned()));
+                let bases = self.bases_of(&subscription);
                 for base in bases
                     .iter()
                     .filter(|it| deferred::needs_secret(it, &change.key.name))

@@ -61,7 +61,13 @@ impl Deployer {
             let namespace = &change.key.namespace;
             let bases = match ManagedCluster::view(old).status().last_observed_time() {
                 Some(last) => {
-                    (self.indexes().bases).find(&IndexKey::Heartbeat(namespace.clone(), last.to_owned()))
+                    let keys = self
+                        .indexes()
+                        .bases
+                        .keys(&[IndexKey::Heartbeat(namespace.clone(), last.to_owned())]);
+                    keys.iter()
+                        .filter_map(|it| self.shared.cache(&apps::BASES).get_key(it))
+                        .collect()
                 }
                 None => self.shared.cache(&apps::BASES).list_namespace(namespace),
             };

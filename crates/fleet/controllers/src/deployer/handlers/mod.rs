@@ -123,7 +123,8 @@ impl Deployer {
         if self.is_replaying.load(Ordering::Relaxed) {
             return BTreeSet::new();
         }
-        self.indexes().bases.keys(keys)
+        let indexes = self.indexes();
+        indexes.bases.keys(&indexes.base_keys(keys))
     }
 
     /// Queues every Base of a Subscription.

@@ -38,7 +38,7 @@ async fn stores_large_objects_once_while_they_are_referenced() {
         set_config_map_size(&fleet, name, 920_000).await;
     }
     fleet.subscribe(&[&namespaces[0], &namespaces[1]]).await;
-    let referenced = |description: &Value| fleet_api::entry::digests(description).collect::<Vec<_>>();
+    let referenced = |description: &Value| entry::references(description).collect::<Vec<_>>();
     let stored = async || {
         let all = fleet
             .client
@@ -60,7 +60,7 @@ async fn stores_large_objects_once_while_they_are_referenced() {
 
     // An unreferenced payload is deleted after a while, and referenced ones stay.
     let before = fleet.await_one(&apps::DESCRIPTIONS, &namespaces[0]).await;
-    fleet.env.advance(700);
+
     set_config_map_size(&fleet, "a", 5).await;
     fleet
         .await_object(
@@ -70,6 +70,8 @@ async fn stores_large_objects_once_while_they_are_referenced() {
             |it| referenced(it).len() == 2,
         )
         .await;
+    assert_eq!(stored().await.len(), 3);
+    tokio::time::sleep(distribution::cleanup::payload::GRACE + std::time::Duration::from_mins(1)).await;
     fleet
         .wait("the unreferenced payload to be deleted", async || {
             (stored().await.len() == 2).then_some(())
@@ -83,6 +85,18 @@ async fn stores_large_objects_once_while_they_are_referenced() {
         .await;
     fleet
         .await_object(&payloads::PAYLOADS, Some(payloads::NAMESPACE), &lost, |_| true)
+        .await;
+
+    // So is an edited one.
+    let intact = stored().await.swap_remove(0);
+    let (name, damage) = (meta::name(&intact), json!({"spec": {"data": "e30="}}));
+    fleet
+        .patch(&payloads::PAYLOADS, payloads::NAMESPACE, name, None, &damage)
+        .await;
+    fleet
+        .await_object(&payloads::PAYLOADS, Some(payloads::NAMESPACE), name, |it| {
+            it["spec"] == intact["spec"]
+        })
         .await;
 
     // An agent that does not support references gets everything inline. The server decides whether it fits.

@@ -1,0 +1,274 @@
+//! The scenario of an application whose objects are Payloads. The hub, and then all agents, are killed after the first write
+//! of an edit, after the second write of the next edit, and so on until an edit is complete before that. The same goes for
+//! the collection of unused Payloads.
+
+use std::time::Duration;
+
+use fleet_api::apps;
+use fleet_api::entry;
+use fleet_api::kstatus::Health;
+use fleet_api::payloads::{self, Grant};
+use machinery::meta;
+use serde_json::{Value, json};
+use storage_api::{Key, Resource};
+
+use super::SimConfig;
+use super::cluster::CrashKind;
+use super::handover::hub_object;
+use super::invariants;
+use super::scenario::{NAME, NAMESPACE, Run, feed, namespace, shadow};
+use super::trace::Trace;
+use super::world::{BASES, Change, DESCRIPTIONS, HUB, PAYLOADS, SUBSCRIPTIONS, World, key_of};
+
+/// An edit has ended when nothing was written for this long.
+const EDIT_PAUSE: Duration = Duration::from_secs(4);
+/// A collection has ended, or has nothing to delete, after this long.
+const COLLECTION_PAUSE: Duration = Duration::from_mins(12);
+
+/// The Payloads that a Description references exist, and its Base grants them.
+pub(crate) fn referenced_payloads_exist(world: &World, change: &Change<'_>) -> Option<String> {
+    let key = change.key;
+    if key.resource.as_str() == PAYLOADS && change.is_deletion() {
+        let digest = payloads::digest_from_name(&key.name)?;
+        let user = world
+            .requested
+            .iter()
+            .find(|it| it.1.payloads.contains(&digest))?
+            .0;
+        return Some(format!(
+            "{key} was deleted while the Description {user} references it"
+        ));
+    }
+    let description = change.new.filter(|_| key.resource.as_str() == DESCRIPTIONS)?;
+    let exists = |name: String| {
+        world
+            .get(
+                HUB,
+                &Key::new(&Resource::from(PAYLOADS), payloads::NAMESPACE, &name),
+            )
+            .is_some()
+    };
+    if let Some(missing) = entry::references(description).find(|it| !exists(payloads::name(&it.digest, 0))) {
+        return Some(format!(
+            "{key} references {}, whose Payload does not exist",
+            missing.object
+        ));
+    }
+    let base = Key::new(
+        &Resource::from(BASES),
+        &key.namespace,
+        distribution::render::base::base_name(&key.name)?,
+    );
+    let is_granted = Grant::for_description(description)?.is_recorded_on(world.get(HUB, &base)?);
+    (!is_granted).then(|| format!("{key} references payloads that {base} does not grant"))
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Victim {
+    /// Its control plane and its controllers.
+    Hub,
+    Agents,
+}
+
+fn config_map(name: &str, serial: usize) -> Value {
+    let data = json!({"serial": serial.to_string(), "fill": "x".repeat(3_000)});
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": NAMESPACE, "name": name}, "data": data})
+}
+
+/// Returns one edition of the application. Each changes one object and replaces another.
+fn objects(serial: usize) -> [Value; 4] {
+    [
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}),
+        config_map("constant", 0),
+        config_map("changed", serial),
+        config_map(&format!("replaced-{serial}"), serial),
+    ]
+}
+
+struct Scenario<'a> {
+    run: Run<'a>,
+    /// The edition that the clusters must run.
+    serial: usize,
+    /// The latest edition so far.
+    newest: usize,
+}
+
+/// Runs the scenario.
+///
+/// # Errors
+/// Returns the violated invariant.
+pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
+    let (run, _roles) = Run::start(config, trace).await?;
+    let mut scenario = Scenario {
+        run,
+        serial: 0,
+        newest: 0,
+    };
+    scenario.start().await?;
+    // Each edit leaves two Payloads unused.
+    for writes in 1..=2 {
+        let collected = scenario.serial;
+        scenario.edit().await?;
+        scenario.converge().await?;
+        if !scenario.await_writes(writes, COLLECTION_PAUSE).await {
+            return Err("the unused Payloads are not deleted".to_owned());
+        }
+        // What is being collected is needed again at once.
+        scenario.stop(Victim::Hub);
+        scenario.restart(Victim::Hub).await?;
+        scenario.deliver(collected).await?;
+        scenario.converge().await?;
+    }
+    for victim in [Victim::Hub, Victim::Agents] {
+        for writes in 1.. {
+            scenario.edit().await?;
+            if !scenario.await_writes(writes, EDIT_PAUSE).await {
+                break;
+            }
+            scenario.stop(victim);
+            if matches!(victim, Victim::Agents) {
+                // An object that no status lists leaves the Description before its agent returns.
+                scenario.edit().await?;
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            scenario.restart(victim).await?;
+            scenario.converge().await?;
+        }
+    }
+    scenario.converge().await
+}
+
+impl Scenario<'_> {
+    async fn start(&mut self) -> Result<(), String> {
+        let run = &self.run;
+        let has_joined = |world: &mut World| invariants::unmet_fleet_goals(world, &run.goal);
+        run.wait_until("the clusters have joined", |run| {
+            Box::pin(std::future::ready(run.trace.with_world(has_joined)))
+        })
+        .await?;
+        for object in objects(0) {
+            run.create(&shadow(&object), namespace(&object), &object).await?;
+        }
+        let spec =
+            json!({"subscribers": [{"clusterAffinity": {}}], "feeds": objects(0).each_ref().map(feed)});
+        run.create(
+            &apps::SUBSCRIPTIONS,
+            Some("default"),
+            &hub_object("Subscription", "default", NAME, &spec),
+        )
+        .await?;
+        self.converge().await?;
+        let clusters = run.goal.fleet.keys();
+        let desired = clusters.flat_map(|cluster| {
+            objects(0)
+                .into_iter()
+                .take(3)
+                .map(|it| (cluster.clone(), key_of(&it)))
+        });
+        run.trace.with_world(|world| world.desired = desired.collect());
+        Ok(())
+    }
+
+    async fn edit(&mut self) -> Result<(), String> {
+        self.newest += 1;
+        self.deliver(self.newest).await
+    }
+
+    async fn deliver(&mut self, serial: usize) -> Result<(), String> {
+        let (run, all) = (&self.run, objects(serial));
+        let [.., changed, replaced] = &all;
+        run.create(&shadow(replaced), Some(NAMESPACE), replaced).await?;
+        run.patch(
+            &shadow(changed),
+            Some(NAMESPACE),
+            "changed",
+            &json!({"data": changed["data"]}),
+        )
+        .await?;
+        let feeds = json!({"spec": {"feeds": all.each_ref().map(feed)}});
+        self.serial = serial;
+        run.patch(&apps::SUBSCRIPTIONS, Some("default"), NAME, &feeds)
+            .await
+    }
+
+    /// Waits for this many writes in any cluster, and returns `false` if there is a pause before that.
+    async fn await_writes(&self, count: u64, pause: Duration) -> bool {
+        let mut writes = self.run.trace.delivery_writes();
+        let last = *writes.borrow_and_update() + count;
+        while *writes.borrow_and_update() < last {
+            if tokio::time::timeout(pause, writes.changed()).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn set_enabled(&self, victim: Victim, is_enabled: bool) {
+        let name = match victim {
+            Victim::Hub => "controllers",
+            Victim::Agents => "agent",
+        };
+        for role in self.run.fleet.roles.iter().filter(|it| it.name == name) {
+            role.enabled.send_replace(is_enabled);
+        }
+    }
+
+    fn stop(&self, victim: Victim) {
+        self.run.trace.fault("-", &format!("killed: {victim:?}"));
+        self.set_enabled(victim, false);
+        if matches!(victim, Victim::Hub) {
+            self.run.fleet.hub.crash(CrashKind::Kill);
+        }
+    }
+
+    async fn restart(&self, victim: Victim) -> Result<(), String> {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        if matches!(victim, Victim::Hub) {
+            self.run
+                .fleet
+                .hub
+                .start()
+                .await
+                .map_err(|error| format!("the hub does not start again: {error}"))?;
+        }
+        self.set_enabled(victim, true);
+        Ok(())
+    }
+
+    /// Waits until each cluster has exactly the current edition, and the Subscription says so.
+    async fn converge(&self) -> Result<(), String> {
+        let unmet = |world: &mut World| {
+            let mut unmet = invariants::unmet_fleet_goals(world, &self.run.goal);
+            let expected = Vec::from_iter(
+                objects(self.serial)
+                    .into_iter()
+                    .skip(1)
+                    .map(|it| (key_of(&it), it["data"].clone())),
+            );
+            for cluster in self.run.goal.fleet.keys() {
+                let all = world
+                    .all(cluster, "configmaps")
+                    .filter(|it| it.0.namespace == NAMESPACE && it.0.name != "kube-root-ca.crt");
+                let found = Vec::from_iter(all.map(|(key, it)| (key.clone(), it["data"].clone())));
+                if found.len() != expected.len() || !expected.iter().all(|it| found.contains(it)) {
+                    unmet.push(format!(
+                        "{cluster} has {:?}",
+                        Vec::from_iter(found.iter().map(|it| &it.0.name))
+                    ));
+                }
+            }
+
+            let waiting = world
+                .all(HUB, SUBSCRIPTIONS)
+                .filter(|it| Health::of(it.1) != Health::Ready);
+            unmet.extend(waiting.map(|(_, it)| format!("{} is not ready", meta::name(it))));
+            unmet
+        };
+        let what = format!("edition {} is everywhere", self.serial);
+        self.run
+            .wait_until(&what, |run| {
+                Box::pin(std::future::ready(run.trace.with_world(unmet)))
+            })
+            .await
+    }
+}

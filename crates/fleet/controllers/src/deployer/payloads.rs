@@ -1,0 +1,162 @@
+//! Stores, repairs and deletes Payloads.
+//!
+//! A Payload is deleted only after neither a Description nor a rendering has needed it for a grace period. That period
+//! starts anew with the process, so it also covers a write of the previous one that is still in flight.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use clock::MutexExt as _;
+use distribution::cleanup::payload::Usage;
+use distribution::{Action, Plan, render::base};
+use fleet_api::entry::Digest;
+use fleet_api::payloads::{self, NAMESPACE, PAYLOADS, Payload};
+use fleet_api::reasons;
+use futures::{StreamExt as _, TryStreamExt as _};
+use k8s_client::{Cache, ObjectKey, Outcome};
+use machinery::meta;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{Deployer, Job};
+use crate::index::IndexKey;
+
+/// How long changes are batched before unused Payloads are looked for.
+pub(super) const SWEEP_DELAY: Duration = Duration::from_mins(1);
+const CONCURRENCY: usize = 32;
+
+pub(super) struct Ledger {
+    started: Instant,
+    usage: Mutex<Usage>,
+    /// Held while Payloads are written, so that a create neither overtakes a delete nor repeats another create. Has the
+    /// resource version of each write that the cache may not have yet.
+    writes: tokio::sync::Mutex<BTreeMap<String, u64>>,
+    /// The Payloads that were deleted or edited since the last sweep.
+    damaged: Mutex<BTreeSet<Digest>>,
+}
+
+impl Ledger {
+    pub(super) fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            usage: Mutex::default(),
+            writes: tokio::sync::Mutex::default(),
+            damaged: Mutex::default(),
+        }
+    }
+
+    pub(super) fn mark_damaged(&self, digest: Digest) {
+        self.damaged.locked().insert(digest);
+    }
+}
+
+/// Replaces a chunk's data by its digest, which is all that the controllers compare.
+pub(crate) fn project(mut chunk: Value) -> Value {
+    let digest = Digest::from_bytes(&payloads::data(&chunk).unwrap_or_default());
+    let metadata = ["namespace", "name", "uid", "resourceVersion", "deletionTimestamp"];
+    meta::ensure_metadata(&mut chunk).retain(|field, _| metadata.contains(&field.as_str()));
+    chunk["spec"] = json!({"digest": digest.to_string()});
+    chunk
+}
+
+impl Deployer {
+    fn payload_cache(&self) -> &Cache {
+        self.shared.cache(&PAYLOADS)
+    }
+
+    /// Returns whether a chunk is stored intact, and if so keeps it for another grace period.
+    pub(super) fn claim_payload(&self, name: &str, digest: &Digest) -> bool {
+        let chunk = self.payload_cache().get(Some(NAMESPACE), name);
+        let is_available = self.payloads.usage.locked().claim(name, chunk.as_deref());
+        let has_data = |it: &Value| Payload::view(it).spec().digest().ends_with(digest.hex());
+        is_available && chunk.is_some_and(|it| has_data(&it))
+    }
+
+    /// Takes the Payloads out of a plan and stores them.
+    pub(super) async fn store_payloads(&self, plan: &mut Plan) -> Result<(), k8s_client::Error> {
+        let is_payload =
+            |it: &mut Action| matches!(it, Action::Create { resource, .. } if *resource == PAYLOADS);
+        let mut chunks = BTreeMap::new();
+        for action in plan.actions.extract_if(.., is_payload) {
+            if let Action::Create { object, .. } = action {
+                chunks.insert(meta::name(&object).to_owned(), object);
+            }
+        }
+        if chunks.is_empty() {
+            return Ok(());
+        }
+        let mut writes = self.payloads.writes.lock().await;
+        writes.retain(|_, version| !self.payload_cache().has_observed(*version));
+        chunks.retain(|name, chunk| {
+            let digest = || Digest::from_bytes(&payloads::data(chunk).unwrap_or_default());
+            !writes.contains_key(name) && !self.claim_payload(name, &digest())
+        });
+        let stores = Vec::from_iter(chunks.values().map(|it| self.store_chunk(it)));
+        let mut stored = futures::stream::iter(stores).buffer_unordered(CONCURRENCY);
+        while let Some(chunk) = stored.try_next().await? {
+            self.payloads.usage.locked().stored(meta::name(&chunk));
+            if let Ok(version) = meta::resource_version(&chunk).parse() {
+                writes.insert(meta::name(&chunk).to_owned(), version);
+            }
+        }
+        Ok(())
+    }
+
+    async fn store_chunk(&self, chunk: &Value) -> Result<Value, k8s_client::Error> {
+        let client = &self.shared.client;
+        match client.create(&PAYLOADS, Some(NAMESPACE), chunk).await {
+            Err(error) if error.is_already_exists() => {
+                let (name, patch) = (meta::name(chunk), json!({"spec": chunk["spec"]}));
+                client
+                    .patch(
+                        &PAYLOADS,
+                        Some(NAMESPACE),
+                        name,
+                        None,
+                        k8s_client::Patch::Merge,
+                        &patch,
+                    )
+                    .await
+            }
+            created => created,
+        }
+    }
+
+    /// Renders the Bases whose payloads are missing or were edited, and deletes the unused Payloads.
+    pub(super) async fn sweep_payloads(&self) -> Outcome {
+        if !self.payload_cache().has_synced() {
+            return Outcome::Done;
+        }
+        let mut writes = self.payloads.writes.lock().await;
+        let referenced = self.indexes().referenced_payloads();
+        self.repair_payloads(&referenced);
+        let (chunks, now) = (self.payload_cache().list(), self.payloads.started.elapsed());
+        let plan = self.payloads.usage.locked().plan(&chunks, &referenced, now);
+        if plan.has_writes() {
+            writes.clear();
+        }
+        let subject = json!({"kind": PAYLOADS.kind, "metadata": {"namespace": NAMESPACE}});
+        self.execute(&subject, reasons::FAILED_SYNCED, plan).await
+    }
+
+    fn repair_payloads(&self, referenced: &BTreeMap<Digest, u64>) {
+        let edited = std::mem::take(&mut *self.payloads.damaged.locked());
+        let is_missing = |name: String| self.payload_cache().get(Some(NAMESPACE), &name).is_none();
+        let is_damaged = |(digest, size): &(&Digest, &u64)| {
+            edited.contains(digest)
+                || (0..payloads::count(**size)).any(|it| is_missing(payloads::name(digest, it)))
+        };
+        let damaged = BTreeSet::from_iter(referenced.iter().filter(is_damaged).map(|it| it.0));
+        if damaged.is_empty() {
+            return;
+        }
+        for row in self.indexes().descriptions.find(&IndexKey::HasPayloads) {
+            if let Some(name) =
+                base::base_name(&row.name).filter(|_| row.payloads().any(|it| damaged.contains(it)))
+            {
+                self.queue.add(Job::Base(ObjectKey::new(&*row.namespace, name)));
+            }
+        }
+    }
+}
