@@ -26,6 +26,31 @@ pub(crate) const VERSION: &str = "version";
 /// How many are started at a time.
 const STARTING: usize = 16;
 
+/// What the agents' clusters do with the objects that are applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Members {
+    Storing,
+    /// See [`crate::discarding`].
+    Discarding,
+}
+
+impl Members {
+    pub(crate) fn command(self) -> &'static str {
+        match self {
+            Self::Storing => "agents",
+            Self::Discarding => "discarding-agents",
+        }
+    }
+
+    pub(crate) fn from_command(command: &str) -> Self {
+        if command == Self::Discarding.command() {
+            Self::Discarding
+        } else {
+            Self::Storing
+        }
+    }
+}
+
 pub(crate) fn cluster_name(index: usize) -> String {
     format!("member-{index}")
 }
@@ -70,7 +95,13 @@ pub(crate) fn now() -> Duration {
 }
 
 /// Runs until the process is killed.
-pub(crate) async fn run(count: usize, url: &str, token: &str, ca_file: &Path) -> anyhow::Result<()> {
+pub(crate) async fn run(
+    members: Members,
+    count: usize,
+    url: &str,
+    token: &str,
+    ca_file: &Path,
+) -> anyhow::Result<()> {
     let ca_pem = std::fs::read_to_string(ca_file)?;
     let parent = HttpsHub {
         url: url.to_owned(),
@@ -78,14 +109,20 @@ pub(crate) async fn run(count: usize, url: &str, token: &str, ca_file: &Path) ->
     };
     let stop = CancellationToken::new();
     stream::iter(0..count)
-        .map(|index| start(index, token, parent.clone(), stop.clone()))
+        .map(|index| start(members, index, token, parent.clone(), stop.clone()))
         .buffer_unordered(STARTING)
         .try_collect::<Vec<()>>()
         .await?;
     std::future::pending().await
 }
 
-async fn start(index: usize, token: &str, parent: HttpsHub, stop: CancellationToken) -> anyhow::Result<()> {
+async fn start(
+    members: Members,
+    index: usize,
+    token: &str,
+    parent: HttpsHub,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
     let env = Env::system();
     let disk = Arc::new(SimDisk::new(index as u64));
     // Thousands of these disks lie in one memory.
@@ -115,8 +152,13 @@ async fn start(index: usize, token: &str, parent: HttpsHub, stop: CancellationTo
     ] {
         *time *= 100;
     }
+    // A watch would report each discarded object as deleted.
+    config.gates.recovery = members == Members::Storing;
     let child = MemberCluster {
-        client,
+        client: match members {
+            Members::Storing => client,
+            Members::Discarding => crate::discarding::client(server.client_service(UserInfo::loopback())),
+        },
         dialer: Arc::new(TcpDialer),
     };
     let parent: Arc<dyn HubConnector> = Arc::new(parent);

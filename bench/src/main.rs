@@ -9,6 +9,7 @@ mod client;
 mod console;
 mod console_users;
 mod demo;
+mod discarding;
 mod edge;
 mod figures;
 mod fleet;
@@ -57,8 +58,20 @@ fn main() -> ExitCode {
             Ok(count) => runtime.block_on(the_tunnels(count)),
             Err(_) => Err(anyhow::anyhow!("{count:?} is no number of clusters")),
         },
-        ["agents", count, url, token, ca_file] => match count.parse() {
-            Ok(count) => runtime.block_on(agents::run(count, url, token, &PathBuf::from(ca_file))),
+        [
+            command @ ("agents" | "discarding-agents"),
+            count,
+            url,
+            token,
+            ca_file,
+        ] => match count.parse() {
+            Ok(count) => runtime.block_on(agents::run(
+                agents::Members::from_command(command),
+                count,
+                url,
+                token,
+                &PathBuf::from(ca_file),
+            )),
             Err(_) => Err(anyhow::anyhow!("{count:?} is no number of agents")),
         },
         ["pairs", parts @ ..] => {

@@ -55,9 +55,23 @@ impl Drop for Agents {
 
 impl Agents {
     pub(crate) fn start(count: usize, token: &str, scratch: &Path) -> anyhow::Result<Self> {
+        Self::start_with(agents::Members::Storing, count, token, scratch)
+    }
+
+    pub(crate) fn start_with(
+        members: agents::Members,
+        count: usize,
+        token: &str,
+        scratch: &Path,
+    ) -> anyhow::Result<Self> {
         let log = std::fs::File::create(scratch.join("agents.log"))?;
         let mut process = Command::new(std::env::current_exe()?)
-            .args(["agents", &count.to_string(), &format!("https://{LISTEN}"), token])
+            .args([
+                members.command(),
+                &count.to_string(),
+                &format!("https://{LISTEN}"),
+                token,
+            ])
             .arg(scratch.join("ca.pem"))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -125,9 +139,13 @@ pub(crate) struct Hub {
 
 impl Hub {
     pub(crate) async fn start(scratch: &Path) -> anyhow::Result<Self> {
+        Self::start_program(&servers::tombolo()?, scratch).await
+    }
+
+    pub(crate) async fn start_program(program: &Path, scratch: &Path) -> anyhow::Result<Self> {
         let data = scratch.join("hub");
         let kubeconfig = data.join("kubeconfig");
-        let mut command = Command::new(servers::tombolo()?);
+        let mut command = Command::new(program);
         command
             .args([
                 "up",
@@ -197,7 +215,7 @@ pub(crate) async fn await_ready(kubeconfig: &Path) -> anyhow::Result<Client> {
         };
         match attempt.await {
             Ok(client) => return Ok(client),
-            Err(error) if start.elapsed() > Duration::from_secs(60) => return Err(error),
+            Err(error) if start.elapsed() > LIMIT => return Err(error),
             Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
         }
     }

@@ -25,14 +25,32 @@ pub(crate) async fn add_clusters(clients: &[Client], count: usize) -> anyhow::Re
     })
     .await?;
     create(clients, clusters::MANAGED_CLUSTERS, count, data::cluster).await?;
-    each(clients, 0..count, |index| {
-        let cluster = data::cluster(index);
-        let path = clusters::MANAGED_CLUSTERS.path(Some(meta::namespace(&cluster)), Some(meta::name(&cluster)));
-        let status = json!({"status": {
+    patch_cluster_status(clients, count, |cluster| {
+        json!({
             "conditions": cluster["status"]["conditions"], "features": [FEATURE], "heartbeatFrequencySeconds": 3_600,
             "lastObservedTime": machinery::conditions::time(clock::Env::system().now()),
-        }});
-        (Method::PATCH, format!("{path}/status"), "application/merge-patch+json", status.to_string().into())
+        })
+    })
+    .await
+}
+
+/// Merges fields into the status of the clusters of [`add_clusters`].
+pub(crate) async fn patch_cluster_status(
+    clients: &[Client],
+    count: usize,
+    status: impl Fn(&Value) -> Value + Copy + Send + Sync + 'static,
+) -> anyhow::Result<()> {
+    each(clients, 0..count, move |index| {
+        let cluster = data::cluster(index);
+        let path =
+            clusters::MANAGED_CLUSTERS.path(Some(meta::namespace(&cluster)), Some(meta::name(&cluster)));
+        let patch = json!({"status": status(&cluster)});
+        (
+            Method::PATCH,
+            format!("{path}/status"),
+            "application/merge-patch+json",
+            patch.to_string().into(),
+        )
     })
     .await
 }
