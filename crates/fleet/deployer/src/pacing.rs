@@ -1,8 +1,8 @@
 //! Decides which status reports may wait for the next one. Pure.
 
-use fleet_api::apps::{Description, ManifestStatus};
+use fleet_api::apps::{Description, DescriptionStatus, ManifestStatus};
 use fleet_api::outline::covers_workload;
-use machinery::json::{entries, list};
+use machinery::json::entries;
 use machinery::workload::Counts;
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ pub(crate) fn is_interim(description: &Value, status: &Value) -> bool {
     let old = Description::view(description).status();
     let (before, after) = (
         old.manifest_statuses().as_slice(),
-        list(&status["manifestStatuses"]),
+        DescriptionStatus::view(status).manifest_statuses().as_slice(),
     );
     let is_progress = |(before, after): (&Value, &Value)| {
         let feed = ManifestStatus::view(after).feed();
