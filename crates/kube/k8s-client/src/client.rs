@@ -369,7 +369,8 @@ impl Client {
         })
     }
 
-    /// Lists everything in pages. If the continue token expires, it falls back to one unpaginated list.
+    /// Lists everything in pages. If the continue token expires, it falls back to one unpaginated list, unless the
+    /// pages so far fill a quarter of the limit for a response: the server would build a list that cannot be read.
     pub fn list_all<'a>(
         &'a self,
         resource: &'a ApiResource,
@@ -420,7 +421,7 @@ impl Client {
                     }
                     all.continue_token = next.continue_token;
                 }
-                Err(error) if error.is_expired() => {
+                Err(error) if error.is_expired() && bytes <= self.bounds.response_bytes / 4 => {
                     let unpaged = ListOptions {
                         limit: 0,
                         continue_token: String::new(),

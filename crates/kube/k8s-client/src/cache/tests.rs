@@ -193,6 +193,23 @@ async fn bounded_cache_empties_over_its_limit_and_refills() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn expired_page_of_a_large_list_is_an_error() {
+    let fake = Fake::default();
+    let mut page = list("5", vec![object("a", "x", "3")]);
+    page["metadata"]["continue"] = json!("next");
+    let bounds = crate::Bounds {
+        response_bytes: 3 * page.to_string().len(),
+        ..crate::Bounds::default()
+    };
+    fake.reply(json_response(&page));
+    fake.reply(status_response(410, "Expired"));
+    let client = fake.client().with_bounds(bounds);
+    let error = client.list_all(&PODS, None, &ListOptions::default()).await;
+    assert!(error.unwrap_err().is_expired());
+    assert_eq!(fake.requests().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn rejects_pages_whose_total_is_too_large() {
     let bounds = crate::Bounds {
         total_bytes: 200,
