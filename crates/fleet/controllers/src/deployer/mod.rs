@@ -61,6 +61,8 @@ pub(crate) enum Job {
     Manifest(ObjectKey),
     /// All Payloads, of which some may be unused or missing.
     Payloads,
+    /// The missing Payloads of a Base's Description.
+    RestorePayloads(ObjectKey),
     /// A HelmChart's in-use protection.
     Chart(ObjectKey),
     /// A Localization, or without a namespace a Globalization.

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use clock::MutexExt as _;
 use distribution::cleanup::payload::Usage;
-use distribution::{Action, Plan, render::base};
+use distribution::{Action, Feed, Plan, render::base, render::restore};
 use fleet_api::entry::Digest;
 use fleet_api::payloads::{self, NAMESPACE, PAYLOADS, Payload};
-use fleet_api::reasons;
+use fleet_api::{apps, reasons};
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_client::{Cache, ObjectKey, Outcome};
 use machinery::meta;
@@ -155,8 +155,34 @@ impl Deployer {
             if let Some(name) =
                 base::base_name(&row.name).filter(|_| row.payloads().any(|it| damaged.contains(it)))
             {
-                self.queue.add(Job::Base(ObjectKey::new(&*row.namespace, name)));
+                let key = ObjectKey::new(&*row.namespace, name);
+                self.queue.add(Job::Base(key.clone()));
+                self.queue.add(Job::RestorePayloads(key));
             }
+        }
+    }
+
+    /// Stores a Description's missing Payloads, whatever holds its Base.
+    pub(super) async fn restore_payloads(&self, key: &ObjectKey) -> Outcome {
+        let base = self.shared.cache(&apps::BASES).get_key(key);
+        let Some((subscription, base)) = base.and_then(|it| Some((self.subscription_of(&it)?, it))) else {
+            return Outcome::Done;
+        };
+        self.load_values(&subscription).await;
+        let templates = self
+            .indexes()
+            .templates_for(&subscription, Feed::all_from_spec(&base));
+        let source = self.base_source(&base, Some(&subscription));
+        let rendered = source.templates(&templates);
+        let effective = self.effective_overrides(&base, &subscription, &rendered, source.version());
+        let mut plan = self.with_current_replicas(&base, &subscription, &rendered, &effective, |view| {
+            restore::plan(view, &rendered, &|name, digest| self.claim_payload(name, digest))
+        });
+        match self.store_payloads(&mut plan).await {
+            Ok(()) => Outcome::Done,
+            Err(error) => self
+                .shared
+                .report_failure(&base, reasons::FAILED_SYNCING_DESCRIPTION, &error),
         }
     }
 }

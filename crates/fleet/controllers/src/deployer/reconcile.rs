@@ -44,6 +44,7 @@ impl Deployer {
             Job::Inventory(key) => self.sync_inventory(&key).await,
             Job::Manifest(key) => self.protect(&apps::MANIFESTS, &key).await,
             Job::Payloads => self.sweep_payloads().await,
+            Job::RestorePayloads(key) => self.restore_payloads(&key).await,
             Job::Chart(key) => self.protect(&apps::HELM_CHARTS, &key).await,
             Job::Policy(key) => self.sync_policy(&key).await,
             Job::Revisions(key) => self.sync_rollout(&key).await,
@@ -225,7 +226,7 @@ impl Deployer {
         held.first().map(ToString::to_string)
     }
 
-    fn subscription_of(&self, base: &Value) -> Option<Arc<Value>> {
+    pub(super) fn subscription_of(&self, base: &Value) -> Option<Arc<Value>> {
         let uid = meta::label(base, labels::SUBSCRIPTION_UID)?;
         self.indexes()
             .subscriptions

@@ -317,6 +317,20 @@ impl Deployer {
         rendered: &[(&Feed, &Value)],
         effective: &EffectiveOverrides,
     ) -> BTreeSet<Feed> {
+        self.with_current_replicas(base, subscription, rendered, effective, |view| {
+            base::changed_feeds(view, rendered)
+        })
+    }
+
+    /// Calls `read` with a view of a Base in which its cluster keeps the replicas that it has.
+    pub(super) fn with_current_replicas<T>(
+        &self,
+        base: &Value,
+        subscription: &Value,
+        rendered: &[(&Feed, &Value)],
+        effective: &EffectiveOverrides,
+        read: impl FnOnce(&base::View<'_>) -> T,
+    ) -> T {
         let namespace = meta::namespace(base);
         let (inventory, descriptions) = (self.inventory_of(subscription), self.descriptions_of(base));
         let move_context = MoveContext {
@@ -344,7 +358,7 @@ impl Deployer {
             },
             packing: &self.packing(),
         };
-        base::changed_feeds(&view, rendered)
+        read(&view)
     }
 
     /// Returns what a Base must be rendered from now.

@@ -405,7 +405,7 @@ fn render_and_sync(
     Err(message)
 }
 
-fn current_generic<'a>(view: &View<'a>) -> Option<&'a Value> {
+pub(super) fn current_generic<'a>(view: &View<'a>) -> Option<&'a Value> {
     let name = DescriptionKind::Generic.name(meta::name(view.base));
     view.descriptions
         .iter()

@@ -6,5 +6,6 @@ pub mod kept;
 pub mod object;
 pub mod pack;
 pub mod release;
+pub mod restore;
 pub mod subscription;
 pub mod team;

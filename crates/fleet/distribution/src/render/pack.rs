@@ -275,19 +275,10 @@ pub(crate) fn pack(
     let mut packed = Packed::default();
     let referenced = items.iter().zip(&raw).filter(|it| entry::is_reference(it.1));
     let referenced = Vec::from_iter(referenced.map(|it| &*it.0.object));
-    for (object, is_stored) in referenced.iter().filter_map(|it| Some((it, packing.stored?))) {
-        let is_missing = Vec::from_iter(
-            object
-                .chunks
-                .iter()
-                .map(|(name, digest)| !is_stored(name, digest)),
-        );
-        if is_missing.contains(&true) {
-            let chunks = payloads::chunks(&object.digest, object.json.as_bytes()).into_iter();
-            packed
-                .chunks
-                .extend(chunks.zip(is_missing).filter(|it| it.1).map(|it| it.0));
-        }
+    if let Some(is_stored) = packing.stored {
+        packed
+            .chunks
+            .extend(referenced.iter().flat_map(|it| missing_chunks(it, is_stored)));
     }
     packed.grant = Grant::new(referenced.iter().map(|it| &it.digest));
     let total: usize = raw.iter().map(length).sum();
@@ -301,6 +292,21 @@ pub(crate) fn pack(
     }
     packed.raw = raw;
     Ok(packed)
+}
+
+/// Returns the Payloads of an object that are not stored intact.
+pub(super) fn missing_chunks(object: &RenderedObject, is_stored: IsStored<'_>) -> Vec<Value> {
+    let is_missing = Vec::from_iter(
+        object
+            .chunks
+            .iter()
+            .map(|(name, digest)| !is_stored(name, digest)),
+    );
+    if !is_missing.contains(&true) {
+        return Vec::new();
+    }
+    let chunks = payloads::chunks(&object.digest, object.json.as_bytes()).into_iter();
+    chunks.zip(is_missing).filter(|it| it.1).map(|it| it.0).collect()
 }
 
 /// Returns the sealed entry of each item that is a Secret, if the cluster has a key.

@@ -61,6 +61,8 @@ pub(super) struct Group<'a> {
     pub(super) stale: Option<String>,
     /// Why not everything is applied.
     pub(super) unapplied: Option<String>,
+    /// Why what they were given before a hold fails, which the hold's own cause must not hide.
+    pub(super) held_failure: Option<String>,
     /// The number of clusters.
     pub(super) size: usize,
 }
@@ -78,8 +80,11 @@ impl<'a> Group<'a> {
             (report.is_outdated || state.is_outdated).then(|| Reason::Outdated.to_string())
         };
         let unapplied = state.blocked.or(stale.as_deref()).or(report.unapplied.as_deref());
+        let is_held = state.blocked.is_some() || change_set::is_frozen(subscription);
+        let is_failing = state.unready.is_none() && !report.is_outdated && !report.refusal.is_empty();
         Self {
             unapplied: unapplied.map(str::to_owned),
+            held_failure: (is_held && is_failing).then(|| report.refusal.clone()),
             is_offline: state.unready.is_some(),
             descriptions,
             report,

@@ -323,7 +323,7 @@ impl Aggregate {
         }
         for member in &clusters.members {
             let (group, name) = (&clusters.groups[member.group], member.name);
-            if let Some(message) = &group.unapplied {
+            for message in group.unapplied.iter().chain(&group.held_failure) {
                 self.unapplied.add(message, name);
                 self.unavailable.add(message, name);
             }

@@ -125,7 +125,7 @@ pub(super) struct ClusterReport<'a> {
     /// Why the current content is not fully applied, or `None` if it is.
     pub(super) unapplied: Option<String>,
     /// Why Descriptions failed, or an empty string.
-    refusal: String,
+    pub(super) refusal: String,
     /// Whether the status is for an earlier generation of a Description.
     pub(super) is_outdated: bool,
 }

@@ -676,6 +676,24 @@ fn a_blocked_base_is_not_applied() {
 }
 
 #[test]
+fn a_hold_does_not_hide_a_failure() {
+    let mut subscription = subscription();
+    subscription["status"]["bindingClusters"] = json!(["ns-a/a"]);
+    let mut failed = Value::clone(&description("a", "Failure", &ready(2)));
+    failed["status"]["reason"] = json!("its Payload is missing");
+    let blocked = json!({"metadata": {"namespace": "ns-a", "name": "app-x", "annotations": {annotations::BLOCKED: "a feed does not exist"}}});
+    let plan = run_with(&subscription, &[Arc::new(failed)], &[Arc::new(blocked)]);
+    let Action::Patch { patch, .. } = &plan.actions[0] else {
+        panic!()
+    };
+    let applied = machinery::conditions::condition(patch, "Applied").unwrap()["message"].to_string();
+    assert!(
+        applied.contains("a feed does not exist") && applied.contains("its Payload is missing"),
+        "{applied}"
+    );
+}
+
+#[test]
 fn old_pods_that_are_ready_do_not_make_a_workload_available() {
     let with_replicas = |replicas: u64| json!({"replicas": replicas});
     let partitioned = |partition: u64| json!({"replicas": 3, "updateStrategy": {"rollingUpdate": {"partition": partition}}});

@@ -123,6 +123,64 @@ async fn stores_large_objects_once_while_they_are_referenced() {
     fleet.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn restores_a_payload_while_updates_are_held() {
+    let absent = json!({"apiVersion": "v1", "kind": "ConfigMap", "namespace": "foo", "name": "absent"});
+    let present = json!({"apiVersion": "v1", "kind": "ConfigMap", "namespace": "foo", "name": "a"});
+    for hold in [
+        json!({"spec": {"feeds": [present, absent]}}),
+        json!({"metadata": {"annotations": {fleet_api::annotations::CHANGE_SET: "incomplete/2"}}}),
+        json!({"metadata": {"annotations": {fleet_api::annotations::DEPENDS_ON: "absent"}}}),
+    ] {
+        let mut fleet = Fleet::start().await;
+        let namespace = fleet.join("edge-7").await;
+        let status = json!({"status": {"features": ["payload-references"]}});
+        fleet
+            .patch(
+                &clusters::MANAGED_CLUSTERS,
+                &namespace,
+                "edge-7",
+                Some("status"),
+                &status,
+            )
+            .await;
+        fleet.manifest("v1", "ConfigMap", "foo", "a").await;
+        set_config_map_size(&fleet, "a", 50_000).await;
+        fleet.subscribe(&[&namespace]).await;
+        let description = fleet.await_one(&apps::DESCRIPTIONS, &namespace).await;
+        let name = payloads::name(&entry::references(&description).next().unwrap().digest, 0);
+
+        let subscription = fleet.await_one(&apps::SUBSCRIPTIONS, "default").await;
+        fleet
+            .patch(
+                &apps::SUBSCRIPTIONS,
+                "default",
+                meta::name(&subscription),
+                None,
+                &hold,
+            )
+            .await;
+        fleet
+            .await_object(
+                &apps::SUBSCRIPTIONS,
+                Some("default"),
+                meta::name(&subscription),
+                |it| {
+                    let conditions = it["status"]["conditions"].to_string();
+                    conditions.contains("absent") || conditions.contains("incomplete")
+                },
+            )
+            .await;
+        fleet
+            .delete(&payloads::PAYLOADS, Some(payloads::NAMESPACE), &name)
+            .await;
+        fleet
+            .await_object(&payloads::PAYLOADS, Some(payloads::NAMESPACE), &name, |_| true)
+            .await;
+        fleet.stop().await;
+    }
+}
+
 /// Creates a cluster that reports this key and delivers a Secret to it. Returns the cluster namespace and the
 /// Description.
 async fn with_secret(fleet: &Fleet, key: &sealing::KeyPair) -> (String, Value) {
