@@ -44,6 +44,7 @@ fn each_benchmark_replaces_only_its_own_section() {
             "pairs apply",
             "pairs agent",
             "pairs kubernetes",
+            "pairs etcd",
             "console users",
         ])
     {
