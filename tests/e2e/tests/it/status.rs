@@ -66,8 +66,6 @@ fn other_edits_are_revisions(up: &Up) {
     for revision in [1, 4, 1, 4] {
         expect(up, &format!("rollout undo web --to-revision {revision}"), 0, &[]);
     }
-    // The oldest revision is deleted after the newest is recorded.
-    eventually(up, "rollout undo web --to-revision 99", 1, &["revisions 2 to 11"]);
     expect(up, "rollout undo web --to-revision 1", 1, &["revisions 2 to 11"]);
 }
 

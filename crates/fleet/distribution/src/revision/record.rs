@@ -1,7 +1,7 @@
 //! Plans how the controllers record a revision.
 //!
-//! Writes are ordered: the pieces, then the record that names them, then the Subscription's annotations, and last the
-//! deletion of old records. A plan can be interrupted after any of them.
+//! Writes are ordered: the pieces, then the record that names them, then the deletion of old records, and last the
+//! Subscription's annotations. A plan can be interrupted after any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -93,10 +93,13 @@ pub fn plan(view: &View<'_>) -> Recording {
         (revisions::CURRENT, Some(&*number)),
         (revisions::CURRENT_COMMIT, newest.commit.as_deref()),
     ];
-    recording.actions.extend(answer(view.subscription, &current));
-    if !is_first && !recording.records.is_empty() {
+    // The annotation still names an older revision if an earlier plan was interrupted after it created the record.
+    let was_interrupted =
+        revisions::Name::current(view.subscription).is_some_and(|it| it.number != newest.number);
+    if !is_first && (was_interrupted || !recording.records.is_empty()) {
         recording.actions.extend(expired(view, &planner.history));
     }
+    recording.actions.extend(answer(view.subscription, &current));
     recording
 }
 

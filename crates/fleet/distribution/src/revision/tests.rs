@@ -205,6 +205,23 @@ fn a_crash_after_any_write_leaves_whole_revisions_and_no_second_one() {
 }
 
 #[test]
+fn an_interrupted_plan_still_deletes_the_oldest_revision() {
+    for done in 0.. {
+        let mut app = App::new();
+        (1..=10).for_each(|it| app.record(&it.to_string()));
+        app.value = "11".into();
+        let writes = app.writes();
+        app.world
+            .apply(&Plan::from_iter(writes.iter().take(done).cloned()));
+        app.record("11");
+        assert_eq!(app.numbers(), Vec::from_iter(2..=11), "after {done} writes");
+        if done == writes.len() {
+            break;
+        }
+    }
+}
+
+#[test]
 fn any_override_makes_a_revision_and_only_the_applications_own_change_its_content() {
     let mut app = App::new();
     app.record("1");
