@@ -720,6 +720,14 @@ async fn fetches_referenced_objects_from_the_hub() {
     let applied = fixture.member.get(maps, Some("shop"), "c").await.unwrap();
     assert_eq!(applied["data"]["key"], "1");
     assert!(fixture.member.get(maps, Some("shop"), "dropped").await.is_ok());
+    // Its status stays that of the member.
+    fixture.delete(&fixture.member, maps, Some("shop"), "c").await;
+    fixture
+        .wait(&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app", |it| {
+            it["status"]["manifestStatuses"][1]
+                == json!({"apiVersion": "v1", "kind": "ConfigMap", "namespace": "shop", "name": "c"})
+        })
+        .await;
     fixture.payloads.lock().unwrap().insert(digest, bytes);
     fixture.await_phase("app", "Success").await;
     fixture

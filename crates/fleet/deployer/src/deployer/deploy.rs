@@ -102,6 +102,11 @@ impl Deployer {
                 .apply_all(key, description, &desired_objects, &yielding)
                 .await;
         }
+        for problem in &problems {
+            if let Problem::Unavailable { id, .. } = problem {
+                pass.states.insert(id.clone(), self.read_state(key, id).await);
+            }
+        }
         // What replaces a leftover may be among the objects that could not be fetched.
         let is_incomplete = problems.iter().any(is_payload_missing);
         let is_kept = |id: &ObjectId| is_incomplete || pass.problems.iter().any(|it| is_misnamed(id, it));
@@ -156,6 +161,24 @@ impl Deployer {
                 Outcome::After(POLL_PERIOD)
             },
         )
+    }
+
+    /// Reads an object whose entry could not be resolved. Without its content, it is unknown whether one of another owner
+    /// is shared, or an absent Job has run.
+    async fn read_state(&self, key: &ObjectKey, id: &ObjectId) -> ObjectState {
+        let Ok(resource) = self.applier.resource(id).await else {
+            return ObjectState::Unknown;
+        };
+        match self
+            .config
+            .member
+            .get_opt(&resource, id.key.namespace(), &id.key.name)
+            .await
+        {
+            Ok(Some(live)) if plan::owner(&live).as_ref() == Some(key) => ObjectState::Owned(live),
+            Ok(None) if !finished::runs_once(id) => ObjectState::NotOwned,
+            Ok(_) | Err(_) => ObjectState::Unknown,
+        }
     }
 
     /// Returns the Descriptions that own objects this one needs, and must give them up. A Subscription that selects the
