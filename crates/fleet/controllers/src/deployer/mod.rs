@@ -57,6 +57,8 @@ pub(crate) enum Job {
     Status(ObjectKey),
     /// A Subscription's FeedInventory.
     Inventory(ObjectKey),
+    /// The in-use protection of all templates of a Subscription that has new Bases.
+    Templates(ObjectKey),
     /// A Manifest's in-use protection.
     Manifest(ObjectKey),
     /// All Payloads, of which some may be unused or missing.

@@ -42,6 +42,10 @@ impl Deployer {
             Job::Description(key) => self.sync_description(&key).await,
             Job::Status(key) => self.sync_status(&key).await,
             Job::Inventory(key) => self.sync_inventory(&key).await,
+            Job::Templates(key) => {
+                self.enqueue_all_templates(&key);
+                Outcome::Done
+            }
             Job::Manifest(key) => self.protect(&apps::MANIFESTS, &key).await,
             Job::Payloads => self.sweep_payloads().await,
             Job::RestorePayloads(key) => self.restore_payloads(&key).await,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use distribution::Feed;
-use fleet_api::apps::Description;
+use fleet_api::apps::{Base, Description, SUBSCRIPTIONS, Subscription};
 use fleet_api::entry::{self};
 use fleet_api::{annotations, labels, payloads};
 use k8s_client::{Change, ObjectKey};
@@ -73,20 +73,33 @@ impl Deployer {
 
     /// Queues the templates that a Base uses or used, with a delay that batches the Bases of its Subscription.
     fn enqueue_templates(&self, change: &Change) {
-        let states = [&change.old, &change.new].into_iter().flatten();
-        let feeds: Vec<Feed> = states.flat_map(|it| Feed::all_from_spec(it)).collect();
-        let owner = uid_key(change.object(), labels::SUBSCRIPTION_UID);
-        let mut indexes = self.indexes();
-        let subscription = indexes.subscriptions.find(&owner).pop();
+        let subscription = self.subscription_of(change.object());
         let delay = subscription
             .as_ref()
             .map_or(Duration::ZERO, |it| self.summary_delay(it));
+        if let (None, Some(base), Some(subscription)) = (&change.old, &change.new, &subscription)
+            && Base::view(base).spec().feeds().json()
+                == Subscription::view(subscription).spec().feeds().json()
+        {
+            let job = Job::Templates(ObjectKey::from_object(subscription));
+            return self.queue.add_after(job, delay);
+        }
+        let feeds: Vec<Feed> = change.states().flat_map(Feed::all_from_spec).collect();
+        let mut indexes = self.indexes();
         for template in indexes
             .templates_for(&subscription.unwrap_or_default(), feeds)
             .into_iter()
             .filter_map(|(_, it)| it)
         {
             self.queue.add_after(template_job(&template), delay);
+        }
+    }
+
+    pub(in crate::deployer) fn enqueue_all_templates(&self, subscription: &ObjectKey) {
+        let subscription = self.shared.cache(&SUBSCRIPTIONS).get_key(subscription);
+        let templates = subscription.map(|it| self.indexes().templates_of(&it));
+        for template in templates.into_iter().flatten().filter_map(|it| it.1) {
+            self.queue.add(template_job(&template));
         }
     }
 
