@@ -120,8 +120,9 @@ fn served(resources: &Value) -> Vec<&'static str> {
         (proxies::PAYLOADS, entry::PAYLOAD_REFERENCES),
         (proxies::PAYLOAD_BATCHES, entry::SHARED_PAYLOADS),
         (proxies::DEMAND, proxies::DEMAND_FEATURE),
-        // This needs no route of its own, only a Tombolo hub.
+        // These need no route of their own, only a Tombolo hub.
         (proxies::DEMAND, fleet_api::chart_values::FEATURE),
+        (proxies::DEMAND, fleet_api::run::FEATURE),
         (fleet_api::teams::AS_CALLER, fleet_api::teams::FEATURE),
     ];
     features

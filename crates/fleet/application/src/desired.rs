@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use fleet_api::feed::Feed;
 use k8s_client::FieldValidation;
 use machinery::{ApiError, ApiResource, Gvk, meta};
 use serde_json::{Value, json};
@@ -60,9 +61,17 @@ impl DesiredObject {
                 for_object(discovery, &gvk, has_namespace)?
             }
         };
+        fleet_api::run::name_job(&mut object);
+        fleet_api::run::When::parse(&object)
+            .map_err(|problem| Error::invalid(&Feed::from_object(&object), problem))?;
         if meta::name(&object).is_empty() {
-            return Err(Error::Unnamed {
-                kind: meta::kind(&object).to_owned(),
+            let kind = meta::kind(&object).to_owned();
+            return Err(match object["metadata"]["generateName"].as_str() {
+                Some(prefix) => Error::GeneratedName {
+                    kind,
+                    prefix: prefix.to_owned(),
+                },
+                None => Error::Unnamed { kind },
             });
         }
         let namespace = scope

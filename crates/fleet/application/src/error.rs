@@ -39,6 +39,12 @@ pub enum Error {
 
     #[error("an object of kind {kind} has no metadata.name")]
     Unnamed { kind: String },
+    #[error(
+        "an object of kind {kind} has metadata.generateName {prefix:?} and no name; set metadata.name, or annotate a Job with \
+         {}: before or after",
+        fleet_api::run::RUN
+    )]
+    GeneratedName { kind: String, prefix: String },
     #[error("{object}: {problem}")]
     InvalidObject { object: Box<Feed>, problem: String },
     #[error(
@@ -130,6 +136,7 @@ impl Error {
             Self::Plan(error) => error.kind(),
             Self::Explain(error) => error.kind(),
             Self::Unnamed { .. }
+            | Self::GeneratedName { .. }
             | Self::EmptySelector
             | Self::Subscription { .. }
             | Self::NothingToOrphan => ErrorKind::Usage,

@@ -6,6 +6,7 @@ mod observe;
 mod orphans;
 mod remove;
 mod report;
+mod sequence;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -4,6 +4,7 @@
 //! template that it ran from.
 
 use fleet_api::annotations::APPLIED_HASH;
+use fleet_api::run::{ACTIVE_DEADLINE, RESULT_UNKNOWN, RUN, When};
 use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -32,6 +33,12 @@ pub(crate) fn observed_status(live: &Value) -> Value {
         meta::annotation(live, APPLIED_HASH).filter(|_| runs_once(&ObjectId::from_object(live)))
     {
         status[APPLIED_HASH] = json!(hash);
+    }
+    if let Some(when) = When::of(live) {
+        status[RUN] = json!(when.as_str());
+        if let Some(seconds) = live["spec"].get("activeDeadlineSeconds") {
+            status[ACTIVE_DEADLINE] = seconds.clone();
+        }
     }
     status
 }
@@ -69,7 +76,10 @@ pub(crate) fn cleaned_up(desired: &Desired, history: &History<'_>) -> Option<Val
     }
     let was_interrupted = watched.is_some() && history.gapless;
     let has_ttl = desired.object["spec"]["ttlSecondsAfterFinished"].is_number();
-    (has_ttl && !was_interrupted).then(|| json!({APPLIED_HASH: desired.hash}))
+    (has_ttl && !was_interrupted).then(|| match When::of(&desired.object) {
+        Some(when) => json!({APPLIED_HASH: desired.hash, RUN: when.as_str(), RESULT_UNKNOWN: true}),
+        None => json!({APPLIED_HASH: desired.hash}),
+    })
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use fleet_api::apps::{Description, DescriptionPhase, ManifestStatusView};
 use fleet_api::reasons::WARNINGS;
+use fleet_api::run::{RUN, When};
 use jiff::Timestamp;
 use k8s_client::ObjectKey;
 use machinery::json::{items, list};
@@ -24,6 +25,8 @@ pub enum ObjectState {
     Shared(Value),
     /// It has run and was cleaned up. Holds its last `observedStatus`.
     CleanedUp(Value),
+    /// A Job that waits for its turn, or that a rollback skips. Holds its `observedStatus`.
+    NotRun(Value),
     /// It does not exist, or has another owner.
     NotOwned,
     /// It could not be read.
@@ -37,6 +40,20 @@ impl ObjectState {
             Self::Owned(live)
         } else {
             Self::NotOwned
+        }
+    }
+
+    /// Returns the state of a Job that waits for its turn.
+    pub(crate) fn waiting(when: When) -> Self {
+        Self::NotRun(json!({RUN: when.as_str()}))
+    }
+
+    pub(crate) fn observed_status(&self, id: &ObjectId, description: &Value) -> Option<Value> {
+        match self {
+            Self::Owned(live) | Self::Shared(live) => Some(finished::observed_status(live)),
+            Self::CleanedUp(status) | Self::NotRun(status) => Some(status.clone()),
+            Self::NotOwned => None,
+            Self::Unknown => last_seen(description, id).cloned(),
         }
     }
 
@@ -64,13 +81,7 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
         .iter()
         .map(|Observed { id, state }| {
             let mut entry = id.to_json();
-            let status = match state {
-                ObjectState::Owned(live) | ObjectState::Shared(live) => Some(finished::observed_status(live)),
-                ObjectState::CleanedUp(status) => Some(status.clone()),
-                ObjectState::NotOwned => None,
-                ObjectState::Unknown => last_seen(description, id).cloned(),
-            };
-            if let Some(status) = status {
+            if let Some(status) = state.observed_status(id, description) {
                 entry["observedStatus"] = status;
             }
             // The generation lets the hub tell whether the status reflects what was applied.
@@ -85,6 +96,7 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
                 ObjectState::Owned(_)
                 | ObjectState::Shared(_)
                 | ObjectState::CleanedUp(_)
+                | ObjectState::NotRun(_)
                 | ObjectState::NotOwned => Value::Null,
                 ObjectState::Unknown => {
                     last_entry(description, id).map_or(Value::Null, |it| json!(it.generation()))
@@ -117,6 +129,8 @@ pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<Ma
 pub enum Progress<'a> {
     /// Objects that were not recorded yet are about to be applied.
     Started,
+    /// The other objects wait for this Job.
+    Waiting(&'a ObjectId),
     /// Every object was attempted, with these problems.
     Done(&'a [Problem]),
     /// The Description is being deleted, and these problems block it.
@@ -129,6 +143,12 @@ pub fn status(description: &Value, progress: Progress<'_>, manifests: Vec<Value>
     let generation = meta::generation(description);
     let (phase, condition, condition_reason, reason) = match progress {
         Progress::Started => (DescriptionPhase::Pending, "Unknown", "Applying", String::new()),
+        Progress::Waiting(job) => (
+            DescriptionPhase::Pending,
+            "Unknown",
+            "WaitingForJob",
+            format!("{job} must complete first"),
+        ),
         Progress::Done([]) => (DescriptionPhase::Success, "True", "Applied", String::new()),
         Progress::Done(problems) => (
             DescriptionPhase::Failure,

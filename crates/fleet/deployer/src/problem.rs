@@ -76,6 +76,8 @@ pub enum Problem {
         /// Describes its finalizers.
         waits_for: String,
     },
+    /// A Job that runs for each revision has not succeeded.
+    JobFailed { id: ObjectId, message: String },
     /// No deployer can apply or remove objects in the member, for the given reason.
     NoDeployer(String),
 }
@@ -144,6 +146,7 @@ impl Problem {
             Self::WrongScope(_) | Self::Rejected { .. } => "Refused",
             Self::Unreachable { .. } => "Unreachable",
             Self::DeletionPending { .. } => "Removing",
+            Self::JobFailed { .. } => "JobFailed",
             Self::NoDeployer(_) => "NoWay",
         }
     }
@@ -219,6 +222,7 @@ impl From<&Problem> for Cause {
                 return about(id, (first.to_owned(), Some(Remedy::AllowAll)));
             }
             Problem::Rejected { id, message } => (id, message.clone()),
+            Problem::JobFailed { id, message } => (id, format!("{message} (`tombolo sync` runs it again)")),
             Problem::Unavailable { id, cause } => (id, cause.to_string()),
             Problem::WrongScope(id) => (id, scope_remedy(id).to_owned()),
             Problem::NoSuchKind(id) => {

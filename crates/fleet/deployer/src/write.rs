@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
+use fleet_api::run::When;
 use fleet_api::{annotations, names};
 use k8s_client::{Client, Error, Patch};
 use machinery::{ApiResource, meta};
@@ -175,6 +176,8 @@ impl<'a> Writer<'a> {
         let kept = kept.or_else(|| disposal::is_annotated(&desired.object).then_some(KeepReason::Annotated));
         // A new `memberRole` must replace the old one everywhere.
         let kept = kept.filter(|_| !disposal::is_team_binding(&desired.object));
+        // Argo CD and Helm leave the last run of a hook behind, and replace it as well.
+        let kept = kept.filter(|it| *it != KeepReason::Adopted || When::of(&desired.object).is_none());
         if kept.is_some() || !step::is_replaceable(desired, api) {
             let (id, message) = (id.clone(), api.message.clone());
             return Err(WriteError::Failed(Problem::Immutable { id, message, kept }));

@@ -34,6 +34,7 @@ pub mod proxies;
 pub mod reasons;
 pub mod revisions;
 pub mod rollouts;
+pub mod run;
 pub mod secret;
 pub mod settle;
 pub mod shadow_url;

@@ -6,7 +6,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::harness::{Fixture, namespace};
-use crate::member::{message, object};
+use crate::member::{annotated, config_map, message, object, with};
 
 fn job(image: &str, ttl: Option<u32>) -> Value {
     let pod = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": image}]}});
@@ -99,5 +99,104 @@ async fn a_job_that_expired_during_downtime_is_not_run_again() {
         &fixture.await_description("app", is_reported).await
     ));
     assert_eq!(fixture.writes_during(Duration::from_mins(5)).await, [""; 0]);
+    agent.stop().await;
+}
+
+fn before(job: Value) -> Value {
+    annotated(job, fleet_api::run::RUN, "before")
+}
+
+fn is_waiting(description: &Value) -> bool {
+    message(description, "Applied") == "Job shop/migrate must complete first"
+        && description["status"]["observedGeneration"] == meta::generation(description)
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_else_changes_until_a_before_job_has_completed() {
+    for ttl in [Some(0), None] {
+        let (fixture, agent) = Fixture::joined().await;
+        let [mounted, other, dropped] =
+            ["mounted", "other", "dropped"].map(|name| move |value| config_map(name, json!({"v": value})));
+        fixture
+            .deliver(
+                "app",
+                &[namespace("shop"), mounted("1"), other("1"), dropped("1")],
+            )
+            .await;
+        let volumes = json!({"volumes": [{"name": "c", "configMap": {"name": "mounted"}}]});
+        let job = with(
+            before(job("migrate:1", ttl)),
+            json!({"spec": {"template": {"spec": volumes}}}),
+        );
+        fixture
+            .set_description("app", &[namespace("shop"), job.clone(), mounted("2"), other("2")])
+            .await;
+        fixture.await_description("app", is_waiting).await;
+        agent.kill().await;
+        let agent = fixture.agent();
+        fixture.assert_no_writes().await;
+        for (object, value) in [(mounted(""), "2"), (other(""), "1"), (dropped(""), "1")] {
+            assert_eq!(fixture.live(&object).await.unwrap()["data"]["v"], value);
+        }
+        complete(&fixture, &job).await;
+        fixture.remove(&job).await;
+        fixture.await_phase("app", "Success").await;
+        assert_eq!(fixture.live(&other("")).await.unwrap()["data"]["v"], "2");
+        assert_eq!(
+            (fixture.live(&dropped("")).await, fixture.live(&job).await),
+            (None, None)
+        );
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_before_job_replaces_an_earlier_run_unless_that_is_at_work() {
+    let (fixture, agent) = Fixture::joined().await;
+    fixture.deliver("app", &[namespace("shop")]).await;
+    let foreign = fixture
+        .create_as("argocd-controller", &job("migrate:0", None))
+        .await;
+    fixture
+        .set_description("app", &[namespace("shop"), before(job("migrate:1", None))])
+        .await;
+    let first = fixture
+        .await_live(&foreign, |it| meta::uid(it) != meta::uid(&foreign))
+        .await;
+    let running = json!({"status": {"active": 1, "ready": 1, "startTime": "2027-01-01T00:00:00Z"}});
+    fixture.patch_as("kube-controller-manager", &first, running).await;
+    fixture
+        .await_description("app", |it| {
+            it["status"]["manifestStatuses"][1]["observedStatus"]["ready"] == 1
+        })
+        .await;
+    fixture
+        .set_description("app", &[namespace("shop"), before(job("migrate:2", None))])
+        .await;
+    fixture.assert_no_writes().await;
+    fixture
+        .patch_as("kube-controller-manager", &first, json!({"status": {"ready": 0}}))
+        .await;
+    fixture
+        .await_live(&first, |it| meta::uid(it) != meta::uid(&first))
+        .await;
+    fixture.await_description("app", is_waiting).await;
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_before_job_with_an_unknown_result_does_not_count() {
+    let (fixture, agent) = Fixture::joined().await;
+    let (job, other) = (before(job("migrate:1", Some(0))), config_map("other", json!({})));
+    fixture
+        .set_description("app", &[namespace("shop"), job.clone(), other.clone()])
+        .await;
+    fixture.await_description("app", is_waiting).await;
+    agent.stop().await;
+    fixture.remove(&job).await;
+    let agent = fixture.agent();
+    let description = fixture.await_phase("app", "Failure").await;
+    assert!(message(&description, "Applied").contains("was deleted before its result was seen"));
+    assert_eq!(fixture.live(&other).await, None);
     agent.stop().await;
 }

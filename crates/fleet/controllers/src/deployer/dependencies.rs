@@ -56,7 +56,7 @@ impl Deployer {
         self.unmet_dependency(subscription, namespace, &job)
     }
 
-    fn is_rolling_back(&self, base: &Value, subscription: &Value) -> bool {
+    pub(super) fn is_rolling_back(&self, base: &Value, subscription: &Value) -> bool {
         let all = self.indexes().rollouts.find(&subscription_key(
             meta::namespace(subscription),
             meta::name(subscription),

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use distribution::dividing::division::Division;
@@ -319,12 +319,18 @@ impl Deployer {
         let is_stored = |name: &str, digest: &Digest| self.claim_payload(name, digest);
         let is_read = |feed: &Feed| self.reads_content(reader.unwrap_or_default(), feed);
         let has_payloads = self.shared.cache(&payloads::PAYLOADS).has_synced();
+        let is_unrecorded = AtomicBool::new(false);
+        let revision = || {
+            let found = reader.map(|it| self.revision_of(&object, it, source.version()));
+            is_unrecorded.store(found == Some(None), Ordering::Relaxed);
+            found.flatten().unwrap_or_default()
+        };
         let mut plan = base::plan_without(
             &base::View {
                 tenancy: &self.tenancy(),
                 base: &object,
                 content: waiting.map_or_else(|| source.content(), base::Content::Waiting),
-                template: &lookup(&templates),
+                template: &self.lookup_with_dropped(reader.unwrap_or_default(), &templates),
                 descriptions: &descriptions,
                 overrides: &Overrides {
                     globalizations: &effective.globalizations,
@@ -335,11 +341,15 @@ impl Deployer {
                 packing: &Packing {
                     stored: has_payloads.then_some(&is_stored),
                     is_read: Some(&is_read),
+                    revision: Some(&revision),
                     ..self.packing()
                 },
             },
             &withheld,
         );
+        if is_unrecorded.into_inner() {
+            return Outcome::Retry;
+        }
         let is_rendered = !meta::is_deleting(&object) && !matches!(plan.next, Next::Blocked(_));
         if is_rendered {
             plan.actions.splice(..0, effective.actions);
@@ -365,12 +375,32 @@ impl Deployer {
         outcome
     }
 
+    /// Also finds the template of a feed that was dropped, which may have been annotated `keep` just before.
+    fn lookup_with_dropped<'a>(
+        &'a self,
+        subscription: &'a Value,
+        templates: &'a [(Feed, Option<Arc<Value>>)],
+    ) -> impl Fn(&Feed) -> Option<Arc<Value>> {
+        let listed = lookup(templates);
+        move |feed| {
+            let is_dropped = || templates.iter().all(|it| it.0 != *feed);
+            listed(feed).or_else(|| {
+                self.indexes()
+                    .templates()
+                    .get(subscription, feed)
+                    .filter(|_| is_dropped())
+                    .cloned()
+            })
+        }
+    }
+
     /// Returns how to pack objects without storing any.
     pub(super) fn packing(&self) -> Packing<'_> {
         Packing {
             stored: None,
             shares_payloads: self.shared_payloads,
             is_read: None,
+            revision: None,
             cache: Some(&self.render_cache),
             seal: Some(&*self.sealer),
             rejected_size: Some(self.rejected_size.load(Ordering::Relaxed)).filter(|size| *size < usize::MAX),

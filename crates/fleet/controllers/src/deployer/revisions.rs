@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clock::MutexExt as _;
 use distribution::Feed;
+use distribution::render::run;
 use distribution::revision::version::Version;
 use distribution::revision::{self, Content, Entry, Snapshot, record, standalone};
 use distribution::rollout;
@@ -455,6 +456,35 @@ impl Deployer {
         } else {
             before.filter(|it| *it != newest)
         }
+    }
+
+    /// Returns the revision that a Base is rendered from, or `None` if that is not recorded yet.
+    pub(super) fn revision_of(
+        &self,
+        base: &Value,
+        subscription: &Value,
+        version: Option<&Version>,
+    ) -> Option<run::Revision> {
+        let key = ObjectKey::from_object(subscription);
+        let history = revision::history(&self.stored(&key, Some(subscription)).records, &[]);
+        let is_recorded = || {
+            let inputs = self.inputs(subscription).filter(|_| self.records_revisions());
+            inputs.is_none_or(|it| {
+                Some(it.fingerprint(subscription)) == self.with_progress(subscription, |it| it.recorded)
+            })
+        };
+        let entry = history
+            .iter()
+            .rfind(|entry| version.is_none_or(|it| entry.spec.version.as_deref() == Some(it.name())));
+        if version.and(entry).is_none() && !is_recorded() {
+            self.queue.add(Job::Revisions(key));
+            return None;
+        }
+        Some(run::Revision {
+            number: entry.map(|it| it.spec.number),
+            is_restored: entry.is_some_and(|it| it.spec.restored.is_some()),
+            is_rolling_back: self.is_rolling_back(base, subscription),
+        })
     }
 
     /// Marks the Subscriptions as applications of which only a history in Secrets tells that they are.

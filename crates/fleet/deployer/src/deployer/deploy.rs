@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
+use fleet_api::run::{RUN, RUN_ID, When};
 use fleet_api::{annotations, finalizers, reasons, teams};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -12,6 +13,7 @@ use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::sequence::Work;
 use super::{Deployer, POLL_PERIOD, RESYNC_PERIOD};
 use crate::apply::{DescriptionExists, Reconciled};
 use crate::contents::ContentError;
@@ -20,7 +22,7 @@ use crate::drift::Record;
 use crate::order::Stage;
 use crate::outcome::{self, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, DesiredEntry, ObjectId};
-use crate::{fields, finished, namespaces, scan, team};
+use crate::{fields, finished, namespaces, run, scan, team};
 
 /// The number of a Description's objects that are applied concurrently.
 const CONCURRENCY: usize = 8;
@@ -28,8 +30,11 @@ const CONCURRENCY: usize = 8;
 /// A first apply that takes longer is reported as `Pending`.
 const SLOW_APPLY: Duration = Duration::from_secs(2);
 
+/// The interval between checks of a Job or workload that something waits for, if objects are not watched.
+const UNWATCHED_PERIOD: Duration = Duration::from_secs(5);
+
 /// An entry, as far as a pass needs it.
-enum Resolved {
+pub(super) enum Resolved {
     /// With the fingerprint of its entry.
     Desired(Desired, u64),
     /// Neither the entry nor the object has changed since they were in sync. Holds what a report needs of the object.
@@ -37,6 +42,13 @@ enum Resolved {
 }
 
 impl Resolved {
+    pub(super) fn desired(&self) -> Option<&Desired> {
+        match self {
+            Self::Desired(desired, _) => Some(desired),
+            Self::Unchanged(..) => None,
+        }
+    }
+
     fn id(&self) -> &ObjectId {
         match self {
             Self::Desired(desired, _) => &desired.id,
@@ -47,12 +59,16 @@ impl Resolved {
 
 /// The results of one pass over the desired objects.
 #[derive(Default)]
-struct Pass {
-    states: BTreeMap<ObjectId, ObjectState>,
-    problems: Vec<Problem>,
-    warnings: Vec<String>,
+pub(super) struct Pass {
+    pub(super) states: BTreeMap<ObjectId, ObjectState>,
+    pub(super) problems: Vec<Problem>,
+    pub(super) warnings: Vec<String>,
     /// The objects that have not appeared in their watches yet.
-    unwatched: Vec<ObjectId>,
+    pub(super) unwatched: Vec<ObjectId>,
+    /// The Job that the other objects wait for.
+    pub(super) blocked_by: Option<ObjectId>,
+    /// Whether the next step depends on the progress of a Job or workload.
+    pub(super) is_waiting: bool,
 }
 
 impl Deployer {
@@ -69,7 +85,9 @@ impl Deployer {
         }
         let (entries, mut problems) = plan::entries(description);
         let mut desired_ids = plan::ids(&entries);
-        let desired_objects = self.resolve_entries(key, entries, &mut problems).await?;
+        let desired_objects = self
+            .resolve_entries(key, description, entries, &mut problems)
+            .await?;
         for problem in &problems {
             self.warn(description, reasons::FAILED_MARSHALING_RESOURCE, problem);
         }
@@ -85,22 +103,22 @@ impl Deployer {
                 .filter(|it| !recorded.contains(&it.identity()))
                 .cloned(),
         );
-        let mut pass = if unrecorded.is_empty() {
-            self.apply_all(key, description, &desired_objects, &[]).await
-        } else {
-            self.apply_new(
-                key,
-                description,
-                &desired_objects,
-                &[&desired_ids[..], &leftovers].concat(),
-            )
-            .await?
+        let work = Work {
+            key,
+            description,
+            objects: &desired_objects,
+            is_whole: problems.is_empty(),
+            yielding: &[],
         };
-        let yielding = self.yielding_owners(key, description, &pass.problems).await;
+        let mut pass = if unrecorded.is_empty() {
+            self.apply_all(work).await
+        } else {
+            self.apply_new(work, &[&desired_ids[..], &leftovers].concat())
+                .await?
+        };
+        let yielding = &self.yielding_owners(key, description, &pass.problems).await;
         if !yielding.is_empty() {
-            pass = self
-                .apply_all(key, description, &desired_objects, &yielding)
-                .await;
+            pass = self.apply_all(Work { yielding, ..work }).await;
         }
         for problem in &problems {
             if let Problem::Unavailable { id, .. } = problem {
@@ -108,8 +126,11 @@ impl Deployer {
             }
         }
         // What replaces a leftover may be among the objects that could not be fetched.
-        let is_incomplete = problems.iter().any(is_payload_missing);
-        let is_kept = |id: &ObjectId| is_incomplete || pass.problems.iter().any(|it| is_misnamed(id, it));
+        let is_incomplete = problems.iter().any(is_payload_missing) || pass.blocked_by.is_some();
+        let mounted = self.mounted_leftovers(work, &pass, &leftovers);
+        let is_kept = |id: &ObjectId| {
+            is_incomplete || mounted.contains(id) || pass.problems.iter().any(|it| is_misnamed(id, it))
+        };
         desired_ids.extend(leftovers.into_iter().filter(is_kept));
         let mut removed = self
             .prune_leftovers(key, description, &desired_ids, candidates)
@@ -130,17 +151,17 @@ impl Deployer {
         });
         let observed: Vec<Observed> = observed.chain(removed.remaining).collect();
         let manifests = outcome::manifest_statuses(&observed, description);
+        let progress = match &pass.blocked_by {
+            Some(job) if problems.is_empty() => Progress::Waiting(job),
+            Some(_) | None => Progress::Done(&problems),
+        };
         let reported = self
-            .report(
-                key,
-                description,
-                Progress::Done(&problems),
-                &pass.warnings,
-                manifests,
-            )
+            .report(key, description, progress, &pass.warnings, manifests)
             .await;
         reported.inspect_err(|_| self.orphans.remember(key, &unrecorded))?;
-        self.record_result(key, description, &problems);
+        if let Progress::Done(problems) = progress {
+            self.record_result(key, description, problems);
+        }
         for problem in &problems {
             self.config.metrics.count_problem(problem.reason());
         }
@@ -155,7 +176,9 @@ impl Deployer {
         Ok(
             if !problems.is_empty() || removal == Outcome::Retry || (is_unwatched && self.config.recovery) {
                 Outcome::Retry
-            } else if !held && !has_shared && self.applier.watches.is_synced(key) {
+            } else if !self.config.recovery && (pass.is_waiting || !mounted.is_empty()) {
+                Outcome::After(UNWATCHED_PERIOD)
+            } else if !held && !has_shared && mounted.is_empty() && self.applier.watches.is_synced(key) {
                 Outcome::After(RESYNC_PERIOD)
             } else {
                 Outcome::After(POLL_PERIOD)
@@ -218,6 +241,7 @@ impl Deployer {
     async fn resolve_entries(
         &self,
         key: &ObjectKey,
+        description: &Value,
         entries: Vec<DesiredEntry>,
         problems: &mut Vec<Problem>,
     ) -> Result<Vec<Resolved>, k8s_client::Error> {
@@ -231,13 +255,17 @@ impl Deployer {
             fingerprint,
         } in entries
         {
-            if let Some(live) = self.unchanged(key, &id, fingerprint) {
+            // A binding tells which role a Job needs.
+            let is_read =
+                id.kind.kind.ends_with("RoleBinding") && meta::annotation(description, RUN_ID).is_some();
+            if let Some(live) = self.unchanged(key, &id, fingerprint).filter(|_| !is_read) {
                 desired_objects.push(Resolved::Unchanged(id, live));
                 continue;
             }
             match self.config.contents.object(key, entry).await {
                 Ok(mut object) => match fields::malformed_ignore(&object) {
                     None => {
+                        run::stamp(&mut object, description);
                         team::keep_pod_security(&self.config.member, &mut object).await?;
                         desired_objects.push(Resolved::Desired(Desired::new(object, key), fingerprint));
                     }
@@ -269,13 +297,8 @@ impl Deployer {
 
     /// Applies objects of which some are not in the status yet, and lists `all` there if that takes long. They must be found
     /// after a crash, so unless a scan would find them, they are listed first.
-    async fn apply_new(
-        &self,
-        key: &ObjectKey,
-        description: &Value,
-        desired_objects: &[Resolved],
-        all: &[ObjectId],
-    ) -> Result<Pass, k8s_client::Error> {
+    async fn apply_new(&self, work: Work<'_>, all: &[ObjectId]) -> Result<Pass, k8s_client::Error> {
+        let Work { key, description, .. } = work;
         let report_pending = async {
             let entries = all.iter().map(|id| {
                 outcome::last_entry(description, id)
@@ -284,10 +307,10 @@ impl Deployer {
             self.report(key, description, Progress::Started, &[], entries.collect())
                 .await
         };
-        let mut applying = pin!(self.apply_all(key, description, desired_objects, &[]));
-        let is_hidden =
-            |it: &Resolved| matches!(it, Resolved::Desired(desired, _) if !scan::can_find(&desired.object));
-        if !self.orphans.sees_everything() || desired_objects.iter().any(is_hidden) {
+        let mut applying = pin!(self.apply_all(work));
+        let is_hidden = |it: &Desired| !scan::can_find(&it.object);
+        if !self.orphans.sees_everything() || work.objects.iter().filter_map(Resolved::desired).any(is_hidden)
+        {
             report_pending.await?;
             return Ok(applying.await);
         }
@@ -298,13 +321,23 @@ impl Deployer {
         })
     }
 
-    async fn apply_all(
-        &self,
-        key: &ObjectKey,
-        description: &Value,
-        desired_objects: &[Resolved],
-        yielding: &[ObjectKey],
-    ) -> Pass {
+    /// Applies the objects whose turn it is, and only observes the others. Boxed, because a pass calls it in several places.
+    pub(super) fn apply_some<'a>(
+        &'a self,
+        work: Work<'a>,
+        is_due: &'a (dyn Fn(&ObjectId) -> bool + Sync),
+    ) -> BoxFuture<'a, Pass> {
+        Box::pin(self.apply_stages(work, is_due))
+    }
+
+    async fn apply_stages(&self, work: Work<'_>, is_due: &(dyn Fn(&ObjectId) -> bool + Sync)) -> Pass {
+        let Work {
+            key,
+            description,
+            objects: desired_objects,
+            yielding,
+            ..
+        } = work;
         let mut previous = self.records().remove(key).unwrap_or_default();
         let (mut pass, mut records) = (Pass::default(), BTreeMap::new());
         let mut resources: BTreeMap<Gvk, Result<ApiResource, Problem>> = BTreeMap::new();
@@ -318,6 +351,11 @@ impl Deployer {
                 let id = resolved.id();
                 if !resources.contains_key(&id.kind) {
                     resources.insert(id.kind.clone(), self.resolve_and_watch(key, id).await);
+                }
+                if let Some(state) = resolved.desired().and_then(|it| self.held_state(it, is_due(id))) {
+                    pass.states.insert(id.clone(), state);
+                    records.extend(previous.remove_entry(id));
+                    continue;
                 }
                 let resource = if failed_namespaces.contains(id.key.namespace.as_str()) {
                     Err(Problem::NoNamespace(id.clone()))
@@ -361,7 +399,8 @@ impl Deployer {
                 let warnings = result.record.iter().flat_map(|record| &record.warnings);
                 pass.warnings
                     .extend(warnings.map(|warning| format!("{id}: {warning}")));
-                if matches!(&result.state, ObjectState::CleanedUp(status) if !finished::is_final(status)) {
+                if matches!(&result.state, ObjectState::CleanedUp(status) if !finished::is_final(status) && status.get(RUN).is_none())
+                {
                     pass.warnings.push(format!(
                         "{id}: was cleaned up before its result was seen; it runs again when its template changes"
                     ));
@@ -380,6 +419,26 @@ impl Deployer {
             self.applier.watches.set(key, &served.collect());
         }
         pass
+    }
+
+    /// Returns the state of an object that must not be written now.
+    fn held_state(&self, desired: &Desired, is_due: bool) -> Option<ObjectState> {
+        let when = When::of(&desired.object);
+        if is_due && when.is_none() {
+            return None;
+        }
+        match (when, self.applier.watches.get(&desired.id)) {
+            (Some(when), live) => {
+                let is_busy = live
+                    .flatten()
+                    .is_some_and(|it| run::is_earlier_run_active(desired, &it));
+                (!is_due || is_busy).then(|| ObjectState::waiting(when))
+            }
+            (None, Some(live)) => Some(live.map_or(ObjectState::NotOwned, |it| {
+                ObjectState::from_live(Value::clone(&it), Some(&desired.owner))
+            })),
+            (None, None) => Some(ObjectState::Unknown),
+        }
     }
 
     /// Returns an object's API resource, and starts watching it before the object is written.

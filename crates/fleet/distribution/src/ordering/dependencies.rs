@@ -175,6 +175,15 @@ impl InCluster<'_> {
         let cause = match self.base.filter(|it| !meta::is_deleting(it)) {
             _ if meta::is_deleting(self.subscription) => "is being deleted",
             _ if !is_bound => "is not bound to the cluster",
+            Some(_)
+                if self.is_available()
+                    && self
+                        .descriptions
+                        .iter()
+                        .any(|it| status::jobs::any_unfinished(it)) =>
+            {
+                "has a Job that has not completed"
+            }
             Some(base) if self.is_available() => {
                 if meta::annotation(base, BLOCKED).is_none() && (self.is_newest)(base) {
                     return None;

@@ -10,6 +10,7 @@ use fleet_api::apps::Manifest;
 use fleet_api::chart_values::SealedValues;
 use fleet_api::entry::{self, Digest, Entry};
 use fleet_api::payloads::Grant;
+use fleet_api::run::RUN_ID;
 use fleet_api::teams::{self, Tenancy};
 use fleet_api::{annotations, apps, finalizers, payloads, reasons, secret};
 use machinery::meta::{self, OwnerReference};
@@ -25,7 +26,7 @@ use crate::render::kept;
 use crate::render::object::Input;
 use crate::render::pack::{self, Item, PackError, Packing, TooLarge};
 use crate::render::release;
-use crate::render::team;
+use crate::render::{run, team};
 use crate::revision::version::Version;
 
 /// The maximum length in bytes of a Base's blocked reason and of a Description's list of overrides.
@@ -230,11 +231,11 @@ pub fn plan_sync(subscription: &Value, descriptions: &[Arc<Value>]) -> Plan {
     let outdated = descriptions.iter().filter(|it| copied(it) != desired);
     outdated
         .map(|it| {
-            Action::patch(
-                &apps::DESCRIPTIONS,
-                it,
-                json!({"metadata": {"annotations": desired}}),
-            )
+            let mut patch = json!({"metadata": {"annotations": desired}});
+            if let Some(id) = run::retry_id(subscription, it) {
+                meta::set_annotation(&mut patch, RUN_ID, &id);
+            }
+            Action::patch(&apps::DESCRIPTIONS, it, patch)
         })
         .collect()
 }
@@ -359,6 +360,7 @@ fn render_and_sync(
         chunks,
         grant,
         too_large,
+        runs_jobs,
     } = render(view, &templates).map_err(|error| {
         let message = error.to_string();
         let reason = reasons::FAILED_APPLYING_OVERRIDES;
@@ -382,7 +384,7 @@ fn render_and_sync(
         plan.push(Action::Create { resource, object });
     }
     for object in &desired {
-        sync_description(view, object, plan);
+        sync_description(view, object, runs_jobs, plan);
     }
     for description in view.descriptions {
         let is_desired = desired
@@ -422,16 +424,23 @@ fn delete_description(view: &View<'_>, description: &Value, plan: &mut Plan) {
     plan.push(Action::delete(&apps::DESCRIPTIONS, description));
 }
 
-fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
+fn sync_description(view: &View<'_>, object: &Value, runs_jobs: bool, plan: &mut Plan) {
     let name = meta::namespaced_name(object);
+    let run_id = |current| {
+        runs_jobs.then(|| run::next_id(current, view.packing.revision.map(|it| it()).unwrap_or_default()))
+    };
     let Some(current) = view
         .descriptions
         .iter()
         .find(|current| meta::name(current) == meta::name(object))
     else {
+        let mut object = object.clone();
+        if let Some(id) = run_id(None) {
+            meta::set_annotation(&mut object, RUN_ID, &id);
+        }
         plan.push(Action::Create {
             resource: apps::DESCRIPTIONS,
-            object: object.clone(),
+            object,
         });
         let note = format!("Description {name} created");
         plan.push(Action::routine(view.base, reasons::DESCRIPTION_CREATED, note));
@@ -444,8 +453,10 @@ fn sync_description(view: &View<'_>, object: &Value, plan: &mut Plan) {
     let mut patch = update_patch(current, object, &object["spec"]);
     if let Some(patch) = patch.as_mut().filter(|it| it.get("spec").is_some()) {
         let kept = kept::annotation(current, &object["spec"], view.template);
-        if meta::annotation(current, kept::ANNOTATION) != kept.as_deref() {
-            patch["metadata"]["annotations"][kept::ANNOTATION] = json!(kept);
+        for (key, value) in [(kept::ANNOTATION, kept), (RUN_ID, run_id(Some(current)))] {
+            if meta::annotation(current, key) != value.as_deref() {
+                patch["metadata"]["annotations"][key] = json!(value);
+            }
         }
     }
     for key in SYNCED_ANNOTATIONS {
@@ -472,6 +483,8 @@ enum RenderError {
     ReservedKind(Feed),
     #[error("{0}")]
     Team(String),
+    #[error("{0}")]
+    Run(String),
 }
 
 /// Returns the feeds that would be added, changed or removed if the Descriptions were rendered from `templates`.
@@ -538,6 +551,8 @@ struct Rendered {
     grant: Option<Grant>,
     /// The objects that were left out or not updated.
     too_large: Vec<TooLarge>,
+    /// Whether an object is a Job that runs for each revision.
+    runs_jobs: bool,
 }
 
 fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, RenderError> {
@@ -595,6 +610,8 @@ fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, Re
             items.push(Item { object, divided });
         }
         let cluster = view.overrides.clusters.first().map(|it| &**it);
+        rendered.runs_jobs =
+            run::check(&items, !rendered.descriptions.is_empty(), cluster).map_err(RenderError::Run)?;
         let packed = pack::pack(&items, view.base, cluster, current_generic(view), view.packing)?;
         (rendered.chunks, rendered.grant, rendered.too_large) =
             (packed.chunks, packed.grant, packed.too_large);

@@ -7,5 +7,6 @@ pub mod object;
 pub mod pack;
 pub mod release;
 pub mod restore;
+pub mod run;
 pub mod subscription;
 pub mod team;

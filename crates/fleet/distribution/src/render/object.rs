@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use clock::{MutexExt as _, Recent};
 use fleet_api::apps::Manifest;
 use fleet_api::entry::{Digest, Entry, Reference};
+use fleet_api::run::When;
 use fleet_api::{outline, payloads, secret, stateful};
 use machinery::meta;
 use serde_json::{Map, Value};
@@ -31,10 +32,11 @@ pub(crate) struct RenderedObject {
     pub(crate) chunks: Vec<(String, Digest)>,
     /// Its entry as a reference with an outline.
     pub(crate) reference: Value,
-    /// Whether the controllers read its replicas or that it is stateful.
+    /// Whether the controllers read its replicas or that it is stateful, or the deployer orders other objects by it.
     pub(crate) is_workload: bool,
     /// Whether it is of a built-in kind that can be divided.
     pub(crate) is_divisible: bool,
+    pub(crate) run: Result<Option<When>, String>,
 }
 
 impl RenderedObject {
@@ -58,9 +60,11 @@ impl RenderedObject {
                 .collect(),
             is_workload: min_available::reports_readiness(&feed)
                 || feed.kind == "DaemonSet"
+                || When::of(object).is_some()
                 || object["spec"]["replicas"].is_u64()
                 || stateful::is_stateful_object(object),
             is_divisible: CustomKinds::default().paths(&feed, object).is_some(),
+            run: When::parse(object),
             reference: Value::Null,
             feed,
             applied,

@@ -24,6 +24,7 @@ use crate::action::{Action, Plan};
 use crate::dividing::moves::REPLICAS_PATH;
 use crate::feed::Feed;
 use crate::render::object::{RenderCache, RenderedObject};
+use crate::render::run::Revision;
 use crate::sync;
 
 /// Objects larger than this are stored as payloads.
@@ -73,6 +74,8 @@ pub struct Packing<'a> {
     /// Returns whether the controllers read more of an object than its outline, so that it must be inline.
     pub is_read: Option<&'a dyn Fn(&Feed) -> bool>,
     pub cache: Option<&'a RenderCache>,
+    /// Returns the revision that is being rendered. It is called only for a Description whose Jobs depend on that.
+    pub revision: Option<&'a dyn Fn() -> Revision>,
     /// Encrypts Secrets. If `None`, the result must not be delivered.
     pub seal: Option<&'a dyn Seal>,
     /// The size in bytes of the entries of a Description that the hub rejected as too large.

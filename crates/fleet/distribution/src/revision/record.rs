@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::apps::{Manifest, SUBSCRIPTIONS};
 use fleet_api::kubernetes::SECRETS;
 use fleet_api::revisions::{self, Origin, REVISIONS, RevisionSpec};
+use fleet_api::run::When;
 use fleet_api::{copies, labels};
 use jiff::Timestamp;
 use machinery::meta;
@@ -60,7 +61,10 @@ pub fn has_history<'a>(
     has_rollout
         || copies::is_application(subscription)
         || revisions::Name::current(subscription).is_some()
-        || templates.any(|it| meta::label(it, &scope) == Some(labels::SCOPE_WRITTEN))
+        || templates.any(|it| {
+            meta::label(it, &scope) == Some(labels::SCOPE_WRITTEN)
+                || When::of(Manifest::view(it).template()).is_some()
+        })
 }
 
 /// Whether the newest record has exactly these hashes.

@@ -66,11 +66,19 @@ impl Reconciler<'_> {
         known.unwrap_or_else(|| Stage::Pending("the version cannot be read".to_owned()))
     }
 
-    /// Returns when a member counts as failed, or `None` if it is not being waited for.
+    /// Returns when a member counts as failed, or `None` if it is not being waited for. The time starts over after a Job
+    /// that has a deadline of its own.
     fn deadline(&self, member: usize) -> Option<Timestamp> {
         let waiting = self.members[member].waiting_since?;
         let since = self.state.started.map_or(waiting, |started| started.max(waiting));
-        since.checked_add(self.spec.progress_deadline).ok()
+        let jobs_end = self.members[member]
+            .descriptions
+            .iter()
+            .filter_map(|it| it.state.notices.jobs_end);
+        jobs_end
+            .fold(since, Ord::max)
+            .checked_add(self.spec.progress_deadline)
+            .ok()
     }
 
     /// Assigns a version to a member in memory. Its Base is patched when the plan is finished.

@@ -3,6 +3,7 @@
 use machinery::resource;
 use serde_json::Value;
 
+use super::jobs;
 use crate::feed::Feed;
 
 /// Returns why an object is unavailable, or `None` if it is available or its status is inconclusive.
@@ -52,15 +53,26 @@ fn pod(status: &Value) -> Option<String> {
     )
 }
 
-/// A Job is available from its first pod on, unless it fails. A suspended Job is in its desired state.
-fn job(status: &Value) -> Option<String> {
+pub(super) fn job_failure(status: &Value) -> Option<String> {
     let is_true = |kind: &str| with_status(status, kind, "True");
-    if let Some(failed) = is_true("Failed").or_else(|| is_true("FailureTarget")) {
-        return Some(format!("failed{}", cause(failed)));
+    let failed = is_true("Failed").or_else(|| is_true("FailureTarget"))?;
+    Some(format!("failed{}", cause(failed)))
+}
+
+/// A Job is available from its first pod on, unless it fails. One that runs for each revision must complete. A suspended Job
+/// is in its desired state.
+fn job(status: &Value) -> Option<String> {
+    if let Some(failure) = job_failure(status).or_else(|| jobs::failure(status)) {
+        return Some(failure);
     }
     let has = |field: &str| status[field].as_i64().is_some_and(|count| count > 0);
-    if is_true("Complete").or_else(|| is_true("Suspended")).is_some() || has("active") || has("succeeded") {
+    if jobs::is_done(status) {
         return None;
+    }
+    if has("active") || has("succeeded") {
+        return status
+            .get(fleet_api::run::RUN)
+            .map(|_| "has not completed".to_owned());
     }
     Some(
         if has("failed") {
@@ -153,6 +165,14 @@ mod tests {
             ),
             (job, has("Complete", "True"), ""),
             (job, has("Suspended", "True"), ""),
+            (job, json!({"active": 1}), ""),
+            (
+                job,
+                json!({"active": 1, "apps.tombolo.io/run": "before"}),
+                "has not completed",
+            ),
+            (job, json!({"apps.tombolo.io/run": "after"}), "has not started"),
+            (job, json!({"apps.tombolo.io/run": "skipped"}), ""),
             (job, has("Failed", "True"), "failed: Why"),
             (job, has("FailureTarget", "True"), "failed: Why"),
             (job, json!({"failed": 1}), "has only failed pods"),

@@ -11,6 +11,7 @@ mod clusters;
 mod deletion;
 mod health;
 mod health_checks;
+pub mod jobs;
 mod observed;
 mod readiness;
 mod report;
@@ -305,6 +306,11 @@ impl Aggregate {
             .iter()
             .zip(&by_group)
             .filter(|it| it.0.unapplied.is_none());
+        // A Job that fails before the other objects leaves them unapplied.
+        let current = clusters.groups.iter().filter(|it| it.stale.is_none());
+        aggregate.has_failed = current
+            .flat_map(|it| &it.report.descriptions)
+            .any(|it| it.notices.has_failed_job);
         for (group, reports) in applied {
             aggregate.has_failed |= reports.iter().any(|it| it.has_failed);
             if reports.iter().all(FeedReport::is_available) {
@@ -433,6 +439,25 @@ pub(crate) fn first_unavailable(descriptions: &[Arc<DescriptionRow>], feeds: &[F
             .map(|state| unavailable(feed, state))
     };
     feeds.iter().find_map(message)
+}
+
+/// Returns the objects in a Description's status that are unavailable.
+pub fn unavailable_objects(description: &Value) -> Vec<Feed> {
+    let row = DescriptionRow::new(description);
+    let is_unavailable = |feed: &Feed| {
+        let mut report = row
+            .state
+            .object(feed)
+            .map(|it| it.report.clone())
+            .unwrap_or_default();
+        report.require_replicas(|| row.state.required_replicas(feed));
+        !report.is_available()
+    };
+    let entries = apps::Description::view(description)
+        .status()
+        .manifest_statuses()
+        .iter();
+    entries.map(|it| it.feed()).filter(is_unavailable).collect()
 }
 
 /// Returns the message for a feed that is in an unhealthy `state`.

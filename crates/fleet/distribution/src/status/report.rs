@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use fleet_api::apps::{Description, ManifestStatus, ManifestStatusView};
 use fleet_api::cause::{self, Reason};
 use fleet_api::{annotations, reasons};
+use jiff::Timestamp;
 use machinery::json::items;
 use machinery::workload::{Counts, desired_replicas};
 use machinery::{meta, resource};
 use serde_json::Value;
 
-use super::health;
+use super::{health, jobs};
 use crate::feed::Feed;
 use crate::rows::{Content, DescriptionState};
 
@@ -71,6 +72,7 @@ impl FeedReport {
 
 /// What a Description says about itself as a whole. The texts omit the cluster namespace, so that clusters share them.
 #[derive(Debug, Hash)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct Notices {
     /// Why its current spec is not applied.
     unapplied: Option<String>,
@@ -85,6 +87,10 @@ pub(crate) struct Notices {
     pub(super) drift: Option<String>,
     /// Whether its deployer has no `helm` binary.
     pub(super) lacks_helm: bool,
+    /// Whether a Job that runs for each revision has failed.
+    pub(super) has_failed_job: bool,
+    /// The latest [end](jobs::end) of such Jobs.
+    pub(crate) jobs_end: Option<Timestamp>,
     /// What its deletion waits for.
     pub(super) deletion: Option<String>,
 }
@@ -96,7 +102,16 @@ impl Notices {
             |kind| health::with_status(&description["status"], kind, "True").map(|it| &it["message"]);
         let lines = |key| meta::annotation(description, key).unwrap_or_default().lines();
         let warnings = message(reasons::WARNINGS).and_then(Value::as_str).into_iter();
+        let statuses = || {
+            Description::view(description)
+                .status()
+                .manifest_statuses()
+                .iter()
+                .map(|it| it.observed_status())
+        };
         Self {
+            has_failed_job: statuses().any(|it| jobs::failure(it).is_some()),
+            jobs_end: statuses().filter_map(jobs::end).max(),
             unapplied: unapplied(description),
             is_outdated: is_outdated(description),
             lists_every_object: conditions.is_present(),
