@@ -59,7 +59,15 @@ pub async fn run(
     let message = sanitize(text(&synced["message"]));
     match synced["status"] == "True" {
         _ if is_suspend => Ok(()),
-        true => Ok(writeln!(out, "{message}")?),
+        true => {
+            Source::view(&source)
+                .status()
+                .revision()
+                .warnings()
+                .iter()
+                .for_each(|it| hub.warn(it));
+            Ok(writeln!(out, "{message}")?)
+        }
         false => Err(Error::Failed(format!("{title} is not synced: {message}"))),
     }
 }

@@ -487,11 +487,11 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             && directory.is_dir()
             && let Some(source) = cli::sources::of_subscription(&hub, name).await?
         {
-            let objects = gitops::render_checkout(&source, directory)
+            let read = gitops::render_checkout(&source, directory)
                 .await
                 .map_err(cli::Error::Failed)?;
             options.siblings = gitops::sibling_feeds(&hub, &source, directory).await?;
-            return cli::plan_source(&hub, &source, objects, options, &args.output.output, out).await;
+            return cli::plan_source(&hub, &source, read, options, &args.output.output, out).await;
         }
         sources.extend(args.source.sources(&mut hub, subscription).await?);
         cli::plan(&hub, &sources, intent, &options, &args.output.output, out).await

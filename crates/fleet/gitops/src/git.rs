@@ -12,7 +12,7 @@ use runtime::subprocess::Workspace;
 
 use crate::checkout::{Checkout, unpack};
 use crate::commits::{self, Logged};
-use crate::refs::{Refs, Target};
+use crate::refs::{Refs, SHA256_DIGITS, Target};
 use crate::repository::Remote;
 use crate::tool;
 
@@ -53,7 +53,20 @@ impl Git {
 
     async fn fetch(remote: &Remote<'_>, target: &Target, options: &[&str]) -> Result<Self, String> {
         let git = Self::new(remote)?;
-        git.run(&["init", "--quiet", "--bare", "--template="]).await?;
+        let format = if target.id.len() == SHA256_DIGITS {
+            "sha256"
+        } else {
+            "sha1"
+        };
+        git.run(&[
+            "init",
+            "--quiet",
+            "--bare",
+            "--template=",
+            "--object-format",
+            format,
+        ])
+        .await?;
         // Not every server serves a commit by its ID.
         let wanted = if target.reference.is_empty() {
             &target.id

@@ -75,8 +75,8 @@ pub async fn sibling_feeds(
             &other,
             source,
             Source::view(source).status().revision().resolved_ref(),
-        ) && let Ok(objects) = render_checkout(&other, &root).await
-            && let Ok(feeds) = Application::new(hub, &other).feeds(objects).await
+        ) && let Ok(read) = render_checkout(&other, &root).await
+            && let Ok(feeds) = Application::new(hub, &other).feeds(read.objects).await
         {
             found.push((meta::namespaced_name(&other), feeds));
         }
@@ -200,6 +200,7 @@ impl Reconciler {
         )
         .await
         .ok()?
+        .directory
         .objects;
         Application::new(&self.hub(meta::namespace(source)).ok()?, source)
             .feeds(objects)

@@ -389,13 +389,14 @@ impl<'a> Pass<'a> {
         let application = self.application()?;
         let rendered = crate::render::render(checkout.files.path(), Path::new(spec.path), Vec::new()).await;
         let head = commits::commit(&checkout.target.id, &checkout.author, &checkout.subject);
-        let Rendered { objects, files } =
+        let Rendered { directory, files } =
             rendered.map_err(|problem| Unsynced::new("RenderFailed", problem))?;
         let mut revision = json!({
             "name": checkout.target.name(), "id": checkout.target.id, "resolvedRef": checkout.target.reference,
             "author": head.author, "subject": head.subject,
             "url": spec.url, "settingsDigest": settings_digest(self.source),
-            "renderedDigest": Digest::from_bytes(json!(objects).to_string().as_bytes()).to_string(),
+            "renderedDigest": Digest::from_bytes(json!(directory.objects).to_string().as_bytes()).to_string(),
+            "warnings": status::warnings(&directory.warnings),
         });
         if !is_forced(self.source) {
             // A commit elsewhere in the repository must not cancel a rollback.
@@ -410,7 +411,10 @@ impl<'a> Pass<'a> {
             if let Some(dependency) = self.reconciler.pending_dependency(self.source, &checkout.target) {
                 return Ok(Some(dependency));
             }
-            let feeds = application.feeds(objects.clone()).await.map_err(write_failed)?;
+            let feeds = application
+                .feeds(directory.objects.clone())
+                .await
+                .map_err(write_failed)?;
             if let Some(handover) = self
                 .reconciler
                 .pending_handover(self.source, &feeds, checkout)
@@ -419,7 +423,10 @@ impl<'a> Pass<'a> {
                 if handover.is_awaited {
                     self.state.content = None;
                     let origin = self.origin(remote, checkout, &revision, &files).await;
-                    application.add(objects, origin).await.map_err(write_failed)?;
+                    application
+                        .add(directory.objects, origin)
+                        .await
+                        .map_err(write_failed)?;
                 }
                 return Err(handover.cause);
             }
@@ -427,7 +434,7 @@ impl<'a> Pass<'a> {
         let origin = self.origin(remote, checkout, &revision, &files).await;
         let _writing = self.reconciler.writing.lock().await;
         (self.state.content, self.state.is_pruned) = (None, false);
-        application.apply(objects, origin).await.map_err(write_failed)?;
+        application.apply(directory, origin).await.map_err(write_failed)?;
         self.verify().await?;
         // The status must not be judged by a Subscription from before the apply.
         let subscription = application.subscription().await.map_err(write_failed)?;

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 pub(crate) const HEADS: &str = "refs/heads/";
 const TAGS: &str = "refs/tags/";
+const SHA1_DIGITS: usize = 40;
+pub(crate) const SHA256_DIGITS: usize = 64;
 
 /// A revision to deliver.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +43,7 @@ pub(crate) fn is_range(reference: &str) -> bool {
 }
 
 fn is_commit_id(text: &str) -> bool {
-    text.len() == 40 && text.bytes().all(|it| it.is_ascii_hexdigit())
+    [SHA1_DIGITS, SHA256_DIGITS].contains(&text.len()) && text.bytes().all(|it| it.is_ascii_hexdigit())
 }
 
 impl Refs {

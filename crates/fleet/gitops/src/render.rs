@@ -5,20 +5,24 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use application::source::Directory;
 use serde_json::Value;
 
 use crate::checkout::resolve;
-use crate::{kustomization, tool};
+use crate::inputs::Inputs;
+use crate::{marks, tool};
 
 /// The limit on the manifests of one revision.
 const MAX_BYTES: usize = 64 << 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// Argo CD does not read a file that has this text.
+const ARGO_SKIP_FILE: &str = "+argocd:skip-file-rendering";
 
 /// Reads a working copy as a Source reads a revision. `directory` is the repository's root, or the Source's path in it.
 ///
 /// # Errors
 /// Names the file that cannot be read.
-pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Vec<Value>, String> {
+pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Directory, String> {
     let (root, path) = &checkout_root(source, directory)?;
     let mut ignored = String::new();
     if root.join(".git").exists() {
@@ -37,7 +41,7 @@ pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Vec<Val
         ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
     }
     let ignored = ignored.split_terminator('\0').map(|it| root.join(it)).collect();
-    Ok(render(root, path, ignored).await?.objects)
+    Ok(render(root, path, ignored).await?.directory)
 }
 
 /// Returns the root of a checkout, and the Source's path in it.
@@ -58,7 +62,7 @@ pub(crate) fn checkout_root(source: &Value, directory: &Path) -> Result<(PathBuf
 }
 
 pub(crate) struct Rendered {
-    pub(crate) objects: Vec<Value>,
+    pub(crate) directory: Directory,
     /// The files that were read, relative to the root.
     pub(crate) files: BTreeSet<PathBuf>,
 }
@@ -66,43 +70,88 @@ pub(crate) struct Rendered {
 /// `ignored` are the files and directories that a commit would not have.
 pub(crate) async fn render(root: &Path, path: &Path, ignored: Vec<PathBuf>) -> Result<Rendered, String> {
     let root = root.canonicalize().map_err(|error| error.to_string())?;
-    let rendered = render_directory(&root, root.join(path), ignored).await;
-    let root = root.display().to_string();
-    rendered.map_err(|error| error.replace(&format!("{root}/"), "").replace(&root, "."))
+    let relative = |text: &str| {
+        text.replace(&format!("{}/", root.display()), "")
+            .replace(&root.display().to_string(), ".")
+    };
+    let mut rendered = render_directory(&root, root.join(path), ignored)
+        .await
+        .map_err(|error| relative(&error))?;
+    rendered
+        .directory
+        .warnings
+        .iter_mut()
+        .for_each(|it| *it = relative(it));
+    Ok(rendered)
 }
 
-async fn render_directory(
-    root: &Path,
-    directory: PathBuf,
-    ignored: Vec<PathBuf>,
-) -> Result<Rendered, String> {
-    let (mut objects, mut size, owned_root) = (Vec::new(), 0, root.to_owned());
-    let [inputs, files] = tool::blocking(move || inputs(&owned_root, &directory, &ignored)).await?;
-    for input in inputs {
-        let name = input.display().to_string();
-        let bytes = if input.is_dir() {
-            let mut workspace = tool::workspace()?;
-            workspace.set("GIT_ALLOW_PROTOCOL", "none");
-            tool::run(&workspace, "kustomize", &["build", &name], TIMEOUT)
-                .await?
-                .into_bytes()
-        } else {
-            read(root, &input)?
-        };
+/// Returns the text of a manifest, or the output of a kustomization.
+async fn load(root: &Path, input: &Path) -> Result<Vec<u8>, String> {
+    if !input.is_dir() {
+        return read(root, input);
+    }
+    let mut workspace = tool::workspace()?;
+    workspace.set("GIT_ALLOW_PROTOCOL", "none");
+    match tool::run(
+        &workspace,
+        "kustomize",
+        &["build", &input.display().to_string()],
+        TIMEOUT,
+    )
+    .await
+    {
+        Err(error) if error.contains("is not in or below") => Err(format!(
+            "{error}; a kustomization reads only files below its own directory, so give the other directory a kustomization \
+             and list that, or copy the file"
+        )),
+        built => built.map(String::into_bytes),
+    }
+}
+
+async fn render_directory(root: &Path, path: PathBuf, ignored: Vec<PathBuf>) -> Result<Rendered, String> {
+    let (mut directory, mut size, owned_root) = (Directory::default(), 0, root.to_owned());
+    let inputs = tool::blocking(move || Inputs::find(&owned_root, &path, &ignored)).await?;
+    for input in inputs.found {
+        let (name, bytes) = (input.display().to_string(), load(root, &input).await?);
         size += bytes.len();
         if size > MAX_BYTES {
             return Err(too_large(&input));
         }
-        objects.extend(tool::blocking(move || parse(&name, &bytes)).await?);
+        let is_skipped =
+            !input.is_dir() && application::decode_text(&bytes).is_ok_and(|it| it.contains(ARGO_SKIP_FILE));
+        match tool::blocking(move || parse(&name, &bytes)).await {
+            parsed if is_skipped => directory.skipped.extend(parsed.unwrap_or_default()),
+            parsed => directory.objects.extend(parsed?),
+        }
     }
-    if objects.is_empty() {
-        return Err("there are no objects; to remove the application, delete the Source".to_owned());
+    // These need not be valid. They are read to tell an object that is skipped from one that was removed.
+    for input in inputs.skipped {
+        let bytes = load(root, &input).await.unwrap_or_default();
+        size += bytes.len();
+        if size > MAX_BYTES {
+            break;
+        }
+        directory.skipped.extend(
+            tool::blocking(move || parse("", &bytes))
+                .await
+                .unwrap_or_default(),
+        );
     }
-    let files = files
+    directory.warnings.extend(inputs.warnings);
+    let directory = tool::blocking(move || marks::translate(directory)).await?;
+    if directory.objects.is_empty() {
+        let advice = directory
+            .warnings
+            .first()
+            .map_or("to remove the application, delete the Source", |it| it);
+        return Err(format!("there are no objects; {advice}"));
+    }
+    let files = inputs
+        .files
         .iter()
         .filter_map(|it| Some(it.strip_prefix(root).ok()?.to_owned()))
         .collect();
-    Ok(Rendered { objects, files })
+    Ok(Rendered { directory, files })
 }
 
 fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
@@ -145,48 +194,6 @@ pub(crate) fn is_manifest(file: &Path) -> bool {
     })
 }
 
-/// Returns the manifest files and the directories with a kustomization, in lexical order, and all files that those read.
-/// Hidden entries are skipped.
-fn inputs(root: &Path, directory: &Path, ignored: &[PathBuf]) -> Result<[BTreeSet<PathBuf>; 2], String> {
-    let mut files = BTreeSet::new();
-    let submodules =
-        String::from_utf8_lossy(&read(root, &root.join(".gitmodules")).unwrap_or_default()).into_owned();
-    let settings = submodules
-        .lines()
-        .filter_map(|it| it.split_once('='))
-        .filter(|it| it.0.trim() == "path");
-    let submodules = Vec::from_iter(settings.map(|it| root.join(it.1.trim().trim_matches('"'))));
-    let (mut found, mut seen, mut pending) = (BTreeSet::new(), BTreeSet::new(), vec![directory.to_owned()]);
-    while let Some(entry) = pending.pop() {
-        if ignored.contains(&entry) {
-            continue;
-        }
-        let path = resolve(root, &entry)?;
-        let failed = |error: std::io::Error| format!("{}: {error}", entry.display());
-        if submodules.iter().any(|it| path.starts_with(it)) {
-            return Err(format!(
-                "{}: submodules are not fetched; give it its own Source",
-                entry.display()
-            ));
-        } else if !path.is_dir() {
-            if is_manifest(&entry) {
-                files.extend([entry.clone(), path.clone()]);
-                found.insert(path);
-            }
-        } else if kustomization::find(&path).is_some() {
-            kustomization::check(root, &path, &mut files)?;
-            found.insert(path);
-        } else if seen.insert(path.clone()) {
-            for child in fs::read_dir(&path).map_err(failed)? {
-                let child = child.map_err(failed)?;
-                pending
-                    .extend((!child.file_name().as_encoded_bytes().starts_with(b".")).then(|| child.path()));
-            }
-        }
-    }
-    Ok([found, files])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -208,6 +215,29 @@ mod tests {
             ),
             ("app/.ci.yaml", "on: push", "1 objects"),
             ("app/loop", "-> .", "1 objects"),
+            (
+                "app/b.yaml",
+                "# +argocd:skip-file-rendering\nreplicas: 1",
+                "1 objects, 0 skipped",
+            ),
+            (
+                "app/b.yaml",
+                "# +argocd:skip-file-rendering\napiVersion: v1\nkind: Secret",
+                "1 objects, 1 skipped",
+            ),
+            (
+                "app/fleet.yaml",
+                "namespace: shop",
+                "app/fleet.yaml: Rancher Fleet's settings are not read",
+            ),
+            (
+                "app/main.jsonnet",
+                "{}",
+                "app/main.jsonnet: Jsonnet is not evaluated",
+            ),
+            (".sourceignore", "\u{feff}/app/*\r\n", "there are no objects"),
+            (".sourceignore", "/*\n!/app\n", "1 objects"),
+            ("app/.sourceignore", "*.yaml\n!a.yaml", "1 objects"),
             ("app/a.yaml", "# nothing", "there are no objects"),
             ("app/b.yaml", "a: 1\nb: [", "app/b.yaml: yaml: line"),
             (
@@ -261,7 +291,18 @@ mod tests {
             }
             let outcome = render(&root, Path::new("app"), Vec::new())
                 .await
-                .map_or_else(|it| it, |it| format!("{} objects", it.objects.len()));
+                .map(|it| it.directory)
+                .map_or_else(
+                    |it| it,
+                    |it| {
+                        format!(
+                            "{} objects, {} skipped {:?}",
+                            it.objects.len(),
+                            it.skipped.len(),
+                            it.warnings
+                        )
+                    },
+                );
             assert!(outcome.contains(expected), "{content}: {outcome}");
         }
     }

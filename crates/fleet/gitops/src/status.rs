@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use crate::handover::{WAITING, WAITING_FOR_DEPENDENCY};
 
 const MAX_MESSAGE_CHARS: usize = 2_000;
+const MAX_WARNINGS: usize = 10;
 
 /// Why the hub does not have a Source's newest revision.
 #[derive(Debug, Clone)]
@@ -36,6 +37,18 @@ pub(crate) fn one_line(text: &str, limit: usize) -> String {
     text.chars()
         .map(|it| if it.is_control() { ' ' } else { it })
         .take(limit)
+        .collect()
+}
+
+/// Returns a revision's warnings as the status holds them.
+pub(crate) fn warnings(all: &[String]) -> Vec<String> {
+    let more = all.len().saturating_sub(MAX_WARNINGS);
+    let listed = all
+        .iter()
+        .take(MAX_WARNINGS)
+        .map(|it| one_line(it, MAX_MESSAGE_CHARS));
+    listed
+        .chain((more > 0).then(|| format!("{more} more warnings; `tombolo plan` prints all")))
         .collect()
 }
 

@@ -5,7 +5,7 @@ mod report;
 use std::io::Write;
 
 use application::plan::{Intent, Plan, PlanOptions, Rendered};
-use application::source::Application;
+use application::source::{Application, Directory};
 use serde_json::Value;
 
 use self::report::Report;
@@ -35,19 +35,19 @@ pub async fn plan(
     )
 }
 
-/// Prints what a revision of a Source, which has these objects, would change in the clusters.
+/// Prints what a revision of a Source, which has this directory, would change in the clusters.
 ///
 /// # Errors
 /// As for [`plan()`].
 pub async fn plan_source(
     hub: &Hub,
     source: &Value,
-    objects: Vec<Value>,
+    directory: Directory,
     mut options: PlanOptions,
     format: &Format,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let (hub, objects, mut subscribe) = Application::new(hub, source).prepare(objects).await?;
+    let (hub, objects, mut subscribe) = Application::new(hub, source).prepare(directory).await?;
     subscribe.to = options.subscribe.and_then(|it| it.to).or(subscribe.to);
     options.subscribe = Some(subscribe);
     print(

@@ -39,6 +39,25 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
                     .map(|it| &**it),
             ),
         });
+        let causes = Vec::from_iter(
+            Source::view(source)
+                .status()
+                .revision()
+                .warnings()
+                .iter()
+                .map(str::to_owned),
+        );
+        if !causes.is_empty() {
+            let summary = format!("Source {name} has warnings");
+            let problem = Problem::new(
+                Severity::Warning,
+                "SourceWarnings",
+                "Source",
+                vec![name.clone()],
+                summary,
+            );
+            problems.push(Problem { causes, ..problem });
+        }
         let (severity, purpose, command) = match text(&synced["reason"]) {
             SYNCED => continue,
             SUSPENDED => (Severity::Warning, "Resume", "resume"),

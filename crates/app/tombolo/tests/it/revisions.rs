@@ -4,6 +4,7 @@ use e2e::cli::{eventually, expect, run};
 use e2e::{Up, wait_for};
 use fleet_api::kubernetes::CONFIG_MAPS;
 use fleet_client::{Hub, HubLocation, Namespaces};
+use machinery::ApiResource;
 use serde_json::{Value, json};
 
 use super::{PATIENCE, bench, git};
@@ -12,7 +13,7 @@ pub(super) fn settings(name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"v": value}})
 }
 
-fn own(kind: &str, name: &str, spec: &Value) -> Value {
+pub(super) fn own(kind: &str, name: &str, spec: &Value) -> Value {
     json!({"apiVersion": "apps.tombolo.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
@@ -31,26 +32,43 @@ pub(super) fn await_value(up: &Up, name: &str, values: [&str; 2]) {
 }
 
 fn await_value_in(up: &Up, namespace: &str, name: &str, values: [&str; 2]) {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
     for (member, value) in ["member-1", "member-2"].into_iter().zip(values) {
-        let path = up.folder.path().join(member);
-        let location = HubLocation {
-            kubeconfig: Some(path.clone()),
-            ..HubLocation::default()
-        };
-        wait_for(&format!("{name} is {value} in {member}"), PATIENCE, || {
-            std::fs::write(&path, up.try_ours(&["kubeconfig", member])?).unwrap();
-            let client = runtime
-                .block_on(Hub::connect(&location, Namespaces::FromContext))
-                .unwrap()
-                .client;
-            let found = runtime.block_on(client.get(&CONFIG_MAPS, Some(namespace), name));
-            let found = found.map_err(|it| it.to_string())?;
-            (found["data"]["v"] == value)
-                .then_some(())
-                .ok_or(found.to_string())
+        await_object(up, member, &CONFIG_MAPS, (namespace, name), |it| {
+            it["data"]["v"] == value
         });
     }
+}
+
+/// Waits until an object in a member, which is null while it is absent, meets a condition.
+pub(super) fn await_object(
+    up: &Up,
+    member: &str,
+    resource: &ApiResource,
+    (namespace, name): (&str, &str),
+    condition: impl Fn(&Value) -> bool,
+) -> Value {
+    let (runtime, path) = (
+        tokio::runtime::Runtime::new().unwrap(),
+        up.folder.path().join(member),
+    );
+    let location = HubLocation {
+        kubeconfig: Some(path.clone()),
+        ..HubLocation::default()
+    };
+    wait_for(&format!("{} {name} in {member}", resource.kind), PATIENCE, || {
+        std::fs::write(&path, up.try_ours(&["kubeconfig", member])?).unwrap();
+        let client = runtime
+            .block_on(Hub::connect(&location, Namespaces::FromContext))
+            .unwrap()
+            .client;
+        let found = runtime.block_on(client.get_opt(resource, Some(namespace), name));
+        let found = found.map_err(|it| it.to_string())?.unwrap_or_default();
+        if condition(&found) {
+            Ok(found)
+        } else {
+            Err(found.to_string())
+        }
+    })
 }
 
 fn history(up: &Up, arguments: &str) -> Result<Vec<Value>, String> {

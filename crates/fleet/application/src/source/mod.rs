@@ -20,7 +20,7 @@ use crate::Unattended;
 use crate::applied::{self, contains_feed};
 use crate::apply::{Apply, Prune, apply_from};
 use crate::delete::{Delete, delete};
-use crate::desired::resolve;
+use crate::desired::{DesiredObject, resolve};
 use crate::subscription::{ClusterSelector, SubscriptionArgs};
 use crate::write::Tracking;
 use crate::{DryRunMode, Error, history, hold};
@@ -48,6 +48,16 @@ impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         Box::new(refusal).into()
     }
+}
+
+/// What a Source has read from its directory.
+#[derive(Debug, Clone, Default)]
+pub struct Directory {
+    pub objects: Vec<Value>,
+    /// The objects that are marked not to be delivered. One that was delivered before stays in its clusters.
+    pub skipped: Vec<Value>,
+    /// What the Source does differently from the tool that the directory was written for.
+    pub warnings: Vec<String>,
 }
 
 /// A Source's Subscription, with its templates, Overrides and Rollout.
@@ -136,9 +146,6 @@ impl<'a> Application<'a> {
                 return Err(Refusal::Rollout { feed, problem }.into());
             }
         }
-        for object in objects.iter_mut().filter(|it| has_prune_guard(it)) {
-            meta::set_annotation(object, KEEP, "true");
-        }
         for object in objects
             .iter_mut()
             .filter(|it| meta::gvk(it).group == SOURCES.group)
@@ -163,8 +170,6 @@ impl<'a> Application<'a> {
                 )
             } else if !is_setting && !applied::is_template(&desired.resource) {
                 "a Source delivers only templates, HelmCharts, Overrides and a Rollout".to_owned()
-            } else if desired.object["sops"].is_object() {
-                "it is encrypted with SOPS, which a Source does not decrypt".to_owned()
             } else if !seen.insert(feed.clone()) {
                 "it is defined more than once".to_owned()
             } else {
@@ -202,12 +207,41 @@ impl<'a> Application<'a> {
         apply_from(origin, &self.hub, objects, &request, &mut Unattended).await
     }
 
+    /// Returns the skipped objects that the Subscription delivers now, and that are not among a revision's `feeds`.
+    async fn released(&self, skipped: Vec<Value>, feeds: &[Feed]) -> Result<Vec<DesiredObject>, Error> {
+        if skipped.is_empty() {
+            return Ok(Vec::new());
+        }
+        let delivered = Feed::all_from_spec(&self.subscription().await?.unwrap_or_default());
+        let is_released = |it: &DesiredObject| {
+            let feed = Feed::from_object(&it.object);
+            contains_feed(&delivered, &feed) && !contains_feed(feeds, &feed)
+        };
+        let resolved = resolve(&self.hub.discover().await?, &self.hub.scope, skipped);
+        Ok(resolved.into_iter().flatten().filter(is_released).collect())
+    }
+
     /// Applies a revision, whole or not at all.
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
-    pub async fn apply(&self, objects: Vec<Value>, origin: Origin) -> Result<(), Error> {
-        let (objects, kept) = self.admit(objects).await?;
+    pub async fn apply(&self, directory: Directory, origin: Origin) -> Result<(), Error> {
+        let (objects, kept) = self.admit(directory.objects).await?;
+        let released = self.released(directory.skipped, &kept).await?;
+        if !released.is_empty() {
+            self.write(objects.clone(), Origin::default(), Prune::Yes, DryRunMode::Server)
+                .await?;
+        }
+        for desired in released {
+            let patch = json!({"metadata": {"annotations": {KEEP: "true"}}});
+            let (resource, namespace) = (&desired.resource, desired.namespace.as_deref());
+            let patched = self
+                .hub
+                .client
+                .patch(resource, namespace, desired.name(), None, Patch::Merge, &patch)
+                .await;
+            patched.map_err(Error::hub(format!("cannot annotate {}", desired.title())))?;
+        }
         let is_dropped_rollout = |feed: &Feed| applied::is_rollout(feed) && !contains_feed(&kept, feed);
 
         self.write(objects, origin, Prune::Yes, DryRunMode::No).await?;
@@ -227,8 +261,15 @@ impl<'a> Application<'a> {
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
-    pub async fn prepare(&self, objects: Vec<Value>) -> Result<(Hub, Vec<Value>, SubscriptionArgs), Error> {
-        let (objects, _) = self.admit(objects).await?;
+    pub async fn prepare(&self, directory: Directory) -> Result<(Hub, Vec<Value>, SubscriptionArgs), Error> {
+        directory.warnings.iter().for_each(|it| self.hub.warn(it));
+        let (objects, feeds) = self.admit(directory.objects).await?;
+        for desired in self.released(directory.skipped, &feeds).await? {
+            let feed = Feed::from_object(&desired.object);
+            self.hub.warn(&format!(
+                "{feed} is marked to be skipped: it leaves the application, and stays in the clusters"
+            ));
+        }
         self.write(objects.clone(), Origin::default(), Prune::Yes, DryRunMode::Server)
             .await?;
         Ok((self.hub.clone(), objects, self.subscription_args(None)))
@@ -329,24 +370,6 @@ impl<'a> Application<'a> {
         }
         Ok(!is_owned)
     }
-}
-
-/// Returns whether an object is annotated so that Flux or Argo CD would not delete it.
-fn has_prune_guard(object: &Value) -> bool {
-    const FLUX: &str = "kustomize.toolkit.fluxcd.io/prune";
-    let mut argo = meta::annotation(object, "argocd.argoproj.io/sync-options")
-        .unwrap_or_default()
-        .split(',');
-    [meta::annotation(object, FLUX), meta::label(object, FLUX)]
-        .into_iter()
-        .flatten()
-        .any(|it| it.eq_ignore_ascii_case("disabled"))
-        || argo.any(|it| {
-            matches!(
-                it.trim().split_once('='),
-                Some(("Prune" | "Delete", "false" | "confirm"))
-            )
-        })
 }
 
 /// Returns why a revision may not change the live Rollout as it does.

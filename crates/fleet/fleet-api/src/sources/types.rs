@@ -154,4 +154,7 @@ pub struct Revision {
     pub rendered_digest: String,
     /// A digest of the templates and Overrides as they were applied.
     pub content_digest: String,
+    /// What the Source does differently from the tool that the directory was written for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

@@ -1,0 +1,389 @@
+//! Translates the annotations of Argo CD, Flux and Helm in a directory's objects, or refuses them by name. Pure.
+
+use application::source::Directory;
+use fleet_api::annotations::{IGNORE_FIELDS, KEEP};
+use fleet_api::feed::Feed;
+use fleet_api::run::{self, RUN, When};
+use machinery::json::{entries, items};
+use machinery::meta;
+use serde_json::Value;
+
+const ARGO_HOOK: &str = "argocd.argoproj.io/hook";
+const ARGO_WAVE: &str = "argocd.argoproj.io/sync-wave";
+const ARGO_OPTIONS: &str = "argocd.argoproj.io/sync-options";
+const HELM_HOOK: &str = "helm.sh/hook";
+const HELM_WEIGHT: &str = "helm.sh/hook-weight";
+const FLUX_DOMAIN: &str = "toolkit.fluxcd.io/";
+const SOPS_CIPHERTEXT: &str = "ENC[AES256_GCM,data:";
+
+/// What a hook asks for. Of several on one object, the greatest counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Hook {
+    Test,
+    Ordinary,
+    Before,
+    After,
+    Skip,
+}
+
+/// Reads an object's hooks. As in Argo CD, its own annotation overrides Helm's.
+fn hook(object: &Value) -> Result<Hook, String> {
+    let Some((key, listed)) = [ARGO_HOOK, HELM_HOOK]
+        .into_iter()
+        .find_map(|it| Some((it, meta::annotation(object, it)?)))
+    else {
+        return Ok(Hook::Ordinary);
+    };
+    let parse = |name: &str| match (key, name) {
+        (ARGO_HOOK, "PreSync") | (HELM_HOOK, "pre-install" | "pre-upgrade") => Ok(Hook::Before),
+        (ARGO_HOOK, "PostSync") | (HELM_HOOK, "post-install" | "post-upgrade") => Ok(Hook::After),
+        (ARGO_HOOK, "Sync") | (HELM_HOOK, "crd-install") => Ok(Hook::Ordinary),
+        (ARGO_HOOK, "Skip") => Ok(Hook::Skip),
+        (HELM_HOOK, "test" | "test-success" | "test-failure") => Ok(Hook::Test),
+        _ => Err(format!(
+            "annotation {key}: the hook {name:?} is not supported, because a Source runs Jobs only before and after a delivery; \
+             remove the hook's object, or annotate it with {ARGO_HOOK}: Skip"
+        )),
+    };
+    let hooks = listed
+        .split(',')
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .map(parse)
+        .collect::<Result<Vec<_>, _>>()?;
+    match hooks.iter().max().copied().unwrap_or(Hook::Ordinary) {
+        Hook::After if hooks.contains(&Hook::Before) && run::is_job(object) => Err(format!(
+            "annotation {key}: {listed:?} runs it before and after a delivery; make two Jobs of it"
+        )),
+        hook => Ok(hook),
+    }
+}
+
+/// Returns whether an object has an annotation or label of Flux's kustomize-controller.
+fn has_flux_mark(object: &Value, name: &str, value: &str) -> bool {
+    let key = format!("kustomize.{FLUX_DOMAIN}{name}");
+    [meta::annotation(object, &key), meta::label(object, &key)]
+        .into_iter()
+        .flatten()
+        .any(|it| it.eq_ignore_ascii_case(value))
+}
+
+/// Returns whether Flux or Argo CD would not delete an object.
+fn has_prune_guard(object: &Value) -> bool {
+    let mut options = meta::annotation(object, ARGO_OPTIONS)
+        .unwrap_or_default()
+        .split(',');
+    has_flux_mark(object, "prune", "disabled")
+        || options.any(|it| {
+            matches!(
+                it.trim().split_once('='),
+                Some(("Prune" | "Delete", "false" | "confirm"))
+            )
+        })
+}
+
+/// Returns the path of the first string in which `find` finds something, and what it has found.
+fn find_text<T>(value: &Value, find: &impl Fn(&str) -> Option<T>) -> Option<(String, T)> {
+    let in_field = |(field, it): (&String, &Value)| {
+        find_text(it, find).map(|(path, found)| (format!(".{field}{path}"), found))
+    };
+    let in_item = |(index, it)| find_text(it, find).map(|(path, found)| (format!("[{index}]{path}"), found));
+    let own = value.as_str().and_then(find).map(|found| (String::new(), found));
+    own.or_else(|| entries(value).find_map(in_field))
+        .or_else(|| items(value).enumerate().find_map(in_item))
+}
+
+fn refuse_ciphertext(object: &Value) -> Result<(), String> {
+    let is_ciphertext = |text: &str| text.contains(SOPS_CIPHERTEXT).then_some(());
+    let field = if meta::kind(object) == "Secret" {
+        "data"
+    } else {
+        "binaryData"
+    };
+    let encoded = entries(&object[field]).find_map(|(key, value)| {
+        is_ciphertext(&String::from_utf8_lossy(&fleet_api::secret::decode(value)?))?;
+        Some(format!(".{field}.{key}"))
+    });
+    let plain = find_text(object, &is_ciphertext).map(|it| it.0);
+    match plain
+        .or(encoded)
+        .or(object["sops"].is_object().then(|| ".sops".to_owned()))
+    {
+        Some(path) => Err(format!(
+            "{}: it is encrypted with SOPS, which a Source does not decrypt; deliver a SealedSecret or an ExternalSecret instead",
+            &path[1..]
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns the first `${NAME}` in a text, which may have a default as in `${NAME:=1}`.
+fn variable(text: &str) -> Option<String> {
+    text.match_indices("${")
+        .filter(|(start, _)| !text[..*start].ends_with('$'))
+        .find_map(|(start, _)| {
+            let (inside, _) = text[start + 2..].split_once('}')?;
+            let name = inside
+                .split(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+                .next()?;
+            (!name.is_empty()).then(|| format!("${{{name}}}"))
+        })
+}
+
+/// Returns one warning for all objects that a finding applies to.
+fn summarize(mut findings: impl Iterator<Item = String>, advice: &str) -> Option<String> {
+    let first = findings.next()?;
+    Some(match findings.count() {
+        0 => format!("{first}: {advice}"),
+        more => format!("{first} (and {more} more): {advice}"),
+    })
+}
+
+fn title(object: &Value) -> String {
+    let prefix = object["metadata"]["generateName"]
+        .as_str()
+        .filter(|_| meta::name(object).is_empty());
+    format!("{}{}", Feed::from_object(object), prefix.unwrap_or_default())
+}
+
+/// Returns the warnings about marks that have no equivalent.
+fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String> {
+    let waves = objects.iter().filter_map(|object| {
+        let key = [ARGO_WAVE, HELM_WEIGHT]
+            .into_iter()
+            .find(|it| meta::annotation(object, it).is_some_and(|it| it != "0"))?;
+        Some(format!("{} has {key}", title(object)))
+    });
+    let substituted = objects
+        .iter()
+        .filter(|it| is_for_flux && !has_flux_mark(it, "substitute", "disabled"));
+    let variables = substituted.filter_map(|object| {
+        let (path, name) = find_text(object, &variable)?;
+        // Part of a password may look like a variable.
+        let name = if meta::kind(object) == "Secret" {
+            "a variable"
+        } else {
+            &name
+        };
+        Some(format!("{} has {name} in {}", title(object), &path[1..]))
+    });
+    let order =
+        format!("objects are applied by kind; to order them, use {RUN} on a Job, or a Source with dependsOn");
+    let waves = summarize(waves, &order);
+    waves.into_iter().chain(summarize(
+        variables,
+        "variables are not substituted; use an Override with `template: true`",
+    ))
+}
+
+fn is_flux_object(object: &Value) -> bool {
+    let keys = ["annotations", "labels"]
+        .into_iter()
+        .flat_map(|it| entries(&object["metadata"][it]));
+    keys.map(|it| it.0.as_str())
+        .chain([meta::api_version(object)])
+        .any(|it| it.contains(FLUX_DOMAIN))
+}
+
+/// Makes an object one that is created, and then left to its cluster.
+fn ignore_content(object: &mut Value) {
+    let content = entries(object)
+        .map(|it| it.0.as_str())
+        .filter(|it| !["apiVersion", "kind", "metadata"].contains(it));
+    // A Secret's `stringData` is applied as `data`.
+    let pointers = content.map(|it| format!("/{}", if it == "stringData" { "data" } else { it }));
+    let own = meta::annotation(object, IGNORE_FIELDS).map(str::to_owned);
+    let pointers = Vec::from_iter(own.into_iter().chain(pointers)).join(",");
+    meta::set_annotation(object, IGNORE_FIELDS, &pointers);
+}
+
+/// Translates the marks of a directory's objects.
+///
+/// # Errors
+/// Names the first object with a mark that cannot be honored.
+pub(crate) fn translate(mut directory: Directory) -> Result<Directory, String> {
+    let (is_for_flux, mut tests) = (directory.objects.iter().any(is_flux_object), Vec::new());
+    for mut object in std::mem::take(&mut directory.objects) {
+        let name = title(&object);
+        let failed = |problem| format!("{name}: {problem}");
+        let is_disabled =
+            has_flux_mark(&object, "reconcile", "disabled") || has_flux_mark(&object, "ssa", "Ignore");
+        let hook = if is_disabled {
+            Hook::Skip
+        } else {
+            hook(&object).map_err(failed)?
+        };
+        let when = match hook {
+            Hook::Skip | Hook::Test => {
+                tests.extend((hook == Hook::Test).then(|| format!("{name} is a Helm test")));
+                directory.skipped.push(object);
+                continue;
+            }
+            Hook::Before => Some(When::Before),
+            Hook::After => Some(When::After),
+            Hook::Ordinary => None,
+        };
+        refuse_ciphertext(&object).map_err(failed)?;
+        if let Some(when) = when.filter(|_| run::is_job(&object) && meta::annotation(&object, RUN).is_none())
+        {
+            meta::set_annotation(&mut object, RUN, when.as_str());
+        }
+        if has_prune_guard(&object) {
+            meta::set_annotation(&mut object, KEEP, "true");
+        }
+        if has_flux_mark(&object, "ssa", "IfNotPresent") {
+            ignore_content(&mut object);
+        }
+        directory.objects.push(object);
+    }
+    directory
+        .warnings
+        .extend(summarize(tests.into_iter(), "tests are not delivered"));
+    directory
+        .warnings
+        .extend(warnings(&directory.objects, is_for_flux));
+    Ok(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the error, or else whether the object is skipped, our annotations on it, and the warnings.
+    fn outcome(object: Value) -> String {
+        let directory = Directory {
+            objects: vec![object],
+            ..Directory::default()
+        };
+        translate(directory).map_or_else(
+            |it| it,
+            |it| {
+                let annotations = it
+                    .objects
+                    .iter()
+                    .flat_map(|it| entries(&it["metadata"]["annotations"]));
+                let ours = annotations.filter_map(|(key, value)| {
+                    Some(format!(
+                        "{}={}",
+                        key.strip_prefix("apps.tombolo.io/")?,
+                        value.as_str()?
+                    ))
+                });
+                let skipped = it.skipped.iter().map(|_| "skipped".to_owned());
+                Vec::from_iter(skipped.chain(ours).chain(it.warnings.clone())).join("; ")
+            },
+        )
+    }
+
+    #[test]
+    fn each_mark_is_honored_or_refused_by_name() {
+        let (reconcile, ssa) = (
+            "kustomize.toolkit.fluxcd.io/reconcile",
+            "kustomize.toolkit.fluxcd.io/ssa",
+        );
+        for (kind, annotations, expected) in [
+            ("Job", json!({ARGO_HOOK: "PreSync"}), "run=before"),
+            ("Job", json!({ARGO_HOOK: "PostSync"}), "run=after"),
+            (
+                "Job",
+                json!({HELM_HOOK: "pre-install, pre-upgrade"}),
+                "run=before",
+            ),
+            ("Job", json!({HELM_HOOK: "post-upgrade,test"}), "run=after"),
+            (
+                "Job",
+                json!({HELM_HOOK: "pre-delete", ARGO_HOOK: "Skip"}),
+                "skipped",
+            ),
+            ("Job", json!({ARGO_HOOK: "PreSync", RUN: "after"}), "run=after"),
+            ("Job", json!({ARGO_HOOK: "Sync"}), ""),
+            ("Role", json!({HELM_HOOK: "pre-install,post-install"}), ""),
+            (
+                "Job",
+                json!({HELM_HOOK: "pre-install,post-install"}),
+                "Job x: annotation helm.sh/hook: \"pre-install,post-install\" runs",
+            ),
+            (
+                "Job",
+                json!({ARGO_HOOK: "PreDelete"}),
+                "Job x: annotation argocd.argoproj.io/hook: the hook \"PreDelete\"",
+            ),
+            (
+                "Role",
+                json!({ARGO_HOOK: "SyncFail"}),
+                "Role x: annotation argocd.argoproj.io/hook: the hook \"SyncFail\"",
+            ),
+            (
+                "Job",
+                json!({HELM_HOOK: "pre-upgrade,pre-rollback"}),
+                "Job x: annotation helm.sh/hook: the hook \"pre-rollback\"",
+            ),
+            ("Pod", json!({HELM_HOOK: "test"}), "skipped; Pod x is a Helm test"),
+            ("Role", json!({reconcile: "Disabled"}), "skipped"),
+            ("Role", json!({ssa: "Ignore"}), "skipped"),
+            ("Secret", json!({ssa: "IfNotPresent"}), "ignore-fields=/data"),
+            (
+                "Role",
+                json!({ARGO_OPTIONS: "Replace=true, Prune=false"}),
+                "keep=true",
+            ),
+            (
+                "Role",
+                json!({ARGO_WAVE: "-1"}),
+                "Role x has argocd.argoproj.io/sync-wave: objects are applied by kind",
+            ),
+            (
+                "Role",
+                json!({ssa: "Merge", "a": "$${NO} ${} ${HOST:=h}"}),
+                "Role x has ${HOST} in metadata.annotations.a",
+            ),
+            ("Role", json!({"a": "${HOST}"}), ""),
+        ] {
+            let api_version = if kind == "Job" { "batch/v1" } else { "v1" };
+            let metadata = json!({"name": "x", "annotations": annotations});
+            let found = outcome(
+                json!({"apiVersion": api_version, "kind": kind, "metadata": metadata, "stringData": {}}),
+            );
+            assert!(
+                found.starts_with(expected) && found.is_empty() == expected.is_empty(),
+                "{annotations}: {found}"
+            );
+        }
+    }
+
+    #[test]
+    fn ciphertext_is_found_in_any_value() {
+        let text = "password: ENC[AES256_GCM,data:AAAA,iv:AAAA,tag:AAAA,type:str]";
+        for (kind, field, value, path) in [
+            (
+                "Secret",
+                "data",
+                json!({"a": fleet_api::secret::encode(text)}),
+                "data.a",
+            ),
+            ("Secret", "stringData", json!({"a": text}), "stringData.a"),
+            (
+                "ConfigMap",
+                "binaryData",
+                json!({"a": fleet_api::secret::encode(text)}),
+                "binaryData.a",
+            ),
+            (
+                "Pod",
+                "spec",
+                json!({"containers": [{"args": ["a", text]}]}),
+                "spec.containers[0].args[1]",
+            ),
+            ("Secret", "sops", json!({"version": "3"}), "sops"),
+        ] {
+            let found =
+                outcome(json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "x"}, field: value}));
+            assert!(
+                found.starts_with(&format!("{kind} x: {path}: it is encrypted with SOPS")),
+                "{found}"
+            );
+        }
+    }
+}
