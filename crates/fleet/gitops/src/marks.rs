@@ -51,12 +51,13 @@ fn hook(object: &Value) -> Result<Hook, String> {
         .filter(|it| !it.is_empty())
         .map(parse)
         .collect::<Result<Vec<_>, _>>()?;
-    match hooks.iter().max().copied().unwrap_or(Hook::Ordinary) {
-        Hook::After if hooks.contains(&Hook::Before) && run::is_job(object) => Err(format!(
+    let hook = hooks.iter().max().copied().unwrap_or(Hook::Ordinary);
+    if hook == Hook::After && hooks.contains(&Hook::Before) && run::is_job(object) {
+        return Err(format!(
             "annotation {key}: {listed:?} runs it before and after a delivery; make two Jobs of it"
-        )),
-        hook => Ok(hook),
+        ));
     }
+    Ok(hook)
 }
 
 /// Returns whether an object has an annotation or label of Flux's kustomize-controller.

@@ -3,6 +3,7 @@
 //! [`handlers`] map the changes of all caches to jobs, and workers reconcile those ([`reconcile`]). Plans are
 //! level-triggered, so it does not matter which changes, or how many, queued a job.
 
+mod bases;
 mod dependencies;
 mod handlers;
 mod indexes;

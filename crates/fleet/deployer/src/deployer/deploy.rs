@@ -166,24 +166,28 @@ impl Deployer {
             self.config.metrics.count_problem(problem.reason());
         }
         self.config.metrics.observe_pass(started.elapsed());
-        let is_unwatched = pass
-            .unwatched
-            .iter()
-            .any(|id| finished::runs_once(id) || self.applier.watches.get(id).flatten().is_none());
         if let Outcome::After(delay) = removal {
             self.queue.add_after(key.clone(), delay);
         }
-        Ok(
-            if !problems.is_empty() || removal == Outcome::Retry || (is_unwatched && self.config.recovery) {
-                Outcome::Retry
-            } else if !self.config.recovery && (pass.is_waiting || !mounted.is_empty()) {
-                Outcome::After(UNWATCHED_PERIOD)
-            } else if !held && !has_shared && mounted.is_empty() && self.applier.watches.is_synced(key) {
-                Outcome::After(RESYNC_PERIOD)
-            } else {
-                Outcome::After(POLL_PERIOD)
-            },
-        )
+        if !problems.is_empty() || removal == Outcome::Retry {
+            return Ok(Outcome::Retry);
+        }
+        pass.is_waiting |= !mounted.is_empty();
+        Ok(self.next_pass(key, &pass, held || has_shared || !mounted.is_empty()))
+    }
+
+    /// Returns when to repeat a pass that had no problems. `needs_polling` is whether it depends on what no watch shows.
+    fn next_pass(&self, key: &ObjectKey, pass: &Pass, needs_polling: bool) -> Outcome {
+        let is_unwatched = |id| finished::runs_once(id) || self.applier.watches.get(id).flatten().is_none();
+        if self.config.recovery && pass.unwatched.iter().any(is_unwatched) {
+            Outcome::Retry
+        } else if !self.config.recovery && pass.is_waiting {
+            Outcome::After(UNWATCHED_PERIOD)
+        } else if !needs_polling && self.applier.watches.is_synced(key) {
+            Outcome::After(RESYNC_PERIOD)
+        } else {
+            Outcome::After(POLL_PERIOD)
+        }
     }
 
     /// Reads an object whose entry could not be resolved. Without its content, it is unknown whether one of another owner

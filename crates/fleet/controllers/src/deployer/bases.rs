@@ -1,0 +1,262 @@
+//! Reconciles a Base: renders its Descriptions, and stores their Payloads.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use distribution::dividing::division::{self, Division};
+use distribution::dividing::moves::MoveContext;
+use distribution::dividing::{min_available, stateful, undivided};
+use distribution::overrides::Overrides;
+use distribution::overrides::deferred::EffectiveOverrides;
+use distribution::render::base;
+use distribution::render::pack::Packing;
+use distribution::{EventKind, Feed, Next};
+use fleet_api::entry::Digest;
+use fleet_api::{apps, labels, payloads, reasons};
+use k8s_client::{ObjectKey, Outcome};
+use machinery::meta;
+use serde_json::Value;
+
+use super::indexes::lookup;
+use super::settle::BaseInputs;
+use super::{Deployer, Job};
+
+impl Deployer {
+    pub(super) async fn sync_base(&self, key: &ObjectKey) -> Outcome {
+        let live = self
+            .shared
+            .cache(&apps::BASES)
+            .get_key(key)
+            .filter(|it| !meta::is_deleting(it));
+        if let Some(base) = &live
+            && let Some(subscription) = self.subscription_of(base)
+        {
+            self.load_values(&subscription).await;
+            // Reverting an edit makes a dependency current without any write.
+            self.wake_waiting(base);
+            let plan = base::plan_sync(&subscription, &self.descriptions_of(base));
+            if plan.has_writes()
+                && self
+                    .execute(base, reasons::FAILED_SYNCING_DESCRIPTION, plan)
+                    .await
+                    == Outcome::Retry
+            {
+                return Outcome::Retry;
+            }
+        }
+        self.render_base(key).await
+    }
+
+    async fn render_base(&self, key: &ObjectKey) -> Outcome {
+        self.rendering.begin(key);
+        let Some(object) = self.shared.cache(&apps::BASES).get_key(key) else {
+            self.rendering.forget(key);
+            return Outcome::Done;
+        };
+
+        let descriptions = self.descriptions_of(&object);
+        let subscription = self.subscription_of(&object);
+        if !meta::is_deleting(&object)
+            && self.lags_behind_request(subscription.as_deref().unwrap_or_default())
+        {
+            return Outcome::Retry;
+        }
+        let (reader, feeds) = (subscription.as_deref(), Feed::all_from_spec(&object));
+        let templates = self.indexes().templates_for(reader.unwrap_or_default(), feeds);
+        let inventory = subscription.as_deref().and_then(|it| self.inventory_of(it));
+        if let Some(subscription) = subscription.as_deref().filter(|_| !meta::is_deleting(&object))
+            && let Some(outcome) = self.hold_outcome(&BaseInputs {
+                base: &object,
+                subscription,
+                inventory: inventory.as_deref(),
+                template: &lookup(&templates),
+            })
+        {
+            return outcome;
+        }
+        // A Base without a Subscription, such as a hand-made one, is not divided.
+        let division = match meta::label(&object, labels::SUBSCRIPTION_UID) {
+            Some(_) => division::for_cluster(subscription.as_deref(), inventory.as_deref(), &key.namespace),
+            None => Division::Undivided,
+        };
+        let source = self.base_source(&object, subscription.as_deref());
+        let mut rendered = source.templates(&templates);
+        let (division, withheld) = match subscription.as_deref() {
+            Some(it) => self.divide(key, it, inventory.as_deref(), &descriptions, &rendered, division),
+            None => (division, Vec::new()),
+        };
+        rendered.retain(|(feed, _)| !withheld.contains(feed));
+        let effective = match subscription.as_deref() {
+            Some(it) => self.effective_overrides(&object, it, &rendered, source.version()),
+            None => EffectiveOverrides {
+                globalizations: self.shared.cache(&apps::GLOBALIZATIONS).list(),
+                localizations: (self.shared.cache(&apps::LOCALIZATIONS)).list_namespace(&key.namespace),
+                actions: Vec::new(),
+            },
+        };
+        let clusters = self.clusters_of(&key.namespace);
+        let waiting = subscription.as_deref().and_then(|it| {
+            self.order_hold(&object, it, || {
+                !self.changed_feeds(&object, it, &rendered, &effective).is_empty()
+            })
+        });
+        let is_stored = |name: &str, digest: &Digest| self.claim_payload(name, digest);
+        let is_read = |feed: &Feed| self.reads_content(reader.unwrap_or_default(), feed);
+        let has_payloads = self.shared.cache(&payloads::PAYLOADS).has_synced();
+        let is_unrecorded = AtomicBool::new(false);
+        let revision = || {
+            let found = reader.map(|it| self.revision_of(&object, it, source.version()));
+            is_unrecorded.store(found == Some(None), Ordering::Relaxed);
+            found.flatten().unwrap_or_default()
+        };
+        let mut plan = base::plan_without(
+            &base::View {
+                tenancy: &self.tenancy(),
+                base: &object,
+                content: waiting.map_or_else(|| source.content(), base::Content::Waiting),
+                template: &self.lookup_with_dropped(reader.unwrap_or_default(), &templates),
+                descriptions: &descriptions,
+                overrides: &Overrides {
+                    globalizations: &effective.globalizations,
+                    localizations: &effective.localizations,
+                    clusters: &clusters,
+                    division: Some(&division),
+                },
+                packing: &Packing {
+                    stored: has_payloads.then_some(&is_stored),
+                    is_read: Some(&is_read),
+                    revision: Some(&revision),
+                    ..self.packing()
+                },
+            },
+            &withheld,
+        );
+        if is_unrecorded.into_inner() {
+            return Outcome::Retry;
+        }
+        let is_rendered = !meta::is_deleting(&object) && !matches!(plan.next, Next::Blocked(_));
+        if is_rendered {
+            plan.actions.splice(..0, effective.actions);
+        }
+        let outcome = self
+            .write_descriptions(&object, reader, &descriptions, plan)
+            .await;
+        if let Some(subscription) = reader.filter(|_| !matches!(outcome, Outcome::Retry)) {
+            let content = is_rendered.then(|| super::status::content_id(source.version(), &templates));
+            self.finish_rendering(&object, subscription, content);
+        }
+        outcome
+    }
+
+    async fn write_descriptions(
+        &self,
+        base: &Value,
+        subscription: Option<&Value>,
+        descriptions: &[Arc<Value>],
+        mut plan: distribution::Plan,
+    ) -> Outcome {
+        if let Some(subscription) = subscription {
+            base::add_health_checks(&mut plan, subscription);
+            if let Some(description) = base::final_description(&plan, subscription, descriptions) {
+                self.rendering.expect(&ObjectKey::from_object(base), &description);
+            }
+        }
+        match self.store_payloads(&mut plan).await {
+            Ok(()) => {
+                self.execute(base, reasons::FAILED_SYNCING_DESCRIPTION, plan)
+                    .await
+            }
+            Err(error) => self
+                .shared
+                .report_failure(base, reasons::FAILED_SYNCING_DESCRIPTION, &error),
+        }
+    }
+
+    /// Also finds the template of a feed that was dropped, which may have been annotated `keep` just before.
+    fn lookup_with_dropped<'a>(
+        &'a self,
+        subscription: &'a Value,
+        templates: &'a [(Feed, Option<Arc<Value>>)],
+    ) -> impl Fn(&Feed) -> Option<Arc<Value>> {
+        let listed = lookup(templates);
+        move |feed| {
+            let is_dropped = || templates.iter().all(|it| it.0 != *feed);
+            listed(feed).or_else(|| {
+                self.indexes()
+                    .templates()
+                    .get(subscription, feed)
+                    .filter(|_| is_dropped())
+                    .cloned()
+            })
+        }
+    }
+
+    /// Returns how to pack objects without storing any.
+    pub(super) fn packing(&self) -> Packing<'_> {
+        Packing {
+            stored: None,
+            shares_payloads: self.shared_payloads,
+            is_read: None,
+            revision: None,
+            cache: Some(&self.render_cache),
+            seal: Some(&*self.sealer),
+            rejected_size: Some(self.rejected_size.load(Ordering::Relaxed)).filter(|size| *size < usize::MAX),
+        }
+    }
+
+    /// Returns whether a health check or a custom kind's replica path reads a rendered object.
+    fn reads_content(&self, subscription: &Value, feed: &Feed) -> bool {
+        !fleet_api::outline::covers_workload(feed)
+            && (self.custom_kinds.contains(feed)
+                || distribution::status::rules_naming(subscription, feed).is_some())
+    }
+
+    /// Returns the division to render a Base with for now, and the undivided feeds to withhold.
+    fn divide(
+        &self,
+        base: &ObjectKey,
+        subscription: &Value,
+        inventory: Option<&Value>,
+        descriptions: &[Arc<Value>],
+        rendered: &[(&Feed, &Value)],
+        division: Division,
+    ) -> (Division, Vec<Feed>) {
+        let move_context = MoveContext {
+            subscription,
+            inventory,
+            namespace: &base.namespace,
+            descriptions,
+            all: &|| self.indexes().description_rows(subscription),
+            clusters: &|namespace| self.clusters_of(namespace),
+        };
+        let division = undivided::fill_missing_shares(&move_context, rendered, &self.custom_kinds, division);
+        self.delay_moves(&move_context, rendered, Job::Base(base.clone()), division)
+    }
+
+    /// Delays moves while other clusters do not run the moving replicas yet, or still run them. Returns the cluster's
+    /// division for now, and the undivided feeds to withhold.
+    fn delay_moves(
+        &self,
+        move_context: &MoveContext<'_>,
+        rendered: &[(&Feed, &Value)],
+        job: Job,
+        division: Division,
+    ) -> (Division, Vec<Feed>) {
+        let subscription = move_context.subscription;
+        self.waits.begin(meta::uid(subscription), &job);
+        let (division, delayed) = stateful::delay(move_context, rendered, division);
+        let (division, held) = min_available::hold(move_context, division);
+        if delayed.is_empty() && held.is_empty() {
+            self.waits.end(meta::uid(subscription), &job);
+        }
+        let undivided = delayed.iter().filter(|it| division.share(&it.feed).is_none());
+        let withheld = undivided.map(|it| it.feed.clone()).collect();
+        let delayed = delayed.iter().map(ToString::to_string);
+        for note in delayed.chain(held.iter().map(ToString::to_string)) {
+            self.shared
+                .context
+                .record(subscription, EventKind::Normal, reasons::MOVE_HELD, &note);
+        }
+        (division, withheld)
+    }
+}
