@@ -3,6 +3,7 @@
 use fleet_api::entry::Digest;
 use fleet_api::{annotations, labels, secret};
 use k8s_client::ObjectKey;
+use machinery::json::serialize;
 use machinery::meta;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -71,7 +72,7 @@ impl Desired {
         }
         meta::ensure_annotations(&mut object)
             .retain(|key, _| key != annotations::KUBECTL_LAST_APPLIED && !MARKERS.contains(&key.as_str()));
-        let hash = Digest::from_bytes(object.to_string().as_bytes()).hex()[..32].to_owned();
+        let hash = Digest::from_bytes(serialize(&object).as_bytes()).hex()[..32].to_owned();
         Self {
             id,
             object,
@@ -113,7 +114,7 @@ impl Desired {
         }
         // Clusternet's agent and the client-side fallback compute their patches from this. It omits the markers, which
         // that agent would otherwise remove.
-        let applied = redacted(&object).as_ref().unwrap_or(&object).to_string();
+        let applied = serialize(redacted(&object).as_ref().unwrap_or(&object));
         self.mark(&mut object, live);
         if applied.len() <= LAST_APPLIED_LIMIT {
             meta::set_annotation(&mut object, annotations::LAST_APPLIED, &applied);

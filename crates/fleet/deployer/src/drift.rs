@@ -42,15 +42,16 @@ pub(crate) fn view(live: Value) -> Value {
         live["metadata"][EXPOSES_VALUES] = json!(true);
     }
     let managed = meta::ensure_metadata(&mut live).remove("managedFields");
-    let managed = managed.unwrap_or_default();
-    if let Some(ours) = items(&managed).find(|entry| fields::is_our_apply(entry)) {
+    let mut managed = managed.unwrap_or_default();
+    let ours = items(&managed).position(fields::is_our_apply);
+    if let Some(ours) = ours {
+        live["metadata"][SERVER_SIDE_ONLY] = json!(!items(&managed).any(fields::is_client_side));
         // Clusternet's agent rewrites the last applied configuration even when the hub pushes. That is not drift.
-        let mut owned = ours["fieldsV1"].clone();
+        let mut owned = managed[ours]["fieldsV1"].take();
         if let Some(Value::Object(all)) = owned.pointer_mut("/f:metadata/f:annotations") {
             all.remove(&format!("f:{}", annotations::LAST_APPLIED));
         }
         live["metadata"][OWNED_FIELDS] = json!(hash_of(&owned));
-        live["metadata"][SERVER_SIDE_ONLY] = json!(!items(&managed).any(fields::is_client_side));
     }
     if let Some(all) = live["metadata"]
         .get_mut("annotations")

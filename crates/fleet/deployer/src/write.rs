@@ -107,13 +107,10 @@ impl<'a> Writer<'a> {
             Some(live) => Some(self.client_side(&configuration, Some(live)).await?),
             None => None,
         };
-        match self
-            .server_side(configuration.clone(), patched.as_ref().or(live))
-            .await
-        {
+        match self.server_side(configuration, patched.as_ref().or(live)).await {
             Err(error) if error.api().is_some_and(step::needs_client_side) => match patched {
                 Some(patched) => Ok(patched),
-                None => self.client_side(&configuration, live).await,
+                None => self.client_side(&self.desired.configuration(live), live).await,
             },
             response => response,
         }

@@ -842,7 +842,7 @@ fn request(
     if body.is_some() {
         builder = builder.header(header::CONTENT_TYPE, content_type);
     }
-    let bytes = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
+    let bytes = Bytes::from(body.map(machinery::json::serialize).unwrap_or_default());
     builder
         .body(Full::new(bytes))
         .map_err(|error| Error::InvalidResponse {

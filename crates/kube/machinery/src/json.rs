@@ -27,6 +27,11 @@ pub fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> + Clone
     value.as_object().into_iter().flatten()
 }
 
+/// Returns the same text as `to_string`, which is slower because it writes through a formatter.
+pub fn serialize(value: &Value) -> String {
+    serde_json::to_string(value).expect("a value has only string keys")
+}
+
 /// Compares values, treating `1` and `1.0` as the same number.
 pub fn equal(left: &Value, right: &Value) -> bool {
     match (left, right) {
