@@ -11,7 +11,7 @@ RUN CGO_ENABLED=0 go install -ldflags "-s -w" sigs.k8s.io/kustomize/kustomize/v5
 
 # The release workflow runs `cargo xtask dist` in this stage.
 FROM rust:1.95-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends nftables git openssh-client python3-venv
+RUN apt-get update && apt-get install -y --no-install-recommends nftables git openssh-client libnss-wrapper python3-venv
 # Zig links the programs against an older glibc than this image's.
 RUN python3 -m venv /opt/zig && /opt/zig/bin/pip install --no-cache-dir cargo-zigbuild==0.24.1 ziglang==0.15.2
 ENV PATH=/opt/zig/bin:$PATH

@@ -2,7 +2,7 @@
 # git-server.sh install     unpacks Debian's lighttpd and sshd; installing them would start services
 # git-server.sh DIR HTTP_PORT [HTTPS_PORT [SSH_PORT]]     serves the bare repositories in DIR/repos until it is ended:
 #   http://127.0.0.1:PORT/NAME.git                 to anybody
-#   https://127.0.0.1:PORT/NAME.git                to deploy:s3cr3t-word; the CA is DIR/ca.crt
+#   https://127.0.0.1:PORT/NAME.git                to deploy or x-access-token, with s3cr3t-word; the CA is DIR/ca.crt
 #   ssh://USER@127.0.0.1:PORT/DIR/repos/NAME.git   to DIR/identity and DIR/identity-protected (s3cr3t-word); see DIR/known_hosts
 # A restart keeps the keys. SSH needs user namespaces.
 set -euo pipefail
@@ -49,7 +49,7 @@ if [ -n "$https" ]; then
     certificate ca
     certificate server -CA ca.crt -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE
   fi
-  echo "deploy:$secret" >users
+  printf '%s\n' {deploy,x-access-token}:$secret >users
   cat >>lighttpd.conf <<END
 \$SERVER["socket"] == "127.0.0.1:$https" {
   ssl.engine = "enable"

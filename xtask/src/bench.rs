@@ -5,7 +5,8 @@ use std::process::Command;
 use crate::{realkube, shell};
 
 pub(crate) fn run(names: &[&str]) -> anyhow::Result<()> {
-    let directory = realkube::build(&[&realkube::CLUSTER[..], &["oidc-provider"]].concat())?;
+    let directory =
+        realkube::build(&[&realkube::CLUSTER[..], &["oidc-provider", "kustomize", "helm4"]].concat())?;
     // Together, so that what both depend on is built once.
     let build = [
         "build",

@@ -190,6 +190,16 @@ fn source_tools(kustomize: Option<PathBuf>) -> anyhow::Result<Vec<(PathBuf, Path
             )),
         }
     }
+    // It gives ssh a user for an ID that is not in /etc/passwd, and is installed beside the C library.
+    let mut beside = libraries(Path::new("/bin/sh"))?
+        .into_iter()
+        .map(|it| it.with_file_name("libnss_wrapper.so"));
+    match beside.find(|it| it.is_file()) {
+        Some(library) => programs.push((library.clone(), library)),
+        None => shell::complain(
+            "warning: libnss-wrapper is not installed and is left out: SSH will fail under another user ID",
+        ),
+    }
     if let Some(git) = installed("git") {
         let folder = shell::output(Command::new(git).arg("--exec-path").env_remove("GIT_EXEC_PATH"))?;
         for name in ["git-remote-http", "git-remote-https"] {

@@ -17,7 +17,7 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 23] = [
+const LONG_TESTS: [&str; 24] = [
     // Three clusters with real kubelets, through crashes and upgrades.
     "first_hour::readme::the_roles_run_as_pods",
     // The embedded control plane's compatibility with Kubernetes, and its limits.
@@ -43,6 +43,7 @@ const LONG_TESTS: [&str; 23] = [
     // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
     "console::shared::two_teams_share_a_console_in_the_browser",
     "edge::certificates::",
+    "first_hour::gitops::migration::",
     "first_hour::gitops::waiting::",
     "pools::raven_proxy::",
     "pools::real_nodes::",

@@ -9,6 +9,7 @@ mod binding;
 pub(crate) mod data;
 mod overrides;
 mod placing;
+mod repositories;
 pub(crate) mod setup;
 mod sources;
 mod table;
@@ -37,10 +38,11 @@ enum Part {
     Overrides,
     /// Idle Sources, a push, and the status of a template.
     Sources,
+    Repositories,
 }
 
 impl Part {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Placement,
         Self::Embedded,
         Self::Real,
@@ -48,6 +50,7 @@ impl Part {
         Self::Teams,
         Self::Overrides,
         Self::Sources,
+        Self::Repositories,
     ];
 
     fn parse(name: &str) -> anyhow::Result<Self> {
@@ -56,7 +59,7 @@ impl Part {
             .find(|part| format!("{part:?}").eq_ignore_ascii_case(name));
         found.with_context(|| {
             format!(
-                "unknown part \"{name}\": placement, embedded, real, clusternet, teams, overrides or sources"
+                "unknown part \"{name}\": placement, embedded, real, clusternet, teams, overrides, sources or repositories"
             )
         })
     }
@@ -90,6 +93,11 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
                 "fleet sources",
                 "One run",
                 &sources::run(realkube, scratch).await?,
+            )?,
+            Part::Repositories => crate::page::write(
+                "fleet repositories",
+                "One run",
+                &repositories::run(realkube, scratch).await?,
             )?,
             Part::Real => {
                 let program = servers::tombolo()?;
@@ -128,7 +136,7 @@ pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyh
             }
         }
     }
-    if matches!(names, ["teams" | "overrides" | "sources"]) {
+    if matches!(names, ["teams" | "overrides" | "sources" | "repositories"]) {
         return Ok(());
     }
     let table = table.print();

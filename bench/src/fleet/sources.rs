@@ -37,7 +37,7 @@ pub(super) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<Strin
     Ok(table)
 }
 
-fn shell(folder: &Path, script: &str) -> anyhow::Result<()> {
+pub(super) fn shell(folder: &Path, script: &str) -> anyhow::Result<()> {
     let script = format!(
         "git() {{ command git -c user.name=Bench -c user.email=bench@example.com \"$@\"; }}; {script}"
     );
@@ -58,7 +58,7 @@ async fn get(client: &mut Client, path: &str) -> anyhow::Result<Value> {
     )?)
 }
 
-async fn until(
+pub(super) async fn until(
     client: &mut Client,
     path: &str,
     pause: Duration,

@@ -1,9 +1,10 @@
 //! Builds the HelmChart and the Override of `apply --chart`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use application::applied;
 use application::manifest::ParseError;
+use distribution::attachment::{self, Archives};
 use distribution::overrides::scoped::merge_values;
 use fleet_api::apps::HELM_CHARTS;
 use fleet_api::overrides::OVERRIDES;
@@ -19,9 +20,9 @@ use fleet_client::{Namespaces, Scope};
 /// A chart that is named on the command line.
 #[derive(Debug, Clone)]
 pub struct ChartOptions {
-    /// The repository's URL, followed by `/` and the chart's name.
+    /// The repository's URL, followed by `/` and the chart's name, or else the chart's directory.
     pub reference: String,
-    pub version: String,
+    pub version: Option<String>,
     /// Values files, of which a later one wins. Without any, the values stay, as with `helm upgrade`.
     pub values: Vec<PathBuf>,
 }
@@ -32,9 +33,7 @@ impl ChartOptions {
     /// # Errors
     /// Returns an [`Error`] for an invalid reference or file, and if an existing release would move.
     pub async fn source(&self, hub: &mut Hub, subscription: &SubscriptionName) -> Result<Source, Error> {
-        let (repo, chart) = split_reference(&self.reference).ok_or_else(|| {
-            Error::Usage("--chart: expected a repository's URL and a name, such as https://charts.example.com/web or oci://example.com/charts/web".to_owned())
-        })?;
+        let (mut spec, archives) = self.locate().await?;
         let target = hub
             .scope
             .list_namespace(&HELM_CHARTS)
@@ -68,7 +67,7 @@ impl ChartOptions {
                 "HelmChart {subscription} is installed in namespace {current:?}, and moving it to {target:?} would uninstall it; pass -n {current}, or remove it first with `tombolo delete --subscription {subscription}`"
             )));
         }
-        let spec = json!({"repo": repo, "chart": chart, "version": self.version, "targetNamespace": target});
+        spec["targetNamespace"] = json!(target);
         if current.is_none() {
             warn_of_second_release(hub, &spec).await;
         }
@@ -81,12 +80,55 @@ impl ChartOptions {
             )
         };
         let overriding = overriding.map(|spec| object(OVERRIDES, spec));
-        Ok(Source::Objects(
-            overriding
-                .into_iter()
-                .chain([object(HELM_CHARTS, spec)])
-                .collect(),
-        ))
+        let mut objects = Vec::from_iter(overriding.into_iter().chain([object(HELM_CHARTS, spec)]));
+        objects.extend(attachment::for_charts(
+            &subscription.namespace,
+            objects.iter(),
+            &archives,
+        ));
+        Ok(Source::Objects(objects))
+    }
+
+    /// Returns the fields of the HelmChart that say which chart it is, and the archive of a directory.
+    async fn locate(&self) -> Result<(Value, Archives), Error> {
+        let usage = |text: &str| Err(Error::Usage(text.to_owned()));
+        let directory = Path::new(&self.reference)
+            .canonicalize()
+            .ok()
+            .filter(|it| it.is_dir());
+        match (split_reference(&self.reference), directory, &self.version) {
+            (Some((repo, chart)), _, Some(version)) => Ok((
+                json!({"repo": repo, "chart": chart, "version": version}),
+                Archives::new(),
+            )),
+            (Some(_), _, None) => usage("--chart: a chart from a repository needs --version"),
+            (None, Some(_), Some(_)) => {
+                usage("--version: a chart's directory has only the version in its Chart.yaml")
+            }
+            (None, Some(directory), None) => {
+                let omitted = self.values.iter().filter_map(|it| it.canonicalize().ok());
+                let omitted = omitted.filter(|it| !it.ends_with("values.yaml")).collect();
+                let chart = gitops::Chart {
+                    root: "/".into(),
+                    directory,
+                    omitted,
+                    plain_http: false,
+                };
+                let (packed, mut spec) = (
+                    chart
+                        .pack(&helm::Helm::new(helm::Options::default()))
+                        .await
+                        .map_err(Error::Failed)?,
+                    json!({}),
+                );
+                packed.write_to(&mut spec);
+                Ok((spec, Archives::from([(packed.digest, packed.archive)])))
+            }
+            (None, None, _) => usage(
+                "--chart: expected a directory, or a repository's URL and a name, such as https://charts.example.com/web or \
+                 oci://example.com/charts/web",
+            ),
+        }
     }
 
     fn read_values(&self, hub: &Hub) -> Result<Value, Error> {

@@ -59,7 +59,7 @@ pub use metadata::edit_metadata;
 pub use node_kubeconfig::node_kubeconfig;
 pub use objects::{Source, read};
 pub use output::Format;
-pub use plan::{plan, plan_source, render};
+pub use plan::{PlanFormat, plan, plan_source, render};
 pub use rollout::{Follow, rollout_action, rollout_approve, rollout_history, rollout_status};
 pub use scale::scale;
 pub use status::{StatusOptions, status};

@@ -1,9 +1,12 @@
 //! The demo's Source, and the Git repository in the data directory that it reads.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
+use std::{fs, io};
 
+use fleet_api::annotations::APPROVE;
+use fleet_api::rollouts::{ROLLOUTS, Rollout};
 use fleet_api::sources::{SOURCES, Source};
 use k8s_client::{Client, Patch};
 use serde_json::json;
@@ -13,7 +16,35 @@ use crate::demo::LABEL;
 
 const NAME: &str = "baseline";
 const DIRECTORY: &str = "demo-repository";
-const CONTENT: &str = include_str!("../../../../examples/demo/source/baseline.yaml");
+/// The label that chooses a member's directory.
+const STAGE: &str = "stage";
+const ROLLOUT: &str = include_str!("../../../../examples/demo/source/base/rollout.yaml");
+const PRODUCTION: &str = include_str!("../../../../examples/demo/source/overlays/production/baseline.yaml");
+const STAGING: &str = include_str!("../../../../examples/demo/source/overlays/staging/baseline.yaml");
+/// How long the demo waits for its Rollout.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the label of a simulated member. The first is for staging.
+pub(crate) fn stage(member: &str) -> (String, String) {
+    let stage = if member == "member-1" {
+        "staging"
+    } else {
+        "production"
+    };
+    (STAGE.to_owned(), stage.to_owned())
+}
+
+fn write_overlays(root: &Path) -> io::Result<()> {
+    fs::create_dir(root.join("base"))?;
+    fs::write(root.join("base/rollout.yaml"), ROLLOUT)?;
+    for (stage, content) in [("staging", STAGING), ("production", PRODUCTION)] {
+        let overlay = root.join("overlays").join(stage);
+        fs::create_dir_all(&overlay)?;
+        fs::write(overlay.join("baseline.yaml"), content)?;
+        std::os::unix::fs::symlink("../../base/rollout.yaml", overlay.join("rollout.yaml"))?;
+    }
+    Ok(())
+}
 
 /// Returns the only local repository that the demo's hub reads without `--allow-local-sources`.
 pub fn demo_repository(data_dir: &Path) -> PathBuf {
@@ -21,9 +52,13 @@ pub fn demo_repository(data_dir: &Path) -> PathBuf {
 }
 
 /// Works without the user's Git configuration, which may ask for a signature or run hooks.
-fn create_repository(path: &Path) -> io::Result<()> {
+fn create_repository(path: &Path, has_overlays: bool) -> io::Result<()> {
     let draft = tempfile::tempdir_in(path.parent().unwrap_or(path))?;
-    std::fs::write(draft.path().join("baseline.yaml"), CONTENT)?;
+    if has_overlays {
+        write_overlays(draft.path())?;
+    } else {
+        fs::write(draft.path().join("baseline.yaml"), PRODUCTION)?;
+    }
     let steps: [&[&str]; 3] = [
         &["init", "--initial-branch=main"],
         &["add", "."],
@@ -47,7 +82,7 @@ fn create_repository(path: &Path) -> io::Result<()> {
             ));
         }
     }
-    std::fs::rename(draft.path(), path)
+    fs::rename(draft.path(), path)
 }
 
 /// Creates the Source at the first start. Later it follows a data directory that was moved or restored. Returns a line
@@ -63,8 +98,12 @@ pub(crate) async fn ensure(
     if !url.map_or(is_first_start, |it| it.ends_with(DIRECTORY)) {
         return Ok(None);
     }
+    // The Source of an earlier release's demo reads the root.
+    let has_overlays = live
+        .as_ref()
+        .is_none_or(|it| Source::view(it).spec().path().is_some());
     if !path.exists()
-        && let Err(error) = create_repository(&path)
+        && let Err(error) = create_repository(&path, has_overlays)
     {
         return Ok(Some(format!(
             "the sample Source is left out, because git failed: {error}"
@@ -78,10 +117,37 @@ pub(crate) async fn ensure(
             .await?;
     } else {
         source["spec"]["clusterSelector"] = json!({"matchLabels": {LABEL.0: LABEL.1}});
+        source["spec"]["path"] = json!(format!("overlays/{{{{ .cluster.labels.{STAGE} }}}}"));
         admin.create(&SOURCES, namespace, &source).await?;
     }
     Ok(Some(format!(
         "the Source {NAME} follows {}",
         data_dir.join(DIRECTORY).display()
     )))
+}
+
+/// Approves the first commit for production, so that the demo starts with everything delivered. With `wait`, the Rollout
+/// may not exist yet.
+pub(crate) async fn approve_first_commit(admin: &Client, wait: bool) -> Result<(), Error> {
+    let (deadline, namespace) = (tokio::time::Instant::now() + TIMEOUT, Some("default"));
+    loop {
+        let rollout = admin
+            .get_opt(&ROLLOUTS, namespace, NAME)
+            .await?
+            .unwrap_or_default();
+        let status = Rollout::view(&rollout).status();
+        if let Some(version) = status
+            .target_version()
+            .filter(|_| status.stable_version().is_none())
+        {
+            let patch = json!({"metadata": {"annotations": {APPROVE: format!("{version}/production")}}});
+            admin
+                .patch(&ROLLOUTS, namespace, NAME, None, Patch::Merge, &patch)
+                .await?;
+        }
+        if !wait || status.target_version().is_some() || tokio::time::Instant::now() > deadline {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }

@@ -206,7 +206,7 @@ async fn start(
         .collect();
     names.retain(|name| !removed.contains(&name.as_str()));
     let mut watcher = Watcher::start(&admin, hub, names.clone()).await;
-    let mut has_sample = config.demo;
+    let (mut has_sample, mut is_new) = (config.demo, false);
     if config.demo {
         let sample = demo::create_sample(&admin).await?;
         print_line(format!("{:>8}  {sample}", format_duration(started.elapsed())))?;
@@ -214,6 +214,9 @@ async fn start(
             print_line(format!("{:>8}  {line}", format_duration(started.elapsed())))?;
         }
         has_sample = sample.deleted.is_empty();
+        is_new = !sample.was_stored
+            && !names.is_empty()
+            && demo_source::demo_repository(&config.data_dir).exists();
         watcher.set_templates(sample.objects);
     }
     let deadline = config.exit_when_ready.then(|| started + READY_TIMEOUT);
@@ -239,6 +242,7 @@ async fn start(
         watcher.wait_for_sample(deadline).await.map_err(not_ready)?;
         step("nginx runs in all of them")?;
     }
+    demo_source::approve_first_commit(&admin, is_new).await?;
     let is_searchable = is_searchable(config, &admin, names.len()).await;
     if is_searchable {
         step(&search::sample_query(&admin).await)?;
@@ -307,7 +311,10 @@ async fn start_members(
             name: name.clone(),
             nodes: MEMBER_NODES,
             allow_all: config.demo,
-            labels: [(demo::LABEL.0.to_owned(), demo::LABEL.1.to_owned())].into(),
+            labels: [(demo::LABEL.0.to_owned(), demo::LABEL.1.to_owned())]
+                .into_iter()
+                .chain(config.demo.then(|| demo_source::stage(name)))
+                .collect(),
             token: token.clone(),
             encryption_config: config.settings.encryption_config.clone(),
         };

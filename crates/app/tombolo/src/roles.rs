@@ -129,10 +129,11 @@ fn scheduler_config(args: &SchedulerArgs, env: &Env) -> anyhow::Result<::schedul
 
 pub(crate) async fn extensions(
     sources: &crate::args::SourceControllerArgs,
+    helm: &helm::Helm,
     demo_repository: Option<std::path::PathBuf>,
 ) -> Result<Vec<Arc<dyn ::controllers::Extension>>, Failure> {
     Ok(vec![
-        crate::sources::controller(sources, demo_repository).await?,
+        crate::sources::controller(sources, helm, demo_repository).await?,
         Arc::new(fleet_status::monitoring::Exporter::default()),
     ])
 }
@@ -140,7 +141,7 @@ pub(crate) async fn extensions(
 pub(crate) async fn controllers(args: ControllersArgs, shutdown: CancellationToken) -> Result<(), Failure> {
     let env = Env::system();
     let mut config = controllers_config(&args, &env).map_err(Failure::usage)?;
-    config.extensions = extensions(&args.sources, None).await?;
+    config.extensions = extensions(&args.sources, &config.helm, None).await?;
     let client = client(&args.role.cluster).await?;
     let cluster_api = match &args.cluster_api_kubeconfig {
         Some(path) => Some(from_kubeconfig(path).await?),

@@ -115,15 +115,10 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             // The hub keeps running if its output is closed.
             let mut out = CommandOutput::new(std::io::stdout(), OnWriteError::Continue);
             let console = crate::console::serve_for_up(&args).await?;
-            let config = UpConfig {
-                console,
-                extensions: roles::extensions(
-                    &args.sources,
-                    Some(standalone::demo_repository(&args.data_dir)),
-                )
-                .await?,
-                ..up_config(*args).map_err(Failure::usage)?
-            };
+            let (sources, demo) = (args.sources.clone(), standalone::demo_repository(&args.data_dir));
+            let mut config = up_config(*args).map_err(Failure::usage)?;
+            config.extensions = roles::extensions(&sources, &config.helm, Some(demo)).await?;
+            config.console = console;
             let result = standalone::up(config, Env::system(), shutdown_on_signal()?, &mut out).await;
             out.finish(result.map_err(Failure::from))
         }
@@ -452,7 +447,9 @@ async fn run_in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
 }
 
 async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let helm = helm::Helm::new(helm::Options::default());
     let mut options = PlanOptions {
+        helm: Some(helm.clone()),
         placement: roles::placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?,
         custom_kinds: args.replica_path,
         siblings: Vec::new(),
@@ -487,14 +484,14 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             && directory.is_dir()
             && let Some(source) = cli::sources::of_subscription(&hub, name).await?
         {
-            let read = gitops::render_checkout(&source, directory)
+            let read = gitops::render_checkout(&source, directory, &helm)
                 .await
                 .map_err(cli::Error::Failed)?;
-            options.siblings = gitops::sibling_feeds(&hub, &source, directory).await?;
-            return cli::plan_source(&hub, &source, read, options, &args.output.output, out).await;
+            options.siblings = gitops::sibling_feeds(&hub, &source, directory, &helm).await?;
+            return cli::plan_source(&hub, &source, read, options, &args.output, out).await;
         }
         sources.extend(args.source.sources(&mut hub, subscription).await?);
-        cli::plan(&hub, &sources, intent, &options, &args.output.output, out).await
+        cli::plan(&hub, &sources, intent, &options, &args.output, out).await
     };
     diff_exit_code(plan.await)
 }

@@ -15,6 +15,7 @@ use crate::run::{Failure, hub_in};
 
 pub(crate) async fn controller(
     args: &SourceControllerArgs,
+    helm: &helm::Helm,
     demo_repository: Option<std::path::PathBuf>,
 ) -> Result<Arc<dyn controllers::Extension>, Failure> {
     let webhooks = match args.source_webhook_address {
@@ -27,6 +28,7 @@ pub(crate) async fn controller(
         } else {
             LocalRepositories::Only(demo_repository)
         },
+        helm: helm.clone(),
         webhooks: webhooks.into(),
     }))
 }
@@ -50,7 +52,7 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
         SourceCommand::Add(args) => (
             Operation::Add {
                 spec: args.spec(),
-                to: args.to.unwrap_or_else(ClusterSelector::all),
+                to: args.to.or(args.to_all.then(ClusterSelector::all)),
             },
             args.target,
         ),

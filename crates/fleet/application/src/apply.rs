@@ -447,6 +447,9 @@ impl ApplyPlan {
 }
 
 fn report(observer: &mut dyn Observer, title: &str, result: WriteResult) -> Result<(), Error> {
+    if fleet_api::attachments::is_attachment(&Feed::from_object(&result.object)) {
+        return Ok(());
+    }
     Ok(observer.notify(Event::Written { title, result })?)
 }
 

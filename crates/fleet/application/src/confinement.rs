@@ -34,6 +34,17 @@ impl<'a> Confinement<'a> {
         Ok(Self { hub, owner, own })
     }
 
+    /// Returns the Team that provides an object, which is then a Namespace.
+    pub(crate) fn provider(&self, desired: &DesiredObject) -> Option<&str> {
+        let feed = Feed::from_object(&desired.object);
+        let mut teams = self.owner.team().into_iter().chain(&self.own);
+        Some(
+            &teams
+                .find(|it| feed.namespace.is_empty() && it.contains(&feed))?
+                .team,
+        )
+    }
+
     /// Removes the Namespaces that a Team provides from the files, and from the feeds of the Subscriptions in them.
     pub fn skip_namespaces(
         &self,
@@ -42,17 +53,14 @@ impl<'a> Confinement<'a> {
         let mut skipped = Vec::new();
         all.retain(|desired| {
             let Ok(desired) = desired else { return true };
-            let feed = Feed::from_object(&desired.object);
-            let mut teams = self.owner.team().into_iter().chain(&self.own);
-            let Some(bounds) = teams.find(|it| feed.namespace.is_empty() && it.contains(&feed)) else {
+            let Some(team) = self.provider(desired) else {
                 return true;
             };
             self.hub.warn(&format!(
-                "{} is skipped: Team {:?} provides it, and it stays in the clusters",
+                "{} is skipped: Team {team:?} provides it, and it stays in the clusters",
                 desired.title(),
-                bounds.team
             ));
-            skipped.push(feed);
+            skipped.push(Feed::from_object(&desired.object));
             false
         });
         for subscription in all.iter_mut().flatten().filter(|it| it.resource == SUBSCRIPTIONS) {

@@ -25,6 +25,7 @@ const SERVER_METADATA: [&str; 8] = [
 ];
 
 /// The desired state of an object, from a file.
+#[derive(Clone)]
 pub struct DesiredObject {
     pub resource: ApiResource,
     pub namespace: Option<String>,
@@ -61,6 +62,10 @@ impl DesiredObject {
                 for_object(discovery, &gvk, has_namespace)?
             }
         };
+        if resource.kind != gvk.kind {
+            let problem = format!("kinds are case-sensitive; write {}", resource.kind);
+            return Err(Error::invalid(&Feed::from_object(&object), problem));
+        }
         fleet_api::run::name_job(&mut object);
         fleet_api::run::When::parse(&object)
             .map_err(|problem| Error::invalid(&Feed::from_object(&object), problem))?;
@@ -219,9 +224,18 @@ pub fn resolve(
     objects: Vec<Value>,
 ) -> Vec<Result<DesiredObject, Error>> {
     let (crds, rest): (Vec<Value>, Vec<Value>) = objects.into_iter().partition(is_crd);
-    let objects = crds.clone().into_iter().chain(rest);
-    let crds: Vec<Arc<Value>> = crds.into_iter().map(Arc::new).collect();
+    resolve_in_order(discovery, scope, crds.into_iter().chain(rest).collect())
+}
+
+/// Like [`resolve`], in the order of the objects.
+pub(crate) fn resolve_in_order(
+    discovery: &ApiDiscovery,
+    scope: &Scope,
+    objects: Vec<Value>,
+) -> Vec<Result<DesiredObject, Error>> {
+    let crds = Vec::from_iter(objects.iter().filter(|it| is_crd(it)).cloned().map(Arc::new));
     objects
+        .into_iter()
         .map(|object| DesiredObject::new(discovery, scope, &crds, object))
         .collect()
 }

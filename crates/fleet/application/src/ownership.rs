@@ -35,6 +35,10 @@ pub enum OwnershipError {
     Ambiguous { object: String, users: Vec<String> },
     #[error("{object} is not a feed of subscription {subscription:?}")]
     NotAFeed { object: String, subscription: String },
+    #[error(
+        "{object} comes from a directory for each cluster of subscription {subscription:?}; change the repository, or add an Override"
+    )]
+    PerCluster { object: String, subscription: String },
 }
 
 impl From<OwnershipError> for Error {
@@ -273,15 +277,40 @@ impl Contents {
 
     /// Returns those of the selected `objects` that are to be changed. A selector means only those of the application.
     pub fn retain_own(&self, hub: &Hub, objects: &mut Vec<ObjectRef>) {
-        objects.retain(|it| hub.application().is_none() || self.connect(hub, it).is_ok());
+        objects.retain(|it| hub.application().is_none() || self.owner(hub, it).is_ok());
     }
 
     /// Returns the connection with which to change an object: for the application of `hub` or of its kubeconfig, or else
     /// for its only content.
     ///
     /// # Errors
-    /// If that application does not deliver it, or none is named and it has several contents.
+    /// If that application does not deliver it, or none is named and it has several contents. Also if its clusters get it
+    /// from their directories, and so might not get the change.
     pub fn connect(&self, hub: &Hub, object: &ObjectRef) -> Result<Hub, Error> {
+        let hub = self.owner(hub, object)?;
+        let users = self.users(
+            &object.resource.kind,
+            object.namespace.as_deref().unwrap_or_default(),
+            &object.name,
+        );
+        let is_changed = |name: &String| {
+            hub.application().is_none_or(|it| it.to_string() == *name) && users.iter().any(|it| it.0 == *name)
+        };
+        let with_directories = self
+            .0
+            .iter()
+            .filter(|it| fleet_api::attachments::has_directories(it));
+        match with_directories.map(namespaced_name).find(is_changed) {
+            Some(subscription) => Err(OwnershipError::PerCluster {
+                object: object.title(),
+                subscription,
+            }
+            .into()),
+            None => Ok(hub),
+        }
+    }
+
+    fn owner(&self, hub: &Hub, object: &ObjectRef) -> Result<Hub, Error> {
         let users = self.users(
             &object.resource.kind,
             object.namespace.as_deref().unwrap_or_default(),

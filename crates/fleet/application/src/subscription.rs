@@ -170,7 +170,9 @@ impl SubscriptionArgs {
     ) -> Result<(), Error> {
         let (name, feeds) = (self.name.to_string(), Feed::all_from_spec(desired));
         for feed in live.map(Feed::all_from_spec).unwrap_or_default() {
-            if !feeds.iter().any(|other| other.is_same(&feed)) {
+            if !feeds.iter().any(|other| other.is_same(&feed))
+                && !fleet_api::attachments::is_attachment(&feed)
+            {
                 observer.notify(Event::FeedDropped {
                     feed: &feed,
                     subscription: &self.name,

@@ -129,6 +129,16 @@ fn effective_dry_run(hub: &Hub, desired: &DesiredObject, dry_run: DryRunMode) ->
     reject_null_selectors(&desired.object)?;
     let invalid = |problem: String| Error::invalid(&Feed::from_object(&desired.object), problem);
     hub::validate(&Value::Null, &desired.object).map_err(invalid)?;
+    let spec = fleet_api::overrides::Override::view(&desired.object).spec();
+    if desired.resource == OVERRIDES
+        && !spec.values_files().is_empty()
+        && spec.values_file_contents().is_empty()
+    {
+        return Err(invalid(
+            "spec.valuesFiles: only a Source reads these files; use spec.values or spec.valuesFrom"
+                .to_owned(),
+        ));
+    }
     if desired.resource == fleet_api::apps::HELM_CHARTS {
         deployer::DriftPolicy::of(&desired.object).map_err(invalid)?;
     }

@@ -163,6 +163,22 @@ impl Contents {
         }
     }
 
+    /// Returns the object of a reference, and does not keep its payload.
+    ///
+    /// # Errors
+    /// See [`ContentError`].
+    pub async fn fetch_once(
+        &self,
+        description: &ObjectKey,
+        reference: &Reference,
+    ) -> Result<Value, ContentError> {
+        let once = Self {
+            held: Arc::default(),
+            ..self.clone()
+        };
+        once.payload(description, reference).await
+    }
+
     /// Decrypts an entry.
     ///
     /// # Errors

@@ -109,6 +109,23 @@ fn exclude_added_selector_keys(object: &mut Value, live: &Value) {
     }
 }
 
+/// Sets the keys to null that Helm has written to a Secret, and that its manifest no longer has. Helm cannot remove a key
+/// of `stringData`, because the server stores it in `data`.
+fn exclude_stale_secret_keys(object: &mut Value, live: &Value) {
+    let managed = machinery::json::items(&live["metadata"]["managedFields"]).map(|it| &it["fieldsV1"]);
+    let of_helm = managed.filter(|it| {
+        it["f:metadata"]["f:annotations"]
+            .get(format!("f:{RELEASE_NAME}"))
+            .is_some()
+    });
+    let keys = of_helm
+        .flat_map(|it| machinery::json::entries(&it["f:data"]))
+        .filter_map(|it| it.0.strip_prefix("f:"));
+    for key in keys.filter(|_| (meta::api_version(live), meta::kind(live)) == ("v1", "Secret")) {
+        meta::ensure_map(object, "data").entry(key).or_insert(Value::Null);
+    }
+}
+
 /// Returns whether an object now belongs to a Description or to another release.
 fn has_other_owner(desired: &Desired, live: &Value) -> bool {
     plan::owner(live).is_some()
@@ -138,6 +155,7 @@ impl Check<'_> {
                 .map(str::to_owned),
         );
         exclude_added_selector_keys(&mut self.desired.object, &live);
+        exclude_stale_secret_keys(&mut self.desired.object, &live);
         fields::copy_all(&mut self.desired.object, &live, &ignored);
         let before = drift::differences(&self.desired, &live);
         if before.is_empty() || has_other_owner(&self.desired, &live) {
@@ -149,6 +167,9 @@ impl Check<'_> {
         if before.iter().any(|(path, _)| path.starts_with(".spec.selector.")) {
             // A diff drops nulls.
             patch["spec"]["selector"] = self.desired.object["spec"]["selector"].clone();
+        }
+        for (key, _) in machinery::json::entries(&self.desired.object["data"]).filter(|it| it.1.is_null()) {
+            patch["data"][key] = Value::Null;
         }
         let repaired = match member
             .dry_run_patch(&self.resource, key.namespace(), &key.name, kind.clone(), patch)

@@ -9,7 +9,10 @@
 //! [`services`] handles the opposite direction: the Services that clusters export and import.
 
 pub mod action;
+pub mod attachment;
 pub mod cleanup;
+pub mod cluster_path;
+pub mod directories;
 pub mod dividing;
 pub mod feed;
 pub mod fuzz;

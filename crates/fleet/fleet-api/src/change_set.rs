@@ -56,8 +56,8 @@ pub fn from_object(object: &Value) -> Option<&str> {
         .filter(|it| !it.starts_with(GUARD_PREFIX))
 }
 
-/// Returns the change set that freezes a Subscription only for controllers that do not know [copies](crate::copies), and
-/// would deliver another application's templates. It never completes, and [`from_object`] ignores it.
+/// Returns the change set that freezes a Subscription only for controllers that do not know [copies](crate::copies) and
+/// [attachments](crate::attachments), and would deliver the wrong templates. It never completes, and [`from_object`] ignores it.
 pub fn guard(uid: &str) -> String {
     format!("{GUARD_PREFIX}{uid}/2")
 }

@@ -262,14 +262,26 @@ pub fn entries(description: &Value) -> impl Iterator<Item = Entry> {
         .filter_map(|entry| Entry::read(entry).ok())
 }
 
+/// Returns the entries that refer to the archives of a Helm Description's charts.
+pub fn archive_entries(description: &Value) -> Vec<Value> {
+    let listed = meta::annotation(description, crate::attachments::CHART_ARCHIVES);
+    listed
+        .into_iter()
+        .flat_map(|it| it.split(','))
+        .map(Value::from)
+        .collect()
+}
+
 /// Returns a Description's references, in order. It decodes no other entries.
 pub fn references(description: &Value) -> impl Iterator<Item = Reference> {
+    let read = |raw: &Value| match is_reference(raw).then(|| Entry::read(raw))? {
+        Ok(Entry::Reference(reference)) => Some(reference),
+        Ok(Entry::Object(_) | Entry::Sealed(_)) | Err(_) => None,
+    };
+    let archives = archive_entries(description).into_iter();
     let raw = Description::view(description).spec().raw().iter();
-    raw.filter(|it| is_reference(it))
-        .filter_map(|it| match Entry::read(it) {
-            Ok(Entry::Reference(reference)) => Some(reference),
-            Ok(Entry::Object(_) | Entry::Sealed(_)) | Err(_) => None,
-        })
+    raw.filter_map(read)
+        .chain(archives.filter_map(move |it| read(&it)))
 }
 
 #[cfg(test)]

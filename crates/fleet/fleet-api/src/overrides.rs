@@ -1,6 +1,8 @@
 //! Override (`apps.tombolo.io/v1alpha1`), a kind that Clusternet does not have. It patches one feed of one Subscription.
 //! Clusternet's Localization and Globalization are in [`crate::apps`].
 
+use std::collections::BTreeMap;
+
 use crd::Column;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
@@ -56,7 +58,7 @@ crd::kind! {
     }
 }
 
-/// What an Override changes, and where. It has either `patch`, or `values` and `valuesFrom`.
+/// What an Override changes, and where. It has either `patch`, or the fields for a HelmChart.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct OverrideSpec {
@@ -91,6 +93,18 @@ pub struct OverrideSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("maxItems" = 32))]
     pub values_from: Vec<ValuesSource>,
+    /// Values files in a Source's repository, which `valuesFrom` and `values` win over. A path is relative to the chart if
+    /// that is in the repository too, and otherwise to the Override's file. It may be a Go template over `.cluster.name`,
+    /// `.cluster.id` and `.cluster.labels`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("maxItems" = 32))]
+    pub values_files: Vec<String>,
+    /// The text of each file that `valuesFiles` can name, by path. Written by the Source.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub values_file_contents: BTreeMap<String, String>,
+    /// The version or version range of a chart from a chart repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 /// A values file. It has either `secretKeyRef` or `configMapKeyRef`.

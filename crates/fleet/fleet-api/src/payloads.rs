@@ -49,16 +49,16 @@ impl Grant {
         meta::annotation(base, PAYLOAD_GRANTS).is_some_and(|all| all.split(',').any(|it| it == self.0))
     }
 
-    /// Returns the Base's annotation with this grant. That of the `current` Description stays valid if it was, because
-    /// the Base is written first.
-    pub fn annotation(&self, base: &Value, current: Option<&Value>) -> String {
-        match current
-            .and_then(Self::for_description)
-            .filter(|it| it.is_recorded_on(base))
-        {
-            Some(previous) => format!("{},{}", self.0, previous.0),
-            None => self.0.clone(),
-        }
+    /// Returns the Base's annotation with the `desired` grants. Those of the `current` Descriptions stay valid if they
+    /// were, because the Base is written first.
+    pub fn annotation<'a>(
+        desired: &[Self],
+        base: &Value,
+        current: impl Iterator<Item = &'a Value>,
+    ) -> String {
+        let previous = current.filter_map(Self::for_description);
+        let previous = previous.filter(|it| it.is_recorded_on(base) && !desired.contains(it));
+        Vec::from_iter(desired.iter().cloned().chain(previous).map(|it| it.0)).join(",")
     }
 }
 

@@ -60,7 +60,10 @@ pub(crate) fn parse_log(log: &str) -> Vec<Logged> {
 
 /// Returns the commits that wrote one of the `files` that were read, or deleted a manifest below the Source's `path`.
 pub(crate) fn touching(log: &[Logged], path: &str, files: &BTreeSet<PathBuf>) -> Vec<Commit> {
-    let path = PathBuf::from_iter(Path::new(path).iter().filter(|it| *it != "."));
+    let literal = Path::new(path)
+        .iter()
+        .take_while(|it| !it.to_string_lossy().contains("{{"));
+    let path = PathBuf::from_iter(literal.filter(|it| *it != "."));
     let touches = |it: &&Logged| {
         it.written.iter().any(|it| files.contains(it))
             || it

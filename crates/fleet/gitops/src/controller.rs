@@ -21,7 +21,9 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::checkout::Checkout;
 use crate::reconcile::{SharedRepository, State};
+use crate::render::{Rendered, render};
 use crate::repository::RemoteKey;
 
 /// A repository occupies at most one worker while its server is slow.
@@ -40,11 +42,13 @@ pub(crate) enum Job {
 pub(crate) struct Reconciler {
     pub(crate) context: Context,
     pub(crate) local: crate::LocalRepositories,
+    pub(crate) helm: helm::Helm,
     pub(crate) queue: Queue<Job>,
+    clusters: Cache,
     pub(crate) sources: Cache,
     pub(crate) subscriptions: Cache,
     pub(crate) rollouts: Cache,
-    teams: Cache,
+    pub(crate) teams: Cache,
     team_namespaces: Cache,
     /// Manifests, HelmCharts and Overrides.
     contents: [Cache; 3],
@@ -59,6 +63,7 @@ pub(crate) struct Reconciler {
     /// The Sources whose application has not changed since it was compared with their revision.
     pub(crate) verified: Mutex<BTreeSet<ObjectKey>>,
     pub(crate) renders: Semaphore,
+    pub(crate) github: crate::github::Tokens,
     /// Held while writing an application, so that two Sources that add the same template share it.
     pub(crate) writing: tokio::sync::Mutex<()>,
     last_edits: Mutex<BTreeMap<ObjectKey, Instant>>,
@@ -88,12 +93,14 @@ impl Reconciler {
     pub(crate) fn new(
         context: &Context,
         informer: &dyn Fn(&ApiResource) -> Cache,
-        local: crate::LocalRepositories,
+        config: &crate::Sources,
     ) -> Self {
         let subscriptions = informer(&apps::SUBSCRIPTIONS);
         Self {
             context: context.clone(),
-            local,
+            local: config.local.clone(),
+            helm: config.helm.clone(),
+            clusters: informer(&fleet_api::clusters::MANAGED_CLUSTERS),
             queue: context.queue(
                 "source",
                 QueueOptions {
@@ -116,6 +123,7 @@ impl Reconciler {
             sought: Mutex::default(),
             verified: Mutex::default(),
             renders: Semaphore::new(CONCURRENT_RENDERS),
+            github: crate::github::Tokens::default(),
             writing: tokio::sync::Mutex::default(),
             last_edits: Mutex::default(),
         }
@@ -124,6 +132,7 @@ impl Reconciler {
     pub(crate) async fn run(self) {
         let mut controller = Controller::for_queue(&self.queue, WORKERS)
             .on_change(&self.sources, |it| self.on_source(it))
+            .on_change(&self.teams, |it| self.on_child(it))
             .on_change(&self.subscriptions, |it| self.on_subscription(it))
             .on_change(&self.rollouts, |it| {
                 if changes_health(it) {
@@ -166,7 +175,16 @@ impl Reconciler {
         is_new
     }
 
+    /// Has a Source with `target: hub` apply its revision again, which also updates its warnings.
+    fn on_child(&self, change: &Change) {
+        let parent = meta::annotation(change.object(), sources::PARENT).and_then(|it| it.split_once('/'));
+        if let Some((namespace, name)) = parent.filter(|_| change.old.is_some() && is_edit(change)) {
+            self.edited(ObjectKey::new(namespace, name));
+        }
+    }
+
     fn on_source(&self, change: &Change) {
+        self.on_child(change);
         let is_request = self
             .sources
             .get_key(&change.key)
@@ -275,14 +293,29 @@ impl Reconciler {
         teams::of(&*self.team_namespaces.get(None, namespace)?).map(str::to_owned)
     }
 
-    /// Connects with the permissions of a namespace's owner, or returns why it is frozen.
-    pub(crate) fn hub(&self, namespace: &str) -> Result<Hub, String> {
-        match Tenancy::new(&self.teams.list(), &self.team_namespaces.list()).owner(namespace) {
-            Owner::Frozen(reason) => Err(reason),
-            owner @ (Owner::Admin | Owner::Team(_)) => {
-                let user = sources::account_user(owner.team().map(|it| &**it));
-                Ok(Hub::from_client(self.context.client().impersonating(&user, &[])))
-            }
-        }
+    pub(crate) fn owner(&self, source: &Value) -> Owner {
+        Tenancy::new(&self.teams.list(), &self.team_namespaces.list()).owner(meta::namespace(source))
+    }
+
+    /// Connects with the permissions of a Source, or returns why its namespace is frozen.
+    pub(crate) fn hub(&self, source: &Value) -> Result<Hub, String> {
+        let user = match self.owner(source) {
+            Owner::Frozen(reason) => return Err(reason),
+            Owner::Admin if sources::Source::view(source).targets_hub() => sources::hub_account_user(),
+            owner @ (Owner::Admin | Owner::Team(_)) => sources::account_user(owner.team().map(|it| &**it)),
+        };
+        Ok(Hub::from_client(self.context.client().impersonating(&user, &[])))
+    }
+
+    /// Reads a Source's objects from a checkout.
+    pub(crate) async fn render(&self, source: &Value, checkout: &Checkout) -> Result<Rendered, String> {
+        let mut rendered = render(checkout.files.path(), source, &self.helm, Vec::new()).await?;
+        self.clusters.ready().await;
+        let (clusters, owner) = (self.clusters.list(), self.owner(source));
+        let own = clusters
+            .iter()
+            .filter(|it| owner.bounds().is_none_or(|bounds| bounds.selects(it)));
+        rendered.directory.select(source, own.map(|it| &**it));
+        rendered.directory.failure().map_or(Ok(rendered), Err)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use machinery::json::entries;
 use serde_json::Value;
 
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 14] = [
     "username",
     "password",
     "bearerToken",
@@ -16,6 +16,10 @@ const KEYS: [&str; 10] = [
     "tls.crt",
     "tls.key",
     ".dockerconfigjson",
+    "githubAppID",
+    "githubAppInstallationID",
+    "githubAppPrivateKey",
+    "githubAppBaseURL",
 ];
 
 /// It has no `Debug`, so that it cannot be logged.
@@ -34,6 +38,9 @@ impl Credentials {
             if matches!(key, "username" | "password" | "bearerToken") && text.contains(char::is_control) {
                 return Err(format!("key {key} must be one line"));
             }
+            let text = crate::ssh_key::to_openssh(&text)
+                .filter(|_| key == "identity")
+                .unwrap_or(text);
             values.extend((!text.is_empty()).then_some((key, text)));
         }
         if values.is_empty() {
@@ -44,6 +51,14 @@ impl Credentials {
 
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key).map(String::as_str)
+    }
+
+    /// Returns these credentials with the token of a GitHub App's installation as the password.
+    pub(crate) fn with_installation_token(&self, token: String) -> Self {
+        let mut values = self.0.clone();
+        values.remove("bearerToken");
+        values.extend([("username", "x-access-token".to_owned()), ("password", token)]);
+        Self(values)
     }
 
     pub(crate) fn ca(&self) -> Option<&str> {

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::time::Duration;
 
 use fleet_api::sources::Transport;
@@ -86,6 +86,18 @@ impl Git {
     }
 }
 
+/// Returns this process's user ID if it has no entry in `/etc/passwd`, as on OpenShift. `ssh` does not start without one.
+fn missing_user() -> Option<u32> {
+    let (uid, users) = (
+        fs::metadata("/proc/self").ok()?.uid(),
+        fs::read_to_string("/etc/passwd").ok()?,
+    );
+    users
+        .lines()
+        .all(|it| it.split(':').nth(2) != Some(&uid.to_string()))
+        .then_some(uid)
+}
+
 fn configure(workspace: &mut Workspace, remote: &Remote<'_>) -> io::Result<()> {
     let credentials = remote.credentials;
     let askpass = workspace.path().join("askpass");
@@ -114,8 +126,15 @@ fn configure(workspace: &mut Workspace, remote: &Remote<'_>) -> io::Result<()> {
     if remote.spec.transport == Transport::Ssh {
         let [identity, hosts, passphrase] =
             ["identity", "known_hosts", "password"].map(|key| file(credentials.get(key).unwrap_or_default()));
+        let prefix = match missing_user() {
+            Some(uid) => format!(
+                "LD_PRELOAD=libnss_wrapper.so NSS_WRAPPER_PASSWD={} NSS_WRAPPER_GROUP=/etc/group ",
+                file(&format!("tombolo:x:{uid}:0::/tmp:/sbin/nologin"))?
+            ),
+            None => String::new(),
+        };
         lines.push(format!(
-            "[ssh] variant = ssh\n[core] sshCommand = ssh -F /dev/null -i {} -o IdentitiesOnly=yes -o UserKnownHostsFile={} \
+            "[ssh] variant = ssh\n[core] sshCommand = {prefix}ssh -F /dev/null -i {} -o IdentitiesOnly=yes -o UserKnownHostsFile={} \
              -o GlobalKnownHostsFile=/dev/null -o StrictHostKeyChecking=yes -o PreferredAuthentications=publickey",
             identity?, hosts?
         ));

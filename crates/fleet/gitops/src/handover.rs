@@ -8,7 +8,7 @@ use application::Error;
 use application::source::Application;
 use fleet_api::apps::Subscription;
 use fleet_api::feed::Feed;
-use fleet_api::sources::{MODIFIED, SYNCED, Source, Spec};
+use fleet_api::sources::{MODIFIED, SYNCED, Source};
 use fleet_client::Hub;
 use k8s_client::ObjectKey;
 use machinery::json::text;
@@ -54,6 +54,7 @@ fn is_sibling(other: &Value, source: &Value, reference: &str) -> bool {
         && (is_same_branch || sibling.spec().reference() == own.spec().reference())
         && meta::uid(other) != meta::uid(source)
         && !meta::is_deleting(other)
+        && !sibling.targets_hub()
 }
 
 /// Returns the feeds that a checkout gives to the Sources that can take over objects from `source`. A Source that
@@ -65,8 +66,9 @@ pub async fn sibling_feeds(
     hub: &Hub,
     source: &Value,
     directory: &Path,
+    helm: &helm::Helm,
 ) -> Result<Vec<(String, Vec<Feed>)>, Error> {
-    let Ok((root, _)) = checkout_root(source, directory) else {
+    let Ok(root) = checkout_root(source, directory) else {
         return Ok(Vec::new());
     };
     let mut found = Vec::new();
@@ -75,10 +77,10 @@ pub async fn sibling_feeds(
             &other,
             source,
             Source::view(source).status().revision().resolved_ref(),
-        ) && let Ok(read) = render_checkout(&other, &root).await
-            && let Ok(feeds) = Application::new(hub, &other).feeds(read.objects).await
+        ) && let Ok(read) = render_checkout(&other, &root, helm).await
+            && let Ok(feeds) = Application::new(hub, &other).feeds(&read).await
         {
-            found.push((meta::namespaced_name(&other), feeds));
+            found.push((meta::namespaced_name(&other), feeds.anywhere));
         }
     }
     Ok(found)
@@ -101,7 +103,7 @@ impl Reconciler {
             )
         };
         let mut dropped = delivered(source);
-        dropped.retain(|it| !contains(feeds, it));
+        dropped.retain(|it| !contains(feeds, it) && !fleet_api::attachments::is_attachment(it));
         for other in self.sources.list() {
             if dropped.is_empty() || !self.is_behind_on_same_ref(&other, source, checkout) {
                 continue;
@@ -193,18 +195,10 @@ impl Reconciler {
 
     /// Returns the feeds that a Source has in a revision, unless it cannot be rendered.
     async fn feeds_in(&self, source: &Value, checkout: &Checkout) -> Option<Vec<Feed>> {
-        let objects = crate::render::render(
-            checkout.files.path(),
-            Path::new(Spec::parse(source).ok()?.path),
-            Vec::new(),
-        )
-        .await
-        .ok()?
-        .directory
-        .objects;
-        Application::new(&self.hub(meta::namespace(source)).ok()?, source)
-            .feeds(objects)
-            .await
-            .ok()
+        let directory = self.render(source, checkout).await.ok()?.directory;
+        let feeds = Application::new(&self.hub(source).ok()?, source)
+            .feeds(&directory)
+            .await;
+        Some(feeds.ok()?.anywhere)
     }
 }

@@ -1,46 +1,108 @@
-//! Finds the manifests and kustomizations below a directory of a checkout.
+//! Finds the manifests, kustomizations and charts below a directory of a checkout.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ignore::gitignore::GitignoreBuilder;
+use distribution::cluster_path::ClusterPath;
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use crate::checkout::resolve;
 use crate::kustomization;
+use crate::pack::CHART_FILE;
 use crate::render::{is_manifest, read};
 
 const IGNORE_FILE: &str = ".sourceignore";
+/// In a chart that is a Source's directory, the file with its Overrides and Rollout.
+pub(crate) const SETTINGS_FILE: &str = "tombolo.yaml";
+/// The limit on the paths that one template can name.
+const MAX_MATCHES: usize = 10_000;
 
 #[derive(Default)]
 pub(crate) struct Inputs {
     /// The manifest files, and the directories with a kustomization.
     pub(crate) found: BTreeSet<PathBuf>,
-    /// Those that a `.sourceignore` excludes.
+    /// The directory itself, if it is a chart.
+    pub(crate) own_chart: Option<PathBuf>,
+    /// The charts below it.
+    pub(crate) charts: BTreeSet<PathBuf>,
+    /// The manifests and kustomizations that a `.sourceignore` excludes.
     pub(crate) skipped: BTreeSet<PathBuf>,
     /// All files that decide what is delivered.
     pub(crate) files: BTreeSet<PathBuf>,
     pub(crate) warnings: BTreeSet<String>,
 }
 
+/// Reads a file in the format of `.gitignore`, if it exists.
+pub(crate) fn patterns(root: &Path, file: &Path) -> Result<Option<Gitignore>, String> {
+    if file.symlink_metadata().is_err() {
+        return Ok(None);
+    }
+    let failed = |problem: String| format!("{}: {problem}", file.display());
+    let mut patterns = GitignoreBuilder::new(file.parent().unwrap_or(root));
+    for line in application::decode_text(&read(root, file)?)
+        .map_err(failed)?
+        .lines()
+    {
+        patterns
+            .add_line(None, line)
+            .map_err(|error| failed(error.to_string()))?;
+    }
+    patterns
+        .build()
+        .map(Some)
+        .map_err(|error| failed(error.to_string()))
+}
+
+/// Returns the entries that a path can name for any cluster, relative to `base` and as [`ClusterPath::expand`] spells them.
+/// Hidden and `uncommitted` ones are left out.
+pub(crate) fn matches(
+    root: &Path,
+    base: &Path,
+    path: &ClusterPath,
+    uncommitted: &[PathBuf],
+) -> Result<Vec<String>, String> {
+    let mut found = vec![PathBuf::new()];
+    for segment in path.segments() {
+        let mut next = Vec::new();
+        for parent in found {
+            let Ok(directory) = resolve(root, &base.join(&parent)) else {
+                continue;
+            };
+            if let Some(name) = segment.literal() {
+                next.push(parent.join(name));
+                continue;
+            }
+            let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+            let names = entries
+                .filter(|it| !uncommitted.contains(&it.path()))
+                .filter_map(|it| it.file_name().into_string().ok());
+            next.extend(
+                names
+                    .filter(|it| !it.starts_with('.') && segment.may_match(it))
+                    .map(|it| parent.join(it)),
+            );
+            if next.len() > MAX_MATCHES {
+                return Err(format!(
+                    "{}: the template matches more than {MAX_MATCHES} paths",
+                    base.join(parent).display()
+                ));
+            }
+        }
+        found = next;
+    }
+    found.retain(|it| resolve(root, &base.join(it)).is_ok());
+    found.sort();
+    Ok(found.iter().map(|it| it.to_string_lossy().into_owned()).collect())
+}
+
 /// Returns whether the `.sourceignore` files above an entry exclude it. As in Git, the nearest one decides.
 fn is_excluded(root: &Path, entry: &Path, files: &mut BTreeSet<PathBuf>) -> Result<bool, String> {
     for directory in entry.ancestors().skip(1).take_while(|it| it.starts_with(root)) {
         let file = directory.join(IGNORE_FILE);
-        if file.symlink_metadata().is_err() {
+        let Some(patterns) = patterns(root, &file)? else {
             continue;
-        }
-        let failed = |problem: String| format!("{}: {problem}", file.display());
-        let mut patterns = GitignoreBuilder::new(directory);
-        for line in application::decode_text(&read(root, &file)?)
-            .map_err(failed)?
-            .lines()
-        {
-            patterns
-                .add_line(None, line)
-                .map_err(|error| failed(error.to_string()))?;
-        }
-        let patterns = patterns.build().map_err(|error| failed(error.to_string()))?;
+        };
         files.insert(file);
         let matched = patterns.matched_path_or_any_parents(entry, entry.is_dir());
         if !matched.is_none() {
@@ -83,6 +145,17 @@ impl Inputs {
             }
             let is_excluded = is_excluded(root, &entry, &mut inputs.files)?;
             match inputs.visit(root, &entry, is_excluded, &submodules) {
+                Ok(Some(chart)) if !is_excluded && inputs.is_chart(root, &entry)? => {
+                    if entry == directory {
+                        pending.extend(
+                            Some(chart.join(SETTINGS_FILE)).filter(|it| it.symlink_metadata().is_ok()),
+                        );
+                        inputs.warn_of_settings(&chart);
+                        inputs.own_chart = Some(chart);
+                    } else {
+                        inputs.charts.insert(chart);
+                    }
+                }
                 Ok(Some(directory)) if seen.insert((directory.clone(), is_excluded)) => {
                     let failed = |error: std::io::Error| format!("{}: {error}", entry.display());
                     for child in fs::read_dir(&directory).map_err(failed)? {
@@ -97,6 +170,16 @@ impl Inputs {
             }
         }
         Ok(inputs)
+    }
+
+    fn is_chart(&mut self, root: &Path, directory: &Path) -> Result<bool, String> {
+        let file = directory.join(CHART_FILE);
+        Ok(file.is_file() && !is_excluded(root, &file, &mut self.files)?)
+    }
+
+    fn warn_of_settings(&mut self, directory: &Path) {
+        let settings = Some(directory.join("fleet.yaml")).filter(|it| it.exists());
+        self.warnings.extend(settings.and_then(|it| foreign_file(&it)));
     }
 
     /// Adds an entry, or returns the directory whose entries must be visited instead.
@@ -123,8 +206,9 @@ impl Inputs {
             self.files.extend([entry.to_owned(), path.clone()]);
         } else if kustomization::find(&path).is_some() {
             kustomization::check(root, &path, &mut self.files)?;
-            let settings = Some(path.join("fleet.yaml")).filter(|it| !is_excluded && it.exists());
-            self.warnings.extend(settings.and_then(|it| foreign_file(&it)));
+            if !is_excluded {
+                self.warn_of_settings(&path);
+            }
         } else {
             return Ok(Some(path));
         }

@@ -1,23 +1,28 @@
 //! Delivers from Git and OCI: the controller of Sources and their webhook. It also keeps the history of what other tools
 //! deliver through a Subscription's kubeconfig. The entry type is [`Sources`].
 //!
-//! `git`, `ssh` and `kustomize` do the fetching and rendering. A revision is written by the code of `tombolo apply`, with
+//! `git`, `ssh`, `kustomize` and `helm` do the fetching and rendering. A revision is written by the code of `tombolo apply`, with
 //! the permissions of the Source's Team.
 
+mod charts;
 mod checkout;
 mod commits;
 mod controller;
 mod credentials;
 mod git;
+mod github;
 mod handover;
 mod inputs;
 mod kustomization;
 mod marks;
 mod oci;
+mod pack;
+mod per_cluster;
 mod reconcile;
 mod refs;
 mod render;
 mod repository;
+mod ssh_key;
 mod status;
 mod tool;
 mod webhook;
@@ -33,6 +38,7 @@ use machinery::ApiResource;
 use tokio::net::TcpListener;
 
 pub use crate::handover::sibling_feeds;
+pub use crate::pack::{Chart, Packed};
 pub use crate::render::render_checkout;
 
 /// The repositories on this machine that Sources outside Teams may read.
@@ -55,13 +61,15 @@ impl LocalRepositories {
 #[derive(Debug)]
 pub struct Sources {
     pub local: LocalRepositories,
+    /// Pulls the dependencies of charts.
+    pub helm: helm::Helm,
     /// The socket of the webhook, until it is served.
     pub webhooks: Mutex<Option<TcpListener>>,
 }
 
 impl controllers::Extension for Sources {
     fn lead(&self, context: &Context, informer: &dyn Fn(&ApiResource) -> Cache) -> BoxFuture<'static, ()> {
-        Box::pin(controller::Reconciler::new(context, informer, self.local.clone()).run())
+        Box::pin(controller::Reconciler::new(context, informer, self).run())
     }
 
     fn serve(&self, client: Client, env: Env) -> BoxFuture<'static, ()> {

@@ -94,7 +94,7 @@ fn find_text<T>(value: &Value, find: &impl Fn(&str) -> Option<T>) -> Option<(Str
         .or_else(|| items(value).enumerate().find_map(in_item))
 }
 
-fn refuse_ciphertext(object: &Value) -> Result<(), String> {
+pub(crate) fn refuse_ciphertext(object: &Value) -> Result<(), String> {
     let is_ciphertext = |text: &str| text.contains(SOPS_CIPHERTEXT).then_some(());
     let field = if meta::kind(object) == "Secret" {
         "data"

@@ -9,19 +9,119 @@ use flate2::read::MultiGzDecoder;
 use futures::TryStreamExt as _;
 use oci_client::client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol};
 use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, Reference};
+use oci_client::{Client, Reference, RegistryOperation};
 use runtime::Chain;
 
 use crate::checkout::{Checkout, MAX_BYTES, unpack};
+use crate::credentials::Credentials;
 use crate::refs::{self, Refs, Target};
 use crate::repository::Remote;
 use crate::tool;
 
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 const TAGS_PER_PAGE: usize = 1_000;
+const MAX_PAGES: usize = 1_000;
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 fn failed(error: impl std::error::Error + 'static) -> String {
     Chain(&error).to_string()
+}
+
+/// Returns a client for the requests that `oci_client` does not make.
+pub(crate) fn http_client(credentials: &Credentials) -> Result<reqwest::Client, String> {
+    let _already_installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let cas = credentials
+        .ca()
+        .map(|it| reqwest::Certificate::from_pem_bundle(it.as_bytes()));
+    let builder = reqwest::Client::builder()
+        .user_agent("tombolo")
+        .timeout(IO_TIMEOUT);
+    builder
+        .tls_certs_merge(cas.transpose().map_err(failed)?.unwrap_or_default())
+        .build()
+        .map_err(failed)
+}
+
+pub(crate) async fn body(mut response: reqwest::Response) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        bytes.extend(chunk);
+        if bytes.len() > MAX_RESPONSE_BYTES {
+            return Err(format!(
+                "the response is larger than {} MiB",
+                MAX_RESPONSE_BYTES >> 20
+            ));
+        }
+    }
+    Ok(bytes)
+}
+
+/// Returns the next page that a `Link` header names. Credentials go only to the registry itself.
+fn next_page(current: &reqwest::Url, link: &str) -> Option<reqwest::Url> {
+    let (target, _) = link
+        .split(',')
+        .find(|it| it.contains("next"))?
+        .trim()
+        .strip_prefix('<')?
+        .split_once('>')?;
+    current
+        .join(target)
+        .ok()
+        .filter(|it| it.origin() == current.origin())
+}
+
+/// Lists a repository's tags. Registries differ in what `last` may be, so this follows their `Link` headers.
+async fn list_tags(
+    remote: &Remote<'_>,
+    client: &Client,
+    auth: &RegistryAuth,
+) -> Result<BTreeSet<String>, String> {
+    let (repository, http) = (reference(remote, "latest")?, http_client(remote.credentials)?);
+    let token = client
+        .auth(&repository, auth, RegistryOperation::Pull)
+        .await
+        .map_err(failed)?;
+    let scheme = if remote.spec.insecure { "http" } else { "https" };
+    let (host, name) = (repository.resolve_registry(), repository.repository());
+    let mut url: reqwest::Url = format!("{scheme}://{host}/v2/{name}/tags/list?n={TAGS_PER_PAGE}")
+        .parse()
+        .map_err(failed)?;
+    let mut tags = BTreeSet::new();
+    for _ in 0..MAX_PAGES {
+        let request = match (&token, auth) {
+            (Some(token), _) | (None, RegistryAuth::Bearer(token)) => {
+                http.get(url.clone()).bearer_auth(token)
+            }
+            (None, RegistryAuth::Basic(user, password)) => {
+                http.get(url.clone()).basic_auth(user, Some(password))
+            }
+            (None, RegistryAuth::Anonymous) => http.get(url.clone()),
+        };
+        let response = request
+            .send()
+            .await
+            .and_then(reqwest::Response::error_for_status)
+            .map_err(failed)?;
+        let link = response
+            .headers()
+            .get(http::header::LINK)
+            .and_then(|it| it.to_str().ok());
+        let next =
+            link.map(|it| next_page(&url, it).ok_or("the registry's list of tags continues on another host"));
+        let page: serde_json::Value = serde_json::from_slice(&body(response).await?).map_err(failed)?;
+        tags.extend(machinery::json::strings(&page["tags"]).map(str::to_owned));
+        match next {
+            Some(next) => url = next?,
+            None => return Ok(tags),
+        }
+    }
+    Err(format!("the list of tags has more than {MAX_PAGES} pages"))
+}
+
+/// Returns the highest tag in a range. A tag cannot have a `+`, so Helm and Flux write `_` for it.
+fn highest_tag<'a>(range: &str, tags: &'a BTreeSet<String>) -> Result<&'a str, String> {
+    let versions = std::collections::BTreeMap::from_iter(tags.iter().map(|it| (it.replace('_', "+"), it)));
+    Ok(versions[refs::highest(range, versions.keys().map(String::as_str))?])
 }
 
 fn connect(remote: &Remote<'_>) -> Result<(Client, RegistryAuth), String> {
@@ -81,28 +181,17 @@ fn reference(remote: &Remote<'_>, version: &str) -> Result<Reference, String> {
 
 /// Resolves the Source's own ref, because each digest takes a request.
 pub(crate) async fn list(remote: &Remote<'_>) -> Result<Refs, String> {
-    let ((client, auth), mut tags) = (connect(remote)?, BTreeSet::new());
+    let (client, auth) = connect(remote)?;
+    let tags;
     let mut version = if remote.spec.reference.is_empty() {
         "latest"
     } else {
         remote.spec.reference
     };
     if refs::is_range(version) {
-        let (repository, mut last) = (reference(remote, "latest")?, None::<String>);
-        // A registry may return shorter pages, or ignore `last`.
-        loop {
-            let page = client
-                .list_tags(&repository, &auth, Some(TAGS_PER_PAGE), last.as_deref())
-                .await
-                .map_err(failed)?;
-            last = page.tags.last().filter(|it| !tags.contains(*it)).cloned();
-            tags.extend(page.tags);
-            if last.is_none() {
-                break;
-            }
-        }
+        tags = list_tags(remote, &client, &auth).await?;
         if !tags.contains(version) {
-            version = refs::highest(version, tags.iter().map(String::as_str))?;
+            version = highest_tag(version, &tags)?;
         }
     }
     let digest = client
@@ -162,4 +251,38 @@ pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checko
         files,
         logs: tokio::sync::Mutex::default(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tag_may_have_build_metadata() {
+        let tags = BTreeSet::from(["0.11.0", "0.12.0_ref.abc", "latest"].map(str::to_owned));
+        assert_eq!(highest_tag("0.x", &tags), Ok("0.12.0_ref.abc"));
+    }
+
+    #[test]
+    fn the_next_page_is_on_the_same_registry() {
+        let current = "https://registry.example/v2/a/tags/list?n=1".parse().unwrap();
+        for (link, expected) in [
+            (r#"</v2/a/tags/list?last=x%3D>; rel="next""#, Some("last=x%3D")),
+            (
+                "<https://registry.example/v2/a/tags/list?t=1>; rel=next",
+                Some("t=1"),
+            ),
+            (r#"<https://other.example/v2/a/tags/list?t=1>; rel="next""#, None),
+            (
+                r#"<http://registry.example/v2/a/tags/list?t=1>; rel="next""#,
+                None,
+            ),
+        ] {
+            assert_eq!(
+                next_page(&current, link).as_ref().and_then(reqwest::Url::query),
+                expected,
+                "{link}"
+            );
+        }
+    }
 }

@@ -1,12 +1,12 @@
 //! Reconciles one Source: resolves its ref, and fetches, renders and applies a revision that is new.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 
-use application::source::Application;
+use application::DryRunMode;
+use application::source::{Application, Directory};
 use clock::MutexExt as _;
-use fleet_api::entry::Digest;
 use fleet_api::kstatus::Health;
 use fleet_api::kubernetes::{NAMESPACES, SECRETS};
 use fleet_api::revisions::{Name, Origin};
@@ -198,7 +198,7 @@ impl<'a> Pass<'a> {
     fn application(&self) -> Result<Application<'a>, Unsynced> {
         let hub = self
             .reconciler
-            .hub(&self.key.namespace)
+            .hub(self.source)
             .map_err(|reason| Unsynced::new("NamespaceFrozen", reason))?;
         Ok(Application::new(&hub, self.source))
     }
@@ -285,7 +285,12 @@ impl<'a> Pass<'a> {
         let credentials = secret
             .map_err(|error| Chain(&error).to_string())
             .and_then(|it| Credentials::from_secret(&it));
-        credentials.map_err(|problem| {
+        let (insecure, now) = (
+            Source::view(self.source).spec().insecure() == Some(true),
+            self.reconciler.context.env().now(),
+        );
+        let credentials = async { self.reconciler.github.complete(credentials?, insecure, now).await };
+        credentials.await.map_err(|problem| {
             Unsynced::new(
                 "InvalidSecret",
                 format!("Secret {}/{name}: {problem}", self.key.namespace),
@@ -366,6 +371,11 @@ impl<'a> Pass<'a> {
 
     /// Reads the application if it has changed, and returns whether it is there in whole.
     async fn verify(&mut self) -> Result<bool, Unsynced> {
+        if Source::view(self.source).targets_hub() {
+            let is_unchanged = !self.reconciler.verified.locked().insert(self.key.clone());
+            self.state.content.take_if(|_| !is_unchanged);
+            return Ok(self.state.content.is_some());
+        }
         let newest = newest_revision(self.reconciler.subscriptions.get_key(self.key).as_deref());
         let has_new_revision = std::mem::replace(&mut self.state.verified_revision, newest) != newest;
         if self.reconciler.verified.locked().insert(self.key.clone())
@@ -387,7 +397,7 @@ impl<'a> Pass<'a> {
         let spec = &remote.spec;
         let _permit = self.reconciler.renders.acquire().await;
         let application = self.application()?;
-        let rendered = crate::render::render(checkout.files.path(), Path::new(spec.path), Vec::new()).await;
+        let rendered = self.reconciler.render(self.source, checkout).await;
         let head = commits::commit(&checkout.target.id, &checkout.author, &checkout.subject);
         let Rendered { directory, files } =
             rendered.map_err(|problem| Unsynced::new("RenderFailed", problem))?;
@@ -395,9 +405,12 @@ impl<'a> Pass<'a> {
             "name": checkout.target.name(), "id": checkout.target.id, "resolvedRef": checkout.target.reference,
             "author": head.author, "subject": head.subject,
             "url": spec.url, "settingsDigest": settings_digest(self.source),
-            "renderedDigest": Digest::from_bytes(json!(directory.objects).to_string().as_bytes()).to_string(),
+            "renderedDigest": directory.digest().to_string(),
             "warnings": status::warnings(&directory.warnings),
         });
+        if Source::view(self.source).targets_hub() {
+            return self.deliver_to_hub(directory, revision).await.map(|()| None);
+        }
         if !is_forced(self.source) {
             // A commit elsewhere in the repository must not cancel a rollback.
             let [new, applied] = [&revision, &self.state.revision].map(Revision::view);
@@ -411,22 +424,22 @@ impl<'a> Pass<'a> {
             if let Some(dependency) = self.reconciler.pending_dependency(self.source, &checkout.target) {
                 return Ok(Some(dependency));
             }
+            // An object may move out of only some directories.
             let feeds = application
-                .feeds(directory.objects.clone())
+                .feeds(&directory)
                 .await
-                .map_err(write_failed)?;
+                .map_err(write_failed)?
+                .everywhere;
             if let Some(handover) = self
                 .reconciler
                 .pending_handover(self.source, &feeds, checkout)
                 .await
             {
-                if handover.is_awaited {
+                // The list of directories would remove the objects at once.
+                if handover.is_awaited && directory.per_cluster.is_none() {
                     self.state.content = None;
                     let origin = self.origin(remote, checkout, &revision, &files).await;
-                    application
-                        .add(directory.objects, origin)
-                        .await
-                        .map_err(write_failed)?;
+                    application.add(&directory, origin).await.map_err(write_failed)?;
                 }
                 return Err(handover.cause);
             }
@@ -444,6 +457,41 @@ impl<'a> Pass<'a> {
         revision["appliedAt"] = json!(format!("{:.3}", self.reconciler.context.env().now()));
         self.state.revision = revision;
         Ok(None)
+    }
+
+    /// Applies the Sources and Teams of a revision, and warns of those that it no longer has.
+    async fn deliver_to_hub(&mut self, directory: Directory, mut revision: Value) -> Result<(), Unsynced> {
+        let (reconciler, application, mut warnings) =
+            (self.reconciler, self.application()?, directory.warnings);
+        reconciler.verified.locked().insert(self.key.clone());
+        self.state.content = None;
+        let owner = reconciler.owner(self.source);
+        let applied = application
+            .apply_to_hub(directory.objects, owner.bounds().map(|it| &**it), DryRunMode::No)
+            .await;
+        let (applied, parent) = (applied.map_err(write_failed)?, meta::namespaced_name(self.source));
+        for child in [reconciler.sources.list(), reconciler.teams.list()].concat() {
+            let feed = fleet_api::feed::Feed::from_object(&child);
+            if meta::annotation(&child, sources::PARENT) == Some(&parent) && !applied.contains(&feed) {
+                warnings.push(format!(
+                    "{feed} is no longer in the directory, and keeps running until you delete it"
+                ));
+            }
+        }
+        let before = Revision::view(&self.state.revision);
+        let is_same = before.rendered_digest() == Revision::view(&revision).rendered_digest();
+        let now = || format!("{:.3}", reconciler.context.env().now());
+        let applied_at = if is_same {
+            before.applied_at().to_owned()
+        } else {
+            now()
+        };
+        let fields =
+            json!({"warnings": status::warnings(&warnings), "appliedAt": applied_at, "contentDigest": ""});
+        machinery::patch::merge_patch(&mut revision, &fields);
+        (self.state.revision, self.state.content, self.state.is_pruned) =
+            (revision, Some(String::new()), true);
+        Ok(())
     }
 
     /// Returns the commits that the next revision comes from. If the history cannot be read, that is the newest one.
@@ -516,7 +564,10 @@ impl<'a> Pass<'a> {
             .state
             .applied_version
             .is_none_or(|it| reconciler.subscriptions.has_observed(it));
-        let subscription = reconciler.subscriptions.get_key(key);
+        let subscription = reconciler
+            .subscriptions
+            .get_key(key)
+            .filter(|_| !Source::view(source).targets_hub());
         // A later revision, such as a rollback, may not have the commit's objects.
         let is_verified =
             unsynced.is_some() || newest_revision(subscription.as_deref()) == self.state.verified_revision;
@@ -572,7 +623,11 @@ impl<'a> Pass<'a> {
             return Ok(Outcome::Done);
         }
         // Where the Team's permissions are gone, the garbage collector deletes the Subscription.
-        if let Ok(application) = self.application() {
+        if let Some(application) = self
+            .application()
+            .ok()
+            .filter(|_| !Source::view(self.source).targets_hub())
+        {
             let pending = match application.delete().await {
                 Ok(true) => None,
                 Ok(false) => Some("its Subscription is being deleted".to_owned()),

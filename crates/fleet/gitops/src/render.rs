@@ -1,19 +1,25 @@
-//! Reads the objects of a directory in a checkout: its kustomization, or else its manifests and subdirectories.
+//! Reads the objects of a Source's directory in a checkout: its kustomization or chart, or else its manifests and
+//! subdirectories.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use application::source::Directory;
+use distribution::cluster_path::ClusterPath;
+use fleet_api::sources::Spec;
+use helm::Helm;
 use serde_json::Value;
 
+use crate::charts::{Charts, Located};
 use crate::checkout::resolve;
 use crate::inputs::Inputs;
-use crate::{marks, tool};
+use crate::pack::{Chart, Packed};
+use crate::{marks, per_cluster, tool};
 
 /// The limit on the manifests of one revision.
-const MAX_BYTES: usize = 64 << 20;
+pub(crate) const MAX_BYTES: usize = 64 << 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Argo CD does not read a file that has this text.
 const ARGO_SKIP_FILE: &str = "+argocd:skip-file-rendering";
@@ -22,8 +28,8 @@ const ARGO_SKIP_FILE: &str = "+argocd:skip-file-rendering";
 ///
 /// # Errors
 /// Names the file that cannot be read.
-pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Directory, String> {
-    let (root, path) = &checkout_root(source, directory)?;
+pub async fn render_checkout(source: &Value, directory: &Path, helm: &Helm) -> Result<Directory, String> {
+    let root = &checkout_root(source, directory)?;
     let mut ignored = String::new();
     if root.join(".git").exists() {
         let arguments = [
@@ -41,48 +47,97 @@ pub async fn render_checkout(source: &Value, directory: &Path) -> Result<Directo
         ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
     }
     let ignored = ignored.split_terminator('\0').map(|it| root.join(it)).collect();
-    Ok(render(root, path, ignored).await?.directory)
+    Ok(render(root, source, helm, ignored).await?.directory)
 }
 
-/// Returns the root of a checkout, and the Source's path in it.
-pub(crate) fn checkout_root(source: &Value, directory: &Path) -> Result<(PathBuf, PathBuf), String> {
-    let path: PathBuf = Path::new(fleet_api::sources::Spec::parse(source)?.path)
-        .iter()
-        .filter(|it| *it != ".")
-        .collect();
+/// Returns the root of a checkout.
+pub(crate) fn checkout_root(source: &Value, directory: &Path) -> Result<PathBuf, String> {
+    let written = Spec::parse(source)?.path;
+    let path = PathBuf::from_iter(Path::new(written).iter().filter(|it| *it != "."));
     let directory = directory
         .canonicalize()
         .map_err(|error| format!("{}: {error}", directory.display()))?;
-    let is_root = directory.join(".git").exists() || !directory.ends_with(&path);
-    let depth = if is_root { 0 } else { path.iter().count() };
-    Ok((
-        directory.ancestors().nth(depth).unwrap_or(&directory).to_owned(),
-        path,
-    ))
+    let root = if ClusterPath::parse(written)?.is_template() {
+        let has_start = |it: &&Path| path.iter().next().is_some_and(|start| it.join(start).is_dir());
+        directory
+            .ancestors()
+            .find(|it| it.join(".git").exists() || has_start(it))
+    } else if directory.join(".git").exists() || !directory.ends_with(&path) {
+        None
+    } else {
+        directory.ancestors().nth(path.iter().count())
+    };
+    Ok(root.unwrap_or(&directory).to_owned())
 }
 
+#[derive(Default)]
 pub(crate) struct Rendered {
     pub(crate) directory: Directory,
     /// The files that were read, relative to the root.
     pub(crate) files: BTreeSet<PathBuf>,
 }
 
-/// `ignored` are the files and directories that a commit would not have.
-pub(crate) async fn render(root: &Path, path: &Path, ignored: Vec<PathBuf>) -> Result<Rendered, String> {
+/// `uncommitted` are the files and directories that a commit would not have.
+pub(crate) async fn render(
+    root: &Path,
+    source: &Value,
+    helm: &Helm,
+    uncommitted: Vec<PathBuf>,
+) -> Result<Rendered, String> {
     let root = root.canonicalize().map_err(|error| error.to_string())?;
-    let relative = |text: &str| {
-        text.replace(&format!("{}/", root.display()), "")
-            .replace(&root.display().to_string(), ".")
+    let reader = Reader {
+        root,
+        source,
+        helm,
+        uncommitted,
+        packed: tokio::sync::Mutex::default(),
     };
-    let mut rendered = render_directory(&root, root.join(path), ignored)
-        .await
-        .map_err(|error| relative(&error))?;
-    rendered
-        .directory
-        .warnings
-        .iter_mut()
-        .for_each(|it| *it = relative(it));
-    Ok(rendered)
+    let written = Spec::parse(source)?.path;
+    let path = ClusterPath::parse(written).map_err(|problem| format!("spec.path: {problem}"))?;
+    if path.is_template() {
+        per_cluster::render(&reader, &path, written).await
+    } else {
+        reader.render(&reader.root.join(written)).await
+    }
+}
+
+/// Reads the directories of one checkout for a Source.
+pub(crate) struct Reader<'a> {
+    /// A canonical path.
+    pub(crate) root: PathBuf,
+    pub(crate) source: &'a Value,
+    helm: &'a Helm,
+    pub(crate) uncommitted: Vec<PathBuf>,
+    packed: tokio::sync::Mutex<BTreeMap<Chart, Result<Packed, String>>>,
+}
+
+impl Reader<'_> {
+    /// Packs a chart once for all directories.
+    pub(crate) async fn pack(&self, chart: Chart) -> Result<Packed, String> {
+        let mut packed = self.packed.lock().await;
+        if !packed.contains_key(&chart) {
+            packed.insert(chart.clone(), chart.clone().pack(self.helm).await);
+        }
+        packed[&chart].clone()
+    }
+
+    /// Reads one directory. Its errors and warnings name files relative to the root.
+    pub(crate) async fn render(&self, path: &Path) -> Result<Rendered, String> {
+        let mut rendered = render_directory(self, path.to_owned())
+            .await
+            .map_err(|it| self.relative(&it))?;
+        rendered
+            .directory
+            .warnings
+            .iter_mut()
+            .for_each(|it| *it = self.relative(it));
+        Ok(rendered)
+    }
+
+    pub(crate) fn relative(&self, text: &str) -> String {
+        let root = self.root.display().to_string();
+        text.replace(&format!("{root}/"), "").replace(&root, ".")
+    }
 }
 
 /// Returns the text of a manifest, or the output of a kustomization.
@@ -108,10 +163,12 @@ async fn load(root: &Path, input: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-async fn render_directory(root: &Path, path: PathBuf, ignored: Vec<PathBuf>) -> Result<Rendered, String> {
-    let (mut directory, mut size, owned_root) = (Directory::default(), 0, root.to_owned());
-    let inputs = tool::blocking(move || Inputs::find(&owned_root, &path, &ignored)).await?;
-    for input in inputs.found {
+async fn render_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Rendered, String> {
+    let (root, mut directory, mut size) = (&reader.root, Directory::default(), 0);
+    let (owned_root, uncommitted) = (root.clone(), reader.uncommitted.clone());
+    let mut inputs = tool::blocking(move || Inputs::find(&owned_root, &path, &uncommitted)).await?;
+    let (mut objects, mut invalid) = (Vec::<Located>::new(), Vec::new());
+    for input in std::mem::take(&mut inputs.found) {
         let (name, bytes) = (input.display().to_string(), load(root, &input).await?);
         size += bytes.len();
         if size > MAX_BYTES {
@@ -121,9 +178,25 @@ async fn render_directory(root: &Path, path: PathBuf, ignored: Vec<PathBuf>) -> 
             !input.is_dir() && application::decode_text(&bytes).is_ok_and(|it| it.contains(ARGO_SKIP_FILE));
         match tool::blocking(move || parse(&name, &bytes)).await {
             parsed if is_skipped => directory.skipped.extend(parsed.unwrap_or_default()),
-            parsed => directory.objects.extend(parsed?),
+            Ok(parsed) => objects.extend(parsed.into_iter().map(|it| (it, input.clone()))),
+            Err(error) => invalid.push((input, error)),
         }
     }
+    // A values file is no manifest, but only the manifests say which files are.
+    let charts = Charts::find(reader, &mut inputs, &mut objects);
+    let charts = charts.map_err(|error| {
+        invalid
+            .first()
+            .map_or(error.clone(), |it| format!("{error}; also, {}", it.1))
+    })?;
+    if let Some((_, error)) = invalid
+        .into_iter()
+        .find(|it| !charts.values_files.contains(&it.0))
+    {
+        return Err(error);
+    }
+    directory.archives = charts.pack(&mut objects).await?;
+    directory.objects.extend(objects.into_iter().map(|it| it.0));
     // These need not be valid. They are read to tell an object that is skipped from one that was removed.
     for input in inputs.skipped {
         let bytes = load(root, &input).await.unwrap_or_default();
@@ -170,7 +243,7 @@ fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
         .map_or(objects.map_err(|error| error.to_string()), Err)
 }
 
-fn too_large(path: &Path) -> String {
+pub(crate) fn too_large(path: &Path) -> String {
     format!(
         "{}: the manifests are larger than {} MiB",
         path.display(),
@@ -239,6 +312,22 @@ mod tests {
             (".sourceignore", "/*\n!/app\n", "1 objects"),
             ("app/.sourceignore", "*.yaml\n!a.yaml", "1 objects"),
             ("app/a.yaml", "# nothing", "there are no objects"),
+            (
+                "app/Chart.yaml",
+                "name: web\nversion: 1.0.0",
+                "1 objects, 0 skipped []",
+            ),
+            (
+                "app/b.yaml",
+                "apiVersion: apps.clusternet.io/v1alpha1\nkind: HelmChart\nspec: {chart: ../..}",
+                "not found in the repository",
+            ),
+            (
+                "app/b.yaml",
+                "apiVersion: apps.clusternet.io/v1alpha1\nkind: HelmChart\nspec: {repo: 'oci://h'}\n---\n\
+                 apiVersion: apps.tombolo.io/v1alpha1\nkind: Override\nspec: {valuesFiles: ['../../{{ .cluster.name }}.yaml']}",
+                "not found in the repository",
+            ),
             ("app/b.yaml", "a: 1\nb: [", "app/b.yaml: yaml: line"),
             (
                 "app/b.yaml",
@@ -289,7 +378,8 @@ mod tests {
                 Some(target) => std::os::unix::fs::symlink(target, root.join(name)).unwrap(),
                 None => fs::write(root.join(name), content).unwrap(),
             }
-            let outcome = render(&root, Path::new("app"), Vec::new())
+            let source = serde_json::json!({"spec": {"url": "/", "path": "app", "clusterSelector": {}}});
+            let outcome = render(&root, &source, &Helm::default(), Vec::new())
                 .await
                 .map(|it| it.directory)
                 .map_or_else(

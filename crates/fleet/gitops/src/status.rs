@@ -110,6 +110,7 @@ pub(crate) fn desired(
         Some((Health::Ready, _)) => (Health::Ready, &synced),
         Some((health, cause)) => (health, cause.unwrap_or(&progressing)),
         None if reason == SUSPENDED => (Health::Reconciling, &synced),
+        None if Source::view(source).targets_hub() => (Health::Ready, &synced),
         None => (Health::Reconciling, &progressing),
     };
     let mut all = conditions::merge(

@@ -1,5 +1,6 @@
-//! Reads the version and the CRDs from a chart archive. Nothing is unpacked to disk.
+//! Reads and writes chart archives. Nothing is unpacked to disk.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use codec::yaml::{self, Duplicates};
@@ -8,12 +9,41 @@ use machinery::meta;
 use serde_json::Value;
 
 /// The limit on an archive's unpacked size, as in Helm.
-const UNPACKED_LIMIT: u64 = 100 << 20;
+pub const UNPACKED_LIMIT: u64 = 100 << 20;
 
 /// An error from reading a chart archive.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the chart's archive cannot be read: {0}")]
 pub struct ArchiveError(String);
+
+/// The files of a chart, by their paths in it.
+pub type Files = BTreeMap<String, Vec<u8>>;
+
+/// Returns the archive of a chart. Equal files give equal bytes.
+///
+/// # Errors
+/// If a path is not valid in an archive.
+pub fn pack(files: &Files) -> io::Result<Vec<u8>> {
+    let mut builder = tar::Builder::new(flate2::write::GzEncoder::new(
+        Vec::new(),
+        flate2::Compression::default(),
+    ));
+    for (path, content) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_mode(0o644);
+        header.set_size(content.len() as u64);
+        builder.append_data(&mut header, format!("chart/{path}"), &content[..])?;
+    }
+    builder.into_inner()?.finish()
+}
+
+/// Returns the regular files of an archive.
+///
+/// # Errors
+/// If the archive is invalid.
+pub fn unpack(archive: &[u8]) -> Result<Files, ArchiveError> {
+    files(archive, |_| true)
+}
 
 /// Returns the version in `Chart.yaml`.
 ///
@@ -43,20 +73,34 @@ pub fn crds(archive: &[u8]) -> Result<Vec<Value>, ArchiveError> {
     Ok(found)
 }
 
-/// Returns the YAML documents of the files that `filter` selects by their path within the chart.
-fn documents(archive: &[u8], filter: impl Fn(&[&str]) -> bool) -> Result<Vec<Value>, ArchiveError> {
+/// Returns the files that `filter` selects by their path within the chart.
+fn files(archive: &[u8], filter: impl Fn(&[&str]) -> bool) -> Result<Files, ArchiveError> {
     let to_error = |error: io::Error| ArchiveError(error.to_string());
     let mut archive = tar::Archive::new(GzDecoder::new(archive).take(UNPACKED_LIMIT));
-    let mut found = Vec::new();
+    let mut found = Files::new();
     for entry in archive.entries().map_err(to_error)? {
         let mut entry = entry.map_err(to_error)?;
         let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        if filter(&path.split('/').skip(1).collect::<Vec<_>>()) {
-            let mut text = String::new();
-            entry.read_to_string(&mut text).map_err(to_error)?;
-            let parsed = yaml::parse_with(&text, Duplicates::LastWins, &Default::default());
-            found.extend(parsed.map_err(|error| ArchiveError(format!("{path}: {error}")))?);
+        let path = Vec::from_iter(path.split('/').skip(1));
+        if entry.header().entry_type().is_file() && filter(&path) {
+            entry
+                .read_to_end(found.entry(path.join("/")).or_default())
+                .map_err(to_error)?;
         }
+    }
+    Ok(found)
+}
+
+/// Returns the YAML documents of the files that `filter` selects.
+fn documents(archive: &[u8], filter: impl Fn(&[&str]) -> bool) -> Result<Vec<Value>, ArchiveError> {
+    let mut found = Vec::new();
+    for (path, bytes) in files(archive, filter)? {
+        let parsed = yaml::parse_with(
+            &String::from_utf8_lossy(&bytes),
+            Duplicates::LastWins,
+            &Default::default(),
+        );
+        found.extend(parsed.map_err(|error| ArchiveError(format!("{path}: {error}")))?);
     }
     Ok(found)
 }
@@ -90,7 +134,9 @@ mod tests {
         ]);
         assert_eq!(version(&archive).unwrap(), "1.2.3+4");
         let found = crds(&archive).unwrap();
-        assert_eq!(found.iter().map(meta::name).collect::<Vec<_>>(), ["a", "b", "c"]);
+        assert_eq!(found.iter().map(meta::name).collect::<Vec<_>>(), ["c", "a", "b"]);
+        let files = unpack(&archive).unwrap();
+        assert_eq!(unpack(&super::pack(&files).unwrap()).unwrap(), files);
         assert!(version(b"<html>").is_err() && version(&pack(&[])).is_err());
         assert!(version(&archive[..archive.len() / 2]).is_err());
     }

@@ -199,6 +199,28 @@ pub fn operation(
     arguments
 }
 
+/// The arguments that print a release's objects without a cluster. Values are read from standard input.
+pub fn template(
+    target: &Target,
+    spec: &Value,
+    kubernetes_version: Option<&str>,
+    schema: Schema,
+) -> Vec<String> {
+    let options = fleet_api::apps::HelmOptions::view(spec);
+    let flags = [
+        (true, "--values=-"),
+        (true, "--skip-tests"),
+        (options.skip_crds() != Some(true), "--include-crds"),
+        (options.disable_hooks() == Some(true), "--no-hooks"),
+        (schema == Schema::Skip, "--skip-schema-validation"),
+    ];
+    let mut arguments = vec!["template".to_owned(), format!("--namespace={}", target.namespace)];
+    arguments.extend(flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+    arguments.extend(kubernetes_version.map(|it| format!("--kube-version={it}")));
+    arguments.extend(["--", &target.name, ARCHIVE].map(str::to_owned));
+    arguments
+}
+
 #[cfg(test)]
 mod tests {
     use super::Operation::{Install, Uninstall, Upgrade};

@@ -5,7 +5,7 @@
 
 pub mod archive;
 pub mod command;
-mod manifest;
+pub mod manifest;
 pub mod markers;
 pub mod output;
 pub mod plan;

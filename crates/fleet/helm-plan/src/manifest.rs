@@ -23,6 +23,14 @@ pub(crate) fn objects(document: &str, namespace: &str) -> Vec<Value> {
     objects
 }
 
+/// The objects of all documents.
+pub fn all_objects(manifest: &str, namespace: &str) -> Vec<Value> {
+    manifest
+        .split(SEPARATOR)
+        .flat_map(|it| objects(it, namespace))
+        .collect()
+}
+
 /// A manifest without the objects that `is_kept` selects. All other documents keep their text.
 pub(crate) fn without(manifest: &str, namespace: &str, is_kept: impl Fn(&Value) -> bool) -> String {
     let mut documents = Vec::new();

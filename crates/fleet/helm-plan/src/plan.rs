@@ -83,8 +83,11 @@ pub fn step(view: &View<'_>) -> Step {
         {
             pull_or(&stored.chart.version, Step::Upgrade)
         }
-        // Helm reads every number as a float, so `1` must equal `1.0`.
-        None if is_same_chart && equal(&stored.values, &desired.values) => {
+        // Helm reads every number as a float, so `1` must equal `1.0`. A chart from Git changes within a version.
+        None if is_same_chart
+            && desired.source.archive().is_none()
+            && equal(&stored.values, &desired.values) =>
+        {
             let resolved = view.pulled.unwrap_or(version);
             if resolved.trim_start_matches('v') == stored.chart.version.trim_start_matches('v') {
                 Step::Adopt
@@ -105,7 +108,11 @@ pub fn earlier_revision(desired: &DesiredRelease, history: &[StoredRevision]) ->
             && it.chart.version.trim_start_matches('v') == desired.source.version.trim_start_matches('v')
             && equal(&it.values, &desired.values)
     });
-    matching.map(|it| it.revision).max()
+    // A chart from Git changes within a version.
+    matching
+        .map(|it| it.revision)
+        .max()
+        .filter(|_| desired.source.archive().is_none())
 }
 
 /// Returns how much longer a pending revision may belong to a running process.

@@ -4,7 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use fleet_api::apps::{HelmOptions, HelmRelease};
-use fleet_api::{chart_version, secret};
+use fleet_api::entry::Digest;
+use fleet_api::{attachments, chart_version, secret};
 use machinery::{meta, names};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -96,7 +97,10 @@ impl Source {
     /// For the first invalid field.
     pub fn from_object(object: &Value) -> Result<Self, SpecError> {
         let spec = HelmRelease::view(object).spec().options();
-        let (repo, login) = repository(spec.repo())?;
+        let (repo, login) = match attachments::archive_in(spec.repo()) {
+            Some(_) => (spec.repo().to_owned(), None),
+            None => repository(spec.repo())?,
+        };
         let chart = spec.chart();
         let is_segment = |segment: &str| {
             segment.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -145,6 +149,11 @@ impl Source {
         let login = login.or(self.credentials.login.take());
         self.credentials = Credentials { login, ca };
         Ok(())
+    }
+
+    /// Returns the digest of the chart's archive if the hub stores that, and there is no repository.
+    pub fn archive(&self) -> Option<Digest> {
+        attachments::archive_in(&self.repo)
     }
 
     /// `HOST[:PORT]` of an OCI registry; `None` for an HTTP repository.

@@ -194,6 +194,31 @@ impl Helm {
         process.await
     }
 
+    /// Returns the objects that a release of a chart would have. No cluster is involved, so `lookup` finds nothing.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn template(
+        &self,
+        archive: &[u8],
+        release: &spec::DesiredRelease,
+        spec: &Value,
+        kubernetes_version: Option<&str>,
+    ) -> Result<Vec<Value>, Error> {
+        let (workspace, stop) = (Workspace::new("helm")?, CancellationToken::new());
+        self.major(&stop).await?;
+        std::fs::write(workspace.path().join(command::ARCHIVE), archive)?;
+        let arguments = command::template(&release.target, spec, kubernetes_version, self.0.options.schema);
+        let values = values_file(&release.values);
+        let manifest = self
+            .run(&workspace, &arguments, values.as_bytes(), MARGIN, &stop)
+            .await?;
+        Ok(helm_plan::manifest::all_objects(
+            &manifest,
+            &release.target.namespace,
+        ))
+    }
+
     /// Runs an operation on a release in a cluster.
     pub(crate) async fn execute(
         &self,

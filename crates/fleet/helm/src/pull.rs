@@ -31,7 +31,7 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(150);
 /// A chart that was pulled.
 pub struct Chart {
     pub version: String,
-    pub(crate) archive: Vec<u8>,
+    pub archive: Vec<u8>,
 }
 
 type PullResult = Result<Arc<Chart>, Error>;
@@ -48,14 +48,15 @@ impl PullCache {
     pub(crate) fn evict(&self, chart: &Chart) {
         let has_chart = |slot: &Slot| matches!(slot.get(), Some((Ok(it), _)) if std::ptr::eq(&**it, chart));
         let mut slots = self.0.locked();
-        slots.retain(|_, (slot, _)| !has_chart(slot));
+        slots.retain(|source, (slot, _)| !has_chart(slot) || source.archive().is_some());
     }
 
     fn slot(&self, source: &Source) -> Slot {
         let mut slots = self.0.locked();
         slots.retain(|source, (slot, _)| match slot.get() {
             Some((pulled, finished)) => {
-                (pulled.is_ok() && chart_version::is_exact(&source.version)) || finished.elapsed() < SHORT_TTL
+                let is_fixed = chart_version::is_exact(&source.version) || source.archive().is_some();
+                pulled.is_ok() && is_fixed || finished.elapsed() < SHORT_TTL
             }
             None => Arc::strong_count(slot) > 1,
         });
@@ -88,8 +89,18 @@ impl Helm {
     /// # Errors
     /// See [`Error`].
     pub async fn pull(&self, source: &Source, stop: &CancellationToken) -> Result<Arc<Chart>, Error> {
+        self.pull_with(source, self.download(source), stop).await
+    }
+
+    /// Like [`Self::pull`], with another way to get the chart.
+    pub(crate) async fn pull_with(
+        &self,
+        source: &Source,
+        download: impl Future<Output = PullResult>,
+        stop: &CancellationToken,
+    ) -> PullResult {
         let slot = self.0.pulls.slot(source);
-        let pulling = slot.get_or_init(async || (self.download(source).await, Instant::now()));
+        let pulling = slot.get_or_init(async || (download.await, Instant::now()));
         // If this caller is cancelled, the next waiting one pulls.
         let (pulled, finished) = stop
             .run_until_cancelled(pulling)

@@ -32,7 +32,9 @@ pub fn validate(old: &Value, new: &Value) -> Result<(), String> {
     }
     match meta::kind(new) {
         "Override" => scoped::validate(new),
-        "Source" => fleet_api::sources::Spec::parse(new).and_then(|_| {
+        "Source" => fleet_api::sources::Spec::parse(new).and_then(|spec| {
+            distribution::cluster_path::ClusterPath::parse(spec.path)
+                .map_err(|problem| format!("spec.path: {problem}"))?;
             let rules = fleet_api::sources::Source::view(new).spec().health_check_exprs();
             distribution::status::validate_health_checks(&rules.json().to_string())
         }),

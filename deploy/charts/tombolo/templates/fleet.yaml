@@ -184,7 +184,7 @@ rules:
     resources: ["rollouts/status","sources/status"]
     verbs: ["patch"]
   - apiGroups: [""]
-    resourceNames: ["tombolo-source"]
+    resourceNames: ["tombolo-source","tombolo-hub-source"]
     resources: ["serviceaccounts"]
     verbs: ["impersonate"]
   - apiGroups: ["apps.clusternet.io"]
@@ -444,6 +444,28 @@ roleRef:
 subjects:
   - kind: "ServiceAccount"
     name: "tombolo-source"
+    namespace: "clusternet-system"
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "ClusterRole"
+metadata:
+  name: "tombolo-hub-source"
+rules:
+  - apiGroups: ["apps.tombolo.io"]
+    resources: ["sources","teams"]
+    verbs: ["get","create","patch"]
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "ClusterRoleBinding"
+metadata:
+  name: "tombolo-hub-source"
+roleRef:
+  apiGroup: "rbac.authorization.k8s.io"
+  kind: "ClusterRole"
+  name: "tombolo-hub-source"
+subjects:
+  - kind: "ServiceAccount"
+    name: "tombolo-hub-source"
     namespace: "clusternet-system"
 ---
 apiVersion: "rbac.authorization.k8s.io/v1"
@@ -965,10 +987,13 @@ spec:
         resources: ["sources"]
         scope: "*"
   validations:
-    - expression: "oldObject != null && object.spec == oldObject.spec || !has(object.spec.secretRef) || authorizer.group('').resource('secrets').namespace(request.namespace).name(object.spec.secretRef.name).check('get').allowed()"
+    - expression: "oldObject != null && object.spec == oldObject.spec || namespaceObject.metadata.?labels[?'apps.tombolo.io/team'].hasValue() || object.spec.?target.orValue('') != 'hub' || authorizer.group('apps.tombolo.io').resource('teams').check('create').allowed() && authorizer.group('apps.tombolo.io').resource('teams').check('patch').allowed() && authorizer.group('apps.tombolo.io').resource('sources').check('create').allowed() && authorizer.group('apps.tombolo.io').resource('sources').check('patch').allowed() && authorizer.group('').resource('secrets').check('get').allowed()"
+      message: "outside a Team's namespaces, target: hub needs permission to write Teams and Sources and to get Secrets in all namespaces, which the ClusterRole tombolo:fleet-admin grants"
+      reason: "Forbidden"
+    - expression: "oldObject != null && object.spec == oldObject.spec || !has(object.spec.secretRef) || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('').resource('secrets').namespace(request.namespace).name(object.spec.secretRef.name).check('get').allowed()"
       message: "spec.secretRef needs permission to get that Secret"
       reason: "Forbidden"
-    - expression: "oldObject != null && object.spec == oldObject.spec || namespaceObject.metadata.?labels[?'apps.tombolo.io/team'].hasValue() || authorizer.group('shadow').resource('*').check('*').allowed()"
+    - expression: "oldObject != null && object.spec == oldObject.spec || namespaceObject.metadata.?labels[?'apps.tombolo.io/team'].hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('shadow').resource('*').check('*').allowed()"
       message: "outside a Team's namespaces, a Source needs all permissions on templates, which the ClusterRole tombolo:fleet-admin grants"
       reason: "Forbidden"
 ---

@@ -14,6 +14,26 @@ use crate::output::print_objects;
 use crate::{Error, Format, Source};
 use fleet_client::Hub;
 
+/// How a plan is printed.
+#[derive(Debug, Clone)]
+pub enum PlanFormat {
+    /// For a comment on a pull request.
+    Markdown,
+    Other(Format),
+}
+
+impl std::str::FromStr for PlanFormat {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        if text == "markdown" {
+            Ok(Self::Markdown)
+        } else {
+            text.parse().map(Self::Other)
+        }
+    }
+}
+
 /// Prints what an edit would change for each affected Subscription: its clusters, replica counts and object fields.
 ///
 /// # Errors
@@ -24,7 +44,7 @@ pub async fn plan(
     sources: &[Source],
     intent: Intent,
     options: &PlanOptions,
-    format: &Format,
+    format: &PlanFormat,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let objects = read_selected(hub, sources)?;
@@ -42,11 +62,21 @@ pub async fn plan(
 pub async fn plan_source(
     hub: &Hub,
     source: &Value,
-    directory: Directory,
+    mut directory: Directory,
     mut options: PlanOptions,
-    format: &Format,
+    format: &PlanFormat,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
+    if fleet_api::sources::Source::view(source).targets_hub() {
+        let name = machinery::meta::namespaced_name(source);
+        return Err(Error::Usage(format!(
+            "Source {name} has target: hub, and so no clusters to plan for; use `kubectl diff`"
+        )));
+    }
+    if directory.per_cluster.is_some() {
+        directory.select(source, fleet_client::clusters::list(hub, "").await?.iter());
+        directory.failure().map_or(Ok(()), |it| Err(Error::Failed(it)))?;
+    }
     let (hub, objects, mut subscribe) = Application::new(hub, source).prepare(directory).await?;
     subscribe.to = options.subscribe.and_then(|it| it.to).or(subscribe.to);
     options.subscribe = Some(subscribe);
@@ -57,12 +87,12 @@ pub async fn plan_source(
     )
 }
 
-fn print(plan: Plan, format: &Format, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+fn print(plan: Plan, format: &PlanFormat, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let report = Report::from(plan);
-    if matches!(format, Format::Table | Format::Wide) {
-        report.print(out)?;
-    } else {
-        print_objects(out, format, vec![report.document()], true)?;
+    match format {
+        PlanFormat::Markdown => report.print_markdown(out)?,
+        PlanFormat::Other(Format::Table | Format::Wide) => report.print(out)?,
+        PlanFormat::Other(format) => print_objects(out, format, vec![report.document()], true)?,
     }
     if report.differs() {
         Err(Error::Differs)

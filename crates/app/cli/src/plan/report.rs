@@ -179,6 +179,32 @@ impl Report {
         Ok(writeln!(out, "{}", self.conclusion())?)
     }
 
+    /// Prints the conclusion, and the text in a code block, where no name or value is read as Markdown.
+    ///
+    /// # Errors
+    /// Returns [`Error::Output`] if writing fails.
+    pub(super) fn print_markdown(&self, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+        let mut text = Vec::new();
+        self.print(&mut text)?;
+        let (text, conclusion) = (String::from_utf8_lossy(&text), self.conclusion());
+        let details = text.trim_end().trim_end_matches(&conclusion).trim_end();
+        writeln!(out, "**{conclusion}**")?;
+        if details.is_empty() {
+            return Ok(());
+        }
+        let longest = details.split(|it| it != '`').map(str::len).max().unwrap_or(0);
+        let fence = "`".repeat(longest.max(2) + 1);
+        writeln!(out, "\n{fence}diff")?;
+        for line in details.lines() {
+            // A sign in the first column colors the line.
+            let unindented = line
+                .strip_prefix("  ")
+                .filter(|it| it.starts_with(['+', '-', '~', '>', ' ']));
+            writeln!(out, "{}", unindented.unwrap_or(line))?;
+        }
+        Ok(writeln!(out, "{fence}")?)
+    }
+
     fn print_plan(&self, plan: &SubscriptionPlan, out: &mut (dyn Write + Send)) -> Result<(), Error> {
         let clusters_with = |transition: Transition| -> Vec<&ClusterKey> {
             let clusters = plan
@@ -405,6 +431,8 @@ mod tests {
             transition,
             replicas: Vec::new(),
             objects,
+            charts: Vec::new(),
+            lost_data: Vec::new(),
         }
     }
 
@@ -474,6 +502,23 @@ mod tests {
             json!([{"path": "spec.x", "old": 1, "new": 2}])
         );
         assert_eq!(document["summary"]["changed"], 3);
+    }
+
+    #[test]
+    fn no_value_can_end_the_code_block_of_markdown() {
+        let object = ObjectChange {
+            object: feed("```"),
+            kind: ChangeKind::Added,
+        };
+        let mut out = Vec::new();
+        report(vec![cluster_change("a", Transition::Kept, vec![object])])
+            .print_markdown(&mut out)
+            .unwrap();
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "**1 cluster(s) would change; objects: 1 added, 0 changed, 0 removed.**\n\n````diff\n\
+             Subscription default/app, replicated: 1 cluster(s) now, 1 after\n\nIn 1 cluster(s) (a):\n+ Deployment web/```\n````\n"
+        );
     }
 
     #[test]

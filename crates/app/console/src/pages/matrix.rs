@@ -126,7 +126,10 @@ pub(super) fn groups<'a>(
     descriptions: &[Arc<Value>],
     delivery: impl Fn(&Value) -> Delivery<'a>,
 ) -> Vec<Group<'a>> {
-    let (feeds, descriptions) = (Feed::all_from_spec(subscription), by_namespace(descriptions));
+    let (feeds, descriptions) = (
+        fleet_api::attachments::delivered_feeds(subscription),
+        by_namespace(descriptions),
+    );
     let (mut groups, mut indexes) = (Vec::new(), BTreeMap::new());
     let mut earlier = std::mem::take(known);
     for cluster in clusters {
@@ -143,7 +146,11 @@ pub(super) fn groups<'a>(
         let delivery = delivery(cluster.object);
         let key = (
             delivery,
-            Vec::from_iter(states.iter().map(|it| (it.replicas, it.cause.clone()))),
+            Vec::from_iter(
+                states
+                    .iter()
+                    .map(|it| (it.replicas, it.cause.clone(), it.is_absent)),
+            ),
         );
         let index = *indexes.entry(key).or_insert_with(|| {
             groups.push(Group {
@@ -173,7 +180,7 @@ pub(super) fn blocks(
     unavailable: Health,
     location: &Location,
 ) -> Vec<Block> {
-    let feeds = Feed::all_from_spec(subscription);
+    let feeds = fleet_api::attachments::delivered_feeds(subscription);
     let mut columns: Vec<usize> = (0..feeds.len()).collect();
     columns.sort_by_cached_key(|index| {
         let states = || rows.iter().map(|it| &it.states[*index]);
@@ -200,6 +207,9 @@ pub(super) fn blocks(
              delivery,
          }| {
             let cells = columns.iter().map(|it| {
+                if states[*it].is_absent {
+                    return "".into();
+                }
                 let mut status = status(&states[*it], unavailable);
                 if delivery.is_silent {
                     status = Health::Warning
@@ -238,6 +248,7 @@ pub(super) fn totals(feeds: &[FeedStatus], unavailable: Health) -> Block {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let state = FeedState {
             cause: (!feed.available).then(String::new),
+            is_absent: false,
             replicas: feed
                 .replicas
                 .map(|all| (signed(feed.ready_replicas), signed(all))),

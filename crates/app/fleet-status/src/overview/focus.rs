@@ -62,7 +62,7 @@ fn narrow_subscription(
     let blocked = distribution::status::blocked(subscription, bases);
     let mut causes = Vec::from_iter(blocked.map(|it| group(Reason::Other(it.to_owned()).into())));
     let mut statuses = Vec::new();
-    for (feed, state) in feeds.iter().zip(states) {
+    for (feed, state) in feeds.iter().zip(states).filter(|it| !it.1.is_absent) {
         let (mut status, available) = (feed.to_value(), state.cause.is_none());
         let replicas = state
             .replicas

@@ -424,8 +424,9 @@ pub(crate) struct PlanArgs {
     pub(crate) validate: ValidateArgs,
     #[command(flatten)]
     pub(crate) namespace: NamespaceArgs,
-    #[command(flatten)]
-    pub(crate) output: OutputArgs,
+    /// How to print: table, markdown (for a pull request), json, yaml, jsonpath=TEMPLATE, custom-columns=HEADER:PATH,….
+    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+    pub(crate) output: cli::PlanFormat,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 }

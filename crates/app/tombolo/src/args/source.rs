@@ -62,15 +62,19 @@ pub(crate) struct AddArgs {
     /// A branch, tag, full commit ID, digest or semver range [default: the default branch, or latest].
     #[arg(long = "ref", value_name = "REF")]
     reference: Option<String>,
-    /// The directory with the manifests or the kustomization [default: the root].
+    /// The directory with the manifests, the kustomization or the chart. It may depend on the cluster, as in
+    /// `overlays/{{ .cluster.labels.env }}` [default: the root].
     #[arg(long, value_name = "DIR")]
     path: Option<String>,
     /// The clusters to deliver to, as a label selector.
-    #[arg(long, value_name = "SELECTOR", required_unless_present = "to_all", value_parser = cli::parse_selector)]
+    #[arg(long, value_name = "SELECTOR", required_unless_present_any = ["to_all", "to_hub"], value_parser = cli::parse_selector)]
     pub(crate) to: Option<ClusterSelector>,
     /// Deliver to every cluster.
     #[arg(long, conflicts_with = "to")]
-    to_all: bool,
+    pub(crate) to_all: bool,
+    /// Apply the directory's Sources and Teams to the hub.
+    #[arg(long, conflicts_with_all = ["to", "to_all", "depends_on"])]
+    to_hub: bool,
     /// The namespace of objects that name none [default: the Source's].
     #[arg(long, value_name = "NAME")]
     default_namespace: Option<String>,
@@ -108,7 +112,7 @@ impl AddArgs {
     }
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct SourceControllerArgs {
     /// Let Sources outside Teams read Git repositories on this machine.
     #[arg(long, env = "TOMBOLO_ALLOW_LOCAL_SOURCES")]

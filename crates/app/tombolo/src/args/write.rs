@@ -156,10 +156,10 @@ pub(crate) struct SourceArgs {
     /// A directory with a kustomization, which kubectl builds.
     #[arg(short, long, value_name = "DIR")]
     kustomize: Option<PathBuf>,
-    /// A Helm chart, such as `oci://example.com/charts/web`. Its release is named after the Subscription.
-    #[arg(long, value_name = "REPOSITORY/NAME", requires_all = ["subscription", "chart_version"])]
+    /// A Helm chart, such as `oci://example.com/charts/web` or `./web`. Its release is named after the Subscription.
+    #[arg(long, value_name = "REPOSITORY/NAME|DIR", requires = "subscription")]
     chart: Option<String>,
-    /// The chart's version.
+    /// The version of a chart from a repository.
     #[arg(long = "version", value_name = "VERSION", requires = "chart")]
     chart_version: Option<String>,
     /// A values file for the chart. Can be repeated; the last one wins [default: the current values].
@@ -178,12 +178,10 @@ impl SourceArgs {
     ) -> Result<Vec<Source>, cli::Error> {
         let kubectl = self.kubectl.kubectl;
         let mut sources = Vec::from_iter(self.kustomize.map(|dir| Source::Kustomization { kubectl, dir }));
-        if let (Some(reference), Some(version), Some(subscription)) =
-            (self.chart, self.chart_version, subscription)
-        {
+        if let (Some(reference), Some(subscription)) = (self.chart, subscription) {
             let chart = ChartOptions {
                 reference,
-                version,
+                version: self.chart_version,
                 values: self.values,
             };
             sources.push(chart.source(hub, subscription).await?);

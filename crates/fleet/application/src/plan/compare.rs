@@ -29,6 +29,10 @@ pub struct ClusterChange {
     pub replicas: Vec<Replicas>,
     /// The objects that change, ignoring their replica counts.
     pub objects: Vec<ObjectChange>,
+    /// The HelmCharts among those before and after, with their values.
+    pub charts: Vec<[Option<Value>; 2]>,
+    /// The removed objects that take data with them.
+    pub lost_data: Vec<Feed>,
 }
 
 /// Whether the Subscription gains, keeps or loses a cluster.
@@ -139,6 +143,14 @@ impl Content {
             Self::Full(object) => Feed::from_object(object),
             Self::Digest(reference) => reference.object.clone(),
             Self::Sealed(feed) => feed.clone(),
+        }
+    }
+
+    fn visible(&self) -> Option<Value> {
+        match self {
+            Self::Full(object) => Some(object.clone()),
+            Self::Digest(reference) => Entry::Reference(reference.clone()).into_visible(),
+            Self::Sealed(_) => None,
         }
     }
 
@@ -289,13 +301,36 @@ impl Comparison<'_> {
                 });
             }
         }
+        let objects = object_changes(&old, &new);
+        let states = |feed: &Feed| [&old, &new].map(|it| it.get(&identity(feed)).and_then(Content::visible));
+        let charts = objects.iter().filter(|it| it.object.is_chart());
+        let removed = objects
+            .iter()
+            .filter(|it| it.kind == ChangeKind::Removed)
+            .map(|it| &it.object);
         ClusterChange {
             cluster: cluster.clone(),
             transition,
             replicas,
-            objects: object_changes(&old, &new),
+            charts: charts.map(|it| states(&it.object)).collect(),
+            lost_data: removed
+                .filter(|it| states(it)[0].as_ref().is_some_and(loses_data))
+                .cloned()
+                .collect(),
+            objects,
         }
     }
+}
+
+/// Returns whether the removal of an object deletes data.
+pub(super) fn loses_data(object: &Value) -> bool {
+    fleet_api::data::is_kept_for_rollback(object) && !distribution::render::kept::is_annotated(object)
+}
+
+/// Returns the changes between two lists of complete objects.
+pub(super) fn changes_between(old: &[Value], new: &[Value]) -> Vec<ObjectChange> {
+    let keyed = |it: &Value| (identity(&Feed::from_object(it)), Content::Full(it.clone()));
+    object_changes(&old.iter().map(keyed).collect(), &new.iter().map(keyed).collect())
 }
 
 /// Returns the changes between two sets of objects, ordered by kind and name.

@@ -8,6 +8,7 @@ use distribution::dividing::replicas::{CustomKind, CustomKinds};
 use distribution::overrides::deferred::{self, EffectiveOverrides};
 use distribution::overrides::values_from::{Lookup, Source};
 use distribution::overrides::{Overrides, scoped};
+use distribution::render::object::RenderCache;
 use distribution::render::pack::Packing;
 use distribution::{
     Action, Feed, FeedIndex, Next, Target, dividing::division, dividing::inventory, ordering::change_set,
@@ -84,6 +85,10 @@ impl LiveState {
             .iter()
             .flat_map(|it| apps::Description::view(it).spec().raw());
         raw.any(|it| entry::is_sealed(it) || entry::is_reference(it))
+            || self
+                .descriptions
+                .iter()
+                .any(|it| !entry::archive_entries(it).is_empty())
     }
 
     /// Renders the Descriptions, with all objects inline, from the hub's objects without the edit.
@@ -576,7 +581,7 @@ fn descriptions_after(
         let in_namespace = members.entry(meta::namespace(cluster)).or_default();
         in_namespace.push(Arc::clone(cluster));
     }
-    let (mut descriptions, mut blocked) = (Vec::new(), BTreeMap::new());
+    let (mut descriptions, mut blocked, cache) = (Vec::new(), BTreeMap::new(), RenderCache::default());
     let mut by_base: BTreeMap<(&str, &str), Vec<Arc<Value>>> = BTreeMap::new();
     for description in &live.descriptions {
         let base = meta::label(description, labels::CONFIG_UID).unwrap_or_default();
@@ -620,7 +625,10 @@ fn descriptions_after(
             template: &|feed| hub_objects.templates.get(after, feed).cloned(),
             descriptions: &current,
             overrides: &overrides,
-            packing: &Packing::default(),
+            packing: &Packing {
+                cache: Some(&cache),
+                ..Packing::default()
+            },
             tenancy: &hub_objects.tenancy,
         });
         if let Next::Blocked(reason) = plan.next {

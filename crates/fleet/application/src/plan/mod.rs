@@ -3,6 +3,7 @@
 //! Dry runs on the hub complete the objects in the files, as for `apply`. The scheduler's and the controllers' own
 //! functions then compute the consequences locally, from the hub's current state. Nothing is written.
 
+mod charts;
 mod compare;
 mod dry_run;
 mod error;
@@ -66,6 +67,8 @@ pub struct PlanOptions {
     pub subscribe: Option<SubscriptionArgs>,
     /// The feeds that other Subscriptions get from the same commit, by `NAMESPACE/NAME`.
     pub siblings: Vec<(String, Vec<Feed>)>,
+    /// Renders the charts that change. Without it, a plan shows only their HelmCharts and values.
+    pub helm: Option<helm::Helm>,
 }
 
 /// Everything that an edit would change.
@@ -442,26 +445,18 @@ impl Edits {
                     meta::set_annotation(&mut subscription, annotations::OVERRIDES_REVISION, "planned");
                 }
                 let mut plan = simulate(&subscription, &live, &hub_objects, &config)?;
-                // What another Subscription delivers to the same cluster is not removed.
-                for other in hub_objects
-                    .subscriptions
-                    .iter()
-                    .filter(|it| !meta::is_deleting(it))
-                {
-                    let name = meta::namespaced_name(other);
-                    if name != meta::namespaced_name(&subscription) {
-                        let sibling = options
-                            .siblings
-                            .iter()
-                            .find(|it| it.0 == name)
-                            .map(|it| it.1.clone());
-                        compare::mark_moves(
-                            &mut plan.clusters,
-                            other,
-                            &sibling.unwrap_or_else(|| Feed::all_from_spec(other)),
-                        );
-                    }
+                mark_moves(&mut plan, &hub_objects, options);
+                if let Some(helm) = &options.helm {
+                    let mut renderer = charts::Renderer {
+                        hub,
+                        helm,
+                        states: [&hub_objects].into_iter().chain(&unedited).collect(),
+                        payloads: &live.payloads,
+                        rendered: std::collections::BTreeMap::new(),
+                    };
+                    renderer.expand(&mut plan).await;
                 }
+                plan.notes.extend(charts::data_notes(&plan.clusters));
                 plans.push(plan);
             }
         }
@@ -643,6 +638,29 @@ impl Edits {
             objects.extend(after.map(Arc::new));
         }
         objects
+    }
+}
+
+/// What another Subscription delivers to the same cluster is not removed.
+fn mark_moves(plan: &mut SubscriptionPlan, hub_objects: &HubObjects, options: &PlanOptions) {
+    for other in hub_objects
+        .subscriptions
+        .iter()
+        .filter(|it| !meta::is_deleting(it))
+    {
+        let name = meta::namespaced_name(other);
+        if name != format!("{}/{}", plan.namespace, plan.name) {
+            let sibling = options
+                .siblings
+                .iter()
+                .find(|it| it.0 == name)
+                .map(|it| it.1.clone());
+            compare::mark_moves(
+                &mut plan.clusters,
+                other,
+                &sibling.unwrap_or_else(|| Feed::all_from_spec(other)),
+            );
+        }
     }
 }
 

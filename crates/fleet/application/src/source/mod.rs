@@ -1,5 +1,7 @@
 //! Writes the application of a Source, through [`apply`](crate::apply::apply) and [`delete`].
 
+mod children;
+mod directory;
 mod operation;
 
 use std::collections::BTreeSet;
@@ -27,6 +29,7 @@ use crate::{DryRunMode, Error, history, hold};
 use fleet_client::Scope;
 use fleet_client::{Hub, Namespaces, SubscriptionName};
 
+pub use self::directory::{Directory, Feeds, Members};
 pub use self::operation::{Operation, change, of_same_team, of_subscription};
 
 /// Why the application of a Source cannot be written.
@@ -42,6 +45,9 @@ pub enum Refusal {
     /// The revision may not change the live Rollout as it does.
     #[error("{feed} {problem}")]
     Rollout { feed: Feed, problem: &'static str },
+    /// One of several directories is refused.
+    #[error("directory {path}: {problem}")]
+    Directory { path: String, problem: String },
 }
 
 impl From<Refusal> for Error {
@@ -50,14 +56,9 @@ impl From<Refusal> for Error {
     }
 }
 
-/// What a Source has read from its directory.
-#[derive(Debug, Clone, Default)]
-pub struct Directory {
-    pub objects: Vec<Value>,
-    /// The objects that are marked not to be delivered. One that was delivered before stays in its clusters.
-    pub skipped: Vec<Value>,
-    /// What the Source does differently from the tool that the directory was written for.
-    pub warnings: Vec<String>,
+/// Returns whether an object is an Override or a Rollout.
+fn is_setting(object: &Value) -> bool {
+    fleet_api::overrides::is_override(object) || applied::is_rollout(&Feed::from_object(object))
 }
 
 /// A Source's Subscription, with its templates, Overrides and Rollout.
@@ -131,7 +132,13 @@ impl<'a> Application<'a> {
     }
 
     /// Refuses the hub's own kinds, except those of this application, and objects that occur twice.
-    async fn admit(&self, mut objects: Vec<Value>) -> Result<(Vec<Value>, Vec<Feed>), Error> {
+    async fn admit(&self, directory: &Directory) -> Result<(Vec<Value>, Vec<Feed>), Error> {
+        let objects = Vec::from_iter(
+            self.flatten(directory)
+                .await?
+                .into_iter()
+                .map(|it| self.place(it)),
+        );
         let live = self.subscription().await?.unwrap_or_default();
         for feed in applied::objects_of(&live).into_iter().filter(applied::is_rollout) {
             let found = self
@@ -146,49 +153,36 @@ impl<'a> Application<'a> {
                 return Err(Refusal::Rollout { feed, problem }.into());
             }
         }
-        for object in objects
-            .iter_mut()
-            .filter(|it| meta::gvk(it).group == SOURCES.group)
-        {
-            // A kustomization's `namespace` is meant for the members.
-            meta::set_text(object, "namespace", &self.name.namespace);
-        }
         let mut seen = BTreeSet::new();
         for desired in resolve(&self.hub.discover().await?, &self.hub.scope, objects.clone())
             .into_iter()
             .flatten()
         {
-            let (feed, target) = (
-                Feed::from_object(&desired.object),
-                Rollout::view(&desired.object).spec().subscription(),
-            );
-            let is_setting = fleet_api::overrides::is_override(&desired.object) || applied::is_rollout(&feed);
-            let problem = if is_setting && target != self.name.name {
-                format!(
-                    "spec.subscription is {target:?}, and must be the Source's name {:?}",
-                    self.name.name
-                )
-            } else if !is_setting && !applied::is_template(&desired.resource) {
-                "a Source delivers only templates, HelmCharts, Overrides and a Rollout".to_owned()
-            } else if !seen.insert(feed.clone()) {
-                "it is defined more than once".to_owned()
-            } else {
-                continue;
-            };
-            return Err(Error::invalid(&feed, problem));
+            self.check_kind(&desired)?;
+            let feed = Feed::from_object(&desired.object);
+            if !seen.insert(feed.clone()) {
+                return Err(Error::invalid(&feed, "it is defined more than once"));
+            }
         }
         Ok((objects, Vec::from_iter(seen)))
     }
 
-    /// Returns the feeds that identify a revision's objects.
-    ///
-    /// # Errors
-    /// If the hub does not respond, or an object's kind or name is invalid.
-    pub async fn feeds(&self, objects: Vec<Value>) -> Result<Vec<Feed>, Error> {
-        resolve(&self.hub.discover().await?, &self.hub.scope, objects)
-            .into_iter()
-            .map(|it| Ok(Feed::from_object(&it?.object)))
-            .collect()
+    fn check_kind(&self, desired: &DesiredObject) -> Result<(), Error> {
+        let target = Rollout::view(&desired.object).spec().subscription();
+        let problem = match is_setting(&desired.object) {
+            true if target != self.name.name => format!(
+                "spec.subscription is {target:?}, and must be the Source's name {:?}",
+                self.name.name
+            ),
+            false if desired.resource == SOURCES => {
+                "only a Source with target: hub applies Sources".to_owned()
+            }
+            false if !applied::is_template(&desired.resource) => {
+                "a Source delivers only templates, HelmCharts, Overrides and a Rollout".to_owned()
+            }
+            true | false => return Ok(()),
+        };
+        Err(Error::invalid(&Feed::from_object(&desired.object), problem))
     }
 
     async fn write(
@@ -226,7 +220,7 @@ impl<'a> Application<'a> {
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
     pub async fn apply(&self, directory: Directory, origin: Origin) -> Result<(), Error> {
-        let (objects, kept) = self.admit(directory.objects).await?;
+        let (objects, kept) = self.admit(&directory).await?;
         let released = self.released(directory.skipped, &kept).await?;
         if !released.is_empty() {
             self.write(objects.clone(), Origin::default(), Prune::Yes, DryRunMode::Server)
@@ -252,8 +246,8 @@ impl<'a> Application<'a> {
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
-    pub async fn add(&self, objects: Vec<Value>, origin: Origin) -> Result<(), Error> {
-        self.write(self.admit(objects).await?.0, origin, Prune::No, DryRunMode::No)
+    pub async fn add(&self, directory: &Directory, origin: Origin) -> Result<(), Error> {
+        self.write(self.admit(directory).await?.0, origin, Prune::No, DryRunMode::No)
             .await
     }
 
@@ -263,7 +257,7 @@ impl<'a> Application<'a> {
     /// Returns an [`Error`] for every object that is refused.
     pub async fn prepare(&self, directory: Directory) -> Result<(Hub, Vec<Value>, SubscriptionArgs), Error> {
         directory.warnings.iter().for_each(|it| self.hub.warn(it));
-        let (objects, feeds) = self.admit(directory.objects).await?;
+        let (objects, feeds) = self.admit(&directory).await?;
         for desired in self.released(directory.skipped, &feeds).await? {
             let feed = Feed::from_object(&desired.object);
             self.hub.warn(&format!(

@@ -17,7 +17,8 @@ pub enum Operation {
     /// Creates a Source with this `spec`, in which nulls are absent fields.
     Add {
         spec: Value,
-        to: ClusterSelector,
+        /// `None` for a Source with `target: hub`.
+        to: Option<ClusterSelector>,
     },
     Sync {
         force: bool,
@@ -89,10 +90,14 @@ pub async fn change(hub: &Hub, name: &SubscriptionName, operation: Operation) ->
         Operation::Add { spec, to } => {
             let mut source = json!({
                 "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind,
-                "metadata": {"name": name}, "spec": {"clusterSelector": to.0},
+                "metadata": {"name": name}, "spec": {},
             });
+            match to {
+                Some(to) => source["spec"]["clusterSelector"] = to.0,
+                None => source["spec"]["target"] = json!(sources::SourceTarget::Hub),
+            }
             machinery::patch::merge_patch(&mut source["spec"], &spec);
-            sources::Spec::parse(&source)
+            hub::validate(&Value::Null, &source)
                 .map_err(|problem| fleet_client::Error::Usage(format!("{title}: {problem}")))?;
             hub.client.create(&SOURCES, namespace, &source).await
         }

@@ -1,9 +1,12 @@
 //! HelmChart → its status: whether the chart is found, and what its version ranges resolve to.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use distribution::overrides::{scoped, values_from::Lookup};
 use distribution::{Feed, render::chart};
+use fleet_api::overrides::{OVERRIDES, Override};
 use fleet_api::{apps, reasons};
 use helm_plan::output;
 use helm_plan::spec::Source;
@@ -28,20 +31,29 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
         stop,
         secrets: SecretWatches::new(queue.clone()),
     };
+    // A chart's copies have other names.
+    let stored = |feed: Feed| {
+        let all = shared
+            .cache(&apps::HELM_CHARTS)
+            .list_namespace(&feed.namespace)
+            .into_iter();
+        let own = all.filter(move |it| Feed::from_template(it).is_some_and(|it| it.is_same(&feed)));
+        own.map(|it| ObjectKey::from_object(&it))
+    };
     let overridden = |change: &Change| {
         let feeds = change.states().map(|it| apps::Globalization::view(it).target());
-        let charts = feeds.filter(|it| it.is_chart() && is_edit(change));
-        // A chart's copies have other names.
-        let stored = |feed: Feed| {
-            let all = shared
-                .cache(&apps::HELM_CHARTS)
-                .list_namespace(&feed.namespace)
-                .into_iter();
-            all.filter(move |it| Feed::from_template(it).is_some_and(|it| it.is_same(&feed)))
-        };
-        charts
+        feeds
+            .filter(|it| it.is_chart() && is_edit(change))
             .flat_map(stored)
-            .map(|it| ObjectKey::from_object(&it))
+            .collect()
+    };
+    // Which chart an Override changes also depends on its Subscription's feeds.
+    let versioned = |change: &Change| {
+        let edited = is_edit(change).then(|| shared.cache(&OVERRIDES).list_namespace(&change.key.namespace));
+        let resolved = version_overrides(shared, edited.unwrap_or_default());
+        resolved
+            .iter()
+            .flat_map(|it| stored(apps::Globalization::view(it).target()))
             .collect()
     };
     Controller::for_queue(&queue, shared.helm.options().concurrency * 2)
@@ -53,8 +65,27 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
         })
         .watches_changes(shared.cache(&apps::GLOBALIZATIONS), overridden)
         .watches_changes(shared.cache(&apps::LOCALIZATIONS), overridden)
+        .watches_changes(shared.cache(&OVERRIDES), versioned)
+        .watches_changes(shared.cache(&apps::SUBSCRIPTIONS), versioned)
         .serve(stop, |key| verifier.reconcile(key))
         .await;
+}
+
+/// Resolves the Overrides that set a chart's version.
+fn version_overrides(shared: &Shared, mut overrides: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
+    overrides.retain(|it| Override::view(it).spec().version().is_some());
+    let resolve = |object: &Arc<Value>| {
+        let (namespace, name) = (
+            Some(meta::namespace(object)),
+            Override::view(object).spec().subscription(),
+        );
+        let subscription = shared
+            .cache(&apps::SUBSCRIPTIONS)
+            .get(namespace, name)
+            .unwrap_or_default();
+        scoped::resolve(&subscription, std::slice::from_ref(object), &|_| Lookup::Skipped)
+    };
+    overrides.iter().flat_map(resolve).collect()
 }
 
 struct Verifier<'a> {
@@ -140,9 +171,13 @@ impl Verifier<'_> {
     }
 
     fn override_ranges(&self, object: &Value) -> BTreeSet<String> {
-        let policies = [apps::GLOBALIZATIONS, apps::LOCALIZATIONS]
+        let mut policies = [apps::GLOBALIZATIONS, apps::LOCALIZATIONS]
             .map(|it| self.shared.cache(&it).list())
             .concat();
+        policies.extend(version_overrides(
+            self.shared,
+            self.shared.cache(&OVERRIDES).list(),
+        ));
         Feed::from_template(object)
             .map(|feed| chart::override_ranges(&policies, &feed))
             .unwrap_or_default()
@@ -152,6 +187,9 @@ impl Verifier<'_> {
     /// message.
     async fn resolve(&self, key: &ObjectKey, object: &Value) -> Result<String, (bool, String)> {
         let mut source = Source::from_object(object).map_err(|error| (false, error.to_string()))?;
+        if source.archive().is_some() {
+            return Ok(source.version);
+        }
         let secret = self.secrets.read(self.shared, key, object).await;
         if let Some(secret) = secret.map_err(|message| (false, message))? {
             source

@@ -479,9 +479,8 @@ async fn the_hub_applies_referenced_objects() {
             && reason.contains("not rendered for this cluster"),
         "{reason}"
     );
-    let grant = fleet_api::payloads::Grant::new([&digest])
-        .unwrap()
-        .annotation(&Value::Null, None);
+    let grant = fleet_api::payloads::Grant::new([&digest]).unwrap();
+    let grant = fleet_api::payloads::Grant::annotation(&[grant], &Value::Null, std::iter::empty());
     let base = json!({"apiVersion": apps::BASES.api_version(), "kind": "Base",
         "metadata": {"name": "big", "annotations": {fleet_api::annotations::PAYLOAD_GRANTS: grant}},
         "spec": {"feeds": [{"apiVersion": "v1", "kind": "ConfigMap", "namespace": "shop", "name": "big"}]}});

@@ -5,7 +5,7 @@ use fleet_api::kubernetes::SECRETS;
 use helm_plan::markers;
 use helm_plan::stored::{self, StoredRevision};
 use k8s_client::{Discovery, ListOptions};
-use machinery::meta;
+use machinery::{ApiResource, Gvk, meta};
 use serde_json::{Value, json};
 
 use super::{Removal, RemovalResult, served};
@@ -63,10 +63,11 @@ impl Removal<'_> {
                 return Ok(RemovalResult::Waiting(format!("{other} to be deleted")));
             }
         }
-        let mut kept = Vec::new();
+        let (mut kept, mut withdrawn) = (Vec::new(), Vec::new());
         for object in &objects {
             let object_id = ObjectId::from_object(object);
             match self.decide_object(id, &object_id, discovery).await? {
+                Disposal::Delete if is_withdrawn(discovery, &object_id.kind) => withdrawn.push(object_id),
                 Disposal::Delete => {}
                 Disposal::Hold(it) if needs.rollback.as_ref() == Some(&it) => {
                     return Ok(RemovalResult::Held(it));
@@ -81,6 +82,14 @@ impl Removal<'_> {
                 }
             }
         }
+        // Helm uninstalls nothing if the member no longer serves the API version of one object.
+        for object_id in withdrawn {
+            if let Some((resource, live)) = self.get_served(&object_id, discovery).await? {
+                let deleted = super::delete(self.member, resource, &live).await;
+                deleted.map_err(|error| Problem::from_error(&object_id, "delete", resource, &error))?;
+            }
+            kept.push(object_id);
+        }
         if kept.is_empty() {
             return Ok(RemovalResult::Uninstall);
         }
@@ -92,6 +101,21 @@ impl Removal<'_> {
         patched.map_err(|error| Problem::from_error(id, "patch", &SECRETS, &error))
     }
 
+    /// Gets an object of a release in a version that the member serves.
+    async fn get_served<'a>(
+        &self,
+        id: &ObjectId,
+        discovery: &'a Discovery,
+    ) -> Result<Option<(&'a ApiResource, Value)>, Problem> {
+        let Some(resource) = served(discovery, &id.kind) else {
+            return Ok(None);
+        };
+        let namespace = id.key.namespace().filter(|_| resource.namespaced);
+        let live = self.member.get_opt(resource, namespace, &id.key.name).await;
+        let live = live.map_err(|error| Problem::from_error(id, "get", resource, &error))?;
+        Ok(live.map(|it| (resource, it)))
+    }
+
     /// Decides what happens to one object of a release that is being uninstalled.
     async fn decide_object(
         &self,
@@ -99,17 +123,7 @@ impl Removal<'_> {
         object_id: &ObjectId,
         discovery: &Discovery,
     ) -> Result<Disposal, Problem> {
-        let Some(resource) = served(discovery, &object_id.kind) else {
-            return Ok(Disposal::Delete);
-        };
-        let namespace = object_id.key.namespace().filter(|_| resource.namespaced);
-        let live = self
-            .member
-            .get_opt(resource, namespace, &object_id.key.name)
-            .await;
-        let live: Option<Value> =
-            live.map_err(|error| Problem::from_error(object_id, "get", resource, &error))?;
-        let Some(mut live) = live else {
+        let Some((resource, mut live)) = self.get_served(object_id, discovery).await? else {
             return Ok(Disposal::Delete);
         };
         if release::installed_by(&live).is_some_and(|it| it != *id) {
@@ -151,6 +165,13 @@ impl Removal<'_> {
         let newest = StoredRevision::newest(secrets).map_err(|error| unreadable(id, &error))?;
         Ok(newest.filter(|it| it.info.status != "uninstalled"))
     }
+}
+
+/// Returns whether the member does not serve a kind in its version. A server that is unavailable may still serve it.
+fn is_withdrawn(discovery: &Discovery, kind: &Gvk) -> bool {
+    let api_version = machinery::resource::join_api_version(&kind.group, &kind.version);
+    served(discovery, kind).is_none_or(|it| it.version != kind.version)
+        && !discovery.failed.contains(&api_version)
 }
 
 fn unreadable(id: &ObjectId, error: &stored::DecodeError) -> Problem {

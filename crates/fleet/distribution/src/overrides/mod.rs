@@ -9,6 +9,7 @@ pub mod deferred;
 pub mod field;
 pub mod policy;
 pub mod scoped;
+pub mod values_files;
 pub mod values_from;
 
 use std::fmt;
@@ -77,6 +78,9 @@ pub enum Problem {
     /// The Globalization's selector is invalid.
     #[error("spec.clusterAffinity: {0}")]
     Affinity(String),
+    /// The repository has none for this cluster.
+    #[error("{0}")]
+    NoValuesFile(String),
 }
 
 /// A human-readable record of the applied Globalizations and Localizations, in order, with their overrides that had no
@@ -218,6 +222,10 @@ pub fn chart(
     let mut chart = frozen.clone();
     if let Some((policy, item)) = last.filter(|_| changes.is_object()) {
         patch::merge_patch(&mut chart, &changes);
+        if fleet_api::attachments::archive_of(&chart).is_some() && changes["spec"].get("version").is_some() {
+            let problem = format!("{feed} has no chart repository, so it has only one version");
+            return Err(error(policy, item, Problem::Patch(problem)));
+        }
         let read = |it: &Value| HelmChartSpec::deserialize(&it["spec"]);
         if let (Ok(_), Err(problem)) = (read(&frozen), read(&chart)) {
             return Err(error(
@@ -263,13 +271,15 @@ fn apply_scoped(
     if !is_override(policy) {
         return Ok(());
     }
-    scoped::apply(document, policy, overrides.clusters).map_err(|problem| {
+    let failed = |problem| {
         error(
             policy,
             fleet_api::apps::OverrideConfig::view(&Value::Null),
-            Problem::Patch(problem),
+            problem,
         )
-    })
+    };
+    values_files::apply(document, policy, overrides.clusters).map_err(failed)?;
+    scoped::apply(document, policy, overrides.clusters).map_err(|it| failed(Problem::Patch(it)))
 }
 
 /// Returns a message for each field of a HelmChart override that has no effect.

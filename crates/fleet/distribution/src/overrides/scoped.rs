@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_api::clusters;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::overrides::{OVERRIDES, Override, OverrideSpecView, belongs_to};
+use fleet_api::{attachments, clusters};
 use gotemplate::Template;
 use machinery::json::text;
 use machinery::resource::split_api_version;
@@ -16,6 +16,7 @@ use machinery::selector::LabelSelector;
 use machinery::{builtin, meta, patch};
 use serde_json::{Value, json};
 
+use super::values_files;
 use super::values_from::{self, Lookup, Source};
 use crate::feed::Feed;
 use crate::overrides::defaults;
@@ -27,41 +28,70 @@ pub fn resolve(
     all: &[Arc<Value>],
     lookup: &dyn Fn(&Source<'_>) -> Lookup,
 ) -> Vec<Arc<Value>> {
-    let resolve_one = |object: &Arc<Value>| {
-        let (spec, feeds) = (Override::view(object).spec(), Feed::all_from_spec(subscription));
-        let mut resolved = match content(object, &feeds, lookup) {
-            Ok(content) => content,
-            Err(problem) => json!({"feed": feeds.first()?.to_value(), "problem": problem}),
-        };
-        resolved["priority"] = json!(spec.priority());
-        if LabelSelector::from_value(spec.cluster_selector()).is_ok() {
-            resolved["clusterAffinity"] = spec.cluster_selector().clone();
-        }
-        let (api_version, metadata) = (OVERRIDES.api_version(), json!({"name": meta::name(object)}));
-        Some(Arc::new(
-            json!({"apiVersion": api_version, "kind": OVERRIDES.kind, "metadata": metadata, "spec": resolved}),
-        ))
-    };
     let own = all
         .iter()
         .filter(|it| belongs_to(it, subscription) && !meta::is_deleting(it));
-    own.filter_map(resolve_one).collect()
+    let resolve_one = |object: &Arc<Value>| {
+        let (spec, feeds) = (Override::view(object).spec(), Feed::all_from_spec(subscription));
+        let contents = contents(object, &feeds, lookup).unwrap_or_else(|problem| {
+            // With directories, no single feed is in every cluster.
+            let count = if feeds.iter().any(attachments::is_directories) {
+                feeds.len()
+            } else {
+                1
+            };
+            let failed = |feed: &Feed| json!({"feed": feed.to_value(), "problem": problem});
+            feeds.iter().take(count).map(failed).collect()
+        });
+        let complete = |mut resolved: Value| {
+            resolved["priority"] = json!(spec.priority());
+            if LabelSelector::from_value(spec.cluster_selector()).is_ok() {
+                resolved["clusterAffinity"] = spec.cluster_selector().clone();
+            }
+            let (api_version, metadata) = (OVERRIDES.api_version(), json!({"name": meta::name(object)}));
+            Arc::new(
+                json!({"apiVersion": api_version, "kind": OVERRIDES.kind, "metadata": metadata, "spec": resolved}),
+            )
+        };
+        Vec::from_iter(contents.into_iter().map(complete))
+    };
+    own.flat_map(resolve_one).collect()
 }
 
-fn content(object: &Value, feeds: &[Feed], lookup: &dyn Fn(&Source<'_>) -> Lookup) -> Result<Value, String> {
-    let (spec, feed, sources) = (
+/// Returns the resolved spec for each of an Override's targets.
+fn contents(
+    object: &Value,
+    feeds: &[Feed],
+    lookup: &dyn Fn(&Source<'_>) -> Lookup,
+) -> Result<Vec<Value>, String> {
+    let (spec, targets, sources) = (
         Override::view(object).spec(),
-        check(object, feeds)?,
+        targets(object, feeds)?,
         values_from::sources(object)?,
     );
-    let mut content = json!({"feed": feed.to_value(), "patch": spec.patch(), "values": spec.values(), "template": spec.template() == Some(true)});
+    let mut content =
+        json!({"patch": spec.patch(), "values": spec.values(), "template": spec.template() == Some(true)});
     if !sources.is_empty() {
         content["valuesFrom"] = sources
             .iter()
             .map(|it| it.resolve(lookup(it)))
             .collect::<Result<_, _>>()?;
     }
-    Ok(content)
+    if !spec.values_files().is_empty() {
+        content["valuesFiles"] = spec.values_files().json().clone();
+        content["valuesFileContents"] = spec.values_file_contents().json().clone();
+    }
+    if let Some(version) = spec.version() {
+        let value = json!({"spec": {"version": version}}).to_string();
+        content["overrides"] =
+            json!([{"name": "version", "type": "Helm", "overrideChart": true, "value": value}]);
+    }
+    let for_target = |feed: &Feed| {
+        let mut content = content.clone();
+        content["feed"] = feed.to_value();
+        content
+    };
+    Ok(targets.into_iter().map(for_target).collect())
 }
 
 /// Checks the parts of an Override that depend on no other object.
@@ -72,13 +102,18 @@ pub fn validate(object: &Value) -> Result<(), String> {
     let spec = Override::view(object).spec();
     LabelSelector::from_value(spec.cluster_selector())
         .map_err(|problem| format!("spec.clusterSelector: {problem}"))?;
-    let has_sources = !values_from::sources(object)?.is_empty();
+    let chart_fields = [
+        ("valuesFrom", !values_from::sources(object)?.is_empty()),
+        ("valuesFiles", !values_files::paths(spec)?.is_empty()),
+        ("version", spec.version().is_some()),
+    ];
+    if let Some((field, _)) = chart_fields.iter().find(|it| it.1 && !spec.patch().is_null()) {
+        return Err(format!("spec.{field}: cannot be combined with spec.patch"));
+    }
     match (spec.patch(), spec.values()) {
-        (Value::Null, Value::Null) if has_sources => {}
-        (Value::Object(_) | Value::Array(_), _) if has_sources => {
-            return Err("spec.valuesFrom: cannot be combined with spec.patch".to_owned());
-        }
-        (Value::Null, Value::Object(_)) | (Value::Object(_), Value::Null) => {}
+        (Value::Null, Value::Null) if chart_fields.iter().any(|it| it.1) => {}
+        (Value::Null, Value::Object(_)) => {}
+        (patch @ Value::Object(_), Value::Null) => validate_patch(patch, spec.target().kind())?,
         (Value::Array(operations), Value::Null) => {
             for (index, operation) in operations.iter().enumerate() {
                 validate_operation(operation).map_err(|problem| format!("spec.patch[{index}]: {problem}"))?;
@@ -92,6 +127,23 @@ pub fn validate(object: &Value) -> Result<(), String> {
         _ => return Err("spec: needs either patch (an object or a list) or values (an object)".to_owned()),
     }
     expand(spec, &|_| Ok(Value::Null)).map(drop)
+}
+
+fn validate_patch(patch: &Value, kind: &str) -> Result<(), String> {
+    if patch["$patch"] == "delete" {
+        return Err("spec.patch: `$patch: delete` cannot remove the whole object; to leave it out of some clusters, give \
+                    them a directory or a Subscription of their own"
+            .to_owned());
+    }
+    let maps = ["data", "stringData", "binaryData"].into_iter();
+    for map in maps.filter(|_| ["Secret", "ConfigMap"].contains(&kind)) {
+        if let Some((key, _)) =
+            machinery::json::entries(&patch[map]).find(|it| !it.1.is_string() && !it.1.is_null())
+        {
+            return Err(format!("spec.patch.{map}.{key}: must be a string; quote it"));
+        }
+    }
+    Ok(())
 }
 
 fn validate_operation(operation: &Value) -> Result<(), String> {
@@ -115,15 +167,27 @@ fn validate_operation(operation: &Value) -> Result<(), String> {
 /// # Errors
 /// A message that starts with the invalid field.
 pub fn check<'a>(object: &Value, feeds: &'a [Feed]) -> Result<&'a Feed, String> {
+    Ok(targets(object, feeds)?[0])
+}
+
+/// Returns the name of a ConfigMap or Secret without the hash that kustomize has appended.
+fn generator_name(feed: &Feed) -> Option<&str> {
+    let (name, hash) = feed.name.rsplit_once('-')?;
+    let is_hash = hash.len() == 10 && hash.chars().all(|it| "2456789bcdfghkmt".contains(it));
+    (is_hash && ["ConfigMap", "Secret"].contains(&&*feed.kind)).then_some(name)
+}
+
+/// Like [`check`]. There are several if each directory generates the object with its own hash.
+fn targets<'a>(object: &Value, feeds: &'a [Feed]) -> Result<Vec<&'a Feed>, String> {
     validate(object)?;
     let spec = Override::view(object).spec();
     let (target, has_values) = (spec.target().json(), spec.patch().is_null());
-    let matches = |feed: &&Feed| {
+    let matches = |feed: &Feed, name: &str| {
         let fields = [
             ("group", split_api_version(&feed.api_version).0),
             ("kind", &feed.kind),
             ("namespace", &feed.namespace),
-            ("name", &feed.name),
+            ("name", name),
         ];
         if target.is_null() {
             return has_values && feed.is_chart();
@@ -132,13 +196,23 @@ pub fn check<'a>(object: &Value, feeds: &'a [Feed]) -> Result<&'a Feed, String> 
             .iter()
             .all(|(field, value)| target[field].is_null() || target[field] == *value)
     };
-    let found = Vec::from_iter(feeds.iter().filter(matches));
+    let mut found = Vec::from_iter(feeds.iter().filter(|it| matches(it, &it.name)));
+    if found.is_empty() {
+        found.extend(
+            feeds
+                .iter()
+                .filter(|it| generator_name(it).is_some_and(|name| matches(it, name))),
+        );
+        if !has_values && !found.is_empty() && found.iter().all(|it| it.namespace == found[0].namespace) {
+            return Ok(found);
+        }
+    }
     let named = Feed::from_value(target);
     match found
         .first()
         .filter(|first| found.iter().all(|it| it.is_same(first)))
     {
-        Some(feed) if feed.is_chart() == has_values => Ok(feed),
+        Some(feed) if feed.is_chart() == has_values => Ok(vec![feed]),
         Some(feed) if has_values => Err(format!("spec.values: {feed} is not a HelmChart; use spec.patch")),
         Some(feed) => Err(format!("spec.patch: {feed} takes only spec.values")),
         None if target.is_null() => Err(
@@ -214,7 +288,7 @@ pub fn merge_values(merged: &mut Value, values: Value) {
     }
 }
 
-fn template_data(cluster: &Value) -> Value {
+pub(crate) fn template_data(cluster: &Value) -> Value {
     let written = meta::labels(cluster)
         .into_iter()
         .flatten()

@@ -3,36 +3,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use fleet_api::apps::Description;
-use fleet_api::apps::Manifest;
-use fleet_api::chart_values::SealedValues;
-use fleet_api::entry::{self, Digest, Entry};
+use fleet_api::attachments::{self, HELD_VERSION};
+use fleet_api::entry::{Digest, Entry};
 use fleet_api::payloads::Grant;
 use fleet_api::run::RUN_ID;
-use fleet_api::teams::{self, Tenancy};
+use fleet_api::teams::Tenancy;
 use fleet_api::{annotations, apps, finalizers, payloads, reasons, secret};
-use machinery::meta::{self, OwnerReference};
+use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::action::{Action, Next, Plan, add_finalizer, remove_finalizers, update_patch};
 use crate::dividing::division::{self, Division};
-
 use crate::feed::{self, Feed};
-use crate::labels as names;
-use crate::overrides::{self, Applied, OverrideError, Overrides, values_from};
-use crate::render::kept;
-use crate::render::object::Input;
-use crate::render::pack::{self, Item, PackError, Packing, TooLarge};
-use crate::render::release;
-use crate::render::{run, team};
+use crate::overrides::Overrides;
+use crate::render::description::{RenderError, Rendered, render};
+use crate::render::pack::Packing;
+use crate::render::{kept, release, run, team};
 use crate::revision::version::Version;
 
 /// The maximum length in bytes of a Base's blocked reason and of a Description's list of overrides.
 const TEXT_LIMIT: usize = 500;
 /// The annotations that are kept in sync on a Description.
-const SYNCED_ANNOTATIONS: [&str; 4] = [
+const SYNCED_ANNOTATIONS: [&str; 6] = [
+    attachments::DIRECTORY,
+    attachments::CHART_ARCHIVES,
     annotations::MOVED_OBJECTS,
     annotations::VERSION,
     annotations::OVERRIDES,
@@ -53,7 +48,7 @@ pub enum Content<'a> {
 }
 
 impl<'a> Content<'a> {
-    fn version(&self) -> Option<&'a Version> {
+    pub(super) fn version(&self) -> Option<&'a Version> {
         match self {
             Self::Version(version) => Some(version),
             Self::Current | Self::Held(_) | Self::Waiting(_) => None,
@@ -78,7 +73,7 @@ pub struct View<'a> {
 
 /// The two kinds of Descriptions.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum DescriptionKind {
+pub(super) enum DescriptionKind {
     Helm,
     Generic,
 }
@@ -93,14 +88,14 @@ impl DescriptionKind {
         }
     }
 
-    fn as_str(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Helm => "Helm",
             Self::Generic => "Generic",
         }
     }
 
-    fn name(self, base: &str) -> String {
+    pub(super) fn name(self, base: &str) -> String {
         format!("{base}{}", self.suffix())
     }
 }
@@ -278,7 +273,7 @@ pub fn final_description(
 }
 
 /// Truncates a message so that it fits in an annotation.
-fn truncate(mut message: String) -> String {
+pub(super) fn truncate(mut message: String) -> String {
     if message.len() > TEXT_LIMIT {
         message.truncate(message.floor_char_boundary(TEXT_LIMIT));
         message.push('…');
@@ -355,13 +350,21 @@ fn render_and_sync(
     plan: &mut Plan,
 ) -> Result<(), String> {
     templates.retain(|(feed, _)| !withheld.contains(feed));
+    let rendered = render(view, &templates);
+    let is_held = rendered.as_ref().is_err_and(RenderError::is_hold);
+    let held_version = view.content.version().filter(|_| is_held).map(Version::name);
+    if meta::annotation(view.base, HELD_VERSION) != held_version {
+        let patch = json!({"metadata": {"annotations": {HELD_VERSION: held_version}}});
+        plan.push(Action::patch(&apps::BASES, view.base, patch));
+    }
     let Rendered {
         descriptions: desired,
         chunks,
-        grant,
+        grants,
         too_large,
         runs_jobs,
-    } = render(view, &templates).map_err(|error| {
+        skipped,
+    } = rendered.map_err(|error| {
         let message = error.to_string();
         let reason = reasons::FAILED_APPLYING_OVERRIDES;
         plan.push(Action::warning(view.base, reason, message.clone()));
@@ -373,8 +376,8 @@ fn render_and_sync(
         let patch = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest}}});
         plan.push(Action::patch(&apps::BASES, view.base, patch));
     }
-    if let Some(grant) = grant.filter(|it| !it.is_recorded_on(view.base)) {
-        let grants = grant.annotation(view.base, current_generic(view));
+    if grants.iter().any(|it| !it.is_recorded_on(view.base)) {
+        let grants = Grant::annotation(&grants, view.base, view.descriptions.iter().map(|it| &**it));
         let patch = json!({"metadata": {"annotations": {annotations::PAYLOAD_GRANTS: grants}}});
         plan.push(Action::patch(&apps::BASES, view.base, patch));
     }
@@ -383,6 +386,16 @@ fn render_and_sync(
         let resource = payloads::PAYLOADS;
         plan.push(Action::Create { resource, object });
     }
+    let template = |feed: &Feed| {
+        let is_skipped = skipped.iter().any(|it| it.is_same(feed));
+        is_skipped
+            .then(kept::annotated_template)
+            .or_else(|| (view.template)(feed))
+    };
+    let view = &View {
+        template: &template,
+        ..view.clone()
+    };
     for object in &desired {
         sync_description(view, object, runs_jobs, plan);
     }
@@ -473,20 +486,6 @@ fn sync_description(view: &View<'_>, object: &Value, runs_jobs: bool, plan: &mut
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-enum RenderError {
-    #[error(transparent)]
-    Override(#[from] OverrideError),
-    #[error(transparent)]
-    Pack(#[from] PackError),
-    #[error("{0} cannot be delivered: it would be mistaken for a payload reference or an encrypted object")]
-    ReservedKind(Feed),
-    #[error("{0}")]
-    Team(String),
-    #[error("{0}")]
-    Run(String),
-}
-
 /// Returns the feeds that would be added, changed or removed if the Descriptions were rendered from `templates`.
 pub fn changed_feeds(view: &View<'_>, templates: &[(&Feed, &Value)]) -> BTreeSet<Feed> {
     let current = entries(view.descriptions.iter().map(|it| &**it));
@@ -540,173 +539,6 @@ fn entries<'a>(descriptions: impl Iterator<Item = &'a Value>) -> BTreeMap<Feed, 
         }
     }
     entries
-}
-
-/// The result of rendering a Base.
-#[derive(Default)]
-struct Rendered {
-    descriptions: Vec<Value>,
-    /// The payload chunks that the Descriptions need and that are not stored yet.
-    chunks: Vec<Value>,
-    grant: Option<Grant>,
-    /// The objects that were left out or not updated.
-    too_large: Vec<TooLarge>,
-    /// Whether an object is a Job that runs for each revision.
-    runs_jobs: bool,
-}
-
-fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, RenderError> {
-    // A Rollout's version may have other feeds than the Base.
-    let feeds = templates.iter().map(|(feed, _)| *feed);
-    let owner =
-        team::admit(view.tenancy, view.base, feeds, view.overrides.clusters).map_err(RenderError::Team)?;
-    let (mut charts, mut manifests) = (Vec::new(), Vec::new());
-    for (feed, template) in templates {
-        if feed.is_chart() {
-            charts.push((*feed, *template));
-        } else {
-            manifests.push((*feed, *template));
-        }
-    }
-    let mut rendered = Rendered::default();
-    if !charts.is_empty() {
-        let (mut names, mut raw, mut chart_raw) = (Vec::new(), Vec::new(), Vec::new());
-        let mut applied = Applied::default();
-        for (feed, template) in charts {
-            names.push(json!({"namespace": feed.namespace, "name": feed.name}));
-            let (values, chart) = overrides::chart(view.overrides, feed, template, &mut applied)?;
-            if let Some(bounds) = owner.bounds() {
-                team::check_chart(bounds, feed, &chart).map_err(RenderError::Team)?;
-            }
-            raw.push(encode_values(view, feed, template, &values)?);
-            chart_raw.push(encode(&chart));
-        }
-        let spec = json!({"charts": names, "raw": raw, "chartRaw": chart_raw});
-        rendered
-            .descriptions
-            .push(description(view, DescriptionKind::Helm, spec, &applied));
-    }
-    if !manifests.is_empty() {
-        let (mut items, mut applied, mut moved) = (Vec::new(), Applied::default(), Vec::new());
-        for (feed, manifest) in manifests {
-            let input = Input {
-                feed,
-                manifest,
-                version: view.content.version().map(Version::name),
-                overrides: view.overrides,
-            };
-            let object = input.render(view.packing.cache)?;
-            applied.extend(&object.applied);
-            if entry::is_document(&object.feed) {
-                return Err(RenderError::ReservedKind(object.feed.clone()));
-            }
-            let original = Feed::from_object(Manifest::view(manifest).template());
-            moved.extend(
-                team::check_identity(view.tenancy, &owner, &original, &object.feed)
-                    .map_err(RenderError::Team)?,
-            );
-            let share = view.overrides.division.and_then(|it| it.share(feed));
-            let divided = share.map(|it| it.path.as_str());
-            items.push(Item { object, divided });
-        }
-        let cluster = view.overrides.clusters.first().map(|it| &**it);
-        rendered.runs_jobs =
-            run::check(&items, !rendered.descriptions.is_empty(), cluster).map_err(RenderError::Run)?;
-        let packed = pack::pack(&items, view.base, cluster, current_generic(view), view.packing)?;
-        (rendered.chunks, rendered.grant, rendered.too_large) =
-            (packed.chunks, packed.grant, packed.too_large);
-        let spec = Value::from_iter([("raw", packed.raw)]);
-        let mut generic = description(view, DescriptionKind::Generic, spec, &applied);
-        if !moved.is_empty() {
-            meta::set_annotation(
-                &mut generic,
-                annotations::MOVED_OBJECTS,
-                &truncate(moved.join("\n")),
-            );
-        }
-        rendered.descriptions.push(generic);
-    }
-    if let Some(bounds) = owner.team() {
-        for description in &mut rendered.descriptions {
-            meta::set_label(description, teams::LABEL, &bounds.team);
-        }
-    }
-    Ok(rendered)
-}
-
-/// Returns a chart's element of `spec.raw`, which is encrypted if any of its values come from a Secret.
-fn encode_values(view: &View<'_>, feed: &Feed, template: &Value, values: &str) -> Result<Value, RenderError> {
-    let policies = overrides::policies(view.overrides, feed)?;
-    let sources = Vec::from_iter(policies.iter().flat_map(|it| values_from::secret_sources(it)));
-    if sources.is_empty() {
-        if values.starts_with('[') {
-            return Err(RenderError::ReservedKind(feed.clone()));
-        }
-        // The CRD's format `byte` rejects an empty string, so empty values are one space, as in Clusternet.
-        return Ok(json!(BASE64.encode(if values.is_empty() { " " } else { values })));
-    }
-    let globalizations = &Vec::from_iter(
-        view.overrides
-            .globalizations
-            .iter()
-            .map(values_from::without_secrets),
-    );
-    let (public, _) = overrides::chart(
-        &Overrides {
-            globalizations,
-            ..*view.overrides
-        },
-        feed,
-        template,
-        &mut Applied::default(),
-    )?;
-    let [public, values] = [&public, values].map(|it| serde_json::from_str::<Value>(it).unwrap_or_default());
-    let current = view
-        .descriptions
-        .iter()
-        .find(|it| Description::view(it).is_helm())
-        .map(|it| &**it);
-    let cluster = view.overrides.clusters.first().map(|it| &**it);
-    let sealed = pack::seal_values(feed, &values, cluster, current, view.packing)?;
-    Ok(SealedValues {
-        public,
-        sources,
-        sealed,
-    }
-    .to_raw())
-}
-
-fn encode(object: &Value) -> Value {
-    json!(BASE64.encode(object.to_string()))
-}
-
-fn description(view: &View<'_>, deployer: DescriptionKind, mut spec: Value, applied: &Applied) -> Value {
-    let base = view.base;
-    spec["deployer"] = json!(deployer.as_str());
-    let mut owner = OwnerReference::controller_of(base);
-    owner.api_version = apps::BASES.api_version();
-    owner.kind = apps::BASES.kind.to_string();
-    let mut object = json!({
-        "apiVersion": apps::DESCRIPTIONS.api_version(), "kind": apps::DESCRIPTIONS.kind,
-        "metadata": {
-            "namespace": meta::namespace(base), "name": deployer.name(meta::name(base)),
-            "labels": names::inherited(&apps::BASES, base), "finalizers": [finalizers::APP],
-            "ownerReferences": [owner.to_value()],
-        },
-    });
-    object["spec"] = spec;
-    if let Some(version) = view.content.version() {
-        meta::set_annotation(&mut object, annotations::VERSION, version.name());
-    }
-    if !applied.dropped().is_empty() {
-        let dropped = truncate(applied.dropped().join("\n"));
-        meta::set_annotation(&mut object, annotations::DROPPED_OVERRIDES, &dropped);
-    }
-    let applied = applied.to_string();
-    if !applied.is_empty() {
-        meta::set_annotation(&mut object, annotations::OVERRIDES, &truncate(applied));
-    }
-    object
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! Tests of rendering a Base into Descriptions, against the fake API server.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use proptest::prelude::*;
 
-use fleet_api::{annotations, clusters, labels};
+use fleet_api::{annotations, clusters, entry, labels, teams};
 
 use super::*;
 use crate::feed::FeedIndex;

@@ -27,6 +27,12 @@ pub fn is_annotated(object: &Value) -> bool {
             .is_some_and(|it| it.trim().eq_ignore_ascii_case("keep"))
 }
 
+/// Returns a stand-in for the Manifest or HelmChart of an object that must be kept.
+pub(crate) fn annotated_template() -> Arc<Value> {
+    let metadata = json!({"annotations": {KEEP: "true"}});
+    Arc::new(json!({"metadata": metadata, "template": {"metadata": metadata}}))
+}
+
 /// Returns the feeds in a Description's annotation.
 pub fn listed(description: &Value) -> Vec<Feed> {
     let feeds = meta::annotation(description, ANNOTATION).and_then(|text| serde_json::from_str(text).ok());

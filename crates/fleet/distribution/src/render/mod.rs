@@ -1,7 +1,9 @@
 //! What each cluster receives: a Base for each bound cluster, its Descriptions, and their HelmReleases.
 
+mod attached;
 pub mod base;
 pub mod chart;
+mod description;
 pub mod kept;
 pub mod object;
 pub mod pack;

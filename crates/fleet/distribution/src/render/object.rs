@@ -1,6 +1,6 @@
 //! Renders one template, and caches the result for the clusters that have equal inputs.
 
-use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
+use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::{Arc, Mutex};
 
 use clock::{MutexExt as _, Recent};
@@ -11,6 +11,7 @@ use fleet_api::{outline, payloads, secret, stateful};
 use machinery::meta;
 use serde_json::{Map, Value};
 
+use crate::directories::Loaded;
 use crate::dividing::min_available;
 use crate::dividing::replicas::CustomKinds;
 use crate::feed::Feed;
@@ -99,6 +100,7 @@ impl RenderedObject {
 #[derive(Debug)]
 pub struct RenderCache {
     objects: Mutex<Recent<[u64; 2], Arc<RenderedObject>>>,
+    directories: Mutex<Recent<[u64; 2], Arc<Loaded>>>,
     /// Two random keys, so that no user can make two inputs collide.
     hashers: [RandomState; 2],
 }
@@ -107,8 +109,45 @@ impl Default for RenderCache {
     fn default() -> Self {
         Self {
             objects: Mutex::new(Recent::new(CACHE_BYTES)),
+            directories: Mutex::new(Recent::new(CACHE_BYTES)),
             hashers: Default::default(),
         }
+    }
+}
+
+impl RenderCache {
+    fn key(&self, input: &impl Hash) -> [u64; 2] {
+        self.hashers.each_ref().map(|it| it.hash_one(input))
+    }
+
+    fn insert(&self, key: [u64; 2], object: &Arc<RenderedObject>) {
+        let bytes = object.json.len() + OVERHEAD_BYTES;
+        self.objects.locked().insert(key, Arc::clone(object), bytes);
+    }
+
+    /// Returns the object that `render` makes of an input.
+    pub(crate) fn object(
+        &self,
+        input: &impl Hash,
+        render: impl FnOnce() -> Option<RenderedObject>,
+    ) -> Option<Arc<RenderedObject>> {
+        let key = self.key(input);
+        let cached = self.objects.locked().get(&key);
+        cached.or_else(|| render().map(Arc::new).inspect(|it| self.insert(key, it)))
+    }
+
+    /// Returns the directories that `load` makes of an input.
+    pub(crate) fn directories(
+        &self,
+        input: &impl Hash,
+        load: impl FnOnce() -> Option<Arc<Loaded>>,
+    ) -> Option<Arc<Loaded>> {
+        let key = self.key(input);
+        let cached = self.directories.locked().get(&key);
+        // Even the largest is cached, because every cluster would parse it again.
+        let bytes = |it: &Loaded| (it.size + OVERHEAD_BYTES).min(CACHE_BYTES / 2);
+        cached
+            .or_else(|| load().inspect(|it| self.directories.locked().insert(key, Arc::clone(it), bytes(it))))
     }
 }
 
@@ -137,17 +176,13 @@ impl Input<'_> {
         let object = overrides::manifest(self.overrides, self.feed, self.manifest, &mut applied)?;
         let rendered = Arc::new(RenderedObject::new(&object, applied));
         if let Some((cache, key)) = slot {
-            let bytes = rendered.json.len() + OVERHEAD_BYTES;
-            cache.objects.locked().insert(key, Arc::clone(&rendered), bytes);
+            cache.insert(key, &rendered);
         }
         Ok(rendered)
     }
 
     fn key(self, cache: &RenderCache) -> Result<[u64; 2], OverrideError> {
-        let (manifest, mut hashers) = (
-            self.manifest,
-            cache.hashers.each_ref().map(RandomState::build_hasher),
-        );
+        let manifest = self.manifest;
         // A restore from a backup can repeat a generation or a resource version, but hardly both.
         let stored = (
             meta::uid(manifest),
@@ -167,8 +202,7 @@ impl Input<'_> {
             share.map(|it| (&it.path, it.replicas)),
             policies,
         );
-        hashers.iter_mut().for_each(|it| input.hash(it));
-        Ok(hashers.map(|it| it.finish()))
+        Ok(cache.key(&input))
     }
 }
 

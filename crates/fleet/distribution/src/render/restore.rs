@@ -2,35 +2,46 @@
 
 use std::collections::BTreeSet;
 
-use fleet_api::entry;
 use fleet_api::payloads::PAYLOADS;
+use fleet_api::{attachments, entry};
 use serde_json::Value;
 
-use super::base::{View, current_generic};
+use super::attached::Attached;
+use super::base::View;
+use super::description::cluster;
 use super::object::Input;
 use super::pack::{IsStored, missing_chunks};
 use crate::action::{Action, Plan};
 use crate::feed::Feed;
 use crate::overrides::Overrides;
 
-/// Renders each object separately, and stores those that still have the content that the Description refers to.
+/// Renders each object separately, and stores those that still have the content that a Description refers to.
 pub fn plan(view: &View<'_>, templates: &[(&Feed, &Value)], is_stored: IsStored<'_>) -> Plan {
-    let references = current_generic(view).into_iter().flat_map(entry::references);
+    let references = view.descriptions.iter().flat_map(|it| entry::references(it));
     let mut referenced = BTreeSet::from_iter(references.map(|it| it.digest));
     let undivided = Overrides {
         division: None,
         ..*view.overrides
     };
     let mut plan = Plan::default();
-    for (feed, manifest) in templates.iter().filter(|it| !it.0.is_chart()) {
+    let Ok(attached) = Attached::new(templates, view.packing.cache) else {
+        return plan;
+    };
+    let selected = attached.select(cluster(view));
+    for (feed, manifest) in selected.as_ref().map_or(templates, |it| &it.templates) {
         for overrides in [view.overrides, &undivided] {
-            let input = Input {
-                feed,
-                manifest,
-                version: None,
-                overrides,
+            let rendered = if feed.is_chart() {
+                attachments::archive_of(manifest)
+                    .and_then(|it| attached.archive(feed, &it, cluster(view)).ok())
+            } else {
+                let input = Input {
+                    feed,
+                    manifest,
+                    version: None,
+                    overrides,
+                };
+                input.render(view.packing.cache).ok()
             };
-            let rendered = input.render(view.packing.cache).ok();
             let needed = rendered.filter(|it| referenced.remove(&it.digest));
             for object in needed.iter().flat_map(|it| missing_chunks(it, is_stored)) {
                 plan.push(Action::Create {

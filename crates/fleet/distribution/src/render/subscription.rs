@@ -152,9 +152,16 @@ pub fn take_leading_writes(plan: &mut Plan) -> (Vec<Action>, Vec<Vec<Action>>) {
     (before, sequences)
 }
 
-/// Returns the patch that gives a Subscription its [guard](change_set::guard) while it has copies, and no other change set.
+/// Returns the patch that gives a Subscription its [guard](change_set::guard) while it has copies or attachments, and no
+/// other change set.
 pub fn guard_copies(subscription: &Value) -> Option<Action> {
-    let desired = copies::has_any(subscription).then(|| change_set::guard(meta::uid(subscription)));
+    let has_attachments = || {
+        Feed::all_from_spec(subscription)
+            .iter()
+            .any(fleet_api::attachments::is_attachment)
+    };
+    let desired = (copies::has_any(subscription) || has_attachments())
+        .then(|| change_set::guard(meta::uid(subscription)));
     let is_due = change_set::from_object(subscription).is_none()
         && meta::annotation(subscription, annotations::CHANGE_SET) != desired.as_deref();
     let metadata = json!({"resourceVersion": meta::resource_version(subscription), "annotations": {annotations::CHANGE_SET: desired}});

@@ -2,6 +2,7 @@
 
 use fleet_api::apps::{Globalization, HelmChart};
 use fleet_api::chart_version;
+use fleet_api::overrides::Override;
 use serde_json::{Value, json};
 
 use super::Content;
@@ -20,6 +21,9 @@ pub fn resolution(feed: &Feed, chart: &Value) -> Value {
 
 /// Returns a HelmChart or an override with exact versions in place of its ranges.
 pub(super) fn pinned(object: &Value, resolutions: &[Value]) -> Value {
+    if fleet_api::overrides::is_override(object) {
+        return pinned_override(object, resolutions);
+    }
     let id = Feed::from_object(object);
     let is_override = fleet_api::overrides::resource_of(&id).is_some();
     let feed = if is_override {
@@ -42,6 +46,20 @@ pub(super) fn pinned(object: &Value, resolutions: &[Value]) -> Value {
         None => {}
     }
     object
+}
+
+fn pinned_override(object: &Value, resolutions: &[Value]) -> Value {
+    let feeds = Vec::from_iter(resolutions.iter().map(|it| Feed::from_value(&it["feed"])));
+    let exact = || {
+        let range = Override::view(object).spec().version()?.trim();
+        let target = crate::overrides::scoped::check(object, &feeds).ok()?;
+        chart::override_version(&resolutions[feeds.iter().position(|it| it == target)?], range)
+    };
+    let mut pinned = object.clone();
+    if let Some(version) = exact() {
+        pinned["spec"]["version"] = json!(version);
+    }
+    pinned
 }
 
 /// Pins the version ranges of a revision, since by now they may resolve to the bad version. An object that needs no

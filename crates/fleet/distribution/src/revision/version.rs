@@ -108,6 +108,7 @@ impl Version {
                 overrides::scoped::problem(it)?
             ))
         }));
+        problems.dedup();
         if !problems.is_empty() {
             return Err(problems.join("; "));
         }
@@ -346,7 +347,7 @@ pub(crate) fn digest(uid: &str, content: &Value) -> String {
     name
 }
 
-pub(super) fn pack(content: &Value) -> Vec<u8> {
+pub(crate) fn pack(content: &Value) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     let written = encoder.write_all(content.to_string().as_bytes());
     written
@@ -354,7 +355,7 @@ pub(super) fn pack(content: &Value) -> Vec<u8> {
         .expect("writing into memory does not fail")
 }
 
-pub(super) fn decompress(packed: &[u8], limit: u64) -> Option<Value> {
+pub(crate) fn decompress(packed: &[u8], limit: u64) -> Option<Value> {
     let mut text = String::new();
     GzDecoder::new(packed)
         .take(limit)

@@ -94,7 +94,11 @@ fn reconstruct(
             templates.push((feed, template));
         }
     }
-    if templates.iter().any(|it| it.1.is_null()) {
+    // An archive is not among a Description's entries.
+    let is_incomplete = |(feed, it): &(Feed, Value)| {
+        it.is_null() || feed.is_chart() && fleet_api::attachments::archive_of(it).is_some()
+    };
+    if templates.iter().any(is_incomplete) {
         return None;
     }
     // The delivered objects already have their overrides applied.

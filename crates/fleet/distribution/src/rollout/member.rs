@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
 use fleet_api::clusters::ManagedCluster;
-use fleet_api::{annotations, apps, clusters};
+use fleet_api::{annotations, apps, attachments, clusters};
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -41,6 +41,8 @@ pub(super) enum Stage {
     Pending(String),
     /// The version is applied, but this feed is not available.
     Unavailable(String),
+    /// The version has no directory or values file for the cluster, which keeps what it has and is not waited for.
+    Held,
     Available,
 }
 
@@ -134,11 +136,28 @@ impl Member {
             .base
             .as_deref()
             .and_then(|it| meta::annotation(it, annotations::BLOCKED));
-        // There is one Description for charts and one for all other feeds.
-        let deployers = [true, false]
-            .into_iter()
-            .filter(|chart| index.feeds.iter().any(|feed| feed.is_chart() == *chart));
-        if self.descriptions.len() < deployers.count() {
+        if self
+            .base
+            .as_deref()
+            .and_then(|it| meta::annotation(it, attachments::HELD_VERSION))
+            == Some(expected)
+        {
+            return Stage::Held;
+        }
+        // There is one Description for charts and one for all other feeds. A directory always has the second.
+        let is_needed = |is_helm: bool| {
+            if index.feeds.iter().any(attachments::is_directories) {
+                return !is_helm;
+            }
+            index
+                .feeds
+                .iter()
+                .any(|it| it.is_chart() == is_helm && !attachments::is_attachment(it))
+        };
+        let is_missing = |is_helm: bool| {
+            is_needed(is_helm) && self.descriptions.iter().all(|it| it.state.is_helm != is_helm)
+        };
+        if is_missing(true) || is_missing(false) {
             return Stage::Pending(blocked.unwrap_or("its Description does not exist yet").to_owned());
         }
         for description in self.descriptions.iter().map(|it| &it.state) {

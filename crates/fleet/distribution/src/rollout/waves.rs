@@ -90,7 +90,8 @@ impl Reconciler<'_> {
     }
 
     pub(super) fn is_available(&self, member: usize, version: &str) -> bool {
-        self.members[member].is_reachable && self.stage(member, version) == Stage::Available
+        self.members[member].is_reachable
+            && matches!(self.stage(member, version), Stage::Available | Stage::Held)
     }
 
     /// Records when the wait for a member started, or clears that once it is available.
@@ -104,7 +105,7 @@ impl Reconciler<'_> {
     pub(super) fn problem(&self, member: usize, version: &str) -> Option<String> {
         match self.stage(member, version) {
             _ if !self.members[member].is_reachable => Some(UNREACHABLE_MESSAGE.to_owned()),
-            Stage::Available => None,
+            Stage::Available | Stage::Held => None,
             Stage::Pending(reason) | Stage::Unavailable(reason) => Some(reason),
         }
     }
@@ -281,7 +282,9 @@ impl Reconciler<'_> {
         let target = self.state.target.as_deref().unwrap_or_default();
         let is_excluded = |member: &usize| {
             let it = &self.members[*member];
-            failed.contains_key(member) || !(it.is_reachable || it.is_at(target))
+            failed.contains_key(member)
+                || !(it.is_reachable || it.is_at(target))
+                || self.stage(*member, target) == Stage::Held
         };
         members.iter().all(is_excluded).then(|| {
             let remedy = match wave.selection {
@@ -408,7 +411,7 @@ impl Reconciler<'_> {
                             counts.available += 1;
                         }
                         Some(Stage::Unavailable(_)) => counts.updated += 1,
-                        Some(Stage::Pending(_)) | None => {}
+                        Some(Stage::Pending(_) | Stage::Held) | None => {}
                     }
                 }
                 updated += wave.counts.updated;

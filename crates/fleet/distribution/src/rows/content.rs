@@ -64,10 +64,16 @@ pub(crate) struct Content {
 
 impl Content {
     pub(super) fn derive(description: &Value, rows: &mut Rows) -> Shared<Self> {
-        let description = Description::view(description);
+        let (archives, description) = (
+            entry::archive_entries(description),
+            Description::view(description),
+        );
         let raw = description.spec().raw().as_slice();
         let mut entries = Vec::new();
-        for (position, raw) in raw.iter().enumerate().filter(|_| !description.is_helm()) {
+        for (position, raw) in if description.is_helm() { &archives } else { raw }
+            .iter()
+            .enumerate()
+        {
             let read = || Entry::read(raw).ok().map(Listed::new);
             // A sealed entry differs in each cluster, but what is kept of it does not.
             let listed = if entry::is_sealed(raw) {

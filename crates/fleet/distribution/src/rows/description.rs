@@ -63,6 +63,8 @@ pub(crate) struct DescriptionState {
     /// Sorted by name. Of two for one object, the later counts.
     objects: Vec<Shared<ObjectRow>>,
     pub(crate) is_helm: bool,
+    /// Whether it has only the feeds of one of several directories.
+    pub(crate) has_directory: bool,
     pub(crate) is_deleting: bool,
     pub(crate) is_success: bool,
     pub(crate) is_observed: bool,
@@ -129,6 +131,7 @@ impl DescriptionRow {
             content,
             objects,
             is_helm: view.is_helm(),
+            has_directory: meta::annotation(description, fleet_api::attachments::DIRECTORY).is_some(),
             is_deleting: meta::is_deleting(description),
             is_success: view.is_success(),
             is_observed: view.is_observed(),

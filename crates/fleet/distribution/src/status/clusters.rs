@@ -99,7 +99,7 @@ impl<'a> Group<'a> {
 
     pub(super) fn feed_report(&self, feed: &Feed, object_count: usize) -> FeedReport {
         let mut report = self.report.feed_report(feed, object_count);
-        if self.stale.is_some() {
+        if self.stale.is_some() && !report.is_absent {
             report.cause.clone_from(&self.stale);
             report.is_unreported = false;
         }

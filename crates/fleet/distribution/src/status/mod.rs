@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
 use fleet_api::cause::{Cause, Reason};
-use fleet_api::{annotations, apps, labels, reasons};
+use fleet_api::{annotations, apps, attachments, labels, reasons};
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::{conditions, meta};
@@ -171,6 +171,8 @@ pub struct FeedState {
     pub cause: Option<String>,
     /// The ready and total replicas, if the feed is a workload.
     pub replicas: Option<(i64, i64)>,
+    /// Whether the cluster is not meant to have it: it is an attachment, or in other directories only.
+    pub is_absent: bool,
 }
 
 /// Returns the state of each of a Subscription's `feeds` in one cluster, by the same rules as [`plan`] but without
@@ -186,6 +188,7 @@ pub fn feed_states(
     let state = |row: FeedReport| {
         let ready = row.numbers.get("readyReplicas").copied().unwrap_or(0);
         FeedState {
+            is_absent: row.is_absent,
             replicas: row.numbers.get("replicas").map(|all| (ready, *all)),
             cause: group
                 .unapplied
@@ -288,6 +291,11 @@ impl Aggregate {
         let mut entries = Vec::new();
         for (index, feed) in feeds.iter().enumerate() {
             let reports = Vec::from_iter(by_group.iter().map(|it| &it[index]));
+            if attachments::is_attachment(feed)
+                || !reports.is_empty() && reports.iter().all(|it| it.is_absent)
+            {
+                continue;
+            }
             aggregate.add_feed(view, &clusters, feed, &reports);
             let mut head = feed.to_value();
             head["feedStatusSummary"] = summary(&reports, &clusters.groups);
@@ -297,7 +305,7 @@ impl Aggregate {
             });
             entries.push(Entry {
                 head,
-                details: details.collect(),
+                details: details.filter(|it| !it.report.is_absent).collect(),
             });
         }
         (aggregate.aggregated, aggregate.shortened) = shorten::fit(entries);
@@ -465,9 +473,12 @@ fn unavailable(feed: &Feed, state: String) -> String {
     Cause::about(feed.clone(), Reason::Unavailable(state)).to_string()
 }
 
-/// Returns the number of feeds that are not charts.
+/// Returns the number of feeds that are neither charts nor attachments.
 fn object_count(feeds: &[Feed]) -> usize {
-    feeds.iter().filter(|feed| !feed.is_chart()).count()
+    feeds
+        .iter()
+        .filter(|it| !it.is_chart() && !attachments::is_attachment(it))
+        .count()
 }
 
 /// Returns the distinct messages of deployers that have no `helm` binary.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleet_api::apps::{Description, ManifestStatus, ManifestStatusView};
 use fleet_api::cause::{self, Reason};
-use fleet_api::{annotations, reasons};
+use fleet_api::{annotations, attachments, reasons};
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::workload::{Counts, desired_replicas};
@@ -23,7 +23,10 @@ pub(super) type ReplicaNumbers = BTreeMap<&'static str, i64>;
 
 /// The status of one object in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct FeedReport {
+    /// Whether the cluster is not meant to have the object: it is an attachment, or in other directories only.
+    pub(super) is_absent: bool,
     /// Why the object is unavailable, worded so that clusters with the same problem share the text.
     pub(super) cause: Option<String>,
     /// Whether the object was not delivered, although the cluster has applied everything that it received.
@@ -177,9 +180,17 @@ impl<'a> ClusterReport<'a> {
         if let Some(object) = self.descriptions.iter().rev().find_map(|it| it.object(feed)) {
             return object.report.clone();
         }
+        let has_directory = self.descriptions.iter().any(|it| it.has_directory);
+        let is_listed = || self.descriptions.iter().any(|it| it.content.find(feed).is_some());
+        if attachments::is_attachment(feed) || has_directory && !is_listed() {
+            return FeedReport {
+                is_absent: true,
+                ..FeedReport::default()
+            };
+        }
         let undelivered = match self.unlisted {
             _ if self.unapplied.is_some() => None,
-            Some(delivered) if !feed.is_chart() => (delivered < objects)
+            Some(delivered) if !feed.is_chart() => (delivered < objects && !has_directory)
                 .then(|| format!("might not be delivered: only {delivered} of {objects} object(s) are")),
             Some(_) | None => Some(cause::NOT_DELIVERED.to_owned()),
         };
@@ -203,7 +214,7 @@ impl<'a> ClusterReport<'a> {
         let is_named = |feed: &Feed| cause::blames(&self.refusal, feed);
         let is_unexplained = !feeds.iter().any(is_named) && rows.iter().all(FeedReport::is_available);
         for (feed, row) in feeds.iter().zip(rows) {
-            if row.is_available() && (is_unexplained || is_named(feed)) {
+            if row.is_available() && !row.is_absent && (is_unexplained || is_named(feed)) {
                 (row.cause, row.is_refused) = (Some(self.refusal.clone()), true);
             }
         }

@@ -190,7 +190,18 @@ pub fn fold(clusters: &Clusters<'_>, manifest: &Value, lookups: Lookups<'_>) -> 
     };
     // In the order of their first clusters, each with that cluster and the number of all.
     let (mut all, mut indexes, mut causes) = (Vec::new(), BTreeMap::new(), Causes::default());
-    for member in &clusters.members {
+    let has_feed = Vec::from_iter(
+        clusters
+            .groups
+            .iter()
+            .map(|it| !it.feed_report(&feed, clusters.object_count).is_absent),
+    );
+    let is_anywhere = has_feed.contains(&true);
+    for member in clusters
+        .members
+        .iter()
+        .filter(|it| has_feed[it.group] || !is_anywhere)
+    {
         let key = (
             member.group,
             was_observed || (lookups.is_rendered)(member.namespace),

@@ -130,14 +130,35 @@ fn sources() -> [Value; 2] {
         "namespaceObject.metadata.?labels[?'{}'].hasValue()",
         crate::teams::LABEL
     );
+    // Whoever created the parent Source has these permissions.
+    let is_child = format!(
+        "request.userInfo.username == '{}'",
+        crate::sources::hub_account_user()
+    );
+    let may = |group: &str, resource: &str, verb: &str| {
+        format!("authorizer.group('{group}').resource('{resource}').check('{verb}').allowed()")
+    };
+    let may_write = ["teams", "sources"]
+        .into_iter()
+        .flat_map(|it| ["create", "patch"].map(|verb| may(GROUP, it, verb)));
+    let controls_hub = Vec::from_iter(may_write.chain([may("", "secrets", "get")])).join(" && ");
     let rules = [
         rule(
-            "!has(object.spec.secretRef) || authorizer.group('').resource('secrets').namespace(request.namespace)\
-             .name(object.spec.secretRef.name).check('get').allowed()",
+            &format!("{is_confined} || object.spec.?target.orValue('') != 'hub' || {controls_hub}"),
+            "outside a Team's namespaces, target: hub needs permission to write Teams and Sources and to get Secrets in \
+             all namespaces, which the ClusterRole tombolo:fleet-admin grants",
+        ),
+        rule(
+            &format!(
+                "!has(object.spec.secretRef) || {is_child} || authorizer.group('').resource('secrets')\
+                 .namespace(request.namespace).name(object.spec.secretRef.name).check('get').allowed()"
+            ),
             "spec.secretRef needs permission to get that Secret",
         ),
         rule(
-            &format!("{is_confined} || authorizer.group('shadow').resource('*').check('*').allowed()"),
+            &format!(
+                "{is_confined} || {is_child} || authorizer.group('shadow').resource('*').check('*').allowed()"
+            ),
             "outside a Team's namespaces, a Source needs all permissions on templates, which the ClusterRole \
              tombolo:fleet-admin grants",
         ),

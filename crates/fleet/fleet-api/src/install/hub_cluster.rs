@@ -106,8 +106,8 @@ pub fn roles(options: &HubClusterOptions) -> Vec<Value> {
 }
 
 /// Returns the permissions of the Sources outside Teams.
-fn source_account() -> [Value; 2] {
-    let name = crate::sources::ACCOUNT;
+fn source_account() -> [Value; 4] {
+    let (name, parent) = (crate::sources::ACCOUNT, crate::sources::HUB_ACCOUNT);
     let rules = vec![
         rule(
             &["shadow"],
@@ -128,6 +128,15 @@ fn source_account() -> [Value; 2] {
     [
         cluster_role(name, rules),
         cluster_binding(name, name, vec![account_subject(name)]),
+        cluster_role(
+            parent,
+            vec![rule(
+                &[TOMBOLO],
+                &["sources", "teams"],
+                &["get", "create", "patch"],
+            )],
+        ),
+        cluster_binding(parent, parent, vec![account_subject(parent)]),
     ]
 }
 

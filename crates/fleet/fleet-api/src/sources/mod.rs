@@ -23,6 +23,8 @@ pub const COMMIT: &str = "apps.tombolo.io/commit";
 pub const FETCH: &str = "apps.tombolo.io/fetch";
 /// On a Source: a new value applies the newest revision, even after a force push or a change on the hub.
 pub const FORCE: &str = "apps.tombolo.io/force";
+/// On a Source or Team: the Source with `target: hub` that has created it, as `NAMESPACE/NAME`.
+pub const PARENT: &str = "apps.tombolo.io/parent-source";
 
 /// Condition type: the hub's templates are those of the newest revision.
 pub const SYNCED: &str = "Synced";
@@ -33,6 +35,16 @@ pub const MODIFIED: &str = "Modified";
 
 /// The name of the ServiceAccounts that Sources write as. They are only impersonated, and need not exist.
 pub const ACCOUNT: &str = "tombolo-source";
+
+/// The same for the Sources outside Teams that have `target: hub`.
+pub const HUB_ACCOUNT: &str = "tombolo-hub-source";
+
+pub fn hub_account_user() -> String {
+    format!(
+        "system:serviceaccount:{}:{HUB_ACCOUNT}",
+        crate::names::SYSTEM_NAMESPACE
+    )
+}
 
 /// Returns the user that the Sources of a Team, or of no Team, write as.
 pub fn account_user(team: Option<&Bounds>) -> String {
@@ -114,8 +126,14 @@ impl<'a> Spec<'a> {
                 return Err(invalid(field, &problem.to_string()));
             }
         }
-        LabelSelector::from_value(spec.cluster_selector())
-            .map_err(|error| invalid("clusterSelector", &error.to_string()))?;
+        if !Source::view(source).targets_hub() {
+            LabelSelector::from_value(spec.cluster_selector())
+                .map_err(|error| invalid("clusterSelector", &error.to_string()))?;
+        } else if path.contains("{{") {
+            return Err(invalid("path", "cannot be a template with target: hub"));
+        } else if !spec.depends_on().is_empty() {
+            return Err(invalid("dependsOn", "has no effect with target: hub"));
+        }
         Ok(Self {
             url,
             transport,

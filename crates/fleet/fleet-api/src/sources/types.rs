@@ -40,6 +40,16 @@ crd::kind! {
 /// What a Source delivers, and where.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
+#[schemars(extend("x-kubernetes-validations" = [
+    {
+        "rule": "has(self.clusterSelector) != (has(self.target) && self.target == 'hub')",
+        "message": "needs either clusterSelector or target: hub",
+    },
+    {
+        "rule": "has(self.clusterSelector) == has(oldSelf.clusterSelector)",
+        "message": "target cannot be changed; create another Source",
+    },
+]))]
 pub struct SourceSpec {
     /// The repository: `https://`, `http://`, `ssh://`, `USER@HOST:PATH`, `git://` or `oci://`.
     #[schemars(extend("maxLength" = 2048))]
@@ -48,11 +58,16 @@ pub struct SourceSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "ref")]
     pub reference: Option<String>,
-    /// The directory with the manifests or the kustomization. Defaults to the root.
+    /// The directory with the manifests, the kustomization or the chart. Defaults to the root. It may be a Go template over
+    /// `.cluster.name`, `.cluster.id` and `.cluster.labels`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
     /// Selects the ManagedClusters. `{}` selects all.
-    pub cluster_selector: LabelSelector,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_selector: Option<LabelSelector>,
+    /// Where the objects go. Defaults to `clusters`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<SourceTarget>,
     /// The namespace of objects that name none. Defaults to the Source's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_namespace: Option<String>,
@@ -80,6 +95,24 @@ pub struct SourceSpec {
     /// Health rules for custom kinds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub health_check_exprs: Vec<HealthCheck>,
+}
+
+/// Where a Source's objects go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+pub enum SourceTarget {
+    /// To the selected clusters.
+    #[serde(rename = "clusters")]
+    Clusters,
+    /// To the hub. They are Sources and Teams.
+    #[serde(rename = "hub")]
+    Hub,
+}
+
+impl SourceView<'_> {
+    /// Returns whether it applies Sources and Teams to the hub.
+    pub fn targets_hub(self) -> bool {
+        self.spec().target() == SourceTarget::Hub
+    }
 }
 
 /// A Secret in the Source's namespace.

@@ -4,6 +4,7 @@
 mod drift;
 mod guard;
 mod identity;
+mod pull;
 mod remove;
 mod values;
 
@@ -17,7 +18,7 @@ use futures::future::BoxFuture;
 use helm_plan::command::Operation;
 use helm_plan::plan::{self, Step};
 use helm_plan::redact::Redactor;
-use helm_plan::spec::{self, DesiredRelease, Source, SpecError, Target};
+use helm_plan::spec::{DesiredRelease, SpecError, Target};
 use helm_plan::status::{self, Failure, State};
 use helm_plan::stored::{self, StoredRevision};
 use helm_plan::{archive, markers, output};
@@ -397,70 +398,6 @@ impl Pass<'_> {
                 Err(PassError::Waiting(format!("release {target} is locked again")))
             }
             stored => Ok(stored),
-        }
-    }
-
-    async fn pull(&self, desired: &DesiredRelease, version: String) -> Result<Arc<Chart>, PassError> {
-        let Controller { config, stop, .. } = self.controller;
-        if config
-            .approval
-            .as_ref()
-            .is_some_and(|approves| !approves(&self.release))
-        {
-            return Err(PassError::Waiting(
-                "its HelmRelease differs from what the controllers rendered".to_owned(),
-            ));
-        }
-        let mut source = Source {
-            version,
-            ..desired.source.clone()
-        };
-        if let Some(secret) = self.pull_secret().await? {
-            source.add_pull_secret(&secret)?;
-        }
-        let context = format!("cannot pull {} from {}: ", source.chart, source.repo);
-        let pulled = config.helm.pull(&source, stop).await;
-        pulled.map_err(|error| PassError::from_helm(error, reasons::CHART_LOCATE_FAILURE, &context))
-    }
-
-    /// Reads the pull secret. Tombolo's controllers copy it to the HelmRelease's namespace; Clusternet's do not.
-    async fn pull_secret(&self) -> Result<Option<Value>, PassError> {
-        let (config, release) = (self.controller.config, &self.release);
-        let owner = meta::controller(release)
-            .and_then(|it| config.descriptions.get(Some(&config.namespace), &it.name));
-        let chart = owner
-            .as_deref()
-            .and_then(|it| status::charts(it).find(|(_, name)| name == meta::name(release)));
-        let chart_namespace = chart
-            .and_then(|(chart, _)| chart["namespace"].as_str())
-            .unwrap_or(&config.namespace);
-        let mut shared = config.helm.options().pull_secret_namespaces.clone();
-        shared.push(config.namespace.clone());
-        let Some((namespace, name)) = spec::pull_secret(&release["spec"], chart_namespace, &shared)? else {
-            return Ok(None);
-        };
-        let invalid = |reason: &dyn ToString| failed(reasons::CHART_LOCATE_FAILURE, reason.to_string());
-        let pending = || PassError::Waiting(format!("waiting for the pull secret {namespace}/{name}"));
-        let secret = match config
-            .hub
-            .get(&kubernetes::SECRETS, Some(&namespace), &name)
-            .await
-        {
-            Ok(secret) => secret,
-            Err(error) if error.is_not_found() && namespace == config.namespace => return Err(pending()),
-            Err(error) if error.is_not_found() || error.is_forbidden() => {
-                return Err(invalid(&Chain(&error)));
-            }
-            Err(error) => return Err(PassError::Hub(error)),
-        };
-        // An older copy may be for another repository.
-        let copied_for = meta::annotation(&secret, annotations::PULL_SECRET_GENERATION);
-        if copied_for.is_some_and(|it| it != meta::generation(release).to_string()) {
-            return Err(pending());
-        }
-        match meta::annotation(&secret, annotations::PULL_SECRET_ERROR) {
-            Some(error) => Err(invalid(&error)),
-            None => Ok(Some(secret)),
         }
     }
 

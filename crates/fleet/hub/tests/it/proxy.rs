@@ -695,9 +695,9 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
     let path = |digest: &str, name: &str| format!("/payloads/{digest}?description={name}");
     let own_path = path(&digest.to_string(), "app-generic");
     let grant = |digest: &Digest| {
-        let grant = fleet_api::payloads::Grant::new([digest])
-            .unwrap()
-            .annotation(&serde_json::Value::Null, None);
+        let grant = fleet_api::payloads::Grant::new([digest]).unwrap();
+        let grant =
+            fleet_api::payloads::Grant::annotation(&[grant], &serde_json::Value::Null, std::iter::empty());
         fixture.api.put(json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Base", "metadata": {"name": "app",
             "namespace": "clusternet-x", "resourceVersion": "1", "annotations": {fleet_api::annotations::PAYLOAD_GRANTS: grant}}}));
     };

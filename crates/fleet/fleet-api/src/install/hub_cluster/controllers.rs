@@ -151,7 +151,7 @@ fn deployer() -> Registration {
         named_rule(
             &[""],
             &["serviceaccounts"],
-            &[crate::sources::ACCOUNT],
+            &[crate::sources::ACCOUNT, crate::sources::HUB_ACCOUNT],
             &["impersonate"],
         ),
     ];

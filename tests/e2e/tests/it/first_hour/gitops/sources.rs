@@ -12,6 +12,33 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}";
 const HEALTH: &str = "kubectl get source web -o json | argocd-health.sh";
 
 #[test]
+fn the_demo_goes_from_staging_to_production() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::sources::the_demo_goes_from_staging_to_production",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut super::open(&site);
+    terminal.follow(
+        PAGE,
+        "## From staging to production",
+        &[
+            ("tombolo up", &["Ctrl-C stops everything"]),
+            ("tombolo plan", &["3 cluster(s)", "data.timeout: 10s -> 30s"]),
+            ("tombolo render baseline --cluster member-1", &["timeout: 30s"]),
+            ("tombolo render baseline --cluster member-2", &["timeout: 10s"]),
+            ("tombolo rollout approve", &["approved"]),
+        ],
+    );
+    expect(
+        terminal,
+        "member 3 get configmap baseline -o jsonpath={.data}",
+        r#""info","timeout":"30s""#,
+    );
+}
+
+#[test]
 fn only_good_commits_reach_the_fleet() {
     if !super::requires_lua() {
         return;
@@ -25,7 +52,7 @@ fn only_good_commits_reach_the_fleet() {
     let terminal = &mut super::open(&site);
     terminal.follow(
         PAGE,
-        "## Try it",
+        "## A first Source",
         &[
             ("tombolo up", &["Ctrl-C stops everything"]),
             ("tombolo plan", &["nginx:1.28 -> nginx:1.29"]),
@@ -61,6 +88,10 @@ fn bad_commits_change_nothing(terminal: &mut Terminal) {
         (
             "ln -s ~/.tombolo/kubeconfig prod/x.yaml",
             "not found in the repository",
+        ),
+        (
+            "printf 'apiVersion: v1\\nkind: CONFIGMAP\\nmetadata: {name: a}' > prod/x.yaml",
+            "write ConfigMap",
         ),
         ("cp ~/examples/teams/teams.yaml prod", "delivers only templates"),
     ] {

@@ -21,6 +21,8 @@ fn sources_read_real_servers() {
     terminal.run("git init -q --bare -b main git/repos/deploy.git; for name in http https ssh; do setting $name one; done; push Settings");
     terminal.until("git-server.sh git 8080 8081 8082 &", &["git server ready"]);
     credentials(terminal);
+    a_key_of_flux_is_converted(terminal);
+    a_github_app_gets_a_token(terminal);
     artifacts(&site, terminal);
     webhook(terminal);
     a_team_stays_in_its_bounds(terminal);
@@ -87,6 +89,44 @@ fn credentials(terminal: &mut Terminal) {
             expect(terminal, &format!("tombolo source sync {name} || true"), result);
         }
         has(terminal, name, "one");
+    }
+}
+
+fn a_key_of_flux_is_converted(terminal: &mut Terminal) {
+    let url = "ssh://$(id -un)@127.0.0.1:8082$HOME/git/repos/deploy.git";
+    terminal.run(&format!("flux create secret git flux -n default --url {url} --ssh-key-algorithm ed25519 --export | kubectl apply -f -"));
+    terminal
+        .run("kubectl get secret flux -o jsonpath='{.data.identity\\.pub}' | base64 -d >> git/identity.pub");
+    expect(
+        terminal,
+        &format!("tombolo source add flux --url {url} --path ssh --secret flux --to-all"),
+        "applied",
+    );
+}
+
+/// The API answers with the Git server's password if openssl accepts the signature.
+fn a_github_app_gets_a_token(terminal: &mut Terminal) {
+    let api = r#"#!/bin/sh
+token=${HTTP_AUTHORIZATION#Bearer }
+echo "${token##*.}==" | tr _- /+ | base64 -d > ../../signature
+if [ "$PATH_INFO" = /app/installations/7/access_tokens ] &&
+  printf %s "${token%.*}" | openssl dgst -sha256 -prverify ../../app.pem -signature ../../signature >/dev/null
+then printf 'Status: 201 Created\r\n\r\n{"token": "s3cr3t-word"}'
+else printf 'Status: 401 Unauthorized\r\n\r\n{"message": "Bad credentials"}'
+fi"#;
+    terminal.run("mkdir -p github/cgi-bin && for key in app other; do openssl genrsa -traditional -out $key.pem 2048; done");
+    std::fs::write(terminal.home.join("github/cgi-bin/api"), api).unwrap();
+    terminal.run("chmod +x github/cgi-bin/api && busybox httpd -p 127.0.0.1:8083 -h github");
+    let keys = "--from-file=git/ca.crt --from-literal=githubAppID=1 --from-literal=githubAppInstallationID=7 \
+                --from-literal=githubAppBaseURL=http://127.0.0.1:8083/cgi-bin/api";
+    for (key, result) in [("other", "Bad credentials"), ("app", "applied")] {
+        terminal.run(&format!(
+            "kubectl create secret generic {key} {keys} --from-file=githubAppPrivateKey={key}.pem"
+        ));
+        let add = format!(
+            "tombolo source add {key} --url https://127.0.0.1:8081/deploy.git --path https --secret {key} --insecure --to-all"
+        );
+        expect(terminal, &format!("{add} || true"), result);
     }
 }
 

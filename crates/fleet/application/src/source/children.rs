@@ -1,0 +1,100 @@
+//! Applies the Sources and Teams of a Source with `target: hub`.
+
+use std::collections::BTreeSet;
+
+use fleet_api::feed::Feed;
+use fleet_api::sources::{PARENT, SOURCES, Source};
+use fleet_api::teams::{Bounds, TEAMS};
+use machinery::meta;
+use serde_json::Value;
+
+use super::Application;
+use crate::desired::{DesiredObject, resolve};
+use crate::error::Failures;
+use crate::write::apply_client_side;
+use crate::{DryRunMode, Error};
+
+/// Returns why a parent of a Team, or of none, may not apply an object.
+fn problem(object: &Value, parent: &Value, team: Option<&Bounds>) -> Option<String> {
+    let feed = Feed::from_object(object);
+    let is = |resource: machinery::ApiResource| crate::applied::is_kind(&feed, &resource);
+    match team {
+        _ if feed.kind == "Secret" => {
+            Some("credentials do not come from Git; create the Secret on the hub".to_owned())
+        }
+        None if is(TEAMS) => None,
+        None if !is(SOURCES) => Some("a Source with target: hub applies only Sources and Teams".to_owned()),
+        Some(_) if !is(SOURCES) => Some("a Team's Source with target: hub applies only Sources".to_owned()),
+        _ if Source::view(object).targets_hub() => Some(format!(
+            "it has target: hub, like Source {} that would apply it, and there is only one level; create it by hand",
+            meta::namespaced_name(parent)
+        )),
+        Some(team) if !feed.namespace.is_empty() && !team.namespaces.contains(&feed.namespace) => {
+            Some(team.outside_namespaces(format_args!("its namespace")))
+        }
+        Some(_) | None => None,
+    }
+}
+
+impl Application<'_> {
+    /// Applies a revision's Sources and Teams, and returns them. Nothing is deleted.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] for every object that is refused, and then writes nothing. But a Source in the namespace of a
+    /// new Team can only be checked after the Team has been written, and fails until that namespace exists.
+    pub async fn apply_to_hub(
+        &self,
+        objects: Vec<Value>,
+        team: Option<&Bounds>,
+        dry_run: DryRunMode,
+    ) -> Result<Vec<Feed>, Error> {
+        let (mut failures, mut all) = (Failures::default(), Vec::new());
+        for object in &objects {
+            let problem = problem(object, self.source, team);
+            failures
+                .record(problem.map_or(Ok(()), |it| Err(Error::invalid(&Feed::from_object(object), it))))?;
+        }
+        std::mem::take(&mut failures).finish()?;
+        for desired in resolve(&self.hub.discover().await?, &self.hub.scope, objects) {
+            all.push(desired?);
+        }
+        all.sort_by_key(|it| it.resource != TEAMS);
+        let (has_teams, mut feeds) = (all.iter().any(|it| it.resource == TEAMS), BTreeSet::new());
+        for desired in &mut all {
+            meta::set_annotation(&mut desired.object, PARENT, &self.name.to_string());
+            let feed = Feed::from_object(&desired.object);
+            failures.record(match self.apply_child(desired, DryRunMode::Server).await {
+                _ if !feeds.insert(feed.clone()) => {
+                    Err(Error::invalid(&feed, "it is defined more than once"))
+                }
+                Err(error)
+                    if has_teams && error.request_error().is_some_and(k8s_client::Error::is_not_found) =>
+                {
+                    Ok(())
+                }
+                result => result,
+            })?;
+        }
+        failures.finish()?;
+        for desired in all.iter().filter(|_| dry_run == DryRunMode::No) {
+            self.apply_child(desired, dry_run).await?;
+        }
+        Ok(Vec::from_iter(feeds))
+    }
+
+    async fn apply_child(&self, desired: &DesiredObject, dry_run: DryRunMode) -> Result<(), Error> {
+        let (live, parent) = (desired.live(&self.hub).await?, self.name.to_string());
+        if live
+            .as_ref()
+            .is_some_and(|it| meta::annotation(it, PARENT) != Some(&parent))
+        {
+            let problem = format!(
+                "it exists, and this Source did not create it; to hand it over, annotate it with {PARENT}={parent}"
+            );
+            return Err(Error::invalid(&Feed::from_object(&desired.object), problem));
+        }
+        apply_client_side(&self.hub, desired, live.as_ref(), dry_run)
+            .await
+            .map(drop)
+    }
+}

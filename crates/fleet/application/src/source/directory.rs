@@ -1,0 +1,405 @@
+//! What a Source has read from a revision, and how several directories become one application.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use distribution::attachment::{self, Archives};
+use distribution::cluster_path::ClusterPath;
+use distribution::directories::{Directories, Listing, Variant};
+use fleet_api::apps::HelmChart;
+use fleet_api::entry::Digest;
+use fleet_api::feed::Feed;
+use fleet_api::sources::Source;
+use fleet_api::{attachments, chart_version, clusters};
+use fleet_client::Hub;
+use futures::StreamExt as _;
+use machinery::meta;
+use machinery::selector::LabelSelector;
+use runtime::Chain;
+use serde_json::{Value, json};
+
+use super::{Application, Refusal, is_setting};
+use crate::confinement::Confinement;
+use crate::desired::{DesiredObject, resolve_in_order};
+use crate::write::apply_client_side;
+use crate::{DryRunMode, Error, applied};
+
+const CONCURRENT_DRY_RUNS: usize = 16;
+
+/// What a Source has read from its directory, or from all those that its path can name.
+#[derive(Debug, Clone, Default)]
+pub struct Directory {
+    /// With several directories, each distinct object once.
+    pub objects: Vec<Value>,
+    /// The objects that are marked not to be delivered. One that was delivered before stays in its clusters.
+    pub skipped: Vec<Value>,
+    /// What the Source does differently from the tool that the directory was written for.
+    pub warnings: Vec<String>,
+    /// The archives of the charts that are in the repository.
+    pub archives: Archives,
+    /// If the path is a template: each directory by its path, or why it cannot be built.
+    pub per_cluster: Option<BTreeMap<String, Result<Members, String>>>,
+    /// The directories that clusters select now. One of them that fails stops the revision.
+    pub selected: BTreeSet<String>,
+}
+
+/// The objects of one of several directories, as indexes of the fields of [`Directory`].
+#[derive(Debug, Clone, Default)]
+pub struct Members {
+    pub objects: Vec<usize>,
+    pub skipped: Vec<usize>,
+}
+
+impl Directory {
+    /// Records which directories a Source's clusters select.
+    pub fn select<'a>(&mut self, source: &Value, all: impl Iterator<Item = &'a Value>) {
+        let spec = Source::view(source).spec();
+        if self.per_cluster.is_some()
+            && let Ok(selector) = LabelSelector::from_value(spec.cluster_selector())
+            && let Ok(path) = ClusterPath::parse(spec.path().unwrap_or_default())
+        {
+            let own = all.filter(|it| selector.matches(|key| clusters::label(it, key)));
+            self.selected = own.filter_map(|it| path.expand(it).ok()).collect();
+        }
+    }
+
+    /// Returns why a selected directory cannot be built, or else why none can.
+    pub fn failure(&self) -> Option<String> {
+        let all = self.per_cluster.as_ref()?;
+        let is_hopeless = all.values().all(Result::is_err);
+        let failed = all
+            .iter()
+            .filter_map(|(path, it)| Some((path, it.as_ref().err()?)));
+        let (path, error) = failed.min_by_key(|it| !self.selected.contains(it.0))?;
+        (is_hopeless || self.selected.contains(path)).then(|| format!("directory {path}: {error}"))
+    }
+
+    /// Returns a digest of what was read. Sources have stored digests of one directory in this form.
+    pub fn digest(&self) -> Digest {
+        let mut content = json!(self.objects);
+        if let Some(all) = &self.per_cluster {
+            let members = |it: &Result<Members, String>| json!(it.as_ref().map(|it| &it.objects));
+            content = json!([
+                content,
+                Value::from_iter(all.iter().map(|it| (it.0, members(it.1))))
+            ]);
+        }
+        Digest::from_bytes(content.to_string().as_bytes())
+    }
+}
+
+/// The distinct objects of all directories, or why each is refused.
+struct Checked(Vec<Result<DesiredObject, String>>);
+
+impl Checked {
+    /// Returns a directory's objects by identity, with their indexes.
+    fn objects(&self, members: &Members) -> Result<BTreeMap<String, (usize, &DesiredObject)>, String> {
+        let mut objects = BTreeMap::new();
+        for index in &members.objects {
+            let desired = self.0[*index].as_ref()?;
+            let feed = Feed::from_object(&desired.object);
+            if objects.insert(feed.identity_text(), (*index, desired)).is_some() {
+                return Err(format!("{feed}: it is defined more than once"));
+            }
+        }
+        Ok(objects)
+    }
+}
+
+/// The directories that are accepted so far.
+#[derive(Default)]
+struct Union<'a> {
+    /// For each identity, its first object and whether another differs from that.
+    templates: BTreeMap<String, (usize, &'a Value, bool)>,
+    /// The first directory, with its Overrides and Rollout.
+    settings: Option<(&'a str, BTreeMap<Feed, &'a Value>)>,
+}
+
+impl<'a> Union<'a> {
+    fn add(
+        &mut self,
+        path: &'a str,
+        objects: BTreeMap<String, (usize, &'a DesiredObject)>,
+    ) -> Result<(), String> {
+        let settings = objects
+            .values()
+            .map(|it| &it.1.object)
+            .filter(|it| is_setting(it));
+        let settings = BTreeMap::from_iter(settings.map(|it| (Feed::from_object(it), it)));
+        let (first, expected) = self.settings.get_or_insert_with(|| (path, settings.clone()));
+        if let Some(feed) = settings
+            .keys()
+            .chain(expected.keys())
+            .find(|it| settings.get(it) != expected.get(it))
+        {
+            return Err(format!(
+                "{feed} is not the same in {first}; all directories need the same Overrides and Rollout, so put it in their base"
+            ));
+        }
+        for (identity, (_, desired)) in &objects {
+            let other = self
+                .templates
+                .get(identity)
+                .map(|it| it.1)
+                .filter(|it| **it != desired.object);
+            if other.is_some_and(|other| [other, &desired.object].into_iter().any(has_range)) {
+                let feed = Feed::from_object(&desired.object);
+                return Err(format!(
+                    "{feed} differs between directories, so spec.version must be exact; an Override's version may be a range"
+                ));
+            }
+        }
+        for (identity, (index, desired)) in objects {
+            match self.templates.entry(identity) {
+                Entry::Vacant(entry) => drop(entry.insert((index, &desired.object, false))),
+                Entry::Occupied(mut entry) => entry.get_mut().2 |= *entry.get().1 != desired.object,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Only the range of a stored HelmChart is resolved.
+fn has_range(object: &Value) -> bool {
+    let version = HelmChart::view(object).spec().options().version();
+    Feed::from_object(object).is_chart()
+        && attachments::archive_of(object).is_none()
+        && !version.is_some_and(|it| chart_version::is_exact(it.trim()))
+}
+
+/// Returns whether a later attempt may succeed.
+fn is_transient(error: &Error) -> bool {
+    error
+        .request_error()
+        .is_some_and(|it| it.api().is_none_or(|it| it.code >= 500 || it.code == 429))
+}
+
+async fn dry_run(hub: &Hub, desired: &DesiredObject) -> Result<(), Error> {
+    let live = desired.live(hub).await?;
+    match apply_client_side(hub, desired, live.as_ref(), DryRunMode::Server).await {
+        // The hub can check whether the user may bind a role only once the role is stored.
+        Err(error)
+            if desired.object["roleRef"].is_object()
+                && error
+                    .request_error()
+                    .is_some_and(|it| it.is_forbidden() || it.is_not_found()) =>
+        {
+            Ok(())
+        }
+        result => result.map(drop),
+    }
+}
+
+impl Application<'_> {
+    /// Returns the objects to apply for a revision, with its attachments.
+    pub(super) async fn flatten(&self, directory: &Directory) -> Result<Vec<Value>, Error> {
+        let (mut objects, mut variants) = (directory.objects.clone(), Vec::new());
+        if let Some(all) = &directory.per_cluster {
+            let directories;
+            (objects, directories) = self.unite(directory, all).await?;
+            objects.extend(directories.to_templates(&self.name.namespace, &self.name.name));
+            variants.extend(directories.objects.into_iter().filter_map(|it| it.content));
+        }
+        let charts = attachment::for_charts(
+            &self.name.namespace,
+            objects.iter().chain(&variants),
+            &directory.archives,
+        );
+        objects.extend(charts);
+        Ok(objects)
+    }
+
+    /// Resolves every distinct object, and dry-runs those that the apply will not write for a selected directory.
+    async fn check(
+        &self,
+        directory: &Directory,
+        all: &BTreeMap<String, Result<Members, String>>,
+    ) -> Result<Checked, Error> {
+        let objects = directory
+            .objects
+            .iter()
+            .cloned()
+            .map(|it| self.place(it))
+            .collect();
+        let resolved = resolve_in_order(&self.hub.discover().await?, &self.hub.scope, objects);
+        let admit = |desired: Result<DesiredObject, Error>| {
+            let desired = desired.and_then(|it| self.check_kind(&it).map(|()| it));
+            desired.map_err(|error| Chain(&error).to_string())
+        };
+        let mut checked = Checked(resolved.into_iter().map(admit).collect());
+        let mut first = BTreeMap::new();
+        for members in directory
+            .selected
+            .iter()
+            .filter_map(|it| all.get(it)?.as_ref().ok())
+        {
+            for (identity, (index, _)) in checked.objects(members).unwrap_or_default() {
+                first.entry(identity).or_insert(index);
+            }
+        }
+        let (first, confinement) = (
+            BTreeSet::from_iter(first.into_values()),
+            Confinement::read(&self.hub, Some(&self.name)).await?,
+        );
+        let hub = self
+            .hub
+            .for_command(&applied::subscriptions(&self.hub, Some(&self.name)).await?);
+        let others = checked
+            .0
+            .iter()
+            .enumerate()
+            .filter_map(|(index, it)| Some((index, it.as_ref().ok()?)));
+        let others = others.filter(|(index, it)| {
+            !first.contains(index) && !is_setting(&it.object) && confinement.provider(it).is_none()
+        });
+        let runs = Vec::from_iter(
+            others.map(|(index, it)| futures::FutureExt::map(dry_run(&hub, it), move |it| (index, it))),
+        );
+        let results: Vec<_> = futures::stream::iter(runs)
+            .buffered(CONCURRENT_DRY_RUNS)
+            .collect()
+            .await;
+        for (index, result) in results {
+            match result {
+                Err(error) if is_transient(&error) => return Err(error),
+                Err(error) => checked.0[index] = Err(Chain(&error).to_string()),
+                Ok(()) => {}
+            }
+        }
+        Ok(checked)
+    }
+
+    /// Returns one template for each object of any directory, and the list of what each directory has.
+    async fn unite(
+        &self,
+        directory: &Directory,
+        all: &BTreeMap<String, Result<Members, String>>,
+    ) -> Result<(Vec<Value>, Directories), Error> {
+        let checked = self.check(directory, all).await?;
+        let skipped = resolve_in_order(
+            &self.hub.discover().await?,
+            &self.hub.scope,
+            directory.skipped.clone(),
+        );
+        let (mut union, mut ordered, mut results) = (Union::default(), Vec::from_iter(all), BTreeMap::new());
+        ordered.sort_by_key(|it| !directory.selected.contains(it.0));
+        for (path, members) in ordered {
+            let result = members
+                .clone()
+                .and_then(|it| union.add(path, checked.objects(&it)?).map(|()| it));
+            if let Some(problem) = result
+                .as_ref()
+                .err()
+                .filter(|_| directory.selected.contains(path))
+            {
+                return Err(Refusal::Directory {
+                    path: path.clone(),
+                    problem: problem.clone(),
+                }
+                .into());
+            }
+            results.insert(path, result);
+        }
+        if let Some((path, Err(problem))) = results.first_key_value().filter(|_| union.settings.is_none()) {
+            return Err(Refusal::Directory {
+                path: (*path).clone(),
+                problem: problem.clone(),
+            }
+            .into());
+        }
+        let path = Source::view(self.source)
+            .spec()
+            .path()
+            .unwrap_or_default()
+            .to_owned();
+        let (mut directories, mut positions) = (
+            Directories {
+                path,
+                ..Directories::default()
+            },
+            BTreeMap::new(),
+        );
+        for (path, result) in results {
+            let (members, error) = result.map_or_else(|it| (Members::default(), Some(it)), |it| (it, None));
+            let mut listing = Listing {
+                error,
+                ..Listing::default()
+            };
+            let own = members
+                .objects
+                .iter()
+                .filter_map(|it| Some((*it, &checked.0[*it].as_ref().ok()?.object)));
+            for (index, object) in own.filter(|it| !is_setting(it.1)) {
+                let (_, template, differs) = union.templates[&Feed::from_object(object).identity_text()];
+                listing.objects.push(*positions.entry(index).or_insert_with(|| {
+                    let (feed, content) = (Feed::from_object(template), differs.then(|| object.clone()));
+                    directories.objects.push(Variant { feed, content });
+                    directories.objects.len() - 1
+                }));
+            }
+            let marked = members.skipped.iter().filter_map(|it| skipped[*it].as_ref().ok());
+            listing
+                .skipped
+                .extend(marked.map(|it| Feed::from_object(&it.object)));
+            directories.directories.insert(path.clone(), listing);
+        }
+        let mut templates = Vec::from_iter(union.templates.into_values());
+        templates.sort_by_key(|it| it.0);
+        Ok((
+            templates.into_iter().map(|it| it.1.clone()).collect(),
+            directories,
+        ))
+    }
+
+    /// Returns the feeds of a revision: those that any directory has, and those that all have.
+    ///
+    /// # Errors
+    /// If the hub does not respond, or the kind or name of an object of the only directory is invalid.
+    pub async fn feeds(&self, directory: &Directory) -> Result<Feeds, Error> {
+        let resolved = resolve_in_order(
+            &self.hub.discover().await?,
+            &self.hub.scope,
+            directory.objects.clone(),
+        );
+        let feeds = resolved.into_iter().map(|it| Ok(Feed::from_object(&it?.object)));
+        let Some(all) = &directory.per_cluster else {
+            let feeds: Vec<Feed> = feeds.collect::<Result<_, Error>>()?;
+            return Ok(Feeds {
+                anywhere: feeds.clone(),
+                everywhere: feeds,
+            });
+        };
+        let (feeds, mut counts) = (Vec::from_iter(feeds), BTreeMap::new());
+        for index in all.values().flatten().flat_map(|it| &it.objects) {
+            if let Ok(feed) = &feeds[*index] {
+                counts.entry(feed.identity_text()).or_insert((feed, 0)).1 += 1;
+            }
+        }
+        let with_count = |least| {
+            counts
+                .values()
+                .filter(|it| it.1 >= least)
+                .map(|it| it.0.clone())
+                .collect()
+        };
+        Ok(Feeds {
+            anywhere: with_count(1),
+            everywhere: with_count(all.values().flatten().count()),
+        })
+    }
+
+    /// Moves an Override or Rollout to the Source's namespace. A kustomization's `namespace` is meant for the members.
+    pub(super) fn place(&self, mut object: Value) -> Value {
+        if meta::gvk(&object).group == fleet_api::sources::SOURCES.group {
+            meta::set_text(&mut object, "namespace", &self.name.namespace);
+        }
+        object
+    }
+}
+
+/// The feeds of a revision.
+#[derive(Debug)]
+pub struct Feeds {
+    pub anywhere: Vec<Feed>,
+    pub everywhere: Vec<Feed>,
+}

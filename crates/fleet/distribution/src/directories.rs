@@ -1,0 +1,172 @@
+//! The directories of a Source that has one for each cluster.
+//!
+//! The application's feeds are the objects of all directories. Its [attachment](fleet_api::attachments) says which of them
+//! each directory has, and holds every object that differs between directories. A commit builds all directories that the
+//! path can name, so a join, a relabel or a rollback needs no repository.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleet_api::attachments::DIRECTORIES_PREFIX;
+use fleet_api::entry::Digest;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::attachment::{self, Chunks};
+use crate::cluster_path::ClusterPath;
+use crate::feed::Feed;
+use crate::revision::version::{decompress, pack};
+
+/// The limit on the attachment's JSON.
+const MAX_BYTES: u64 = 128 << 20;
+
+/// The content of the attachment.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Directories {
+    /// The Source's `spec.path`.
+    pub path: String,
+    pub objects: Vec<Variant>,
+    /// By their paths.
+    pub directories: BTreeMap<String, Listing>,
+}
+
+/// An object as one or more directories have it.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub struct Variant {
+    pub feed: Feed,
+    /// If `None`, all directories have the feed's template.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content: Option<Value>,
+}
+
+/// One directory.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Listing {
+    /// Indexes of [`Directories::objects`].
+    pub objects: Vec<usize>,
+    /// The objects that are marked not to be delivered. One that was delivered before stays in its clusters.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<Feed>,
+    /// Why it cannot be delivered. No cluster selected it at the time of the commit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+impl Directories {
+    /// Returns the templates that store the directories of the Source with this namespace and name.
+    pub fn to_templates(&self, namespace: &str, name: &str) -> Vec<Value> {
+        attachment::split(namespace, DIRECTORIES_PREFIX, name, &pack(&json!(self)))
+    }
+
+    pub fn from_chunks(chunks: &Chunks<'_>) -> Option<Self> {
+        serde_json::from_value(decompress(&chunks.join()?, MAX_BYTES)?).ok()
+    }
+
+    fn variants(&self, directory: &str) -> Option<Vec<Option<&Variant>>> {
+        let indexes = self.directories.get(directory)?.objects.iter();
+        Some(indexes.map(|it| self.objects.get(*it)).collect())
+    }
+
+    /// Returns the directories whose own objects differ from those in `before`.
+    pub fn changed_since<'a>(&'a self, before: &'a Self) -> Vec<&'a str> {
+        let removed = before
+            .directories
+            .keys()
+            .filter(|it| !self.directories.contains_key(*it));
+        let all = self.directories.keys().chain(removed);
+        all.filter(|it| self.variants(it) != before.variants(it))
+            .map(String::as_str)
+            .collect()
+    }
+}
+
+/// [`Directories`] in the form that rendering takes.
+#[derive(Debug)]
+pub(crate) struct Loaded {
+    path: ClusterPath,
+    /// Each variant's feed, and its Manifest or HelmChart unless it has the feed's template.
+    objects: Vec<(Feed, Option<Value>)>,
+    directories: BTreeMap<String, Listing>,
+    /// About how many bytes of JSON it holds.
+    pub(crate) size: usize,
+}
+
+impl Loaded {
+    /// Returns `None` if the attachment was edited.
+    pub(crate) fn new(chunks: &Chunks<'_>) -> Option<Arc<Self>> {
+        let Directories {
+            path,
+            objects,
+            directories,
+        } = Directories::from_chunks(chunks)?;
+        let mut size: usize = directories
+            .iter()
+            .map(|(path, it)| path.len() + it.objects.len())
+            .sum();
+        let load = |Variant { feed, content }| {
+            let Some(content) = content else {
+                return Some((feed, None));
+            };
+            // Only the feed is checked against a Team's bounds.
+            Feed::from_object(&content).is_same(&feed).then_some(())?;
+            let text = content.to_string();
+            size += text.len();
+            // The render cache knows a Manifest by its UID and resource version.
+            let metadata = json!({"uid": Digest::from_bytes(text.as_bytes()).hex(), "resourceVersion": "0"});
+            let template = if feed.is_chart() {
+                content
+            } else {
+                json!({"metadata": metadata, "template": content})
+            };
+            Some((feed, Some(template)))
+        };
+        let objects: Vec<_> = objects.into_iter().map(load).collect::<Option<_>>()?;
+        directories
+            .values()
+            .flat_map(|it| &it.objects)
+            .all(|it| *it < objects.len())
+            .then_some(())?;
+        Some(Arc::new(Self {
+            path: ClusterPath::parse(&path).ok()?,
+            objects,
+            directories,
+            size,
+        }))
+    }
+
+    /// Returns the directory of a ManagedCluster.
+    ///
+    /// # Errors
+    /// Why it has none that can be delivered.
+    pub(crate) fn select(&self, cluster: &Value) -> Result<(&str, &Listing), String> {
+        let path = self.path.expand(cluster);
+        let path = path
+            .map_err(|problem| format!("the Source's path names no directory for the cluster: {problem}"))?;
+        match self.directories.get_key_value(&path) {
+            None => Err(format!("the directory {path} does not exist in this revision")),
+            Some((
+                _,
+                Listing {
+                    error: Some(error), ..
+                },
+            )) => Err(format!("the directory {path} cannot be delivered: {error}")),
+            Some((path, listing)) => Ok((path, listing)),
+        }
+    }
+
+    /// Returns a directory's templates in its own order, given those of the application.
+    pub(crate) fn templates<'a>(
+        &'a self,
+        listing: &Listing,
+        all: &[(&'a Feed, &'a Value)],
+    ) -> Vec<(&'a Feed, &'a Value)> {
+        let all = BTreeMap::from_iter(all.iter().copied());
+        let template = |index: &usize| {
+            let (feed, own) = &self.objects[*index];
+            let shared = *all.get(feed)?;
+            Some((feed, own.as_ref().unwrap_or(shared)))
+        };
+        listing.objects.iter().filter_map(template).collect()
+    }
+}

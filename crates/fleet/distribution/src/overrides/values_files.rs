@@ -1,0 +1,66 @@
+//! An Override's `valuesFiles`. The Source stores the text of every file that they can name in the Override.
+
+use std::sync::Arc;
+
+use fleet_api::overrides::{Override, OverrideSpecView};
+use serde_json::{Value, json};
+
+use super::Problem;
+use super::scoped::merge_values;
+use crate::cluster_path::ClusterPath;
+
+/// Parses a values file. As in Helm, a later document wins.
+///
+/// # Errors
+/// If it is not YAML, or not a map.
+pub fn parse(text: &str) -> Result<Value, String> {
+    let documents = codec::yaml::parse_with(text, codec::yaml::Duplicates::LastWins, &Default::default());
+    let mut merged = json!({});
+    for document in documents
+        .map_err(|it| it.to_string())?
+        .into_iter()
+        .filter(|it| !it.is_null())
+    {
+        if !document.is_object() {
+            return Err("values must be a map, such as \"replicas: 2\"".to_owned());
+        }
+        merge_values(&mut merged, document);
+    }
+    Ok(merged)
+}
+
+/// Returns the paths of an Override.
+///
+/// # Errors
+/// A message that starts with the invalid field.
+pub fn paths(spec: OverrideSpecView<'_>) -> Result<Vec<ClusterPath>, String> {
+    let parse = |(index, text): (usize, &str)| {
+        let path = if text.starts_with('/') {
+            Err("must be a relative path".to_owned())
+        } else {
+            ClusterPath::parse(text)
+        };
+        path.map_err(|problem| format!("spec.valuesFiles[{index}]: {problem}"))
+    };
+    spec.values_files().iter().enumerate().map(parse).collect()
+}
+
+/// Merges a cluster's files into a chart's values.
+pub(super) fn apply(values: &mut Value, resolved: &Value, clusters: &[Arc<Value>]) -> Result<(), Problem> {
+    let spec = Override::view(resolved).spec();
+    for path in paths(spec).map_err(Problem::Patch)? {
+        let path = path.expand(clusters.first().map_or(&Value::Null, |it| it));
+        let path = path.map_err(|it| {
+            Problem::NoValuesFile(format!("spec.valuesFiles names no file for the cluster: {it}"))
+        })?;
+        let text = spec.values_file_contents().at(&path);
+        let text = text.ok_or_else(|| {
+            Problem::NoValuesFile(format!("the values file {path} does not exist in this revision"))
+        })?;
+        merge_values(
+            values,
+            parse(text).map_err(|problem| Problem::Patch(format!("{path}: {problem}")))?,
+        );
+    }
+    Ok(())
+}

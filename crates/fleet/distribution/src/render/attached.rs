@@ -1,0 +1,119 @@
+//! Renders with an application's [attachments](fleet_api::attachments): selects the cluster's directory, and turns the
+//! archives of its charts into payloads.
+
+use std::sync::Arc;
+
+use fleet_api::apps::Manifest;
+use fleet_api::attachments;
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::entry::Digest;
+use serde_json::Value;
+
+use super::object::{RenderCache, RenderedObject};
+use crate::attachment::Chunks;
+use crate::directories::Loaded;
+use crate::feed::Feed;
+use crate::overrides::Applied;
+use crate::sync;
+
+const DAMAGED: &str =
+    "is missing or was edited on the hub; apply it again, for a Source with `tombolo source sync --force`";
+
+/// An application's templates, and what is attached to them.
+pub(super) struct Attached<'a> {
+    templates: &'a [(&'a Feed, &'a Value)],
+    directories: Option<Arc<Loaded>>,
+    cache: Option<&'a RenderCache>,
+}
+
+/// What one cluster gets.
+pub(super) struct Selection<'a> {
+    pub(super) templates: Vec<(&'a Feed, &'a Value)>,
+    pub(super) directory: Option<&'a str>,
+    /// The objects that stay in the cluster if it has them.
+    pub(super) skipped: &'a [Feed],
+}
+
+fn objects<'a>(templates: &'a [(&'a Feed, &'a Value)]) -> impl Iterator<Item = &'a Value> {
+    let attached = templates.iter().filter(|it| attachments::is_attachment(it.0));
+    attached.map(|it| Manifest::view(it.1).template())
+}
+
+impl<'a> Attached<'a> {
+    /// # Errors
+    /// If the directories cannot be read.
+    pub(super) fn new(
+        templates: &'a [(&'a Feed, &'a Value)],
+        cache: Option<&'a RenderCache>,
+    ) -> Result<Self, String> {
+        let mut directories = None;
+        if templates.iter().any(|it| attachments::is_directories(it.0)) {
+            let load = |chunks: Chunks<'_>| match cache {
+                Some(cache) => cache.directories(&chunks, || Loaded::new(&chunks)),
+                None => Loaded::new(&chunks),
+            };
+            let loaded = Chunks::of_directories(objects(templates)).and_then(load);
+            directories = Some(loaded.ok_or_else(|| format!("the list of directories {DAMAGED}"))?);
+        }
+        Ok(Self {
+            templates,
+            directories,
+            cache,
+        })
+    }
+
+    /// # Errors
+    /// Why the cluster has no directory.
+    pub(super) fn select(&self, cluster: Option<&Value>) -> Result<Selection<'_>, String> {
+        let Some(directories) = &self.directories else {
+            let templates = self
+                .templates
+                .iter()
+                .filter(|it| !attachments::is_attachment(it.0));
+            return Ok(Selection {
+                templates: templates.copied().collect(),
+                directory: None,
+                skipped: &[],
+            });
+        };
+        let (path, listing) = directories.select(cluster.ok_or("the cluster is not known yet")?)?;
+        Ok(Selection {
+            templates: directories.templates(listing, self.templates),
+            directory: Some(path),
+            skipped: &listing.skipped,
+        })
+    }
+
+    /// Returns the payload of a chart's archive.
+    ///
+    /// # Errors
+    /// If the application does not have it, or the cluster cannot fetch it.
+    pub(super) fn archive(
+        &self,
+        chart: &Feed,
+        digest: &Digest,
+        cluster: Option<&Value>,
+    ) -> Result<Arc<RenderedObject>, String> {
+        let is_supported = |it: &Value| {
+            sync::deployer_of(it) == sync::Deployer::Hub
+                || ManagedCluster::view(it).has_feature(attachments::CHART_FEATURE)
+        };
+        if !cluster.is_some_and(is_supported) {
+            return Err(format!(
+                "{chart}: the cluster's agent does not support a chart without a repository; upgrade it"
+            ));
+        }
+        let load = |chunks: Chunks<'_>| {
+            let render = || {
+                let object = attachments::archive_object(digest, &chunks.join()?);
+                Some(RenderedObject::new(&object, Applied::default()))
+            };
+            match self.cache {
+                Some(cache) => cache.object(&chunks, render),
+                None => render().map(Arc::new),
+            }
+        };
+        let found = Chunks::of_archive(objects(self.templates), digest).and_then(load);
+        found.ok_or_else(|| format!("{chart}: its archive {DAMAGED}"))
+    }
+}

@@ -1,0 +1,276 @@
+//! Renders the Descriptions that a Base should have.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use fleet_api::apps::Description;
+use fleet_api::apps::Manifest;
+use fleet_api::chart_values::SealedValues;
+use fleet_api::payloads::Grant;
+use fleet_api::teams::{self, Owner};
+use fleet_api::{annotations, apps, attachments, entry, finalizers};
+use machinery::meta::{self, OwnerReference};
+use serde_json::{Map, Value, json};
+
+use super::attached::Attached;
+use super::base::{DescriptionKind, View, current_generic, truncate};
+use super::object::{Input, RenderedObject};
+use super::pack::{self, Item, PackError, TooLarge};
+use super::{run, team};
+use crate::feed::Feed;
+use crate::labels as names;
+use crate::overrides::{self, Applied, OverrideError, Overrides, Problem, values_from};
+use crate::revision::version::Version;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RenderError {
+    #[error(transparent)]
+    Override(#[from] OverrideError),
+    #[error(transparent)]
+    Pack(#[from] PackError),
+    #[error("{0} cannot be delivered: it would be mistaken for a payload reference or an encrypted object")]
+    ReservedKind(Feed),
+    #[error("{0}")]
+    Team(String),
+    #[error("{0}")]
+    Run(String),
+    #[error("{0}")]
+    Attachment(String),
+    #[error("{0}")]
+    NoDirectory(String),
+}
+
+impl RenderError {
+    /// Returns whether the repository has no files for this cluster, which says nothing about the others.
+    pub(super) fn is_hold(&self) -> bool {
+        matches!(
+            self,
+            Self::NoDirectory(_)
+                | Self::Override(OverrideError {
+                    problem: Problem::NoValuesFile(_),
+                    ..
+                })
+        )
+    }
+}
+
+/// The result of rendering a Base.
+#[derive(Default)]
+pub(super) struct Rendered {
+    pub(super) descriptions: Vec<Value>,
+    /// The payload chunks that the Descriptions need and that are not stored yet.
+    pub(super) chunks: Vec<Value>,
+    pub(super) grants: Vec<Grant>,
+    /// The objects that were left out or not updated.
+    pub(super) too_large: Vec<TooLarge>,
+    /// Whether an object is a Job that runs for each revision.
+    pub(super) runs_jobs: bool,
+    /// The objects that stay in the cluster if it has them.
+    pub(super) skipped: Vec<Feed>,
+}
+
+pub(super) fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, RenderError> {
+    // A Rollout's version may have other feeds than the Base.
+    let feeds = templates.iter().map(|(feed, _)| *feed);
+    let owner =
+        team::admit(view.tenancy, view.base, feeds, view.overrides.clusters).map_err(RenderError::Team)?;
+    let attached = Attached::new(templates, view.packing.cache).map_err(RenderError::Attachment)?;
+    let selection = attached.select(cluster(view)).map_err(RenderError::NoDirectory)?;
+    let (charts, manifests): (Vec<_>, Vec<_>) =
+        selection.templates.into_iter().partition(|it| it.0.is_chart());
+    let mut rendered = Rendered {
+        skipped: selection.skipped.to_vec(),
+        ..Rendered::default()
+    };
+    if !charts.is_empty() {
+        rendered.add_charts(view, &owner, &charts, &attached)?;
+    }
+    // With directories, only this Description, which is written last, tells a Rollout that the cluster has all of its own.
+    if !manifests.is_empty() || selection.directory.is_some() {
+        rendered.add_objects(view, &owner, &manifests)?;
+    }
+    for description in &mut rendered.descriptions {
+        if let Some(bounds) = owner.team() {
+            meta::set_label(description, teams::LABEL, &bounds.team);
+        }
+        if let Some(directory) = selection.directory {
+            meta::set_annotation(description, attachments::DIRECTORY, directory);
+        }
+    }
+    Ok(rendered)
+}
+
+pub(super) fn cluster<'a>(view: &View<'a>) -> Option<&'a Value> {
+    view.overrides.clusters.first().map(|it| &**it)
+}
+
+impl Rendered {
+    fn add_charts(
+        &mut self,
+        view: &View<'_>,
+        owner: &Owner,
+        charts: &[(&Feed, &Value)],
+        attached: &Attached<'_>,
+    ) -> Result<(), RenderError> {
+        let (mut names, mut raw, mut chart_raw) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut applied, mut archives) = (Applied::default(), Vec::<Arc<RenderedObject>>::new());
+        for (feed, template) in charts {
+            names.push(json!({"namespace": feed.namespace, "name": feed.name}));
+            let (values, chart) = overrides::chart(view.overrides, feed, template, &mut applied)?;
+            if let Some(bounds) = owner.bounds() {
+                team::check_chart(bounds, feed, &chart).map_err(RenderError::Team)?;
+            }
+            if let Some(digest) = attachments::archive_of(&chart) {
+                archives.push(
+                    attached
+                        .archive(feed, &digest, cluster(view))
+                        .map_err(RenderError::Attachment)?,
+                );
+            }
+            raw.push(encode_values(view, feed, template, &values)?);
+            chart_raw.push(encode(&chart));
+        }
+        let spec = json!({"charts": names, "raw": raw, "chartRaw": chart_raw});
+        let mut helm = description(view, DescriptionKind::Helm, spec, &applied);
+        if let Some(grant) = Grant::new(archives.iter().map(|it| &it.digest)) {
+            let entries = Vec::from_iter(archives.iter().map(|it| it.reference_with(Map::new())));
+            let entries = Vec::from_iter(entries.iter().filter_map(Value::as_str)).join(",");
+            meta::set_annotation(&mut helm, attachments::CHART_ARCHIVES, &entries);
+            self.grants.push(grant);
+        }
+        if let Some(is_stored) = view.packing.stored {
+            self.chunks
+                .extend(archives.iter().flat_map(|it| pack::missing_chunks(it, is_stored)));
+        }
+        self.descriptions.push(helm);
+        Ok(())
+    }
+
+    fn add_objects(
+        &mut self,
+        view: &View<'_>,
+        owner: &Owner,
+        manifests: &[(&Feed, &Value)],
+    ) -> Result<(), RenderError> {
+        let (mut items, mut applied, mut moved) = (Vec::new(), Applied::default(), Vec::new());
+        for (feed, manifest) in manifests {
+            let input = Input {
+                feed,
+                manifest,
+                version: view.content.version().map(Version::name),
+                overrides: view.overrides,
+            };
+            let object = input.render(view.packing.cache)?;
+            applied.extend(&object.applied);
+            if entry::is_document(&object.feed) {
+                return Err(RenderError::ReservedKind(object.feed.clone()));
+            }
+            let original = Feed::from_object(Manifest::view(manifest).template());
+            moved.extend(
+                team::check_identity(view.tenancy, owner, &original, &object.feed)
+                    .map_err(RenderError::Team)?,
+            );
+            let share = view.overrides.division.and_then(|it| it.share(feed));
+            let divided = share.map(|it| it.path.as_str());
+            items.push(Item { object, divided });
+        }
+        self.runs_jobs =
+            run::check(&items, !self.descriptions.is_empty(), cluster(view)).map_err(RenderError::Run)?;
+        let packed = pack::pack(
+            &items,
+            view.base,
+            cluster(view),
+            current_generic(view),
+            view.packing,
+        )?;
+        self.chunks.extend(packed.chunks);
+        self.grants.extend(packed.grant);
+        self.too_large = packed.too_large;
+        let spec = Value::from_iter([("raw", packed.raw)]);
+        let mut generic = description(view, DescriptionKind::Generic, spec, &applied);
+        if !moved.is_empty() {
+            meta::set_annotation(
+                &mut generic,
+                annotations::MOVED_OBJECTS,
+                &truncate(moved.join("\n")),
+            );
+        }
+        self.descriptions.push(generic);
+        Ok(())
+    }
+}
+
+/// Returns a chart's element of `spec.raw`, which is encrypted if any of its values come from a Secret.
+fn encode_values(view: &View<'_>, feed: &Feed, template: &Value, values: &str) -> Result<Value, RenderError> {
+    let policies = overrides::policies(view.overrides, feed)?;
+    let sources = Vec::from_iter(policies.iter().flat_map(|it| values_from::secret_sources(it)));
+    if sources.is_empty() {
+        if values.starts_with('[') {
+            return Err(RenderError::ReservedKind(feed.clone()));
+        }
+        // The CRD's format `byte` rejects an empty string, so empty values are one space, as in Clusternet.
+        return Ok(json!(BASE64.encode(if values.is_empty() { " " } else { values })));
+    }
+    let globalizations = &Vec::from_iter(
+        view.overrides
+            .globalizations
+            .iter()
+            .map(values_from::without_secrets),
+    );
+    let (public, _) = overrides::chart(
+        &Overrides {
+            globalizations,
+            ..*view.overrides
+        },
+        feed,
+        template,
+        &mut Applied::default(),
+    )?;
+    let [public, values] = [&public, values].map(|it| serde_json::from_str::<Value>(it).unwrap_or_default());
+    let current = view
+        .descriptions
+        .iter()
+        .find(|it| Description::view(it).is_helm())
+        .map(|it| &**it);
+    let sealed = pack::seal_values(feed, &values, cluster(view), current, view.packing)?;
+    Ok(SealedValues {
+        public,
+        sources,
+        sealed,
+    }
+    .to_raw())
+}
+
+fn encode(object: &Value) -> Value {
+    json!(BASE64.encode(object.to_string()))
+}
+
+fn description(view: &View<'_>, deployer: DescriptionKind, mut spec: Value, applied: &Applied) -> Value {
+    let base = view.base;
+    spec["deployer"] = json!(deployer.as_str());
+    let mut owner = OwnerReference::controller_of(base);
+    owner.api_version = apps::BASES.api_version();
+    owner.kind = apps::BASES.kind.to_string();
+    let mut object = json!({
+        "apiVersion": apps::DESCRIPTIONS.api_version(), "kind": apps::DESCRIPTIONS.kind,
+        "metadata": {
+            "namespace": meta::namespace(base), "name": deployer.name(meta::name(base)),
+            "labels": names::inherited(&apps::BASES, base), "finalizers": [finalizers::APP],
+            "ownerReferences": [owner.to_value()],
+        },
+    });
+    object["spec"] = spec;
+    if let Some(version) = view.content.version() {
+        meta::set_annotation(&mut object, annotations::VERSION, version.name());
+    }
+    if !applied.dropped().is_empty() {
+        let dropped = truncate(applied.dropped().join("\n"));
+        meta::set_annotation(&mut object, annotations::DROPPED_OVERRIDES, &dropped);
+    }
+    let applied = applied.to_string();
+    if !applied.is_empty() {
+        meta::set_annotation(&mut object, annotations::OVERRIDES, &truncate(applied));
+    }
+    object
+}

@@ -1,0 +1,232 @@
+//! Completes a directory's HelmCharts and Overrides with the charts and values files that they name in the checkout.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use distribution::attachment::Archives;
+use distribution::overrides::{scoped, values_files};
+use fleet_api::apps::{HELM_CHARTS, HelmChart};
+use fleet_api::feed::Feed;
+use fleet_api::overrides::{Override, is_override};
+use fleet_api::sources::Source;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::checkout::resolve;
+use crate::inputs::{Inputs, SETTINGS_FILE, matches};
+use crate::pack::{CHART_FILE, Chart, DEFAULT_VALUES};
+use crate::render::{Reader, is_manifest, read};
+
+/// An object, and the file or the kustomization's directory that it was read from.
+pub(crate) type Located = (Value, PathBuf);
+
+fn is_local_chart(object: &Value) -> bool {
+    Feed::from_object(object).is_chart() && HelmChart::view(object).spec().options().repo().is_empty()
+}
+
+/// The charts of one directory.
+pub(crate) struct Charts<'a> {
+    reader: &'a Reader<'a>,
+    inputs: &'a mut Inputs,
+    /// The directory of each HelmChart without a repository, by the object's index.
+    local: BTreeMap<usize, PathBuf>,
+    /// The files that an Override's `valuesFiles` can name.
+    pub(crate) values_files: BTreeSet<PathBuf>,
+}
+
+impl<'a> Charts<'a> {
+    /// Finds the charts, adds a HelmChart if the directory is itself one, and stores the values files in their Overrides.
+    pub(crate) fn find(
+        reader: &'a Reader<'a>,
+        inputs: &'a mut Inputs,
+        objects: &mut Vec<Located>,
+    ) -> Result<Self, String> {
+        let mut charts = Self {
+            reader,
+            inputs,
+            local: BTreeMap::new(),
+            values_files: BTreeSet::new(),
+        };
+        let in_object = |(object, origin): &Located, problem: String| {
+            format!("{}: {}: {problem}", origin.display(), Feed::from_object(object))
+        };
+        for (index, located) in objects.iter().enumerate().filter(|it| is_local_chart(&it.1.0)) {
+            let path = HelmChart::view(&located.0).spec().options().chart();
+            let directory = charts
+                .base(&located.1, path)
+                .and_then(|it| resolve(&reader.root, &it.join(path)));
+            let problem = |problem| {
+                format!("without spec.repo, spec.chart is a directory relative to its file: {problem}")
+            };
+            charts
+                .local
+                .insert(index, directory.map_err(|it| in_object(located, problem(it)))?);
+        }
+        if let Some(directory) = charts
+            .inputs
+            .own_chart
+            .clone()
+            .filter(|own| charts.local.values().all(|it| it != own))
+        {
+            let chart = json!({
+                "apiVersion": HELM_CHARTS.api_version(), "kind": HELM_CHARTS.kind,
+                "metadata": {"namespace": meta::namespace(reader.source), "name": meta::name(reader.source)},
+                "spec": {"targetNamespace": charts.default_namespace()},
+            });
+            charts.local.insert(objects.len(), directory.clone());
+            objects.push((chart, directory));
+        }
+        for index in 0..objects.len() {
+            if is_override(&objects[index].0)
+                && !Override::view(&objects[index].0).spec().values_files().is_empty()
+            {
+                let contents = charts
+                    .read_values(objects, index)
+                    .map_err(|it| in_object(&objects[index], it))?;
+                objects[index].0["spec"]["valuesFileContents"] = json!(contents);
+            }
+        }
+        Ok(charts)
+    }
+
+    fn default_namespace(&self) -> &str {
+        let source = self.reader.source;
+        Source::view(source)
+            .spec()
+            .default_namespace()
+            .unwrap_or(meta::namespace(source))
+    }
+
+    /// Returns the directory of the file in which `text` was written. Of a kustomization's output that is not known, so
+    /// its files are searched.
+    fn base(&self, origin: &Path, text: &str) -> Result<PathBuf, String> {
+        if !origin.is_dir() {
+            return Ok(origin.parent().unwrap_or(origin).to_owned());
+        }
+        let has_text = |file: &&PathBuf| {
+            let bytes = read(&self.reader.root, file).unwrap_or_default();
+            application::documents(&bytes, &mut |_| {}).is_ok_and(|all| all.iter().any(|it| names(it, text)))
+        };
+        let files = self
+            .inputs
+            .files
+            .iter()
+            .filter(|it| is_manifest(it))
+            .filter(has_text);
+        let bases = BTreeSet::from_iter(
+            files.filter_map(|it| resolve(&self.reader.root, it).ok()?.parent().map(Path::to_owned)),
+        );
+        // The text that is in effect was written last, and so nearest to the kustomization.
+        if bases.is_empty() || bases.contains(origin) {
+            return Ok(origin.to_owned());
+        }
+        let meanings = BTreeSet::from_iter(
+            bases
+                .iter()
+                .map(|it| it.join(text))
+                .map(|it| it.canonicalize().unwrap_or(it)),
+        );
+        let first = bases.first().filter(|_| meanings.len() == 1).cloned();
+        first.ok_or_else(|| {
+            format!("{text:?} is written in several directories, where it means different paths")
+        })
+    }
+
+    /// Returns the text of each file that an Override's `valuesFiles` can name.
+    fn read_values(&mut self, objects: &[Located], index: usize) -> Result<BTreeMap<String, String>, String> {
+        let (object, origin) = &objects[index];
+        let feeds = Vec::from_iter(objects.iter().map(|it| {
+            let mut feed = Feed::from_object(&it.0);
+            if feed.namespace.is_empty() {
+                self.default_namespace().clone_into(&mut feed.namespace);
+            }
+            feed
+        }));
+        let target = scoped::check(object, &feeds)?;
+        let chart = feeds
+            .iter()
+            .position(|it| it == target)
+            .and_then(|it| self.local.get(&it));
+        let (spec, root, mut contents) = (Override::view(object).spec(), &self.reader.root, BTreeMap::new());
+        for (path, written) in values_files::paths(spec)?.iter().zip(spec.values_files()) {
+            let base = chart.cloned().map_or_else(|| self.base(origin, written), Ok)?;
+            let mut found = matches(root, &base, path, &self.reader.uncommitted)?;
+            found.retain(|it| base.join(it).is_file());
+            if found.is_empty() {
+                return Err(format!(
+                    "spec.valuesFiles: {}: not found in the repository",
+                    base.join(written).display()
+                ));
+            }
+            for name in found {
+                let file = resolve(root, &base.join(&name))?;
+                let failed = |problem: String| format!("{}: {problem}", file.display());
+                let text = application::decode_text(&read(root, &file)?).map_err(failed)?;
+                values_files::parse(&text).map_err(failed)?;
+                contents.insert(name, text.to_string());
+                self.inputs.files.insert(file.clone());
+                self.values_files.insert(file);
+            }
+        }
+        Ok(contents)
+    }
+
+    /// Packs the charts, and makes their HelmCharts refer to the archives.
+    pub(crate) async fn pack(self, objects: &mut [Located]) -> Result<Archives, String> {
+        let (mut archives, reader) = (Archives::new(), self.reader);
+        for (index, directory) in self.local {
+            let (object, origin) = &mut objects[index];
+            let (title, options) = (
+                Feed::from_object(object),
+                HelmChart::view(object).spec().options(),
+            );
+            let mut omitted =
+                BTreeSet::from_iter(self.values_files.iter().chain(&reader.uncommitted).cloned());
+            omitted.retain(|it| !it.ends_with(CHART_FILE) && *it != directory.join(DEFAULT_VALUES));
+            omitted.insert(directory.join(SETTINGS_FILE));
+            let plain_http = options.plain_http() == Some(true);
+            let packed = reader
+                .pack(Chart {
+                    root: reader.root.clone(),
+                    directory,
+                    omitted,
+                    plain_http,
+                })
+                .await?;
+            let problem = match options.version() {
+                Some(version) if version != packed.version => {
+                    format!("spec.version is {version:?}, but its directory has {:?}; remove the field", packed.version)
+                }
+                _ if options.chart_pull_secret().is_present() => {
+                    "spec.chartPullSecret needs spec.repo; commit a dependency that needs credentials to charts/".to_owned()
+                }
+                Some(_) | None => {
+                    packed.write_to(&mut object["spec"]);
+                    self.inputs.files.extend(packed.files);
+                    archives.insert(packed.digest, packed.archive);
+                    continue;
+                }
+            };
+            return Err(format!("{}: {title}: {problem}", origin.display()));
+        }
+        let unused = self
+            .inputs
+            .charts
+            .iter()
+            .filter(|it| !self.inputs.files.contains(&it.join(CHART_FILE)));
+        let advice = "this chart is not delivered; name it in a HelmChart's spec.chart, or make it the path of a Source";
+        let warnings = Vec::from_iter(unused.map(|it| format!("{}: {advice}", it.display())));
+        self.inputs.warnings.extend(warnings);
+        Ok(archives)
+    }
+}
+
+/// Returns whether a document has `text` as a chart or values file.
+fn names(document: &Value, text: &str) -> bool {
+    HelmChart::view(document).spec().options().chart() == text
+        || Override::view(document)
+            .spec()
+            .values_files()
+            .iter()
+            .any(|it| it == text)
+}

@@ -1,0 +1,364 @@
+//! Packs a chart's directory with its dependencies. Helm is needed only for a dependency from a repository.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fleet_api::attachments::{self, MAX_ARCHIVE_BYTES};
+use fleet_api::entry::Digest;
+use helm::Helm;
+use helm_plan::archive::{self, Files, UNPACKED_LIMIT};
+use helm_plan::spec::Source;
+use machinery::json::{items, text};
+use runtime::CancellationToken;
+use serde_json::{Value, json};
+
+use crate::checkout::resolve;
+use crate::inputs::patterns;
+use crate::render::read;
+use crate::{marks, tool};
+
+pub(crate) const CHART_FILE: &str = "Chart.yaml";
+pub(crate) const DEFAULT_VALUES: &str = "values.yaml";
+/// Also stops links and dependencies that form a cycle.
+const MAX_DEPTH: usize = 32;
+const MAX_ENTRIES: usize = 20_000;
+
+/// A chart that is ready to be stored on the hub.
+#[derive(Debug, Clone)]
+pub struct Packed {
+    pub digest: Digest,
+    pub archive: Arc<[u8]>,
+    name: String,
+    pub(crate) version: String,
+    /// The files that were read.
+    pub(crate) files: BTreeSet<PathBuf>,
+}
+
+impl Packed {
+    /// Makes a HelmChart's `spec` refer to this chart.
+    pub fn write_to(&self, spec: &mut Value) {
+        let fields =
+            json!({"repo": attachments::repo(&self.digest), "chart": self.name, "version": self.version});
+        machinery::patch::merge_patch(spec, &fields);
+    }
+}
+
+/// What to pack.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Chart {
+    /// No link or dependency may leave this canonical directory.
+    pub root: PathBuf,
+    pub directory: PathBuf,
+    /// The files and directories to leave out, as canonical paths.
+    pub omitted: BTreeSet<PathBuf>,
+    /// Whether the OCI registries of its dependencies speak plain HTTP.
+    pub plain_http: bool,
+}
+
+#[derive(Default)]
+struct Collected {
+    files: Files,
+    read: BTreeSet<PathBuf>,
+    entries: usize,
+    bytes: usize,
+    /// The dependencies to pull, each with its place in the archive.
+    remote: Vec<(String, Source)>,
+}
+
+fn parse(files: &Files, path: &str) -> Result<Value, String> {
+    let text = application::decode_text(files.get(path).map_or(&[], |it| it))?;
+    codec::yaml::parse_one(&text).map_err(|error| error.to_string())
+}
+
+fn version_of(value: &Value) -> String {
+    let version = &value["version"];
+    version
+        .as_number()
+        .map_or_else(|| text(version).to_owned(), ToString::to_string)
+}
+
+impl Collected {
+    fn add(&mut self, name: String, content: Vec<u8>) -> Result<(), String> {
+        self.bytes += content.len();
+        self.files.insert(name, content);
+        if self.bytes as u64 > UNPACKED_LIMIT {
+            return Err(format!("its files are larger than {} MiB", UNPACKED_LIMIT >> 20));
+        }
+        Ok(())
+    }
+
+    /// Adds a directory's files as `helm package` would, under `prefix`.
+    fn add_files(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<(), String> {
+        let ignored = patterns(&chart.root, &directory.join(".helmignore"))?;
+        let mut pending = vec![(directory.to_owned(), 0)];
+        while let Some((entry, depth)) = pending.pop() {
+            let name = entry
+                .strip_prefix(directory)
+                .unwrap_or(&entry)
+                .to_string_lossy()
+                .into_owned();
+            let is_hidden_template = name
+                .strip_prefix("templates/.")
+                .is_some_and(|it| !it.contains('/'));
+            let is_ignored = depth > 0
+                && ignored
+                    .as_ref()
+                    .is_some_and(|it| it.matched(&entry, entry.is_dir()).is_ignore());
+            if is_ignored || is_hidden_template || entry.ends_with(".git") || chart.omitted.contains(&entry) {
+                continue;
+            }
+            self.entries += 1;
+            if depth > MAX_DEPTH || self.entries > MAX_ENTRIES {
+                return Err(format!(
+                    "{}: links form a cycle, or there are more than {MAX_ENTRIES} files",
+                    entry.display()
+                ));
+            }
+            let path = resolve(&chart.root, &entry)?;
+            if path.is_dir() {
+                let failed = |error: std::io::Error| format!("{}: {error}", entry.display());
+                for child in fs::read_dir(&path).map_err(failed)? {
+                    pending.push((entry.join(child.map_err(failed)?.file_name()), depth + 1));
+                }
+            } else if name == DEFAULT_VALUES || !chart.omitted.contains(&path) {
+                self.add(format!("{prefix}{name}"), read(&chart.root, &path)?)?;
+                self.read.extend([entry, path]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the chart at `prefix` has a dependency in its `charts`.
+    fn has_subchart(&self, prefix: &str, name: &str) -> bool {
+        let below = format!("{prefix}charts/");
+        self.files.iter().any(|(path, content)| {
+            match path.strip_prefix(&below).map(|it| it.split_once('/')) {
+                Some(Some((_, CHART_FILE))) => parse(&self.files, path).is_ok_and(|it| it["name"] == name),
+                Some(None) if Path::new(path).extension().is_some_and(|it| it == "tgz") => {
+                    archive::unpack(content)
+                        .is_ok_and(|it| parse(&it, CHART_FILE).is_ok_and(|it| it["name"] == name))
+                }
+                Some(_) | None => false,
+            }
+        })
+    }
+
+    /// Adds a chart and the dependencies that its `charts` lacks. Returns its `Chart.yaml`.
+    fn add_chart(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<Value, String> {
+        if !directory.join(CHART_FILE).is_file() {
+            return Err(format!(
+                "{}: not a chart, because it has no {CHART_FILE}",
+                directory.display()
+            ));
+        } else if prefix.matches("charts/").count() > MAX_DEPTH {
+            return Err(format!("{}: its dependencies form a cycle", directory.display()));
+        }
+        self.add_files(chart, directory, prefix)?;
+        let in_file = |name: &'static str| {
+            move |problem: String| format!("{}: {problem}", directory.join(name).display())
+        };
+        let [metadata, requirements, lock, old_lock] =
+            [CHART_FILE, "requirements.yaml", "Chart.lock", "requirements.lock"]
+                .map(|name| parse(&self.files, &format!("{prefix}{name}")).map_err(in_file(name)));
+        let (metadata, requirements, locks) = (metadata?, requirements?, [lock?, old_lock?]);
+        let values = self.files.get(&format!("{prefix}{DEFAULT_VALUES}"));
+        let values = Value::from(String::from_utf8_lossy(values.map_or(&[], |it| it)));
+        marks::refuse_ciphertext(&json!({"values": values})).map_err(in_file(DEFAULT_VALUES))?;
+        let listed = items(&metadata["dependencies"]).chain(items(&requirements["dependencies"]));
+        let missing = listed.filter(|it| !self.has_subchart(prefix, text(&it["name"])));
+        let missing = BTreeSet::from_iter(
+            missing.map(|it| (text(&it["name"]), text(&it["repository"]), version_of(it))),
+        );
+        for (index, (name, repository, range)) in missing.into_iter().enumerate() {
+            let failed = |problem: String| in_file(CHART_FILE)(format!("dependency {name:?}: {problem}"));
+            let place = format!("{prefix}charts/dependency-{index}/");
+            if let Some(path) = repository.strip_prefix("file://") {
+                let added = self.add_chart(
+                    chart,
+                    &resolve(&chart.root, &directory.join(path)).map_err(failed)?,
+                    &place,
+                )?;
+                if added["name"] != name {
+                    return Err(failed(format!("{path} holds the chart {}", added["name"])));
+                }
+                continue;
+            } else if !repository.contains("://") {
+                return Err(failed(
+                    "it is not in charts/, so its repository must be a URL or begin with file://".to_owned(),
+                ));
+            }
+            let locked = locks.iter().flat_map(|it| items(&it["dependencies"]));
+            let locked = locked.filter(|it| it["name"] == name && it["repository"] == repository);
+            let version =
+                gotemplate::highest_version(&range, locked.map(|it| text(&it["version"]))).unwrap_or(&range);
+            let spec =
+                json!({"repo": repository, "chart": name, "version": version, "plainHTTP": chart.plain_http});
+            let source =
+                Source::from_object(&json!({"spec": spec})).map_err(|error| failed(error.to_string()))?;
+            self.remote.push((place, source));
+        }
+        Ok(metadata)
+    }
+}
+
+impl Chart {
+    /// # Errors
+    /// Names the file or dependency that cannot be read.
+    pub async fn pack(self, helm: &Helm) -> Result<Packed, String> {
+        let title = self.directory.display().to_string();
+        let failed = |problem: String| format!("{title}: {problem}");
+        let (mut collected, metadata) = tool::blocking(move || {
+            let mut collected = Collected::default();
+            let metadata = collected.add_chart(&self, &self.directory, "")?;
+            Ok((collected, metadata))
+        })
+        .await?;
+        let (name, version) = (text(&metadata["name"]).to_owned(), version_of(&metadata));
+        if name.is_empty() || version.is_empty() {
+            return Err(failed(format!("its {CHART_FILE} needs a name and a version")));
+        }
+        for (place, source) in std::mem::take(&mut collected.remote) {
+            let failed = |problem: String| {
+                failed(format!(
+                    "cannot pull the dependency {} from {}: {problem}",
+                    source.chart, source.repo
+                ))
+            };
+            let pulled = helm
+                .pull(&source, &CancellationToken::new())
+                .await
+                .map_err(|it| failed(it.to_string()))?;
+            for (path, content) in archive::unpack(&pulled.archive).map_err(|it| failed(it.to_string()))? {
+                collected.add(format!("{place}{path}"), content).map_err(failed)?;
+            }
+        }
+        let Collected { files, read, .. } = collected;
+        let archive = tool::blocking(move || archive::pack(&files).map_err(|it| it.to_string()))
+            .await
+            .map_err(failed)?;
+        if archive.len() > MAX_ARCHIVE_BYTES {
+            let limit = MAX_ARCHIVE_BYTES >> 20;
+            return Err(failed(format!(
+                "its archive is larger than {limit} MiB; list what it does not need in .helmignore"
+            )));
+        }
+        Ok(Packed {
+            digest: Digest::from_bytes(&archive),
+            archive: archive.into(),
+            name,
+            version,
+            files: read,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the paths in the archive of `web`, or the error.
+    async fn outcome(extra: &[(&str, &str)]) -> (String, Option<Digest>) {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap().join("root");
+        let usual = [
+            ("../outside", "secret"),
+            ("web/Chart.yaml", "\u{feff}name: web\r\nversion: 1.0\r\n"),
+            ("web/values-prod.yaml", "a: 1"),
+            ("lib/Chart.yaml", "name: lib\nversion: 1.0.0"),
+        ];
+        for (name, content) in usual.iter().chain(extra) {
+            fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
+            match content.strip_prefix("-> ") {
+                Some(target) => std::os::unix::fs::symlink(target, root.join(name)).unwrap(),
+                None => fs::write(root.join(name), content).unwrap(),
+            }
+        }
+        let omitted = [root.join("web/values-prod.yaml")].into();
+        let chart = Chart {
+            directory: root.join("web"),
+            root,
+            omitted,
+            plain_http: false,
+        };
+        match chart.pack(&Helm::default()).await {
+            Ok(it) => (
+                format!("{:?}", archive::unpack(&it.archive).unwrap().keys()),
+                Some(it.digest),
+            ),
+            Err(error) => (error, None),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_chart_is_packed_from_inside_the_checkout_only() {
+        let needs = |name: &str, repository: &str| {
+            format!(
+                "name: web\nversion: 1.0.0\ndependencies: [{{name: {name}, version: 1.x, repository: '{repository}'}}]"
+            )
+        };
+        let chart = "web/Chart.yaml";
+        for (extra, expected) in [
+            (&[][..], r#"["Chart.yaml"]"#),
+            (
+                &[
+                    ("web/.helmignore", "*.md\nci/\n.helmignore"),
+                    ("web/a.md", ""),
+                    ("web/ci/a", ""),
+                ],
+                r#"["Chart.yaml"]"#,
+            ),
+            (
+                &[
+                    ("web/templates/.a.swp", ""),
+                    ("web/alias.yaml", "-> values-prod.yaml"),
+                ],
+                r#"["Chart.yaml"]"#,
+            ),
+            (&[("web/files", "-> ../lib")], "files/Chart.yaml"),
+            (
+                &[("web/files", "-> ../../outside")],
+                "web/files: not found in the repository",
+            ),
+            (&[("web/loop", "-> .")], "cycle"),
+            (&[("web/values.yaml", "a: ENC[AES256_GCM,data:x]")], "SOPS"),
+            (&[(chart, "name: web")], "needs a name and a version"),
+            (&[(chart, "name: [")], "web/Chart.yaml: yaml: line"),
+            (
+                &[(chart, &needs("lib", "file://../lib"))],
+                "charts/dependency-0/Chart.yaml",
+            ),
+            (
+                &[(chart, &needs("db", "file://../lib"))],
+                r#"holds the chart "lib""#,
+            ),
+            (
+                &[(chart, &needs("lib", "file://../.."))],
+                "not found in the repository",
+            ),
+            (
+                &[(chart, &needs("lib", "file:///"))],
+                "not found in the repository",
+            ),
+            (&[(chart, &needs("web", "file://."))], "cycle"),
+            (&[(chart, &needs("lib", "@stable"))], "must be a URL"),
+            (&[(chart, &needs("lib", "s3://bucket"))], "must be an http://"),
+            (
+                &[(chart, &needs("lib", "http://127.0.0.1:1"))],
+                "cannot pull the dependency lib",
+            ),
+            (
+                &[
+                    (chart, &needs("lib", "http://127.0.0.1:1")),
+                    ("web/charts/a", "-> ../../lib"),
+                ],
+                "charts/a/Chart.yaml",
+            ),
+        ] {
+            let (first, second) = (outcome(extra).await, outcome(extra).await);
+            assert!(first.0.contains(expected), "{extra:?}: {}", first.0);
+            assert_eq!(first.1, second.1, "{extra:?}");
+        }
+    }
+}

@@ -1,8 +1,0 @@
-# The demo's Source delivers this file. Edit it in the data directory's demo-repository, and commit.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: baseline
-  namespace: default
-data:
-  logLevel: info

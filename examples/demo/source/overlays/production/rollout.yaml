@@ -1,0 +1,1 @@
+../../base/rollout.yaml

@@ -1,0 +1,235 @@
+//! Charts and values files in Git, with the real Helm and kustomize.
+
+use std::fs;
+
+use e2e::Site;
+
+use super::{Terminal, expect};
+
+const OWN: &str = "apiVersion: apps.tombolo.io/v1alpha1\nkind: Override";
+const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: web}\n\
+                   data: {v: '{{ .Values.v }}', edit: one, lib: '{{ include \"lib\" . }}', files: '{{ .Files.Glob \"values*\" | len }}'}";
+const CLAIM: &str = "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: '{{ .Release.Name }}-data'}\n\
+                     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}";
+const SECRET: &str =
+    "apiVersion: v1\nkind: Secret\nmetadata: {name: web}\nstringData:\n  kept: hunter2\n  dropped: a\n";
+
+fn write(terminal: &Terminal, files: &[(&str, &str)]) {
+    for (name, text) in files {
+        let path = terminal.home.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+}
+
+fn helm_chart(name: &str, spec: &str) -> String {
+    format!(
+        "apiVersion: apps.clusternet.io/v1alpha1\nkind: HelmChart\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n"
+    )
+}
+
+fn has(terminal: &mut Terminal, member: u8, object: &str, text: &str) {
+    terminal.until(&format!("member {member} get {object} -o yaml"), &[text]);
+}
+
+#[test]
+fn charts_come_from_git() {
+    let Some(site) = Site::enter("first_hour::gitops::charts::charts_come_from_git", &[]) else {
+        return;
+    };
+    let terminal = &mut super::open(&site);
+    terminal.run("ln -sf $TOMBOLO_REALKUBE/bin/helm4 bin/helm && git init -qb main deploy");
+    terminal.until(
+        "tombolo up --demo --without search,pools --allow-local-sources 2>hub.log &",
+        &["Ctrl-C stops everything"],
+    );
+    terminal.run("export KUBECONFIG=.tombolo/kubeconfig");
+    terminal.run(
+        "for it in 1=staging 2=prod 3=prod; do tombolo clusters label member-${it%=*} env=${it#*=}; done",
+    );
+    write(
+        terminal,
+        &[(
+            "remote/templates/map.yaml",
+            "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: remote}\ndata: {v: '{{ .Chart.Version }}'}",
+        )],
+    );
+    for version in ["1.0.0", "1.1.0", "2.0.0"] {
+        write(
+            terminal,
+            &[(
+                "remote/Chart.yaml",
+                &format!("apiVersion: v2\nname: remote\nversion: {version}"),
+            )],
+        );
+        terminal.run("helm package remote -d repo");
+    }
+    terminal.run("helm repo index repo && busybox httpd -p 127.0.0.1:8879 -h repo");
+
+    a_chart_has_values_for_each_cluster(terminal);
+    a_rename_names_the_claim(terminal);
+    a_version_differs_between_clusters(terminal);
+    a_directory_is_applied(terminal);
+}
+
+fn a_chart_has_values_for_each_cluster(terminal: &mut Terminal) {
+    let dependencies = "[{name: lib, version: 1.0.0, repository: 'file://../lib'}, {name: remote, version: ^1, repository: 'http://127.0.0.1:8879'}]";
+    let values = format!(
+        "{OWN}\nmetadata: {{name: web}}\nspec: {{subscription: web, valuesFiles: ['values-{{{{ .cluster.labels.env }}}}.yaml']}}"
+    );
+    write(
+        terminal,
+        &[
+            (
+                "deploy/charts/web/Chart.yaml",
+                &format!("apiVersion: v2\nname: web\nversion: 1.0.0\ndependencies: {dependencies}"),
+            ),
+            (
+                "deploy/charts/web/Chart.lock",
+                "dependencies: [{name: remote, version: 1.0.0, repository: 'http://127.0.0.1:8879'}]",
+            ),
+            ("deploy/charts/web/templates/map.yaml", MAP),
+            ("deploy/charts/web/templates/claim.yaml", CLAIM),
+            ("deploy/charts/web/templates/secret.yaml", SECRET),
+            ("deploy/charts/web/values-staging.yaml", "v: staging"),
+            ("deploy/charts/web/values-prod.yaml", "\u{feff}v: prod\r\n"),
+            (
+                "deploy/charts/lib/Chart.yaml",
+                "apiVersion: v2\nname: lib\nversion: 1.0.0\ntype: library",
+            ),
+            (
+                "deploy/charts/lib/templates/_lib.tpl",
+                "{{ define \"lib\" }}shared{{ end }}",
+            ),
+            (
+                "deploy/base/chart.yaml",
+                &helm_chart("web", "chart: ../charts/web, targetNamespace: default"),
+            ),
+            ("deploy/base/values.yaml", &values),
+            (
+                "deploy/base/kustomization.yaml",
+                "resources: [chart.yaml, values.yaml]",
+            ),
+            ("deploy/apps/web/kustomization.yaml", "resources: [../../base]"),
+        ],
+    );
+    terminal.run("commit First && tombolo source add web --url ~/deploy --path apps/web --to-all");
+    let ready = "kubectl wait source web --for=condition=Ready --timeout=2m";
+    terminal.run(ready);
+    has(
+        terminal,
+        1,
+        "configmap web",
+        "edit: one\n  files: \"0\"\n  lib: shared\n  v: staging",
+    );
+    has(terminal, 2, "configmap web", "v: prod");
+    has(terminal, 2, "configmap remote", "v: 1.0.0");
+
+    // Staging's values upgrade only staging.
+    terminal.run(&format!("echo 'v: next' > deploy/charts/web/values-staging.yaml && commit Values && tombolo source sync web && {ready}"));
+    has(terminal, 1, "configmap web", "v: next");
+    terminal.run("! member 2 get secret sh.helm.release.v1.web.v2");
+
+    terminal
+        .run("sed -i 's/edit: one/edit: two/; s/hunter2/hunter3/; /dropped/d' deploy/charts/web/templates/*");
+    let plan = terminal.run("! tombolo plan -f deploy --subscription web");
+    e2e::contains(
+        &plan,
+        &[
+            "~ ConfigMap default/web",
+            "data.edit: one -> two",
+            "stringData.kept: changed",
+        ],
+    );
+    assert!(
+        !plan.contains("hunter") && !plan.contains("This deletes"),
+        "{plan}"
+    );
+    terminal.run(&format!("commit Edit && tombolo source sync web && {ready}"));
+    has(terminal, 3, "configmap web", "edit: two");
+    terminal.until(
+        "kubectl get subscription web -o yaml",
+        &["Drifted", "data.dropped"],
+    );
+    terminal.run("tombolo sync web");
+    terminal.until("member 3 get secret web -o jsonpath={.data}", &[r#"{"kept""#]);
+
+    terminal.run("tombolo clusters label member-3 env=none --overwrite");
+    terminal.until(
+        "! tombolo status web",
+        &["values-none.yaml does not exist", "member-3"],
+    );
+    terminal.run(
+        "tombolo clusters label member-3 env=prod --overwrite && mv deploy away && tombolo rollout undo web",
+    );
+    has(terminal, 3, "configmap web", "edit: one");
+    terminal.run(&format!(
+        "mv away deploy && tombolo source sync web --force && {ready}"
+    ));
+}
+
+fn a_rename_names_the_claim(terminal: &mut Terminal) {
+    terminal.run("sed -i 's/name: web/name: shop/' deploy/base/chart.yaml");
+    let note =
+        "This deletes PersistentVolumeClaim default/web-data with its data in member-1, member-2, member-3.";
+    expect(terminal, "! tombolo plan -f deploy --subscription web", note);
+    terminal.run("git -C deploy checkout . && kubectl delete source web");
+}
+
+fn a_version_differs_between_clusters(terminal: &mut Terminal) {
+    let version = format!(
+        "{OWN}\nmetadata: {{name: next}}\nspec: {{subscription: remote, version: ^1, clusterSelector: {{matchLabels: {{env: staging}}}}}}"
+    );
+    let chart = helm_chart(
+        "remote",
+        "repo: 'http://127.0.0.1:8879', chart: remote, version: 1.0.0, targetNamespace: default",
+    );
+    write(
+        terminal,
+        &[("deploy/remote/app.yaml", &format!("{chart}---\n{version}"))],
+    );
+    terminal.run("commit Remote && tombolo source add remote --url ~/deploy --path remote --to-all");
+    has(terminal, 1, "configmap remote", "v: 1.1.0");
+    has(terminal, 2, "configmap remote", "v: 1.0.0");
+    expect(
+        terminal,
+        "kubectl get helmchart remote -o jsonpath={.status.overrideVersions}",
+        "1.1.0",
+    );
+}
+
+/// The member stops serving the version of the release's object before the uninstall.
+fn a_directory_is_applied(terminal: &mut Terminal) {
+    let crd = |is_served: bool| {
+        let version = |name, served, storage| {
+            format!(
+                "{{name: {name}, served: {served}, storage: {storage}, schema: {{openAPIV3Schema: {{type: object}}}}}}"
+            )
+        };
+        format!(
+            "apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\nmetadata: {{name: widgets.example.com}}\n\
+             spec: {{group: example.com, scope: Namespaced, names: {{kind: Widget, plural: widgets}}, versions: [{}, {}]}}",
+            version("v1beta1", is_served, false),
+            version("v1", true, true)
+        )
+    };
+    write(
+        terminal,
+        &[
+            ("served.yaml", &crd(true)),
+            ("withdrawn.yaml", &crd(false)),
+            (
+                "widget/Chart.yaml",
+                "apiVersion: v2\nname: widget\nversion: 1.0.0",
+            ),
+            (
+                "widget/templates/a.yaml",
+                "apiVersion: example.com/v1beta1\nkind: Widget\nmetadata: {name: w}",
+            ),
+        ],
+    );
+    terminal.run("member 1 apply -f served.yaml && tombolo apply --chart ./widget --subscription widget --to env=staging");
+    terminal.run("kubectl wait subscription widget --for=condition=Available --timeout=2m && member 1 apply -f withdrawn.yaml");
+    terminal
+        .run("kubectl delete subscription widget --timeout=2m && ! member 1 get widgets.v1.example.com w");
+}
