@@ -33,7 +33,7 @@ impl ChartOptions {
     /// # Errors
     /// Returns an [`Error`] for an invalid reference or file, and if an existing release would move.
     pub async fn source(&self, hub: &mut Hub, subscription: &SubscriptionName) -> Result<Source, Error> {
-        let (mut spec, archives) = self.locate().await?;
+        let (mut spec, archives) = self.locate(hub).await?;
         let target = hub
             .scope
             .list_namespace(&HELM_CHARTS)
@@ -69,7 +69,7 @@ impl ChartOptions {
         }
         spec["targetNamespace"] = json!(target);
         if current.is_none() {
-            warn_of_second_release(hub, &spec).await;
+            warn_of_second_release(hub, &subscription.name, &spec).await;
         }
         let overriding = if self.values.is_empty() {
             live(OVERRIDES).await?.map(|mut it| it["spec"].take())
@@ -90,7 +90,7 @@ impl ChartOptions {
     }
 
     /// Returns the fields of the HelmChart that say which chart it is, and the archive of a directory.
-    async fn locate(&self) -> Result<(Value, Archives), Error> {
+    async fn locate(&self, hub: &Hub) -> Result<(Value, Archives), Error> {
         let usage = |text: &str| Err(Error::Usage(text.to_owned()));
         let directory = Path::new(&self.reference)
             .canonicalize()
@@ -121,6 +121,7 @@ impl ChartOptions {
                         .map_err(Error::Failed)?,
                     json!({}),
                 );
+                packed.warnings.iter().for_each(|it| hub.warn(it));
                 packed.write_to(&mut spec);
                 Ok((spec, Archives::from([(packed.digest, packed.archive)])))
             }
@@ -156,8 +157,8 @@ impl ChartOptions {
     }
 }
 
-/// A release is named after its Subscription, so another name does not rename it.
-async fn warn_of_second_release(hub: &Hub, spec: &Value) {
+/// A release is named after its Subscription or Source, so another name does not rename it.
+pub(crate) async fn warn_of_second_release(hub: &Hub, name: &str, spec: &Value) {
     let all = hub
         .client
         .list_all(&HELM_CHARTS, None, &k8s_client::ListOptions::default())
@@ -165,9 +166,14 @@ async fn warn_of_second_release(hub: &Hub, spec: &Value) {
         .unwrap_or_default();
     if let Some(other) = all.items.iter().find(|it| {
         let [other, own] = [&it["spec"], spec].map(fleet_api::apps::HelmChartSpec::view);
-        other.options().chart() == own.options().chart() && other.target_namespace() == own.target_namespace()
+        other.options().chart() == own.options().chart()
+            && other.target_namespace() == own.target_namespace()
+            && machinery::meta::name(it) != name
     }) {
-        hub.warn(&format!("this installs a second release beside HelmChart {}, and takes over neither its objects nor its data", machinery::meta::namespaced_name(other)));
+        let other = machinery::meta::namespaced_name(other);
+        hub.warn(&format!(
+            "this installs a second release beside HelmChart {other}, and takes over neither its objects nor its data"
+        ));
     }
 }
 

@@ -27,6 +27,7 @@ pub async fn run(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let is_suspend = matches!(operation, Operation::Suspend);
+    let is_new = matches!(operation, Operation::Add { .. });
     let action = match operation {
         Operation::Add { .. } => "created",
         Operation::Sync { .. } => "sync requested",
@@ -66,6 +67,14 @@ pub async fn run(
                 .warnings()
                 .iter()
                 .for_each(|it| hub.warn(it));
+            if is_new
+                && let Ok(Some(chart)) = hub
+                    .client
+                    .get_opt(&fleet_api::apps::HELM_CHARTS, namespace, name)
+                    .await
+            {
+                crate::chart::warn_of_second_release(hub, name, &chart["spec"]).await;
+            }
             Ok(writeln!(out, "{message}")?)
         }
         false => Err(Error::Failed(format!("{title} is not synced: {message}"))),

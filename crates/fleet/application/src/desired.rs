@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::Error;
 use fleet_client::Hub;
 use fleet_client::Scope;
-use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind, for_object};
+use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW, by_kind, correct_case, for_object};
 
 /// Metadata that an API server sets. `kubectl get -o yaml` prints it; sent back, it would act as a precondition.
 const SERVER_METADATA: [&str; 8] = [
@@ -42,6 +42,10 @@ impl DesiredObject {
         mut object: Value,
     ) -> Result<Self, Error> {
         let gvk = meta::gvk(&object);
+        if let Some(kind) = correct_case(discovery, &gvk) {
+            let problem = format!("kinds are case-sensitive; write {kind}");
+            return Err(Error::invalid(&Feed::from_object(&object), problem));
+        }
         let defined = crds
             .iter()
             .rev()
@@ -62,10 +66,6 @@ impl DesiredObject {
                 for_object(discovery, &gvk, has_namespace)?
             }
         };
-        if resource.kind != gvk.kind {
-            let problem = format!("kinds are case-sensitive; write {}", resource.kind);
-            return Err(Error::invalid(&Feed::from_object(&object), problem));
-        }
         fleet_api::run::name_job(&mut object);
         fleet_api::run::When::parse(&object)
             .map_err(|problem| Error::invalid(&Feed::from_object(&object), problem))?;

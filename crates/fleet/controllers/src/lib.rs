@@ -137,7 +137,7 @@ async fn run_controller(controller: Controller, config: &Config, clients: &Clien
             }
             tokio::join!(
                 deployer::run(shared, config, &sealer, stop),
-                push::run(shared, &config.metrics, &sealer.ring, stop),
+                push::run(shared, config, &sealer.ring, stop),
                 helm_charts::run(shared, stop),
                 teams::run(shared, config)
             );

@@ -10,6 +10,7 @@ mod reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use distribution::directories::Loaded;
 use distribution::render::base::base_name;
 use fleet_api::annotations::{KEEP, VERSION};
 use fleet_api::feed::Feed;
@@ -138,6 +139,10 @@ struct SubscriptionInfo {
     parsed: Option<Subscription>,
     /// Its subscribers before its Team narrowed them.
     subscribers: Vec<Subscriber>,
+    /// Set if it has a directory for each cluster. Its feeds are then those of all directories.
+    directories: Option<Arc<Loaded>>,
+    /// The release of each of its charts, unless a directory has its own HelmChart.
+    releases: BTreeMap<Feed, ObjectId>,
 }
 
 impl Snapshot {
@@ -186,6 +191,12 @@ impl Snapshot {
                 },
                 deleting: meta::is_deleting(object),
                 bound: bound.collect(),
+                directories: None,
+                releases: Feed::all_from_spec(object)
+                    .into_iter()
+                    .filter(Feed::is_chart)
+                    .filter_map(|it| id(object, &it).map(|id| (it, id)))
+                    .collect(),
                 subscribers,
                 parsed,
             }
@@ -211,6 +222,29 @@ impl Snapshot {
         self
     }
 
+    /// `all` has the directories by the UIDs of their Subscriptions.
+    pub(crate) fn with_directories(mut self, all: impl Fn(&str) -> Option<Arc<Loaded>>) -> Self {
+        for info in &mut self.subscriptions {
+            info.directories = all(&info.uid);
+        }
+        self
+    }
+
+    /// Returns the objects of a ManagedCluster's directory. One that is held has none, and needs all the feeds.
+    fn directory_objects(&self, info: &SubscriptionInfo, cluster: &Value) -> Option<Vec<Value>> {
+        let id = |(feed, own): &(Feed, Option<Value>)| match own {
+            _ if !feed.is_chart() => Some(ObjectId::from_feed(feed)),
+            Some(chart) => Some(release::for_chart(&feed.name, chart)),
+            None => info.releases.get(feed).cloned(),
+        };
+        let ids = info.directories.as_ref()?.feeds(cluster)?.filter_map(id);
+        let may_hold = |it: &Value| {
+            self.tenancy
+                .may_hold(&info.entry.namespace, &Feed::from_value(it))
+        };
+        Some(ids.map(|it| it.to_json()).filter(may_hold).collect())
+    }
+
     fn may_roll_back(&self, entry: &Entry) -> Option<bool> {
         let rollout = self
             .rollouts
@@ -229,7 +263,8 @@ impl Snapshot {
     }
 
     /// Returns the demand in a ManagedCluster, given the Bases in its namespace.
-    pub(crate) fn demand(&self, cluster: &Cluster, bases: &[Value]) -> Demand {
+    pub(crate) fn demand(&self, member: &Value, bases: &[Value]) -> Option<Demand> {
+        let cluster = &Cluster::from_value(member)?;
         let is_outside = |owner: &Owner| {
             owner
                 .team()
@@ -271,6 +306,8 @@ impl Snapshot {
                 entry.may_roll_back = self.may_roll_back(&entry) == Some(true);
                 if placement == Placement::No {
                     entry.objects.clear();
+                } else if let Some(objects) = self.directory_objects(info, member) {
+                    entry.objects = objects;
                 }
                 entry
             })
@@ -279,10 +316,10 @@ impl Snapshot {
             .tenancy
             .owners()
             .filter(|(_, owner)| is_outside(owner) == Some(false));
-        Demand {
+        Some(Demand {
             team_namespaces: granted.map(|(namespace, _)| namespace.to_owned()).collect(),
             subscriptions: self.subscriptions.iter().filter_map(entry).collect(),
-        }
+        })
     }
 }
 

@@ -161,7 +161,7 @@ fn scope_remedy(id: &ObjectId) -> &'static str {
     if id.key.namespace.is_empty() {
         "its kind is namespaced; set metadata.namespace in the template"
     } else {
-        "its kind is cluster-scoped; apply the template without a namespace"
+        "its kind is cluster-scoped; apply the template without a namespace, or store its CRD on the hub first"
     }
 }
 

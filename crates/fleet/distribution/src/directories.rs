@@ -1,7 +1,7 @@
 //! The directories of a Source that has one for each cluster.
 //!
 //! The application's feeds are the objects of all directories. Its [attachment](fleet_api::attachments) says which of them
-//! each directory has, and holds every object that differs between directories. A commit builds all directories that the
+//! each directory has, and holds each distinct object. A commit builds all directories that the
 //! path can name, so a join, a relabel or a rollback needs no repository.
 
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub struct Directories {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Variant {
     pub feed: Feed,
-    /// If `None`, all directories have the feed's template.
+    /// `None` for a HelmChart that is equal in all directories, because only a stored one has its version range resolved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content: Option<Value>,
 }
@@ -83,7 +83,7 @@ impl Directories {
 
 /// [`Directories`] in the form that rendering takes.
 #[derive(Debug)]
-pub(crate) struct Loaded {
+pub struct Loaded {
     path: ClusterPath,
     /// Each variant's feed, and its Manifest or HelmChart unless it has the feed's template.
     objects: Vec<(Feed, Option<Value>)>,
@@ -94,7 +94,7 @@ pub(crate) struct Loaded {
 
 impl Loaded {
     /// Returns `None` if the attachment was edited.
-    pub(crate) fn new(chunks: &Chunks<'_>) -> Option<Arc<Self>> {
+    pub fn new(chunks: &Chunks<'_>) -> Option<Arc<Self>> {
         let Directories {
             path,
             objects,
@@ -153,6 +153,12 @@ impl Loaded {
             )) => Err(format!("the directory {path} cannot be delivered: {error}")),
             Some((path, listing)) => Ok((path, listing)),
         }
+    }
+
+    /// Returns the feeds of a ManagedCluster's directory, each with the directory's own Manifest or HelmChart if it has one.
+    pub fn feeds(&self, cluster: &Value) -> Option<impl Iterator<Item = &(Feed, Option<Value>)>> {
+        let (_, listing) = self.select(cluster).ok()?;
+        Some(listing.objects.iter().map(|it| &self.objects[*it]))
     }
 
     /// Returns a directory's templates in its own order, given those of the application.

@@ -54,6 +54,27 @@ pub fn defined_kind(live: &Value) -> Option<(&str, &str)> {
     defined.filter(|_| meta::api_version(live).starts_with("apiextensions.k8s.io/"))
 }
 
+/// Returns whether an object has an annotation or label of Flux's kustomize-controller.
+pub fn has_flux_mark(object: &Value, name: &str, value: &str) -> bool {
+    let key = format!("kustomize.toolkit.fluxcd.io/{name}");
+    [meta::annotation(object, &key), meta::label(object, &key)]
+        .into_iter()
+        .flatten()
+        .any(|it| it.eq_ignore_ascii_case(value))
+}
+
+/// Returns whether Flux or Argo CD would not delete an object.
+pub fn has_prune_guard(object: &Value) -> bool {
+    let options = meta::annotation(object, "argocd.argoproj.io/sync-options").unwrap_or_default();
+    let is_guard = |it: &str| {
+        matches!(
+            it.trim().split_once('='),
+            Some(("Prune" | "Delete", "false" | "confirm"))
+        )
+    };
+    has_flux_mark(object, "prune", "disabled") || options.split(',').any(is_guard)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -356,6 +356,17 @@ pub fn by_kind(discovery: &ApiDiscovery, kind: &Gvk) -> Result<ApiResource, Erro
     found.ok_or_else(|| unknown_type_error(discovery, kind.to_string(), discovery.all().find(is_match)))
 }
 
+/// Returns the known kind that differs from an unknown one only in case.
+pub fn correct_case(discovery: &ApiDiscovery, kind: &Gvk) -> Option<String> {
+    by_kind(discovery, kind).err()?;
+    let is_match = |it: &&ApiResource| {
+        it.kind != kind.kind
+            && it.kind.eq_ignore_ascii_case(&kind.kind)
+            && discovery.group_of(it) == kind.group
+    };
+    discovery.all().find(is_match).map(|it| it.kind.to_string())
+}
+
 /// Like [`by_kind`], and also for a custom kind whose CRD the hub lacks. Its scope is then assumed from `has_namespace`.
 pub fn for_object(discovery: &ApiDiscovery, kind: &Gvk, has_namespace: bool) -> Result<ApiResource, Error> {
     match (

@@ -203,6 +203,7 @@ impl<'a> Charts<'a> {
                 Some(_) | None => {
                     packed.write_to(&mut object["spec"]);
                     self.inputs.files.extend(packed.files);
+                    self.inputs.warnings.extend(packed.warnings);
                     archives.insert(packed.digest, packed.archive);
                     continue;
                 }

@@ -43,7 +43,8 @@ pub(crate) fn check(root: &Path, directory: &Path, files: &mut BTreeSet<PathBuf>
                         if is_remote {
                             return Err(failed(remote_error(&field)));
                         }
-                        pending.push(resolve(root, &directory.join(entry)).map_err(failed)?);
+                        let missing = |it| failed(format!("{it}; if a plugin generates it, commit it"));
+                        pending.push(resolve(root, &directory.join(entry)).map_err(missing)?);
                     }
                     "generators" | "transformers" | "validators" => {
                         let configuration = if entry.contains('\n') {

@@ -2,6 +2,7 @@
 
 use application::source::Directory;
 use fleet_api::annotations::{IGNORE_FIELDS, KEEP};
+use fleet_api::data::{has_flux_mark, has_prune_guard};
 use fleet_api::feed::Feed;
 use fleet_api::run::{self, RUN, When};
 use machinery::json::{entries, items};
@@ -10,7 +11,6 @@ use serde_json::Value;
 
 const ARGO_HOOK: &str = "argocd.argoproj.io/hook";
 const ARGO_WAVE: &str = "argocd.argoproj.io/sync-wave";
-const ARGO_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 const HELM_HOOK: &str = "helm.sh/hook";
 const HELM_WEIGHT: &str = "helm.sh/hook-weight";
 const FLUX_DOMAIN: &str = "toolkit.fluxcd.io/";
@@ -58,29 +58,6 @@ fn hook(object: &Value) -> Result<Hook, String> {
         ));
     }
     Ok(hook)
-}
-
-/// Returns whether an object has an annotation or label of Flux's kustomize-controller.
-fn has_flux_mark(object: &Value, name: &str, value: &str) -> bool {
-    let key = format!("kustomize.{FLUX_DOMAIN}{name}");
-    [meta::annotation(object, &key), meta::label(object, &key)]
-        .into_iter()
-        .flatten()
-        .any(|it| it.eq_ignore_ascii_case(value))
-}
-
-/// Returns whether Flux or Argo CD would not delete an object.
-fn has_prune_guard(object: &Value) -> bool {
-    let mut options = meta::annotation(object, ARGO_OPTIONS)
-        .unwrap_or_default()
-        .split(',');
-    has_flux_mark(object, "prune", "disabled")
-        || options.any(|it| {
-            matches!(
-                it.trim().split_once('='),
-                Some(("Prune" | "Delete", "false" | "confirm"))
-            )
-        })
 }
 
 /// Returns the path of the first string in which `find` finds something, and what it has found.
@@ -147,6 +124,53 @@ fn title(object: &Value) -> String {
     format!("{}{}", Feed::from_object(object), prefix.unwrap_or_default())
 }
 
+/// Returns what to do about an object that only another delivery tool acts on.
+fn foreign_advice(api_version: &str, kind: &str) -> Option<&'static str> {
+    match (api_version.split('/').next()?, kind) {
+        ("argoproj.io", "Application" | "ApplicationSet")
+        | ("kustomize.toolkit.fluxcd.io", "Kustomization")
+        | ("fleet.cattle.io", "GitRepo") => Some(
+            "it goes to the clusters, and does nothing without its tool; replace it with a Source, which one with target: hub can apply",
+        ),
+        ("argoproj.io", "Rollout") => Some(
+            "it needs Argo Rollouts in every cluster; install that first, or use a Deployment and a Rollout of apps.tombolo.io",
+        ),
+        _ => None,
+    }
+}
+
+/// Returns the warnings about Argo CD's marks in a chart's template, which Helm ignores. The template is read as text,
+/// because it is rendered only in the clusters.
+///
+/// # Errors
+/// If Helm would install an object that must not be delivered.
+pub(crate) fn check_template(text: &str) -> Result<Vec<String>, String> {
+    let mut warnings = Vec::new();
+    for document in text.replace(['"', '\''], "").split("\n---") {
+        let lines = || document.lines().filter_map(|it| it.split_once(':'));
+        let field = |key: &str| lines().find(|it| it.0 == key).map_or("", |it| it.1.trim());
+        let annotation = |key: &str| lines().find(|it| it.0.trim() == key).map(|it| it.1.trim());
+        let kind = field("kind");
+        warnings.extend(foreign_advice(field("apiVersion"), kind).map(|it| format!("{kind}: {it}")));
+        if let Some(hook) =
+            annotation(ARGO_HOOK).filter(|it| *it != "Sync" && annotation(HELM_HOOK).is_none())
+        {
+            let problem = format!(
+                "Helm ignores {ARGO_HOOK}: {hook}, and installs this {kind} with the rest; add {HELM_HOOK}"
+            );
+            if ["Delete", "Fail", "Skip"].iter().any(|it| hook.contains(it)) {
+                return Err(format!("{problem}, or remove it"));
+            }
+            warnings.push(problem);
+        } else if annotation(ARGO_WAVE).is_some_and(|it| it != "0") && annotation(HELM_HOOK).is_none() {
+            warnings.push(format!(
+                "Helm ignores {ARGO_WAVE}, and installs by kind; to order objects, use {HELM_HOOK}"
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
 /// Returns the warnings about marks that have no equivalent.
 fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String> {
     let waves = objects.iter().filter_map(|object| {
@@ -171,7 +195,11 @@ fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String
     let order =
         format!("objects are applied by kind; to order them, use {RUN} on a Job, or a Source with dependsOn");
     let waves = summarize(waves, &order);
-    waves.into_iter().chain(summarize(
+    let foreign = objects.iter().find_map(|object| {
+        let advice = foreign_advice(meta::api_version(object), meta::kind(object))?;
+        Some(format!("{}: {advice}", title(object)))
+    });
+    waves.into_iter().chain(foreign).chain(summarize(
         variables,
         "variables are not substituted; use an Override with `template: true`",
     ))
@@ -279,6 +307,43 @@ mod tests {
     }
 
     #[test]
+    fn what_helm_ignores_in_a_chart_is_reported() {
+        let job = |annotations: &str| {
+            format!("kind: Pod\n---\nkind: Job\nmetadata:\n  annotations:\n    {annotations}\r\n")
+        };
+        for (text, expected) in [
+            (
+                job("'argocd.argoproj.io/hook': PreSync"),
+                "Ok([\"Helm ignores argocd.argoproj.io/hook: PreSync, and installs this Job",
+            ),
+            (
+                job("argocd.argoproj.io/hook: \"PreDelete\""),
+                "Err(\"Helm ignores",
+            ),
+            (
+                job("argocd.argoproj.io/hook: PreDelete\n    helm.sh/hook: pre-delete"),
+                "Ok([])",
+            ),
+            (job("# argocd.argoproj.io/hook: SyncFail"), "Ok([])"),
+            (job("argocd.argoproj.io/sync-wave: '-1'"), "installs by kind"),
+            (
+                "apiVersion: argoproj.io/v1alpha1\nkind: Application".to_owned(),
+                "replace it with a Source",
+            ),
+            (
+                "apiVersion: app.k8s.io/v1beta1\nkind: Application".to_owned(),
+                "Ok([])",
+            ),
+        ] {
+            let found = format!("{:?}", check_template(&text));
+            assert!(found.contains(expected), "{text}: {found}");
+        }
+        let rollout =
+            json!({"apiVersion": "argoproj.io/v1alpha1", "kind": "Rollout", "metadata": {"name": "x"}});
+        assert!(outcome(rollout).starts_with("Rollout x: it needs Argo Rollouts"));
+    }
+
+    #[test]
     fn each_mark_is_honored_or_refused_by_name() {
         let (reconcile, ssa) = (
             "kustomize.toolkit.fluxcd.io/reconcile",
@@ -327,7 +392,7 @@ mod tests {
             ("Secret", json!({ssa: "IfNotPresent"}), "ignore-fields=/data"),
             (
                 "Role",
-                json!({ARGO_OPTIONS: "Replace=true, Prune=false"}),
+                json!({"argocd.argoproj.io/sync-options": "Replace=true, Prune=false"}),
                 "keep=true",
             ),
             (

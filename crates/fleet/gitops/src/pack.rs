@@ -1,6 +1,6 @@
 //! Packs a chart's directory with its dependencies. Helm is needed only for a dependency from a repository.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,6 +34,7 @@ pub struct Packed {
     pub(crate) version: String,
     /// The files that were read.
     pub(crate) files: BTreeSet<PathBuf>,
+    pub warnings: Vec<String>,
 }
 
 impl Packed {
@@ -65,6 +66,8 @@ struct Collected {
     bytes: usize,
     /// The dependencies to pull, each with its place in the archive.
     remote: Vec<(String, Source)>,
+    /// Each warning, with the first template that has it.
+    warnings: BTreeMap<String, PathBuf>,
 }
 
 fn parse(files: &Files, path: &str) -> Result<Value, String> {
@@ -123,7 +126,15 @@ impl Collected {
                     pending.push((entry.join(child.map_err(failed)?.file_name()), depth + 1));
                 }
             } else if name == DEFAULT_VALUES || !chart.omitted.contains(&path) {
-                self.add(format!("{prefix}{name}"), read(&chart.root, &path)?)?;
+                let content = read(&chart.root, &path)?;
+                if name.starts_with("templates/") {
+                    let found = marks::check_template(&String::from_utf8_lossy(&content));
+                    for warning in found.map_err(|it| format!("{}: {it}", entry.display()))? {
+                        let first = self.warnings.entry(warning).or_insert_with(|| entry.clone());
+                        *first = entry.clone().min(std::mem::take(first));
+                    }
+                }
+                self.add(format!("{prefix}{name}"), content)?;
                 self.read.extend([entry, path]);
             }
         }
@@ -234,7 +245,12 @@ impl Chart {
                 collected.add(format!("{place}{path}"), content).map_err(failed)?;
             }
         }
-        let Collected { files, read, .. } = collected;
+        let Collected {
+            files,
+            read,
+            warnings,
+            ..
+        } = collected;
         let archive = tool::blocking(move || archive::pack(&files).map_err(|it| it.to_string()))
             .await
             .map_err(failed)?;
@@ -250,6 +266,11 @@ impl Chart {
             name,
             version,
             files: read,
+            warnings: Vec::from_iter(
+                warnings
+                    .iter()
+                    .map(|(it, file)| format!("{}: {it}", file.display())),
+            ),
         })
     }
 }

@@ -213,10 +213,10 @@ async fn render_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Rendered
     directory.warnings.extend(inputs.warnings);
     let directory = tool::blocking(move || marks::translate(directory)).await?;
     if directory.objects.is_empty() {
-        let advice = directory
-            .warnings
-            .first()
-            .map_or("to remove the application, delete the Source", |it| it);
+        let advice = directory.warnings.first().map_or(
+            "if a plugin generates them, commit its output; to remove the application, delete the Source",
+            |it| it,
+        );
         return Err(format!("there are no objects; {advice}"));
     }
     let files = inputs

@@ -88,7 +88,13 @@ impl Report {
 
     /// Whether anything would change anywhere.
     pub(super) fn differs(&self) -> bool {
-        self.changed().next().is_some()
+        self.changed().next().is_some() || self.blocks()
+    }
+
+    /// Whether a cluster would stop getting updates.
+    fn blocks(&self) -> bool {
+        let mut notes = self.plans.iter().flat_map(|it| &it.notes);
+        notes.any(|it| matches!(it, Note::Blocked { is_new: true, .. }))
     }
 
     fn totals(&self) -> Totals {
@@ -125,7 +131,9 @@ impl Report {
     /// Returns a one-line summary.
     pub(super) fn conclusion(&self) -> String {
         let totals = self.totals();
-        if totals.clusters == 0 {
+        if totals.clusters == 0 && self.blocks() {
+            return "No object would change now, but some clusters would be held.".to_owned();
+        } else if totals.clusters == 0 {
             return "Nothing would change.".to_owned();
         }
         let mut moves = Vec::new();
@@ -288,7 +296,7 @@ fn sentences(notes: &[Note]) -> Vec<String> {
         Note::NewApplication => {
             "To preview a new application, add --subscription NAME --to SELECTOR.".to_owned()
         }
-        Note::Remark(text) => text.clone(),
+        Note::Blocked { .. } | Note::Remark(_) => note.to_string(),
     };
     notes.iter().map(sentence).collect()
 }

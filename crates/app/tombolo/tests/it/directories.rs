@@ -61,7 +61,7 @@ fn live(up: &Up, member: &str, name: &str, exists: bool) -> Value {
 
 fn await_healthy(up: &Up) {
     eventually(up, "get source shop", 0, &["True"]);
-    eventually(up, "status", 0, &["No problems", "2/2 available"]);
+    eventually(up, "status", 0, &["No problems", "1/1 available"]);
 }
 
 #[test]
@@ -110,6 +110,15 @@ fn each_cluster_gets_only_its_directory() {
     git(&up, "-C deploy revert --no-edit HEAD");
     expect(&up, "source sync shop", 0, &[]);
 
+    git(&up, "-C deploy mv overlays/prod overlays/live");
+    expect(
+        &up,
+        "plan -f deploy --subscription shop",
+        1,
+        &["overlays/prod does not exist", "would be held"],
+    );
+    git(&up, "-C deploy reset --hard");
+
     // A relabel needs neither the repository nor a revision.
     let (uid, folder) = (
         meta::uid(&live(&up, "member-2", "db", true)).to_owned(),
@@ -138,23 +147,57 @@ fn each_cluster_gets_only_its_directory() {
     await_history(&up, "shop", &[1]);
     std::fs::rename(folder.join("away"), folder.join("deploy")).unwrap();
 
+    edits_reach_only_their_directory(&up, &uid);
+}
+
+/// member-2 has the directory `eu`, whose ConfigMap has this UID.
+fn edits_reach_only_their_directory(up: &Up, uid: &str) {
+    let with_shared = |db, shared| vec![settings("db", db), settings("shared", shared), password("a")];
+    let both = |shared| {
+        [
+            ("overlays/staging", with_shared("staging", shared)),
+            ("overlays/eu", with_shared("eu", "1")),
+            ("overlays/prod", with_shared("prod", "1")),
+        ]
+    };
+    commit(up, &both("1"));
+    expect(up, "source sync shop", 0, &[]);
+    await_value(up, "shared", ["1", "1"]);
+    let before = live(up, "member-2", "shared", true);
+    let mut next = both("2");
+    next[0].1[2] = password("c");
+    commit(up, &next);
+    let plan = expect(up, "plan -f deploy --subscription shop", 1, &["(member-1)"]);
+    assert!(!plan.contains("member-2"), "{plan}");
+    expect(up, "source sync shop", 0, &[]);
+    await_value(up, "shared", ["2", "1"]);
+    await_healthy(up);
+    assert_eq!(live(up, "member-2", "shared", true), before);
+
+    // What leaves one directory is deleted there, although another still has it.
+    commit(up, &[("overlays/staging", vec![settings("db", "staging")])]);
+    expect(up, "source sync shop", 0, &[]);
+    live(up, "member-1", "shared", false);
+    await_healthy(up);
+    assert_eq!(live(up, "member-2", "shared", true), before);
+
     // What one directory now skips is released there.
     let mut skipped = settings("db", "eu");
     meta::set_annotation(&mut skipped, "argocd.argoproj.io/hook", "Skip");
-    commit(&up, &[("overlays/eu", vec![skipped, settings("other", "1")])]);
+    commit(up, &[("overlays/eu", vec![skipped, settings("other", "1")])]);
     expect(
-        &up,
+        up,
         "plan -f deploy --subscription shop -o markdown",
         1,
         &["(member-2)", "\n+ ConfigMap default/other"],
     );
-    expect(&up, "source sync shop", 0, &[]);
-    await_healthy(&up);
+    expect(up, "source sync shop", 0, &[]);
+    await_healthy(up);
     let is_released =
         |it: &Value| meta::annotation(it, fleet_api::annotations::OWNED_BY_DESCRIPTION).is_none();
     assert_eq!(
         meta::uid(&await_object(
-            &up,
+            up,
             "member-2",
             &CONFIG_MAPS,
             ("default", "db"),
@@ -162,9 +205,31 @@ fn each_cluster_gets_only_its_directory() {
         )),
         uid
     );
-    expect(&up, "rollout history shop", 0, &["the directories overlays/eu"]);
-    expect(&up, "rollout undo shop", 0, &[]);
-    live(&up, "member-2", "other", false);
+    expect(up, "rollout history shop", 0, &["the directories overlays/eu"]);
+    expect(up, "rollout undo shop", 0, &[]);
+    live(up, "member-2", "other", false);
+}
+
+#[test]
+fn a_new_kind_may_differ_between_directories() {
+    let up = start();
+    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"size": {"type": "integer"}}}});
+    let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "pools.example.com"},
+        "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": "Pool", "plural": "pools"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
+    let overlay = |size: u8| {
+        vec![
+            crd.clone(),
+            json!({"apiVersion": "example.com/v1", "kind": "Pool", "metadata": {"name": "db"}, "size": size}),
+        ]
+    };
+    commit(
+        &up,
+        &[("overlays/staging", overlay(1)), ("overlays/prod", overlay(3))],
+    );
+    add_overlays(&up);
+    eventually(&up, "render shop --cluster member-1", 0, &["size: 1"]);
+    eventually(&up, "render shop --cluster member-2", 0, &["size: 3"]);
 }
 
 #[test]

@@ -160,7 +160,10 @@ fn add_changes(cluster: &mut ClusterChange, mut before: Vec<Value>, after: &[Val
             .any(|other| Feed::from_object(other).is_same(&Feed::from_object(it)))
     };
     before.retain(|it| {
-        !(is_dropped(it) && (kept::is_annotated(it) || is_upgrade && data::is_kept_on_upgrade(it)))
+        !(is_dropped(it)
+            && (kept::is_annotated(it)
+                || data::has_prune_guard(it)
+                || is_upgrade && data::is_kept_on_upgrade(it)))
     });
     cluster.lost_data.extend(
         before
@@ -193,7 +196,7 @@ pub(super) fn data_notes(clusters: &[ClusterChange]) -> Vec<Note> {
             .map(|it| format!(" and {it} more"));
         let named = Vec::from_iter(clusters.into_iter().take(MAX_NAMED_CLUSTERS)).join(", ");
         Note::Remark(format!(
-            "This deletes {feed} with its data in {named}{}.",
+            "This deletes {feed} with its data in {named}{}, unless it existed there before Tombolo delivered it.",
             more.unwrap_or_default()
         ))
     };

@@ -209,10 +209,12 @@ pub(super) fn simulate(
     }
     let bases = bases_after(&after, live, hub_objects);
     let (descriptions, blocked) = descriptions_after(&after, inventory.as_ref(), live, &bases, hub_objects);
-    for (reason, count) in blocked {
-        notes.push(Note::Remark(format!(
-            "Nothing changes in {count} cluster(s) for now: {reason}."
-        )));
+    for (reason, (count, is_new)) in blocked {
+        notes.push(Note::Blocked {
+            reason,
+            count,
+            is_new,
+        });
     }
     if live
         .bases
@@ -568,6 +570,9 @@ fn bases_after(after: &Value, live: &LiveState, hub_objects: &HubObjects) -> Vec
     apply_actions(live.bases.clone(), &apps::BASES, plan.actions)
 }
 
+/// By cause: how many clusters cannot be updated, and whether one of them could until now.
+type Blocked = BTreeMap<String, (usize, bool)>;
+
 /// Returns the planned Descriptions, and the number of blocked clusters by reason.
 fn descriptions_after(
     after: &Value,
@@ -575,7 +580,7 @@ fn descriptions_after(
     live: &LiveState,
     bases: &[Arc<Value>],
     hub_objects: &HubObjects,
-) -> (Vec<Arc<Value>>, BTreeMap<String, usize>) {
+) -> (Vec<Arc<Value>>, Blocked) {
     let mut members: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
     for cluster in &hub_objects.clusters {
         let in_namespace = members.entry(meta::namespace(cluster)).or_default();
@@ -632,7 +637,9 @@ fn descriptions_after(
             tenancy: &hub_objects.tenancy,
         });
         if let Next::Blocked(reason) = plan.next {
-            *blocked.entry(reason).or_default() += 1;
+            let (count, is_new): &mut (usize, bool) = blocked.entry(reason).or_default();
+            *count += 1;
+            *is_new |= !current.is_empty() && meta::annotation(object, annotations::BLOCKED).is_none();
         }
         descriptions.extend(apply_actions(current, &apps::DESCRIPTIONS, plan.actions));
     }

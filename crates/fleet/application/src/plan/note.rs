@@ -9,6 +9,12 @@ pub enum Note {
     UnknownProfile { scheduler_name: String },
     /// No Subscription uses a new template, so the objects may be an application that has none yet.
     NewApplication,
+    /// Some clusters cannot be updated. `is_new` if one of them could until now.
+    Blocked {
+        reason: String,
+        count: usize,
+        is_new: bool,
+    },
     /// Any other sentence.
     Remark(String),
 }
@@ -16,6 +22,9 @@ pub enum Note {
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Blocked { reason, count, .. } => {
+                write!(f, "Nothing changes in {count} cluster(s) for now: {reason}.")
+            }
             Self::UnknownProfile { scheduler_name } => write!(
                 f,
                 "The placement is assumed not to change: spec.schedulerName {scheduler_name:?} is not a profile of \

@@ -10,7 +10,7 @@ use fleet_api::apps::HelmChart;
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use fleet_api::sources::Source;
-use fleet_api::{attachments, chart_version, clusters};
+use fleet_api::{attachments, chart_version, clusters, labels};
 use fleet_client::Hub;
 use futures::StreamExt as _;
 use machinery::meta;
@@ -159,6 +159,15 @@ impl<'a> Union<'a> {
     }
 }
 
+/// Adds the label that the hub gives a template, so that nothing changes in a cluster when the path becomes a template.
+fn as_template(object: &Value) -> Value {
+    let mut object = object.clone();
+    if !Feed::from_object(&object).is_chart() {
+        meta::set_label(&mut object, labels::CREATED_BY, labels::CREATED_BY_HUB);
+    }
+    object
+}
+
 /// Only the range of a stored HelmChart is resolved.
 fn has_range(object: &Value) -> bool {
     let version = HelmChart::view(object).spec().options().version();
@@ -175,17 +184,16 @@ fn is_transient(error: &Error) -> bool {
 }
 
 async fn dry_run(hub: &Hub, desired: &DesiredObject) -> Result<(), Error> {
-    let live = desired.live(hub).await?;
-    match apply_client_side(hub, desired, live.as_ref(), DryRunMode::Server).await {
-        // The hub can check whether the user may bind a role only once the role is stored.
-        Err(error)
-            if desired.object["roleRef"].is_object()
-                && error
-                    .request_error()
-                    .is_some_and(|it| it.is_forbidden() || it.is_not_found()) =>
-        {
-            Ok(())
-        }
+    let result = async {
+        let live = desired.live(hub).await?;
+        apply_client_side(hub, desired, live.as_ref(), DryRunMode::Server).await
+    };
+    // The hub can check a custom object, or whether the user may bind a role, only once the CRD or role is stored.
+    let is_early = |it: &k8s_client::Error| {
+        it.is_not_found() || it.is_forbidden() && desired.object["roleRef"].is_object()
+    };
+    match result.await {
+        Err(error) if error.request_error().is_some_and(is_early) => Ok(()),
         result => result.map(drop),
     }
 }
@@ -193,10 +201,10 @@ async fn dry_run(hub: &Hub, desired: &DesiredObject) -> Result<(), Error> {
 impl Application<'_> {
     /// Returns the objects to apply for a revision, with its attachments.
     pub(super) async fn flatten(&self, directory: &Directory) -> Result<Vec<Value>, Error> {
-        let (mut objects, mut variants) = (directory.objects.clone(), Vec::new());
+        let (mut objects, mut variants) = (self.place(directory).await?, Vec::new());
         if let Some(all) = &directory.per_cluster {
             let directories;
-            (objects, directories) = self.unite(directory, all).await?;
+            (objects, directories) = self.unite(directory, all, objects).await?;
             objects.extend(directories.to_templates(&self.name.namespace, &self.name.name));
             variants.extend(directories.objects.into_iter().filter_map(|it| it.content));
         }
@@ -209,38 +217,24 @@ impl Application<'_> {
         Ok(objects)
     }
 
-    /// Resolves every distinct object, and dry-runs those that the apply will not write for a selected directory.
+    /// Resolves every distinct object, and dry-runs those that only some directories have. The apply checks the others.
     async fn check(
         &self,
-        directory: &Directory,
         all: &BTreeMap<String, Result<Members, String>>,
+        objects: Vec<Value>,
     ) -> Result<Checked, Error> {
-        let objects = directory
-            .objects
-            .iter()
-            .cloned()
-            .map(|it| self.place(it))
-            .collect();
         let resolved = resolve_in_order(&self.hub.discover().await?, &self.hub.scope, objects);
         let admit = |desired: Result<DesiredObject, Error>| {
             let desired = desired.and_then(|it| self.check_kind(&it).map(|()| it));
             desired.map_err(|error| Chain(&error).to_string())
         };
         let mut checked = Checked(resolved.into_iter().map(admit).collect());
-        let mut first = BTreeMap::new();
-        for members in directory
-            .selected
-            .iter()
-            .filter_map(|it| all.get(it)?.as_ref().ok())
-        {
-            for (identity, (index, _)) in checked.objects(members).unwrap_or_default() {
-                first.entry(identity).or_insert(index);
-            }
+        let mut counts = vec![0; checked.0.len()];
+        for index in all.values().flatten().flat_map(|it| &it.objects) {
+            counts[*index] += 1;
         }
-        let (first, confinement) = (
-            BTreeSet::from_iter(first.into_values()),
-            Confinement::read(&self.hub, Some(&self.name)).await?,
-        );
+        let everywhere = all.values().flatten().count();
+        let confinement = Confinement::read(&self.hub, Some(&self.name)).await?;
         let hub = self
             .hub
             .for_command(&applied::subscriptions(&self.hub, Some(&self.name)).await?);
@@ -250,7 +244,7 @@ impl Application<'_> {
             .enumerate()
             .filter_map(|(index, it)| Some((index, it.as_ref().ok()?)));
         let others = others.filter(|(index, it)| {
-            !first.contains(index) && !is_setting(&it.object) && confinement.provider(it).is_none()
+            counts[*index] < everywhere && !is_setting(&it.object) && confinement.provider(it).is_none()
         });
         let runs = Vec::from_iter(
             others.map(|(index, it)| futures::FutureExt::map(dry_run(&hub, it), move |it| (index, it))),
@@ -274,8 +268,9 @@ impl Application<'_> {
         &self,
         directory: &Directory,
         all: &BTreeMap<String, Result<Members, String>>,
+        objects: Vec<Value>,
     ) -> Result<(Vec<Value>, Directories), Error> {
-        let checked = self.check(directory, all).await?;
+        let checked = self.check(all, objects).await?;
         let skipped = resolve_in_order(
             &self.hub.discover().await?,
             &self.hub.scope,
@@ -331,8 +326,12 @@ impl Application<'_> {
                 .filter_map(|it| Some((*it, &checked.0[*it].as_ref().ok()?.object)));
             for (index, object) in own.filter(|it| !is_setting(it.1)) {
                 let (_, template, differs) = union.templates[&Feed::from_object(object).identity_text()];
+                // What a cluster gets must not depend on whether another directory differs.
                 listing.objects.push(*positions.entry(index).or_insert_with(|| {
-                    let (feed, content) = (Feed::from_object(template), differs.then(|| object.clone()));
+                    let (feed, content) = (
+                        Feed::from_object(template),
+                        (differs || !Feed::from_object(object).is_chart()).then(|| as_template(object)),
+                    );
                     directories.objects.push(Variant { feed, content });
                     directories.objects.len() - 1
                 }));
@@ -359,7 +358,7 @@ impl Application<'_> {
         let resolved = resolve_in_order(
             &self.hub.discover().await?,
             &self.hub.scope,
-            directory.objects.clone(),
+            self.place(directory).await?,
         );
         let feeds = resolved.into_iter().map(|it| Ok(Feed::from_object(&it?.object)));
         let Some(all) = &directory.per_cluster else {
@@ -388,12 +387,42 @@ impl Application<'_> {
         })
     }
 
-    /// Moves an Override or Rollout to the Source's namespace. A kustomization's `namespace` is meant for the members.
-    pub(super) fn place(&self, mut object: Value) -> Value {
-        if meta::gvk(&object).group == fleet_api::sources::SOURCES.group {
-            meta::set_text(&mut object, "namespace", &self.name.namespace);
+    /// Returns a revision's objects. A kustomization's `namespace` and the Source's default are meant for the members, so
+    /// Overrides and the Rollout move to the Source's namespace, and so does a HelmChart whose own is not on the hub.
+    async fn place(&self, directory: &Directory) -> Result<Vec<Value>, Error> {
+        let (mut objects, mut missing) = (directory.objects.clone(), BTreeMap::new());
+        let source = Source::view(self.source).spec();
+        for object in &mut objects {
+            let written = Some(meta::namespace(object)).filter(|it| !it.is_empty());
+            let namespace = written
+                .or(source.default_namespace())
+                .unwrap_or(&self.name.namespace)
+                .to_owned();
+            let is_chart = Feed::from_object(object).is_chart() && namespace != self.name.namespace;
+            if is_chart && !missing.contains_key(&namespace) {
+                missing.insert(namespace.clone(), self.is_missing(object).await?);
+            }
+            if is_chart && missing[&namespace] || meta::gvk(object).group == fleet_api::sources::SOURCES.group
+            {
+                meta::set_text(object, "namespace", &self.name.namespace);
+            }
         }
-        object
+        Ok(objects)
+    }
+
+    /// Returns whether a HelmChart's namespace is not on the hub. A dry run tells, without a permission for Namespaces.
+    async fn is_missing(&self, chart: &Value) -> Result<bool, Error> {
+        let resolved = resolve_in_order(&self.hub.discover().await?, &self.hub.scope, vec![chart.clone()]);
+        let Some(desired) = resolved.into_iter().flatten().next() else {
+            return Ok(false);
+        };
+        let live = desired.live(&self.hub).await?;
+        match apply_client_side(&self.hub, &desired, live.as_ref(), DryRunMode::Server).await {
+            Err(error) if is_transient(&error) => Err(error),
+            result => {
+                Ok(result.is_err_and(|it| it.request_error().is_some_and(k8s_client::Error::is_not_found)))
+            }
+        }
     }
 }
 

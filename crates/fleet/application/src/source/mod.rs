@@ -133,12 +133,7 @@ impl<'a> Application<'a> {
 
     /// Refuses the hub's own kinds, except those of this application, and objects that occur twice.
     async fn admit(&self, directory: &Directory) -> Result<(Vec<Value>, Vec<Feed>), Error> {
-        let objects = Vec::from_iter(
-            self.flatten(directory)
-                .await?
-                .into_iter()
-                .map(|it| self.place(it)),
-        );
+        let objects = self.flatten(directory).await?;
         let live = self.subscription().await?.unwrap_or_default();
         for feed in applied::objects_of(&live).into_iter().filter(applied::is_rollout) {
             let found = self

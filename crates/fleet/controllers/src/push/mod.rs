@@ -46,7 +46,7 @@ const BOUNDS: Bounds = Bounds {
 /// Pushes until `stop` is cancelled, then finishes the reconciles in progress.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
-    metrics: &Metrics,
+    config: &crate::Config,
     keys: &Arc<KeyRing>,
     stop: &CancellationToken,
 ) {
@@ -55,10 +55,13 @@ pub(crate) async fn run(
     let pusher = Mutex::new(Pusher {
         shared: Arc::clone(shared),
         errors: Arc::clone(&errors),
-        metrics: metrics.clone(),
+        metrics: config.metrics.clone(),
         payloads: Arc::new(Store::new(shared.client.clone(), std::convert::identity)),
         keys: Arc::clone(keys),
-        demand: Arc::new(demand::Reader::new(shared.client.clone())),
+        demand: Arc::new(demand::Reader::new(
+            shared.client.clone(),
+            &config.reserved_namespace,
+        )),
         active: BTreeMap::new(),
         tasks: JoinSet::new(),
     });

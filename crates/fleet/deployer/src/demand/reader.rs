@@ -1,36 +1,44 @@
 //! Reads the demand from the hub's API server.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use distribution::attachment::Chunks;
+use distribution::directories::Loaded;
+use fleet_api::feed::Feed;
 use fleet_api::rollouts::ROLLOUTS;
 use fleet_api::teams::{self, Tenancy};
-use fleet_api::{apps, clusters, kubernetes};
+use fleet_api::{apps, attachments, clusters, copies, kubernetes, labels};
 use futures::future::BoxFuture;
 use k8s_client::{Client, ListOptions};
-use machinery::ApiResource;
-use placement::Cluster;
+use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::{Demand, Snapshot, Source};
 
+/// By the UIDs of their Subscriptions, each with the resource version at which it was read.
+type Directories = BTreeMap<String, (String, Arc<Loaded>)>;
+
 /// Serves all members of a hub. It uses no watch cache, which could miss a Subscription that was just created.
 #[derive(Debug)]
 pub struct Reader {
     client: Client,
+    reserved_namespace: String,
     /// The number of Subscription list requests started so far.
     lists_started: AtomicU64,
-    /// The latest snapshot and its sequence number.
-    latest: Mutex<(u64, Arc<Snapshot>)>,
+    /// The sequence number of the latest snapshot, that snapshot, and its directories.
+    latest: Mutex<(u64, Arc<Snapshot>, Directories)>,
 }
 
 impl Reader {
     /// Creates a reader. It sends no request until a demand is needed.
-    pub fn new(client: Client) -> Self {
+    pub fn new(client: Client, reserved_namespace: &str) -> Self {
         Self {
             client,
+            reserved_namespace: reserved_namespace.to_owned(),
             lists_started: AtomicU64::new(0),
             latest: Mutex::default(),
         }
@@ -68,6 +76,52 @@ impl Reader {
         Ok(Tenancy::new(&teams, &namespaces))
     }
 
+    /// Returns `None` while they are being replaced, or if they were edited.
+    async fn read_directories(&self, subscription: &Value) -> Result<Option<Arc<Loaded>>, String> {
+        let feeds = Feed::all_from_spec(subscription);
+        let names = Vec::from_iter(
+            feeds
+                .iter()
+                .filter(|it| attachments::is_directories(it))
+                .map(|it| &*it.name),
+        );
+        let options = ListOptions::labels(format!(
+            "{}={},{} in ({})",
+            labels::CONFIG_NAMESPACE,
+            meta::namespace(subscription),
+            labels::CONFIG_NAME,
+            names.join(",")
+        ));
+        let listed = self
+            .client
+            .list_all(&apps::MANIFESTS, Some(&self.reserved_namespace), &options)
+            .await;
+        let manifests = listed
+            .map_err(|error| format!("cannot list manifests: {}", Chain(&error)))?
+            .items;
+        let own = manifests.iter().filter(|it| copies::reads(subscription, it));
+        Ok(
+            Chunks::of_directories(own.map(|it| apps::Manifest::view(it).template()))
+                .and_then(|it| Loaded::new(&it)),
+        )
+    }
+
+    async fn directories(&self, subscriptions: &[Value], known: &Directories) -> Result<Directories, String> {
+        let mut all = Directories::new();
+        for subscription in subscriptions {
+            let (uid, version) = (meta::uid(subscription), meta::resource_version(subscription));
+            let loaded = match known.get(uid).filter(|it| it.0 == version) {
+                Some((_, loaded)) => Some(Arc::clone(loaded)),
+                None if attachments::has_directories(subscription) => {
+                    self.read_directories(subscription).await?
+                }
+                None => None,
+            };
+            all.extend(loaded.map(|it| (uid.to_owned(), (version.to_owned(), it))));
+        }
+        Ok(all)
+    }
+
     /// Returns a snapshot from a list request that started after this call. Concurrent callers share one request.
     async fn snapshot(&self) -> Result<Arc<Snapshot>, String> {
         let before = self.lists_started.load(Ordering::SeqCst);
@@ -76,13 +130,11 @@ impl Reader {
             let number = self.lists_started.fetch_add(1, Ordering::SeqCst) + 1;
             let subscriptions = self.list(&apps::SUBSCRIPTIONS, None).await?;
             let charts = self.list(&apps::HELM_CHARTS, None).await?;
-            *latest = (
-                number,
-                Arc::new(
-                    Snapshot::new(&subscriptions, &charts, self.tenancy().await?)
-                        .with_rollouts(self.list(&ROLLOUTS, None).await?),
-                ),
-            );
+            let directories = self.directories(&subscriptions, &latest.2).await?;
+            let snapshot = Snapshot::new(&subscriptions, &charts, self.tenancy().await?)
+                .with_rollouts(self.list(&ROLLOUTS, None).await?)
+                .with_directories(|uid| Some(Arc::clone(&directories.get(uid)?.1)));
+            *latest = (number, Arc::new(snapshot), directories);
         }
         Ok(Arc::clone(&latest.1))
     }
@@ -94,12 +146,11 @@ impl Source for Reader {
             let snapshot = self.snapshot().await?;
             let members = self.list(&clusters::MANAGED_CLUSTERS, Some(namespace)).await?;
             let bases = self.list(&apps::BASES, Some(namespace)).await?;
-            let cluster = members
-                .iter()
-                .filter_map(Cluster::from_value)
-                .min_by_key(|it| it.deleting);
-            let cluster = cluster.ok_or_else(|| format!("namespace {namespace} has no ManagedCluster"))?;
-            Ok(Some(snapshot.demand(&cluster, &bases)))
+            let member = members.iter().min_by_key(|it| meta::is_deleting(it));
+            let demand = member.and_then(|it| snapshot.demand(it, &bases));
+            demand
+                .map(Some)
+                .ok_or_else(|| format!("namespace {namespace} has no ManagedCluster"))
         })
     }
 }

@@ -5,7 +5,6 @@ use fleet_api::annotations::{KEEP, ORIGIN};
 use fleet_api::reasons::{TAINT_CORDONED, TAINT_UNSCHEDULABLE};
 use fleet_api::{labels, secret};
 use machinery::patch::merge_patch;
-use placement::Cluster;
 use serde_json::json;
 
 use super::*;
@@ -69,9 +68,8 @@ impl Hub {
     fn demand(&self) -> Demand {
         let chart =
             json!({"metadata": {"namespace": "default", "name": "db"}, "spec": {"targetNamespace": "shop"}});
-        let cluster = Cluster::from_value(&self.cluster).unwrap();
         let demand = Snapshot::new(&self.subscriptions, &[chart], self.tenancy.clone())
-            .demand(&cluster, std::slice::from_ref(&self.base));
+            .demand(&self.cluster, std::slice::from_ref(&self.base));
         serde_json::from_value(json!(demand)).unwrap()
     }
 

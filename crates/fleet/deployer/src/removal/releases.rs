@@ -1,6 +1,6 @@
 //! Applies the disposal decision to a Helm release. The caller runs Helm.
 
-use fleet_api::annotations::ORIGIN;
+use fleet_api::annotations::{KEEP, ORIGIN};
 use fleet_api::kubernetes::SECRETS;
 use helm_plan::markers;
 use helm_plan::stored::{self, StoredRevision};
@@ -129,8 +129,10 @@ impl Removal<'_> {
         if release::installed_by(&live).is_some_and(|it| it != *id) {
             return Ok(Disposal::Defer);
         }
-        if Origin::from_object(&live) != Origin::Pinned {
-            meta::set_annotation(&mut live, ORIGIN, Origin::Created.as_str());
+        let origin = origin_in_release(&live);
+        meta::set_annotation(&mut live, ORIGIN, origin.as_str());
+        if fleet_api::data::has_prune_guard(&live) {
+            meta::set_annotation(&mut live, KEEP, "true");
         }
         let mut needs = self.confirmed.clone().await.unwrap_or_default().as_ref().clone();
         if let Some(leaving) = disposal::delays_uninstall(&live, &needs) {
@@ -164,6 +166,20 @@ impl Removal<'_> {
         markers::inherit(&mut secrets);
         let newest = StoredRevision::newest(secrets).map_err(|error| unreadable(id, &error))?;
         Ok(newest.filter(|it| it.info.status != "uninstalled"))
+    }
+}
+
+/// Helm has created an object of a release, unless somebody gave it to the release with kubectl.
+fn origin_in_release(live: &Value) -> Origin {
+    let is_given = machinery::json::items(&live["metadata"]["managedFields"]).any(|it| {
+        let annotations = &it["fieldsV1"]["f:metadata"]["f:annotations"];
+        machinery::json::text(&it["manager"]).starts_with("kubectl")
+            && annotations.get("f:meta.helm.sh/release-name").is_some()
+    });
+    match Origin::from_object(live) {
+        Origin::Pinned => Origin::Pinned,
+        Origin::Adopted if is_given => Origin::Adopted,
+        Origin::Adopted | Origin::Created | Origin::Unknown => Origin::Created,
     }
 }
 

@@ -135,19 +135,22 @@ fn sources() -> [Value; 2] {
         "request.userInfo.username == '{}'",
         crate::sources::hub_account_user()
     );
-    let may = |group: &str, resource: &str, verb: &str| {
-        format!("authorizer.group('{group}').resource('{resource}').check('{verb}').allowed()")
-    };
-    let may_write = ["teams", "sources"]
+    // The cost limit of an expression allows only two checks of the authorizer.
+    let needed = ["teams", "sources"]
         .into_iter()
-        .flat_map(|it| ["create", "patch"].map(|verb| may(GROUP, it, verb)));
-    let controls_hub = Vec::from_iter(may_write.chain([may("", "secrets", "get")])).join(" && ");
-    let rules = [
+        .flat_map(|it| [(GROUP, it, "create"), (GROUP, it, "patch")]);
+    let for_hub = needed.chain([("", "secrets", "get")]).map(|(group, resource, verb)| {
         rule(
-            &format!("{is_confined} || object.spec.?target.orValue('') != 'hub' || {controls_hub}"),
-            "outside a Team's namespaces, target: hub needs permission to write Teams and Sources and to get Secrets in \
-             all namespaces, which the ClusterRole tombolo:fleet-admin grants",
-        ),
+            &format!(
+                "{is_confined} || object.spec.?target.orValue('') != 'hub' || \
+                 authorizer.group('{group}').resource('{resource}').check('{verb}').allowed()"
+            ),
+            &format!(
+                "outside a Team's namespaces, target: hub needs permission to {verb} {resource} in all namespaces"
+            ),
+        )
+    });
+    let rules = [
         rule(
             &format!(
                 "!has(object.spec.secretRef) || {is_child} || authorizer.group('').resource('secrets')\
@@ -166,7 +169,7 @@ fn sources() -> [Value; 2] {
     policy(
         "tombolo-sources",
         &resource_rules(&["sources"], &["CREATE", "UPDATE"]),
-        rules,
+        rules.into_iter().chain(for_hub),
     )
 }
 
@@ -193,10 +196,10 @@ fn resource_rules(resources: &[&str], operations: &[&str]) -> Value {
 }
 
 /// `rules` are expressions with their messages.
-fn policy<const N: usize>(name: &str, resources: &Value, rules: [(String, String); N]) -> [Value; 2] {
-    let validations = rules.map(
+fn policy(name: &str, resources: &Value, rules: impl IntoIterator<Item = (String, String)>) -> [Value; 2] {
+    let validations = Vec::from_iter(rules.into_iter().map(
         |(expression, message)| json!({"expression": expression, "message": message, "reason": "Forbidden"}),
-    );
+    ));
     let specs = [
         (
             POLICIES,

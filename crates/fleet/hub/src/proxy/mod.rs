@@ -71,12 +71,12 @@ impl Proxy {
         shutdown: CancellationToken,
     ) -> Self {
         Self {
+            demand: demand::Reader::new(client.clone(), &config.reserved_namespace),
             config,
             registry,
             peers: OnceLock::new(),
             clusters: Clusters::start(client.clone()),
             cluster_labels: team_view::ClusterLabels::default(),
-            demand: demand::Reader::new(client.clone()),
             payloads: payloads::Payloads::new(client.clone()),
             client,
             pool: Arc::new(Pool::default()),

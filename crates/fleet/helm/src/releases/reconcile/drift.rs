@@ -14,6 +14,8 @@ use super::{Pass, PassError};
 const RESYNC: Duration = Duration::from_mins(10);
 /// The same if drift is repaired, or has been found.
 const SHORT_RESYNC: Duration = Duration::from_mins(1);
+/// When an upgrade is checked, because Helm may have left a field that the chart dropped.
+const AFTER_UPGRADE: Duration = Duration::from_secs(5);
 
 impl Pass<'_> {
     /// Returns the last `tombolo sync` as the annotation that marks it as done on Helm's Secret, so that a restart does
@@ -69,6 +71,9 @@ impl Pass<'_> {
         }
         for message in &drift.repaired {
             self.event(EventType::Normal, "DriftRepaired", message);
+        }
+        if self.has_run && stored.revision > 1 && policy != DriftPolicy::Ignore {
+            return Ok((drift, AFTER_UPGRADE));
         }
         let is_watched = policy == DriftPolicy::Repair || !drift.remaining.is_empty();
         Ok((drift, if is_watched { SHORT_RESYNC } else { RESYNC }))

@@ -5,7 +5,7 @@
 //! that are still in its manifest.
 
 use fleet_api::annotations::{HELM_RESOURCE_POLICY, KEEP};
-use fleet_api::data::is_kept_on_upgrade;
+use fleet_api::data::{has_prune_guard, is_kept_on_upgrade};
 use helm_plan::stored::StoredRevision;
 use k8s_client::Patch;
 use machinery::meta;
@@ -20,8 +20,11 @@ impl Pass<'_> {
     pub(super) async fn guard_data(&self, stored: &StoredRevision) -> Result<(), PassError> {
         self.annotate_objects(stored, |_, live| {
             let has_policy = meta::annotation(live, HELM_RESOURCE_POLICY).is_some();
-            (!has_policy && (is_kept_on_upgrade(live) || meta::annotation(live, KEEP) == Some("true")))
-                .then(|| json!({HELM_RESOURCE_POLICY: "keep", GUARDED: "true"}))
+            (!has_policy
+                && (is_kept_on_upgrade(live)
+                    || has_prune_guard(live)
+                    || meta::annotation(live, KEEP) == Some("true")))
+            .then(|| json!({HELM_RESOURCE_POLICY: "keep", GUARDED: "true"}))
         })
         .await
     }

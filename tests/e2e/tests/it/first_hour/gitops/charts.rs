@@ -70,6 +70,7 @@ fn charts_come_from_git() {
     a_rename_names_the_claim(terminal);
     a_version_differs_between_clusters(terminal);
     a_directory_is_applied(terminal);
+    a_takeover_can_be_undone(terminal);
 }
 
 fn a_chart_has_values_for_each_cluster(terminal: &mut Terminal) {
@@ -110,7 +111,10 @@ fn a_chart_has_values_for_each_cluster(terminal: &mut Terminal) {
                 "deploy/base/kustomization.yaml",
                 "resources: [chart.yaml, values.yaml]",
             ),
-            ("deploy/apps/web/kustomization.yaml", "resources: [../../base]"),
+            (
+                "deploy/apps/web/kustomization.yaml",
+                "resources: [../../base]\nnamespace: only-in-members",
+            ),
         ],
     );
     terminal.run("commit First && tombolo source add web --url ~/deploy --path apps/web --to-all");
@@ -120,7 +124,7 @@ fn a_chart_has_values_for_each_cluster(terminal: &mut Terminal) {
         terminal,
         1,
         "configmap web",
-        "edit: one\n  files: \"0\"\n  lib: shared\n  v: staging",
+        "edit: one files: \"0\" lib: shared v: staging",
     );
     has(terminal, 2, "configmap web", "v: prod");
     has(terminal, 2, "configmap remote", "v: 1.0.0");
@@ -171,7 +175,7 @@ fn a_chart_has_values_for_each_cluster(terminal: &mut Terminal) {
 fn a_rename_names_the_claim(terminal: &mut Terminal) {
     terminal.run("sed -i 's/name: web/name: shop/' deploy/base/chart.yaml");
     let note =
-        "This deletes PersistentVolumeClaim default/web-data with its data in member-1, member-2, member-3.";
+        "This deletes PersistentVolumeClaim default/web-data with its data in member-1, member-2, member-3,";
     expect(terminal, "! tombolo plan -f deploy --subscription web", note);
     terminal.run("git -C deploy checkout . && kubectl delete source web");
 }
@@ -232,4 +236,38 @@ fn a_directory_is_applied(terminal: &mut Terminal) {
     terminal.run("kubectl wait subscription widget --for=condition=Available --timeout=2m && member 1 apply -f withdrawn.yaml");
     terminal
         .run("kubectl delete subscription widget --timeout=2m && ! member 1 get widgets.v1.example.com w");
+}
+
+/// Argo CD has applied one claim without a release. Another has its mark against pruning.
+fn a_takeover_can_be_undone(terminal: &mut Terminal) {
+    let claim = |metadata: &str| CLAIM.replace("name: '{{ .Release.Name }}-data'", metadata);
+    write(
+        terminal,
+        &[
+            ("deploy/db/Chart.yaml", "apiVersion: v2\nname: db\nversion: 1.0.0"),
+            ("deploy/db/templates/old.yaml", &claim("name: old")),
+            ("deploy/db/templates/new.yaml", &claim("name: new")),
+            (
+                "deploy/db/templates/marked.yaml",
+                &claim("name: marked, annotations: {argocd.argoproj.io/sync-options: Delete=false}"),
+            ),
+        ],
+    );
+    terminal.run("member 1 apply -f deploy/db/templates/old.yaml && member 1 label pvc old app.kubernetes.io/managed-by=Helm");
+    terminal
+        .run("member 1 annotate pvc old meta.helm.sh/release-name=db meta.helm.sh/release-namespace=default");
+    terminal.run("commit Claims && tombolo source add db --url ~/deploy --path db --to env=staging");
+    terminal.until(
+        "member 1 get secret -l name=db,status=deployed",
+        &["sh.helm.release.v1.db.v1"],
+    );
+    expect(
+        terminal,
+        "tombolo source add renamed --url ~/deploy --path db --to env=none",
+        "second release beside HelmChart default/db",
+    );
+    terminal.run("kubectl delete source db --timeout=2m");
+    terminal.until("! member 1 get pvc new", &["NotFound"]);
+    let left = terminal.run("member 1 get pvc old marked -o yaml");
+    assert!(!left.contains("deletionTimestamp"), "{left}");
 }
