@@ -53,7 +53,7 @@ impl Renderer<'_> {
                 if is_moved || new.is_none() && kept::is_annotated(chart) {
                     continue;
                 }
-                if HelmChart::view(chart).json()["valuesFrom"].is_array() {
+                if chart.get(super::compare::SECRET_VALUES).is_some() {
                     notes.insert(format!(
                         "The objects of {feed} are shown without its values from Secrets."
                     ));

@@ -17,6 +17,9 @@ use super::PlanError;
 use super::fields::{self, Field};
 use crate::Error;
 
+/// The field that a plan adds to a HelmChart, to name the Secrets that its values come from.
+pub(super) const SECRET_VALUES: &str = "valuesFrom";
+
 /// The minimum and maximum number of replicas, by cluster and feed key.
 pub(super) type Ranges = BTreeMap<(ClusterKey, String), (i64, i64)>;
 
@@ -423,7 +426,7 @@ pub(super) fn decode(description: &Value) -> Result<Vec<Content>, Error> {
     {
         if let Some(sealed) = fleet_api::chart_values::SealedValues::read(raw) {
             values = sealed.public;
-            chart["valuesFrom"] = sealed.sources.iter().map(|it| format!("{it} (masked)")).collect();
+            chart[SECRET_VALUES] = sealed.sources.iter().map(|it| format!("{it} (masked)")).collect();
         }
         if !values.is_null() {
             chart["values"] = values;
