@@ -15,7 +15,6 @@ use super::setup::{add_clusters, wait_for_descriptions};
 use super::sources::{shell, until};
 use crate::figures::Figures;
 use crate::servers::{self, Server};
-use crate::tunnels::metric;
 
 const OVERLAYS: usize = 5;
 /// A base of a Deployment, a Service and six ConfigMaps. Each directory has its own replicas and generated ConfigMap.
@@ -28,7 +27,11 @@ for n in $(seq 0 $((count - 1))); do mkdir -p overlays/$n
   printf 'resources: [../../base]\nreplicas: [{name: web, count: %s}]\nconfigMapGenerator: [{name: site, literals: [id=%s]}]\n' $((n % 3 + 1)) $n > overlays/$n/kustomization.yaml
 done; git add .; git commit -qm First";
 
-/// Starts a hub whose kustomize counts its runs.
+/// Logs one line for each download of an agent.
+const AUDIT_POLICY: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived, ResponseStarted], \
+    rules: [{level: Metadata, resources: [{group: proxies.clusternet.io, resources: [sockets/payloads]}]}]}";
+
+/// Starts a hub that counts the runs of kustomize, and the downloads.
 async fn start(realkube: &Path, folder: &Path, members: usize) -> anyhow::Result<(Server, Client)> {
     let programs = realkube.canonicalize()?.join("bin");
     let wrapper = format!("'#!/bin/sh' 'echo >> {folder:?}/builds' 'exec {programs:?}/kustomize \"$@\"'");
@@ -38,7 +41,10 @@ async fn start(realkube: &Path, folder: &Path, members: usize) -> anyhow::Result
             "mkdir bin; touch builds; printf '%s\\n' {wrapper} > bin/kustomize; chmod +x bin/*; ln -s {programs:?}/helm4 bin/helm"
         ),
     )?;
+    std::fs::write(folder.join("policy.yaml"), AUDIT_POLICY)?;
     let flags = [
+        &format!("--audit-policy-file={}", folder.join("policy.yaml").display()),
+        &format!("--audit-log-path={}", folder.join("downloads").display()),
         "--without=search,pools",
         "--allow-local-sources",
         &format!("--members={members}"),
@@ -60,8 +66,8 @@ async fn label(client: &Client, cluster: usize, directory: usize) -> anyhow::Res
     Ok(())
 }
 
-fn builds(folder: &Path) -> anyhow::Result<f64> {
-    Ok(std::fs::read_to_string(folder.join("builds"))?.lines().count() as f64)
+fn count_lines(folder: &Path, file: &str) -> anyhow::Result<f64> {
+    Ok(std::fs::read_to_string(folder.join(file))?.lines().count() as f64)
 }
 
 /// Returns the seconds until a new Source is `Synced`, and until all clusters have their Descriptions.
@@ -111,17 +117,17 @@ fn command(server: &Server, folder: &Path, line: &str) -> anyhow::Result<()> {
     )
 }
 
-/// Returns how often two members fetch a chart, over three values and two contents.
+/// Returns how often a member fetches a chart, over three values and two contents. Simulated members share one cache, so
+/// there is only one.
 async fn chart_fetches(realkube: &Path, folder: &Path) -> anyhow::Result<f64> {
-    let (server, client) = start(realkube, folder, 2).await?;
+    let (server, _) = start(realkube, folder, 1).await?;
     let script = r"mkdir -p web/templates; printf 'apiVersion: v2\nname: web\nversion: 1.0.0\n' > web/Chart.yaml
 for step in a:1 a:2 a:3 b:3; do
   printf 'apiVersion: v1\nkind: ConfigMap\nmetadata: {name: web}\ndata: {v: %s-{{ .Values.v }}}\n' ${step%:*} > web/templates/map.yaml
   echo v: ${step#*:} > values.yaml; t apply --chart ./web --values values.yaml --subscription web --to-all >/dev/null
-  for member in member-1 member-2; do tries=0
-    until t kubeconfig $member > member 2>/dev/null && $kubectl --kubeconfig member get configmap web -o yaml 2>&1 | grep -q ${step%:*}-${step#*:}
-    do [ $((tries += 1)) -lt 300 ]; sleep 0.2; done
-  done
+  tries=0
+  until t kubeconfig member-1 > member 2>/dev/null && $kubectl --kubeconfig member get configmap web -o yaml 2>&1 | grep -q ${step%:*}-${step#*:}
+  do [ $((tries += 1)) -lt 300 ]; sleep 0.2; done
 done";
     command(
         &server,
@@ -131,7 +137,9 @@ done";
             realkube.canonicalize()?.join("bin/kubectl")
         ),
     )?;
-    metric(&client, &["apiserver_request_total", "subresource=\"payloads\""]).await
+    let downloads = count_lines(folder, "downloads")?;
+    anyhow::ensure!(downloads > 0.0, "the audit log has no download");
+    Ok(downloads)
 }
 
 /// Prints and returns the table.
@@ -144,7 +152,7 @@ pub(super) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<Strin
     let (few, many, chart) = (few?, many?, chart?);
 
     let (server, client, _) = deliver(realkube, few.path(), 2_000, OVERLAYS).await?;
-    let before = builds(few.path())?;
+    let before = count_lines(few.path(), "builds")?;
     figures.add("2,000 clusters with five overlays: builds", before);
     label(&client, 0, 1).await?;
     let render = format!(
@@ -156,7 +164,10 @@ pub(super) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<Strin
         few.path(),
         &format!("for try in $(seq 60); do {render} && exit; sleep 1; done; false"),
     )?;
-    figures.add("… builds for a relabel", builds(few.path())? - before);
+    figures.add(
+        "… builds for a relabel",
+        count_lines(few.path(), "builds")? - before,
+    );
     drop(server);
 
     let (server, _, [synced, rendered]) = deliver(realkube, many.path(), 500, 500).await?;
@@ -175,8 +186,8 @@ pub(super) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<Strin
 
     let fetches = chart_fetches(realkube, chart.path()).await?;
     figures.add(
-        "a member's downloads for four upgrades with two digests of a chart",
-        fetches / 2.0,
+        "a member's downloads for an install and three upgrades, with two digests of a chart",
+        fetches,
     );
     Ok(figures.print())
 }
