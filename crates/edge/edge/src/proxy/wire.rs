@@ -97,7 +97,7 @@ pub(super) async fn buffer_within(
         .is_some_and(|encoding| encoding == "gzip")
     {
         let mut plain = Vec::new();
-        let mut decoder = flate2::read::GzDecoder::new(&bytes[..]).take(limit as u64 + 1);
+        let mut decoder = flate2::read::MultiGzDecoder::new(&bytes[..]).take(limit as u64 + 1);
         if decoder.read_to_end(&mut plain).map_err(Failure::unreachable)? > limit {
             return Err(Failure::TooLarge(limit));
         }

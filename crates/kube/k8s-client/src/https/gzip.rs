@@ -1,9 +1,10 @@
-//! Compressed responses. kube-apiserver compresses those above 128 KiB for clients that ask.
+//! Compressed responses. kube-apiserver compresses those above 128 KiB for clients that ask. From 1.37 on, it ends a
+//! gzip member at each flush of a streaming list.
 
 use std::io::Write as _;
 
 use bytes::{Buf as _, Bytes};
-use flate2::write::GzDecoder;
+use flate2::write::MultiGzDecoder;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, Entry};
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;
@@ -33,7 +34,7 @@ pub(super) fn decode(mut response: Response<Body>) -> Response<Body> {
         let decoding = Decoding {
             body,
             input: Bytes::new(),
-            decoder: GzDecoder::new(Vec::new()),
+            decoder: MultiGzDecoder::new(Vec::new()),
         };
         let frames = futures::stream::try_unfold(decoding, Decoding::next);
         Body::new(StreamBody::new(frames))
@@ -43,7 +44,7 @@ pub(super) fn decode(mut response: Response<Body>) -> Response<Body> {
 struct Decoding {
     body: Body,
     input: Bytes,
-    decoder: GzDecoder<Vec<u8>>,
+    decoder: MultiGzDecoder<Vec<u8>>,
 }
 
 impl Decoding {

@@ -87,6 +87,18 @@ async fn responses_are_compressed_unless_the_kubeconfig_says_not_to() {
 }
 
 #[tokio::test]
+async fn every_member_of_a_gzip_stream_is_read() {
+    let members = ["[1,", "", "2,", "3]"].map(|it| gzip(it.as_bytes()));
+    for chunk in [1, members[0].len(), 1 << 20] {
+        let server = serving(members.concat(), chunk).await;
+        assert_eq!(
+            server.client(json!({})).await.get_path("/").await.unwrap(),
+            json!([1, 2, 3])
+        );
+    }
+}
+
+#[tokio::test]
 async fn the_size_limit_counts_decompressed_bytes() {
     let server = serving(gzip(&vec![b' '; 1 << 20]), 1 << 20).await;
     let bounds = Bounds {
