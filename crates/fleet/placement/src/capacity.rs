@@ -170,6 +170,7 @@ impl Used {
 
 /// Returns a pod's effective requests: the larger of its containers' sum and its largest init container, plus its
 /// runtime class overhead. A sidecar (an init container that always restarts) adds to everything that starts after it.
+/// Pod-level requests replace those of the containers.
 fn pod_requests(spec: &Value) -> Amounts {
     let list = |field: &str| spec[field].as_array().into_iter().flatten();
     let (mut running, mut all) = (Amounts::new(), Amounts::new());
@@ -184,6 +185,7 @@ fn pod_requests(spec: &Value) -> Amounts {
             *peak = total.max(*peak);
         }
     }
+    all.extend(parse_amounts(&spec["resources"]["requests"]));
     for (name, amount) in parse_amounts(&spec["overhead"]) {
         *all.entry(name).or_default() += amount;
     }
@@ -235,7 +237,7 @@ pub fn pod_view(pod: &Value) -> Value {
     json!({
         "metadata": {"name": pod["metadata"]["name"], "namespace": pod["metadata"]["namespace"]},
         "spec": {
-            "nodeName": pod["spec"]["nodeName"], "overhead": pod["spec"]["overhead"],
+            "nodeName": pod["spec"]["nodeName"], "overhead": pod["spec"]["overhead"], "resources": pod["spec"]["resources"],
             "containers": containers("containers"), "initContainers": containers("initContainers"),
         },
         "status": {"phase": pod["status"]["phase"]},
@@ -304,6 +306,9 @@ mod tests {
         waiting["spec"]["nodeName"] = Value::Null;
         assert_eq!(capacity(&node("n"), &[done, waiting]), 4);
         let cpu = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
+        let mut pod_level = pod("1", "1Gi");
+        pod_level["spec"]["resources"] = json!({"requests": {"cpu": "7"}});
+        assert_eq!(capacity(&node("n"), &[pod_level]), 1);
         let mut sidecar = cpu("2");
         sidecar["restartPolicy"] = json!("Always");
         let mut large = pod("1", "1Gi");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use fleet_api::apps::Manifest;
 use fleet_api::apps::{FeedInventory, Subscription};
 use fleet_api::{annotations, apps, labels, reasons, stateful};
+use machinery::json::items;
 use machinery::meta::{self, OwnerReference};
 use machinery::quantity::Quantity;
 use serde_json::{Map, Value, json};
@@ -176,40 +177,36 @@ pub fn requirements(pod: &Value) -> Result<Value, String> {
 
 type Amounts = BTreeMap<String, Quantity>;
 
-/// Sums the resources of the containers, which run together. Init containers run first, one at a time, so the largest
-/// only sets a lower bound: two 256Mi containers need 512Mi, or 1Gi with a 1Gi init container.
+/// Returns a pod's effective resources. Containers and sidecars run together, so two of 256Mi need 512Mi. Any other init
+/// container runs beside only the sidecars before it. Pod-level `resources` replace those sums.
 fn resources(pod: &Value) -> Result<Value, String> {
-    let (mut requests, mut limits) = (Amounts::new(), Amounts::new());
-    for container in pod["containers"].as_array().into_iter().flatten() {
-        let (container_requests, container_limits) = container_resources(container)?;
-        for (sum, amounts) in [
-            (&mut requests, container_requests),
-            (&mut limits, container_limits),
-        ] {
+    let (mut running, mut peaks) = <([Amounts; 2], [Amounts; 2])>::default();
+    let init = items(&pod["initContainers"]).map(|it| (it, it["restartPolicy"] == "Always"));
+    for (container, keeps_running) in init.chain(items(&pod["containers"]).map(|it| (it, true))) {
+        for ((running, peak), amounts) in running
+            .iter_mut()
+            .zip(&mut peaks)
+            .zip(declared(container, Amounts::new())?)
+        {
             for (name, amount) in amounts {
-                let total = match sum.get(&name) {
+                let total = match running.get(&name) {
                     Some(current) => current
                         .checked_add(&amount)
                         .ok_or_else(|| format!("the total of {name} overflows"))?,
                     None => amount,
                 };
-                sum.insert(name, total);
-            }
-        }
-    }
-    for container in pod["initContainers"].as_array().into_iter().flatten() {
-        let (container_requests, container_limits) = container_resources(container)?;
-        for (largest, amounts) in [
-            (&mut requests, container_requests),
-            (&mut limits, container_limits),
-        ] {
-            for (name, amount) in amounts {
-                if largest.get(&name).is_none_or(|current| *current < amount) {
-                    largest.insert(name, amount);
+                if keeps_running {
+                    running.insert(name.clone(), total.clone());
+                }
+                if peak.get(&name).is_none_or(|current| *current < total) {
+                    peak.insert(name, total);
                 }
             }
         }
     }
+    let [requests, mut limits] = peaks;
+    let [requests, pod_limits] = declared(pod, requests)?;
+    limits.extend(pod_limits);
     let mut resources = json!({});
     for (field, amounts) in [("requests", requests), ("limits", limits)] {
         if !amounts.is_empty() {
@@ -222,10 +219,10 @@ fn resources(pod: &Value) -> Result<Value, String> {
     Ok(resources)
 }
 
-/// Returns a container's requests and limits. A missing request defaults to the limit.
-fn container_resources(container: &Value) -> Result<(Amounts, Amounts), String> {
+/// Returns the requests and limits of a container or pod. A missing request is taken from `requests`, or else is the limit.
+fn declared(spec: &Value, mut requests: Amounts) -> Result<[Amounts; 2], String> {
     let read = |field: &str| -> Result<Amounts, String> {
-        let amounts = container["resources"][field].as_object().into_iter().flatten();
+        let amounts = spec["resources"][field].as_object().into_iter().flatten();
         amounts
             .map(|(name, amount)| {
                 let amount =
@@ -234,11 +231,12 @@ fn container_resources(container: &Value) -> Result<(Amounts, Amounts), String> 
             })
             .collect()
     };
-    let (mut requests, limits) = (read("requests")?, read("limits")?);
+    requests.extend(read("requests")?);
+    let limits = read("limits")?;
     for (name, amount) in &limits {
         requests.entry(name.clone()).or_insert_with(|| amount.clone());
     }
-    Ok((requests, limits))
+    Ok([requests, limits])
 }
 
 #[cfg(test)]
@@ -251,6 +249,32 @@ mod tests {
 
     fn requirements_for(containers: &[Value], init: &[Value]) -> Value {
         requirements(&json!({"containers": containers, "initContainers": init})).unwrap()
+    }
+
+    #[test]
+    fn counts_sidecars_and_pod_level_resources() {
+        let cpu = |count: u8| format!("resources: {{requests: {{cpu: {count}}}}}");
+        let (main, sidecar) = (
+            format!("containers: [{{{}}}]", cpu(1)),
+            format!("{{restartPolicy: Always, {}}}", cpu(2)),
+        );
+        for (pod, expected) in [
+            (format!("{main}, initContainers: [{sidecar}]"), "3"),
+            (
+                format!("{main}, initContainers: [{sidecar}, {{{}}}]", cpu(4)),
+                "6",
+            ),
+            (
+                format!("{main}, initContainers: [{{{}}}, {sidecar}]", cpu(4)),
+                "4",
+            ),
+            (format!("{main}, {}", cpu(5)), "5"),
+            (format!("{main}, resources: {{limits: {{cpu: 8}}}}"), "1"),
+            ("containers: [{}], resources: {limits: {cpu: 8}}".to_owned(), "8"),
+        ] {
+            let found = resources(&codec::yaml::parse_one(&format!("{{{pod}}}")).unwrap()).unwrap();
+            assert_eq!(found["requests"]["cpu"], expected, "{pod}");
+        }
     }
 
     #[test]
