@@ -43,6 +43,29 @@ pub fn json_patch_with_defaults(
     Ok(object)
 }
 
+/// Puts back what defaulting dropped from an object: empty values, unknown fields, and the fields and named list items of
+/// features that are disabled in this version of Kubernetes.
+pub fn restore_dropped(defaulted: &mut Value, object: &Value) {
+    match (defaulted, object) {
+        (Value::Object(defaulted), Value::Object(fields)) => {
+            for (key, field) in fields {
+                restore_dropped(defaulted.entry(key).or_insert_with(|| field.clone()), field);
+            }
+        }
+        (Value::Array(defaulted), Value::Array(items)) => {
+            for (index, item) in items.iter().enumerate() {
+                if defaulted.len() < items.len()
+                    && defaulted.get(index).is_none_or(|it| it["name"] != item["name"])
+                {
+                    defaulted.insert(index, item.clone());
+                }
+                restore_dropped(&mut defaulted[index], item);
+            }
+        }
+        _ => {}
+    }
+}
+
 /// Copying a missing field does not fail in Kubernetes: it writes null.
 fn lacks_source(object: &Value, operation: &Value) -> bool {
     operation["from"]

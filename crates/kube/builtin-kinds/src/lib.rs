@@ -48,7 +48,7 @@ pub use pod::subresources as pod_parts;
 pub use problems::Problems;
 
 pub use custom::CUSTOM;
-pub use defaulted_patch::json_patch_with_defaults;
+pub use defaulted_patch::{json_patch_with_defaults, restore_dropped};
 pub use defaults::{at_mut, default_field, default_object, field_mut, items_mut, list_mut, set_field};
 
 /// Which changes count as a new generation.

@@ -32,23 +32,27 @@ pub(crate) fn defaulted(object: &Value) -> Value {
     if let Some(spec) = filled.get_mut("spec") {
         builtin_kinds::default_object(spec, extra);
     }
-    restore_dropped(&mut filled, object);
+    builtin_kinds::restore_dropped(&mut filled, object);
     filled
 }
 
-/// Puts back what normalization drops, such as `annotations: {}`.
-fn restore_dropped(filled: &mut Value, object: &Value) {
-    match (filled, object) {
-        (Value::Object(filled), Value::Object(fields)) => {
-            for (key, field) in fields {
-                restore_dropped(filled.entry(key).or_insert_with(|| field.clone()), field);
-            }
-        }
-        (Value::Array(filled), Value::Array(items)) => {
-            for (filled, item) in filled.iter_mut().zip(items) {
-                restore_dropped(filled, item);
-            }
-        }
-        _ => {}
-    }
+#[test]
+fn a_patch_of_a_default_keeps_the_fields_of_a_newer_kubernetes() {
+    let deployment = |resources: &str, tag: u8| {
+        let text = format!(
+            "{{apiVersion: apps/v1, kind: Deployment, spec: {{template: {{spec: {{future: 1, \
+             containers: [{{name: c, {resources} volumeMounts: [{{name: model, mountPath: /{tag}}}, {{name: conf, mountPath: /c}}]}}], \
+             volumes: [{{name: conf, configMap: {{name: c}}}}, {{name: model, image: {{reference: 'm:{tag}'}}}}]}}}}}}}}"
+        );
+        codec::yaml::parse_one(&text).unwrap()
+    };
+    let (object, pod) = (deployment("", 1), "/spec/template/spec");
+    let patch = json!([
+        {"op": "add", "path": format!("{pod}/containers/0/resources/limits"), "value": {"cpu": 1}},
+        {"op": "replace", "path": format!("{pod}/volumes/1/image/reference"), "value": "m:2"},
+        {"op": "test", "path": format!("{pod}/containers/0/volumeMounts/0/name"), "value": "model"},
+        {"op": "replace", "path": format!("{pod}/containers/0/volumeMounts/0/mountPath"), "value": "/2"},
+    ]);
+    let patched = builtin_kinds::json_patch_with_defaults(&object, &patch, || defaulted(&object));
+    assert_eq!(patched.unwrap(), deployment("resources: {limits: {cpu: 1}},", 2));
 }
