@@ -277,7 +277,15 @@ fn certificates(snapshot: &Snapshot<'_>) -> Findings {
     let foreign = snapshot
         .is_serving_foreign
         .then(|| (Verdict::Problem, format!("the serving certificate {FOREIGN}")));
-    found.chain(foreign).collect()
+    let pods = snapshot.pods().filter(|pod| {
+        let mut sources = items(&pod["spec"]["volumes"]).flat_map(|it| items(&it["projected"]["sources"]));
+        sources.any(|it| it["podCertificate"].is_object())
+    });
+    let pods = pods.map(|pod| {
+        let cause = "has a podCertificate volume, whose signer must issue a new certificate after a reboot";
+        (Verdict::Problem, format!("{} {cause}", pod_name(&pod)))
+    });
+    found.chain(foreign).chain(pods).collect()
 }
 
 fn clients(snapshot: &Snapshot<'_>) -> Findings {
@@ -419,6 +427,10 @@ mod tests {
             (
                 json!({"pod": {"spec": {"volumes": [{"image": {"reference": "web:2"}}]}}}),
                 "Problem images: pod shop/p needs the image web:2",
+            ),
+            (
+                json!({"pod": {"spec": {"volumes": [{"projected": {"sources": [{"podCertificate": {}}]}}]}}}),
+                "Problem certificates: pod shop/p has a podCertificate volume",
             ),
             (listing(51), "Problem images"),
             (listing(50), "Unknown images"),

@@ -92,22 +92,28 @@ impl Access {
         Ok(user)
     }
 
-    pub(super) async fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Result<(), ApiError> {
-        let key = format!("{user:?} {attributes:?}");
-        if self.allowed.get(&key).is_none() {
-            let decision = AccessReviewer::review(&self.reviews, user, attributes).await?;
-            if !decision.is_allowed() {
-                return Err(attributes.forbidden(user, &decision.reason));
-            }
-            self.allowed.put(&key, ());
+    /// Requires any one of the permissions. A refusal names the last.
+    pub(super) async fn authorize(&self, user: &UserInfo, any_of: &[Attributes]) -> Result<(), ApiError> {
+        let key = format!("{user:?} {any_of:?}");
+        if self.allowed.get(&key).is_some() {
+            return Ok(());
         }
-        Ok(())
+        let mut refusal = ApiError::new(Reason::Forbidden, "no permission covers this request");
+        for attributes in any_of {
+            let decision = AccessReviewer::review(&self.reviews, user, attributes).await?;
+            if decision.is_allowed() {
+                self.allowed.put(&key, ());
+                return Ok(());
+            }
+            refusal = attributes.forbidden(user, &decision.reason);
+        }
+        Err(refusal)
     }
 }
 
-/// The permission that a request needs (<https://kubernetes.io/docs/reference/access-authn-authz/kubelet-authn-authz/>).
-/// Whatever is not plainly a read of metrics, stats or logs needs `nodes/proxy`, and an upgrade is never a read.
-pub(super) fn attributes<B>(request: &Request<B>, node: &str) -> Attributes {
+/// The permissions of which a request needs one (<https://kubernetes.io/docs/reference/access-authn-authz/kubelet-authn-authz/>).
+/// A path that could resolve to another needs `nodes/proxy`, and an upgrade is never a read.
+pub(super) fn attributes<B>(request: &Request<B>, node: &str) -> Vec<Attributes> {
     let verb = match *request.method() {
         _ if kube_http::relay::requested_upgrade(request.headers()).is_some() => "create",
         Method::GET | Method::HEAD => "get",
@@ -117,14 +123,20 @@ pub(super) fn attributes<B>(request: &Request<B>, node: &str) -> Attributes {
         _ => "create",
     };
     let path = request.uri().path();
-    let resource = match path.split('/').nth(1) {
-        _ if path.contains("..") || path.contains('%') => "nodes/proxy",
-        Some("metrics") => "nodes/metrics",
-        Some("stats") => "nodes/stats",
-        Some("logs") => "nodes/log",
-        Some(_) | None => "nodes/proxy",
+    let resources: &[&str] = match path.split('/').nth(1) {
+        _ if path.contains("..") || path.contains('%') => &["nodes/proxy"],
+        Some("metrics") => &["nodes/metrics"],
+        Some("stats") => &["nodes/stats"],
+        Some("logs") => &["nodes/log"],
+        Some("pods" | "runningpods") => &["nodes/pods", "nodes/proxy"],
+        Some("healthz") => &["nodes/healthz", "nodes/proxy"],
+        Some("configz") => &["nodes/configz", "nodes/proxy"],
+        Some(_) | None => &["nodes/proxy"],
     };
-    Attributes::resource(verb, "", resource, "", node)
+    resources
+        .iter()
+        .map(|it| Attributes::resource(verb, "", it, "", node))
+        .collect()
 }
 
 fn unauthorized(why: impl std::fmt::Display) -> ApiError {
@@ -159,10 +171,19 @@ mod tests {
 
     #[test]
     fn only_plain_reads_get_by_with_less_than_nodes_proxy() {
-        for (method, path, upgrade, verb, resource) in [
+        for (method, path, upgrade, verb, resources) in [
             ("GET", "/metrics/cadvisor?x=%20", false, "get", "nodes/metrics"),
             ("HEAD", "/stats/summary", false, "get", "nodes/stats"),
             ("GET", "/logs/", false, "get", "nodes/log"),
+            ("GET", "/pods", false, "get", "nodes/pods nodes/proxy"),
+            (
+                "GET",
+                "/healthz/syncloop",
+                false,
+                "get",
+                "nodes/healthz nodes/proxy",
+            ),
+            ("GET", "/configz", false, "get", "nodes/configz nodes/proxy"),
             ("GET", "/metricsx", false, "get", "nodes/proxy"),
             ("GET", "/metrics/../pods", false, "get", "nodes/proxy"),
             ("GET", "/metrics/%2e%2e/pods", false, "get", "nodes/proxy"),
@@ -175,7 +196,11 @@ mod tests {
                     .header("connection", "Upgrade")
                     .header("upgrade", "websocket");
             }
-            let expected = Attributes::resource(verb, "", resource, "", "n1");
+            let expected = Vec::from_iter(
+                resources
+                    .split(' ')
+                    .map(|it| Attributes::resource(verb, "", it, "", "n1")),
+            );
             assert_eq!(attributes(&request.body(()).unwrap(), "n1"), expected, "{path}");
         }
     }
