@@ -122,6 +122,23 @@ pub fn negotiate(accept: &str, offer: Offer) -> Result<Accepted, ApiError> {
         .ok_or_else(|| not_acceptable(offer))
 }
 
+/// Like [`negotiate`], for objects that may come from a newer Kubernetes. Protobuf would lose their new fields, so it is
+/// chosen only for a client that accepts that form in nothing else.
+///
+/// # Errors
+/// 406 if no offer is acceptable.
+pub fn negotiate_lossless(accept: &str, offer: Offer) -> Result<Accepted, ApiError> {
+    let best = negotiate(accept, offer)?;
+    let other = negotiate(
+        accept,
+        Offer {
+            protobuf: false,
+            ..offer
+        },
+    );
+    Ok(other.ok().filter(|it| it.form == best.form).unwrap_or(best))
+}
+
 /// Picks one of the `offered` media types. The first is the default.
 ///
 /// # Errors
@@ -234,6 +251,30 @@ pub(crate) fn accepts_gzip(header: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn protobuf_is_the_last_choice_for_newer_objects() {
+        let offer = Offer {
+            protobuf: true,
+            forms: true,
+        };
+        for (rest, expected) in [
+            (",application/json", Encoding::Json),
+            (", */*", Encoding::Json),
+            ("", Encoding::Protobuf),
+            (
+                ";as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json",
+                Encoding::Protobuf,
+            ),
+        ] {
+            let accept = format!("{}{rest}", Encoding::Protobuf.content_type());
+            assert_eq!(
+                negotiate_lossless(&accept, offer).unwrap().encoding,
+                expected,
+                "{accept}"
+            );
+        }
+    }
 
     #[test]
     fn follows_the_accept_header() {

@@ -70,12 +70,7 @@ pub async fn check_version(hub: &Hub) -> Result<(), Error> {
 }
 
 fn is_too_old(version: &str) -> bool {
-    let minor = version
-        .strip_prefix("v1.")
-        .and_then(|rest| rest.split('.').next());
-    minor
-        .and_then(|minor| minor.parse::<u32>().ok())
-        .is_some_and(|minor| minor < MIN_KUBERNETES_MINOR)
+    machinery::builtin::minor_version(version).is_some_and(|minor| minor < MIN_KUBERNETES_MINOR)
 }
 
 fn host(url: &Uri) -> &str {

@@ -19,8 +19,6 @@ use super::identity::Credential;
 use super::wire::{self, Failure};
 use super::{Answer, Call, Proxy};
 
-/// The Kubernetes minor version of the built-in protobuf schema.
-const SCHEMA_MINOR: u32 = 34;
 /// What tells the variants of a document apart in `Accept` and `Content-Type`, the most specific first.
 const VARIANTS: [&str; 3] = ["v=v2;as=APIGroupDiscoveryList", "protobuf", "json"];
 
@@ -109,7 +107,7 @@ impl Proxy {
 
     /// Whether the cloud's objects may have fields that the protobuf schema lacks.
     pub(super) fn cloud_may_be_newer(&self) -> bool {
-        !(1..=SCHEMA_MINOR).contains(&self.inputs.cloud_minor.load(Ordering::Relaxed))
+        !(1..=machinery::builtin::MINOR).contains(&self.inputs.cloud_minor.load(Ordering::Relaxed))
     }
 
     /// Reads the cloud's version whenever it comes online, and hourly.

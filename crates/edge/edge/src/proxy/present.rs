@@ -8,7 +8,7 @@ use edge_policy::filter::{Filter, FilterSet, Outcome, Topology};
 use edge_policy::scope::Scope;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
-use kube_http::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
+use kube_http::negotiate::{Accepted, Encoding, Form, Offer, negotiate, negotiate_lossless};
 use kube_http::present::{Presenter, frame, json_frame, partial};
 use kube_http::table::{IncludeObject, Subject};
 use kube_http::{Body, respond};
@@ -59,6 +59,11 @@ impl Proxy {
     /// # Errors
     /// 406 if the client accepts nothing that can be produced.
     pub(super) fn view(self: &Arc<Self>, call: &Call, is_list: bool) -> Result<View, ApiError> {
+        let negotiate = if self.cloud_may_be_newer() {
+            negotiate_lossless
+        } else {
+            negotiate
+        };
         let choose = |protobuf| {
             negotiate(
                 call.header(ACCEPT),
@@ -74,12 +79,6 @@ impl Proxy {
                 .is_some_and(|resource| codec::protobuf::supports(&resource.api_version(), resource.kind));
             if accepted.form == Form::Object && !has_protobuf {
                 accepted = choose(false)?;
-            } else if self.cloud_may_be_newer() {
-                // Protobuf is written by a built-in schema and would lose newer fields.
-                accepted = choose(false)
-                    .ok()
-                    .filter(|json| json.form == accepted.form)
-                    .unwrap_or(accepted);
             }
         }
         accepted.check_shape(is_list)?;

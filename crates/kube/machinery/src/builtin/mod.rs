@@ -13,3 +13,16 @@ pub use resources::{Resource, Subresource, group_versions, resource, resource_of
 pub use types::schema;
 
 pub(crate) use types::{Body, Field, Library, Plain, Shape, TypeDef, default_value};
+
+/// The minor version of Kubernetes that these tables describe.
+pub const MINOR: u32 = 34;
+
+/// Returns the minor version of a `gitVersion` such as `v1.36.2-eks-1a2b`.
+pub fn minor_version(git_version: &str) -> Option<u32> {
+    git_version.strip_prefix("v1.")?.split('.').next()?.parse().ok()
+}
+
+/// Returns whether an API group is one of those in the tables.
+pub fn is_group(group: &str) -> bool {
+    resources().iter().any(|it| it.group == group)
+}

@@ -30,7 +30,7 @@ use http::{HeaderMap, Method, Request, Response};
 use k8s_client::{Cache, CacheOptions, CancellationToken, Client};
 use kube_http::error::{no_such_path, no_such_verb};
 use kube_http::kinds::Kind;
-use kube_http::negotiate::{Accepted, Encoding, Form, Offer, negotiate};
+use kube_http::negotiate::{Accepted, Encoding, Form, Offer, negotiate_lossless};
 use kube_http::present::Presenter;
 use kube_http::table::Subject;
 use kube_http::{Body, GroupHandler, RequestInfo, UserInfo, respond};
@@ -224,7 +224,7 @@ fn accepted(headers: &HeaderMap, protobuf: bool) -> Result<Accepted, ApiError> {
     let accept = headers
         .get(http::header::ACCEPT)
         .and_then(|value| value.to_str().ok());
-    negotiate(
+    negotiate_lossless(
         accept.unwrap_or_default(),
         Offer {
             protobuf,
