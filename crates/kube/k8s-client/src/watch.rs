@@ -151,6 +151,10 @@ impl WatchStream {
         }
     }
 
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.deadline.is_some_and(|it| it <= Instant::now())
+    }
+
     /// Waits for the next event, or returns `None` when the server or the deadline ends the stream cleanly. An error
     /// ends the stream. This is cancellation safe.
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {

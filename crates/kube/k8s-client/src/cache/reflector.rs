@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{io, iter};
 
-use clock::Backoff;
+use clock::{Backoff, RwLockExt as _};
 use machinery::ApiResource;
 use runtime::Chain;
 use serde_json::Value;
@@ -80,6 +80,9 @@ enum Step {
     List,
     /// Watch from a resource version, after a list or a finished watch.
     Watch { resource_version: String },
+    /// Check a resource version after an interruption. A server that was restored from a snapshot meanwhile would accept a
+    /// watch from it, and never report what it has lost.
+    Verify { resource_version: String },
 }
 
 /// The failures since the last successful watch. A list does not reset them, or a failing watch would cause immediate
@@ -118,6 +121,14 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
                     Err(error) => (Step::List, Err(error)),
                 },
                 Step::Watch { resource_version } => self.watch(resource_version, &mut failures).await,
+                Step::Verify { resource_version } => match self.can_resume(&resource_version).await {
+                    Ok(true) => (Step::Watch { resource_version }, Ok(())),
+                    Ok(false) => (Step::List, Ok(())),
+                    Err(error) if error.api().is_some_and(|it| it.code == 429) => {
+                        (Step::Verify { resource_version }, Err(error))
+                    }
+                    Err(error) => (next_step(&error, resource_version), Err(error)),
+                },
             };
             match result {
                 Ok(()) => {}
@@ -161,15 +172,38 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         }
     }
 
-    /// Replaces all objects and returns the resource version to watch from.
-    async fn list(&self) -> Result<String, Error> {
-        let options = ListOptions {
+    fn list_options(&self) -> ListOptions {
+        ListOptions {
             label_selector: self.options.label_selector.clone(),
             field_selector: self.options.field_selector.clone(),
             omit: self.options.omit,
             ..ListOptions::default()
+        }
+    }
+
+    /// Lists the objects' metadata, and returns whether a watch from `resource_version` will deliver every difference.
+    async fn can_resume(&self, resource_version: &str) -> Result<bool, Error> {
+        let (namespace, options) = (self.options.namespace.as_deref(), self.list_options());
+        let entry = |object: Value| (ObjectKey::from_object(&object), parse_revision(&object));
+        let client = self.client.clone().with_metadata_lists();
+        let (listed, latest) = client
+            .list_mapped(&self.resource, namespace, &options, entry)
+            .await?;
+        let (cached, cursor) = (self.store.objects.read_locked(), resource_version.parse().ok());
+        let is_same_or_later = |(key, revision): &(ObjectKey, Option<u64>)| {
+            let known = cached.get(key).and_then(|it| it.revision);
+            *revision == known || *revision > known.max(cursor)
         };
-        let namespace = self.options.namespace.as_deref();
+        // A deletion cannot be told from a lost creation.
+        let remaining = listed.iter().filter(|it| cached.contains_key(&it.0)).count();
+        Ok(!is_older(latest.parse().ok(), cursor)
+            && remaining == cached.len()
+            && listed.iter().all(is_same_or_later))
+    }
+
+    /// Replaces all objects and returns the resource version to watch from.
+    async fn list(&self) -> Result<String, Error> {
+        let (namespace, options) = (self.options.namespace.as_deref(), self.list_options());
         let entry = |object: Value| (ObjectKey::from_object(&object), self.builder.entry(object));
         let (entries, resource_version) = self
             .client
@@ -226,10 +260,11 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             *failures = Failures::new();
         }
         match result {
+            // The server has not ended the watch on time, so the connection was lost.
+            Ok(()) if stream.has_timed_out() => (Step::Verify { resource_version }, result),
             Ok(()) if has_worked => (Step::Watch { resource_version }, result),
-            // A broken stream does not invalidate its resource version.
             Err(Error::Transport { .. }) if has_worked && !resource_version.is_empty() => {
-                (Step::Watch { resource_version }, result)
+                (Step::Verify { resource_version }, result)
             }
             Err(error) => (next_step(&error, resource_version), Err(error)),
             Ok(()) => {
@@ -294,10 +329,12 @@ fn next_step(error: &Error, resource_version: String) -> Step {
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused);
     let is_throttled = error.api().is_some_and(|status| status.code == 429);
-    if (is_refused || is_throttled) && !resource_version.is_empty() {
-        Step::Watch { resource_version }
-    } else {
+    if resource_version.is_empty() || !(is_refused || is_throttled) {
         Step::List
+    } else if is_refused {
+        Step::Verify { resource_version }
+    } else {
+        Step::Watch { resource_version }
     }
 }
 

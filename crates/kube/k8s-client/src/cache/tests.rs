@@ -48,6 +48,10 @@ async fn resumes_a_broken_watch() {
     let fake = Fake::default();
     fake.reply(json_response(&list("5", vec![])));
     let first = fake.stream();
+    fake.reply(json_response(&list(
+        "13",
+        vec![object("a", "x", "9"), object("a", "z", "13")],
+    )));
     let second = fake.stream();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     let mut changes = cache.subscribe();
@@ -58,7 +62,7 @@ async fn resumes_a_broken_watch() {
     second.event("ADDED", &object("a", "z", "13"));
     assert_eq!(changes.next().await.key.name, "z");
     let requests = fake.requests();
-    assert!(requests[2].contains("resourceVersion=12"), "{requests:?}");
+    assert!(requests[3].contains("resourceVersion=12"), "{requests:?}");
     assert_eq!(names(&cache), ["a/x", "a/z"]);
 }
 

@@ -26,9 +26,9 @@ async fn requests(fake: &Fake, count: usize) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
+async fn lists_again_after_any_watch_error_but_429() {
     type Failure = fn(&Fake);
-    let cases: [(&str, Failure, bool); 8] = [
+    let cases: [(&str, Failure, bool); 7] = [
         ("504", |it| it.reply(status_response(504, "Timeout")), true),
         ("500", |it| it.reply(status_response(500, "InternalError")), true),
         (
@@ -42,7 +42,6 @@ async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
         ("unknown event", |it| it.stream().event("NEW", &json!({})), true),
         ("ends at once", |it| drop(it.stream()), true),
         ("unreachable", |it| it.fail(io::ErrorKind::HostUnreachable), true),
-        ("refused", |it| it.fail(io::ErrorKind::ConnectionRefused), false),
         (
             "429",
             |it| it.reply(status_response(429, "TooManyRequests")),
@@ -59,6 +58,39 @@ async fn lists_again_after_any_watch_error_but_a_refused_connection_and_429() {
             lists,
             "{case}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_watch_resumes_unless_the_server_may_have_been_restored() {
+    let pod = |name, version| object("a", name, version);
+    for (case, latest, items, resumes) in [
+        ("unchanged", "5", vec![pod("x", "3")], true),
+        ("later writes", "9", vec![pod("x", "7"), pod("y", "8")], true),
+        ("behind", "4", vec![pod("x", "3")], false),
+        ("a lost update", "9", vec![pod("x", "2")], false),
+        ("another update", "9", vec![pod("x", "4")], false),
+        ("a lost creation", "9", vec![], false),
+        ("a lost deletion", "9", vec![pod("x", "3"), pod("y", "1")], false),
+    ] {
+        for is_silent in [false, true] {
+            let fake = Fake::default();
+            list(&fake, "", &[pod("x", "3")]);
+            let _stream = is_silent.then(|| fake.stream());
+            if !is_silent {
+                fake.fail(io::ErrorKind::ConnectionRefused);
+            }
+            fake.reply(json_response(
+                &json!({"metadata": {"resourceVersion": latest}, "items": items}),
+            ));
+            let _cache = start(&fake);
+            tokio::time::sleep(WATCH_TIMEOUT + Duration::from_secs(30)).await;
+            assert_eq!(
+                fake.requests()[3].contains("resourceVersion=5"),
+                resumes,
+                "{case}"
+            );
+        }
     }
 }
 
@@ -90,6 +122,7 @@ async fn a_cache_that_keeps_failing_warns_once_and_is_not_ready_until_it_recover
     for _ in 0..14 {
         fake.fail(io::ErrorKind::ConnectionRefused);
     }
+    list(&fake, "", &[object("a", "x", "3")]);
     let _stream = fake.stream();
     let (cache, started) = (start(&fake), Instant::now());
     cache.ready().await;
@@ -204,7 +237,7 @@ async fn a_refused_connection_is_recognized_through_the_real_transport() {
         .await
         .unwrap_err();
     assert!(
-        matches!(next_step(&error, "5".to_owned()), Step::Watch { .. }),
+        matches!(next_step(&error, "5".to_owned()), Step::Verify { .. }),
         "{error:?}"
     );
 }
