@@ -23,6 +23,20 @@ pub struct HubState {
     pub leases: Vec<Value>,
 }
 
+pub(super) fn not_installed() -> Problem {
+    let cause = "the API group proxies.clusternet.io is not served, so statuses may be stale; install the chart again, or apply `tombolo install`";
+    Problem {
+        causes: vec![cause.to_owned()],
+        ..Problem::new(
+            Severity::Error,
+            "HubNotInstalled",
+            "Hub",
+            Vec::new(),
+            "the hub is not installed".to_owned(),
+        )
+    }
+}
+
 pub(super) fn check(hub: &HubState, now: Timestamp, problems: &mut Vec<Problem>) {
     let mut add = |reason, summary: &str, cause: &str| {
         problems.push(Problem {

@@ -62,6 +62,8 @@ pub struct Snapshot {
     pub clusters: Option<Vec<Arc<Value>>>,
     /// The IDs of the clusters whose tunnel is connected; `None` if unknown.
     pub tunnels: Option<BTreeSet<String>>,
+    /// Whether clusters need tunnels, and the API that accepts them is not served.
+    pub is_hub_missing: bool,
     /// ClusterRegistrationRequests.
     pub requests: Vec<Arc<Value>>,
     pub pedia_clusters: Vec<Arc<Value>>,
@@ -122,6 +124,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
             bound.map(|cluster| (qualified_name(cluster), cluster)).collect()
         }
     };
+    problems.extend(snapshot.is_hub_missing.then(hub::not_installed));
     hub::check(&snapshot.hub, snapshot.now, &mut problems);
     let counts = clusters::check_members(&covered, snapshot.tunnels.as_ref(), &mut problems);
     clusters::check_warnings(&covered, &mut problems);

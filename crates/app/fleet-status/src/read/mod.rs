@@ -162,6 +162,7 @@ pub async fn read_snapshot(
     {
         match fleet_client::clusters::tunnels(lister).await {
             Ok(tunnels) => snapshot.tunnels = Some(tunnels),
+            Err(error) if error.is_not_found() && is_hub_missing(hub).await => snapshot.is_hub_missing = true,
             Err(error) => reader.skipped.push(format!("tunnels ({})", Chain(&error))),
         }
     }
@@ -177,6 +178,15 @@ pub async fn read_snapshot(
     }
     snapshot.skipped = reader.skipped;
     Ok(snapshot)
+}
+
+/// Reads discovery, because Clusternet's hub does not list its tunnels.
+async fn is_hub_missing(hub: &Hub) -> bool {
+    let path = format!("/apis/{}", fleet_api::proxies::SOCKETS.api_version());
+    hub.client
+        .get_path(&path)
+        .await
+        .is_err_and(|it| it.is_not_found())
 }
 
 fn nothing_to_read_error(hub: &Hub, skipped: &[String]) -> Error {
