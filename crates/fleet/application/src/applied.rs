@@ -153,11 +153,7 @@ pub(crate) fn to_ref(resource: ApiResource, feed: &Feed) -> ObjectRef {
 /// Returns the resource and name under which the hub stores an object.
 pub fn locate(discovery: &ApiDiscovery, feed: &Feed) -> Result<ObjectRef, Error> {
     Ok(to_ref(
-        for_object(
-            discovery,
-            &meta::gvk(&feed.to_value()),
-            !feed.namespace.is_empty(),
-        )?,
+        for_object(discovery, &feed.to_value(), !feed.namespace.is_empty())?,
         feed,
     ))
 }

@@ -21,7 +21,7 @@ use crate::history::{Recorder, observe};
 use crate::hold::{self, Hold, PlannedWrites};
 use crate::observer::{Event, Observer};
 use crate::ownership::Fence;
-use crate::subscription::SubscriptionArgs;
+use crate::subscription::{SubscriptionArgs, for_recipients};
 use crate::write::{Tracking, WriteResult, comparable_content, write};
 use crate::{DryRunMode, Error};
 use fleet_client::Hub;
@@ -72,6 +72,7 @@ pub(crate) async fn apply_from(
     let hub = &hub.for_application_if(name);
     let all = resolve(&hub.discover().await?, &hub.scope, objects);
     let mut failures = Failures::default();
+    let hub = &for_recipients(hub, options.subscribe.as_ref(), &all);
     let confinement = Confinement::read(hub, name).await?;
     let all = confinement.skip_namespaces(all);
     confinement.check(&all, options.subscribe.as_ref()).await?;

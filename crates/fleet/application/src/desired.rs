@@ -63,7 +63,7 @@ impl DesiredObject {
             (_, None) => {
                 let has_namespace = !meta::namespace(&object).is_empty()
                     || scope.is_explicit() && !gvk.kind.starts_with("Cluster");
-                for_object(discovery, &gvk, has_namespace)?
+                for_object(discovery, &object, has_namespace)?
             }
         };
         fleet_api::run::name_job(&mut object);
@@ -129,7 +129,7 @@ impl DesiredObject {
 
     /// Validates the object against the CRD in its files, which the hub does not have during a dry run.
     pub fn validate_locally(&self, hub: &Hub) -> Result<(), Error> {
-        let skipped = meta::annotation(&self.object, fleet_api::annotations::SKIP_VALIDATING) == Some("true");
+        let skipped = hub::shadow::skips_validation(&self.object);
         let crd = self.crd.as_ref().filter(|_| !skipped);
         // An unreadable CRD is reported separately.
         let kind = crd.and_then(|crd| hub::shadow::kind_of_template(crd, &meta::gvk(&self.object).version));

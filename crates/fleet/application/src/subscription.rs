@@ -105,6 +105,34 @@ pub struct SubscriptionArgs {
     pub source_metadata: Option<Value>,
 }
 
+/// Returns a connection whose templates are validated for the clusters that will get them: those of the new selector, or of a
+/// Subscription in the files that lists all of them.
+pub(crate) fn for_recipients(
+    hub: &Hub,
+    subscribe: Option<&SubscriptionArgs>,
+    files: &[Result<DesiredObject, Error>],
+) -> Hub {
+    let planned = match subscribe {
+        Some(subscribe) => subscribe.desired(None, &[]).ok().map(|it| it.0),
+        None => {
+            let templates = || {
+                files
+                    .iter()
+                    .flatten()
+                    .filter(|it| applied::is_template(&it.resource))
+            };
+            let lists_all = |it: &&DesiredObject| {
+                it.resource == SUBSCRIPTIONS
+                    && templates().all(|template| {
+                        Subscription::view(&it.object).has_feed(&Feed::from_object(&template.object))
+                    })
+            };
+            files.iter().flatten().find(lists_all).cloned()
+        }
+    };
+    planned.map_or_else(|| hub.clone(), |it| hub.for_planned(&it.object))
+}
+
 impl SubscriptionArgs {
     fn error(&self, problem: Problem) -> Error {
         let name = self.name.clone();

@@ -10,8 +10,10 @@ pub const KUBECTL_LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-confi
 pub const OWNED_BY_DESCRIPTION: &str = "apps.clusternet.io/owned-by-description";
 /// Why a Manifest or HelmChart cannot be deleted now.
 pub const FEED_PROTECTION: &str = "apps.clusternet.io/feed-protection";
-/// On an object sent to the shadow API: `true` skips the dry run on the hub.
+/// On an object sent to the shadow API: `true` skips its validation.
 pub const SKIP_VALIDATING: &str = "apps.clusternet.io/skip-validating";
+/// `true` lets a Subscription's kubeconfig create the ServiceAccount of `argocd cluster add`.
+pub const ALLOW_ARGOCD_MANAGER: &str = "apps.tombolo.io/allow-argocd-manager";
 /// `true` marks a Base as its namespace's default init workload.
 pub const IS_DEFAULT_CLUSTER_INIT: &str = "apps.clusternet.io/is-default-cluster-init";
 /// On a ManagedCluster: the Base that is its init workload.

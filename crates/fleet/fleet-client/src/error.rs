@@ -15,6 +15,13 @@ pub enum Error {
     /// The hub does not know the kind.
     #[error("the hub has no resource type {0:?}: `tombolo api-resources` lists them")]
     UnknownType(String),
+    /// An object's kind is misspelt, or is that of a Kubernetes that no connected cluster runs.
+    #[error(
+        "the hub has no resource type {0:?}: `tombolo api-resources` lists them; if a newer Kubernetes has it, annotate the \
+         object with {annotation}=true",
+        annotation = fleet_api::annotations::SKIP_VALIDATING
+    )]
+    UnknownKind(String),
     /// The hub knows the kind, but stores another group's templates under its plural.
     #[error("cannot create templates of {word:?}: the hub stores {plural} of only one API group, {group:?}")]
     PluralTaken {

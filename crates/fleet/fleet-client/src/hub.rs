@@ -20,6 +20,8 @@ use crate::scope::{Namespaces, Scope};
 use crate::teams::Views;
 
 const DEFAULT_DATA_DIR: &str = ".tombolo";
+/// Proxies commonly limit a URL to 8 KiB.
+const MAX_PARAMETER_BYTES: usize = 3_000;
 
 /// The flags and environment variables that select the hub.
 #[derive(Debug, Clone, Default)]
@@ -208,6 +210,20 @@ impl Hub {
                 &id,
                 is_template,
             ),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a connection whose templates are validated for the clusters of a Subscription that is about to be written.
+    #[must_use]
+    pub fn for_planned(&self, subscription: &Value) -> Self {
+        let (key, value) = hub::shadow::planned_parameter(subscription);
+        if value.len() > MAX_PARAMETER_BYTES {
+            return self.clone();
+        }
+        let is_write = |method: &http::Method, path: &str| !method.is_safe() && is_template(method, path);
+        Self {
+            client: self.client.clone().with_parameter(key, &value, is_write),
             ..self.clone()
         }
     }

@@ -367,8 +367,14 @@ pub fn correct_case(discovery: &ApiDiscovery, kind: &Gvk) -> Option<String> {
     discovery.all().find(is_match).map(|it| it.kind.to_string())
 }
 
-/// Like [`by_kind`], and also for a custom kind whose CRD the hub lacks. Its scope is then assumed from `has_namespace`.
-pub fn for_object(discovery: &ApiDiscovery, kind: &Gvk, has_namespace: bool) -> Result<ApiResource, Error> {
+/// Like [`by_kind`], and also for a custom kind whose CRD the hub lacks, or any kind if the object skips validation. Its
+/// scope is then assumed from `has_namespace`.
+pub fn for_object(
+    discovery: &ApiDiscovery,
+    object: &Value,
+    has_namespace: bool,
+) -> Result<ApiResource, Error> {
+    let kind = &machinery::meta::gvk(object);
     match (
         by_kind(discovery, kind),
         hub::shadow::assumed_resource(kind, has_namespace),
@@ -385,6 +391,11 @@ pub fn for_object(discovery: &ApiDiscovery, kind: &Gvk, has_namespace: bool) -> 
                 },
                 ..found
             })
+        }
+        (Err(Error::UnknownType(name)), Some(_))
+            if !hub::shadow::is_custom(kind) && !hub::shadow::skips_validation(object) =>
+        {
+            Err(Error::UnknownKind(name))
         }
         (Err(Error::UnknownType(_)), Some(it)) => Ok(ApiResource {
             plural: format!("{}.{}", it.plural, it.group).into(),

@@ -35,7 +35,7 @@ pub use serve::{PeerConfig, ServeConfig, serve};
 pub use webhook::validate;
 
 use crate::peers::Peers;
-use crate::proxy::Proxy;
+use crate::proxy::{Members, Proxy};
 use crate::shadow::Shadow;
 
 /// The hub. Cheap to clone.
@@ -61,15 +61,17 @@ impl Hub {
     pub fn new(client: Client, env: Env, config: Config, shutdown: CancellationToken) -> Self {
         let config = Arc::new(config);
         let registry = Registry::new(env.clone(), config.tunnel.clone());
+        let members = Arc::new(Members::start(client.clone(), registry.clone()));
         let shadow = Arc::new(Shadow::new(
             client.clone(),
+            Arc::clone(&members),
             env,
             Arc::clone(&config),
             shutdown.clone(),
         ));
         let proxy = Proxy::new(
             Arc::clone(&config),
-            registry.clone(),
+            members,
             client,
             Arc::clone(&shadow),
             shutdown.clone(),

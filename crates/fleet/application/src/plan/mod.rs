@@ -43,7 +43,7 @@ use crate::confinement::Confinement;
 use crate::desired::{DesiredObject, resolve};
 use crate::error::Failures;
 use crate::ownership::Fence;
-use crate::subscription::SubscriptionArgs;
+use crate::subscription::{SubscriptionArgs, for_recipients};
 use crate::write::apply_client_side;
 use crate::{DryRunMode, Error, Unattended, applied};
 
@@ -95,6 +95,7 @@ pub async fn plan(
     let hub = &hub.for_application_if(name);
     let (mut failures, mut edits) = (Failures::default(), Vec::new());
     let all = last_of_each(resolve(&hub.discover().await?, &hub.scope, objects));
+    let hub = &for_recipients(hub, options.subscribe.as_ref(), &all);
     let confinement = Confinement::read(hub, name).await?;
     let all = confinement.skip_namespaces(all);
     if intent == Intent::Apply {

@@ -235,8 +235,7 @@ impl Application<'_> {
         }
         let everywhere = all.values().flatten().count();
         let confinement = Confinement::read(&self.hub, Some(&self.name)).await?;
-        let hub = self
-            .hub
+        let hub = crate::subscription::for_recipients(&self.hub, Some(&self.subscription_args(None)), &[])
             .for_command(&applied::subscriptions(&self.hub, Some(&self.name)).await?);
         let others = checked
             .0

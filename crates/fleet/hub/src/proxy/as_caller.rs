@@ -4,13 +4,12 @@
 //! gets a prefix, so that no name on the hub, such as `system:masters`, has its usual meaning in the member.
 
 use fleet_api::teams::{self, IDENTITY_PREFIX};
-use http::header::{AUTHORIZATION, COOKIE, SEC_WEBSOCKET_PROTOCOL};
+use http::header::{COOKIE, SEC_WEBSOCKET_PROTOCOL};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use kube_http::{Body, RequestInfo, UserInfo};
 use machinery::{ApiError, meta};
 
-use super::{Credentials, Proxy, Target, forward};
-use crate::respond;
+use super::Proxy;
 
 /// The prefix of the WebSocket subprotocol in which browsers send a bearer token.
 const BEARER_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
@@ -29,7 +28,7 @@ impl Proxy {
         let path = path.filter(|_| !info.rest.split('/').any(|it| it == ".."));
         let path = path.ok_or_else(kube_http::error::no_such_path)?;
         let path_and_query = format!("/{}", path.trim_start_matches('/'));
-        let cluster = self.clusters.find(id).await?;
+        let cluster = self.members.clusters.find(id).await?;
         let cluster =
             cluster.ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))?;
         let name = meta::name(&cluster);
@@ -38,24 +37,10 @@ impl Proxy {
                 "cluster {name:?} does not accept the hub's users; an administrator enables that with `tombolo join --teams`"
             )));
         }
-        let destination = Target::Direct { path_and_query }.resolve(id, Some(&cluster))?;
-        let published = self.clusters.published(&cluster).await?;
-        let authorization = published
-            .authorization
-            .ok_or_else(|| respond::bad_gateway(format!("cluster {name:?} has published no token")))?;
-        let mut headers = impersonation(user)?;
-        headers.push((AUTHORIZATION, authorization));
         remove_browser_credentials(request.headers_mut());
-        let call = forward::Call {
-            cluster_id: id,
-            destination: &destination,
-            credentials: &Credentials {
-                identity: None,
-                headers,
-            },
-            ca: destination.tls.then_some(published.ca),
-        };
-        forward::forward(self.transport(), &call, request).await
+        self.members
+            .send(&cluster, path_and_query, impersonation(user)?, request)
+            .await
     }
 }
 
@@ -76,7 +61,7 @@ fn impersonation(user: &UserInfo) -> Result<Vec<(HeaderName, HeaderValue)>, ApiE
         .collect()
 }
 
-/// Removes the credentials that [`forward`] leaves for the applications behind the other proxy paths.
+/// Removes the credentials that [`super::forward`] leaves for the applications behind the other proxy paths.
 fn remove_browser_credentials(headers: &mut HeaderMap) {
     headers.remove(COOKIE);
     let offered = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter();

@@ -7,13 +7,13 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clock::MutexExt as _;
-use fleet_api::clusters::{MANAGED_CLUSTERS, trusted_id};
+use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster, is_ready, trusted_id};
 use fleet_api::kubernetes::{NAMESPACES, SECRETS};
 use fleet_api::labels;
 use fleet_api::names::CHILD_DEPLOYER_SECRET;
 use http::HeaderValue;
 use k8s_client::{Cache, CacheOptions, Client};
-use machinery::{ApiError, Reason, meta};
+use machinery::{ApiError, Reason, builtin, meta};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -60,7 +60,7 @@ impl Clusters {
         }
     }
 
-    pub(crate) async fn find(&self, id: &str) -> Result<Option<Arc<Value>>, ApiError> {
+    async fn synced(&self) -> Result<(), ApiError> {
         let ready = async { tokio::join!(self.cache.ready(), self.namespaces.ready()) };
         tokio::time::timeout(SYNC_TIMEOUT, ready).await.map_err(|_| {
             ApiError::new(
@@ -68,6 +68,35 @@ impl Clusters {
                 "the hub's caches of clusters and namespaces have not synced yet",
             )
         })?;
+        Ok(())
+    }
+
+    /// Returns the clusters that run a newer Kubernetes than the built-in tables describe, by minor version.
+    pub(crate) async fn newer(&self) -> Result<BTreeMap<u32, Vec<Arc<Value>>>, ApiError> {
+        self.synced().await?;
+        let mut found = BTreeMap::<_, Vec<_>>::new();
+        for cluster in self.cache.list() {
+            if let Some(minor) = newer_minor(&cluster)
+                && trusted_id(
+                    &cluster,
+                    self.namespaces.get(None, meta::namespace(&cluster)).as_deref(),
+                )
+                .is_some()
+            {
+                found.entry(minor).or_default().push(cluster);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Waits until a cluster runs a [newer](Self::newer) minor version that is not `known`.
+    pub(crate) async fn await_newer(&self, known: &[u32]) {
+        let mut changes = self.cache.subscribe();
+        while newer_minor(changes.next().await.object()).is_none_or(|it| known.contains(&it)) {}
+    }
+
+    pub(crate) async fn find(&self, id: &str) -> Result<Option<Arc<Value>>, ApiError> {
+        self.synced().await?;
         Ok(find_trusted(&self.namespaces.list(), id, |namespace| {
             self.cache.list_namespace(namespace)
         }))
@@ -112,6 +141,11 @@ impl Clusters {
     }
 }
 
+fn newer_minor(cluster: &Value) -> Option<u32> {
+    builtin::minor_version(ManagedCluster::view(cluster).status().k8s_version()?)
+        .filter(|it| *it > builtin::MINOR)
+}
+
 /// Returns the ManagedCluster in the cluster namespace of `id`. A member's claim to that ID in another namespace is not
 /// trusted. If several namespaces have the ID, the oldest wins, as in registration.
 fn find_trusted(
@@ -141,14 +175,19 @@ fn project_namespace(namespace: Value) -> Value {
 }
 
 fn project(cluster: Value) -> Value {
-    let view = fleet_api::clusters::ManagedCluster::view(&cluster);
+    let view = ManagedCluster::view(&cluster);
+    let ready = is_ready(&cluster).then(|| json!([{"type": fleet_api::reasons::READY, "status": "True"}]));
     json!({
         "metadata": {
             "name": cluster["metadata"]["name"], "namespace": cluster["metadata"]["namespace"],
             "uid": cluster["metadata"]["uid"], "resourceVersion": cluster["metadata"]["resourceVersion"],
+            "labels": cluster["metadata"]["labels"],
         },
         "spec": {"clusterId": view.spec().cluster_id()},
-        "status": {"apiserverURL": view.status().apiserver_url(), "features": view.status().features().json()},
+        "status": {
+            "apiserverURL": view.status().apiserver_url(), "features": view.status().features().json(),
+            "k8sVersion": view.status().k8s_version(), "useSocket": view.uses_tunnel(), "conditions": ready,
+        },
     })
 }
 

@@ -15,6 +15,7 @@ mod as_caller;
 mod clusters;
 mod credentials;
 mod forward;
+mod members;
 mod payloads;
 mod pool;
 mod target;
@@ -22,9 +23,10 @@ pub mod team_view;
 mod tls;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use deployer::demand::{self, Source as _};
+use fleet_api::clusters::{ManagedCluster, is_ready};
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -33,11 +35,10 @@ use kube_http::{Body, GroupHandler, RequestInfo, UserInfo};
 use machinery::{ApiError, Reason};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
-use tunnel::Registry;
 
 pub(crate) use self::clusters::Clusters;
 pub(crate) use self::credentials::Credentials;
-use self::pool::Pool;
+pub(crate) use self::members::Members;
 pub(crate) use self::target::Target;
 use crate::Config;
 use crate::peers::Peers;
@@ -50,14 +51,11 @@ const MAX_ID_LEN: usize = 253;
 
 pub struct Proxy {
     config: Arc<Config>,
-    registry: Registry,
-    peers: OnceLock<Peers>,
+    members: Arc<Members>,
     client: Client,
-    clusters: Clusters,
     cluster_labels: team_view::ClusterLabels,
     demand: demand::Reader,
     payloads: payloads::Payloads,
-    pool: Arc<Pool>,
     shadow: Arc<Shadow>,
     shutdown: CancellationToken,
 }
@@ -65,7 +63,7 @@ pub struct Proxy {
 impl Proxy {
     pub(crate) fn new(
         config: Arc<Config>,
-        registry: Registry,
+        members: Arc<Members>,
         client: Client,
         shadow: Arc<Shadow>,
         shutdown: CancellationToken,
@@ -73,13 +71,10 @@ impl Proxy {
         Self {
             demand: demand::Reader::new(client.clone(), &config.reserved_namespace),
             config,
-            registry,
-            peers: OnceLock::new(),
-            clusters: Clusters::start(client.clone()),
+            members,
             cluster_labels: team_view::ClusterLabels::default(),
             payloads: payloads::Payloads::new(client.clone()),
             client,
-            pool: Arc::new(Pool::default()),
             shadow,
             shutdown,
         }
@@ -87,7 +82,7 @@ impl Proxy {
 
     /// Sets the replicas to try for clusters with no local tunnel. Later calls have no effect.
     pub(crate) fn set_peers(&self, peers: Peers) {
-        if self.peers.set(peers).is_err() {
+        if self.members.peers.set(peers).is_err() {
             tracing::debug!("the peers are already set");
         }
     }
@@ -109,7 +104,10 @@ impl Proxy {
                 return Err(kube_http::error::no_such_verb());
             }
             let (id, digest) = (info.name.as_str(), info.rest.as_str());
-            return self.payloads.get(&self.clusters, id, digest, request.uri()).await;
+            return self
+                .payloads
+                .get(&self.members.clusters, id, digest, request.uri())
+                .await;
         }
         if info.subresource == "demand" && *info.resource == *fleet_api::proxies::SOCKETS.plural {
             if request.method() != Method::GET {
@@ -163,7 +161,7 @@ impl Proxy {
     /// Fails only with 503, because after a 403 or 404 an agent would delete objects without this check.
     async fn demand(&self, id: &str) -> Result<Response<Body>, ApiError> {
         let unavailable = |message: String| ApiError::new(Reason::ServiceUnavailable, message);
-        let cluster = self.clusters.find(id).await?;
+        let cluster = self.members.clusters.find(id).await?;
         let cluster = cluster.ok_or_else(|| unavailable(format!("cluster {id:?} has no ManagedCluster")))?;
         let demand = self
             .demand
@@ -178,7 +176,7 @@ impl Proxy {
         let response = tunnel::switch_protocols(request.headers())
             .map_err(|error| ApiError::bad_request(format!("no tunnel for cluster {id:?}: {error}")))?;
         let upgrade = hyper::upgrade::on(&mut request);
-        let registry = self.registry.clone();
+        let registry = self.members.registry.clone();
         let shutdown = self.shutdown.clone();
         let id = id.to_owned();
         tokio::spawn(async move {
@@ -200,11 +198,11 @@ impl Proxy {
 
     /// Returns whether a cluster has a tunnel to any replica.
     async fn is_connected(&self, id: &str) -> bool {
-        self.registry.is_connected(id) || self.connected_to_peers().await.contains(id)
+        self.members.registry.is_connected(id) || self.connected_to_peers().await.contains(id)
     }
 
     async fn connected_to_peers(&self) -> BTreeSet<String> {
-        match self.peers.get() {
+        match self.members.peers.get() {
             Some(peers) => peers.connected().await,
             None => BTreeSet::new(),
         }
@@ -224,7 +222,7 @@ impl Proxy {
 
     async fn list(&self) -> Value {
         let mut ids = self.connected_to_peers().await;
-        let local = self.registry.connected().into_iter();
+        let local = self.members.registry.connected().into_iter();
         ids.extend(local.map(|connected| connected.cluster_id));
         let items: Vec<Value> = ids.iter().map(|id| socket(id)).collect();
         json!({
@@ -233,11 +231,25 @@ impl Proxy {
         })
     }
 
-    fn transport(&self) -> forward::Transport<'_> {
-        forward::Transport {
-            registry: &self.registry,
-            peers: self.peers.get(),
-            pool: &self.pool,
+    /// Lets clients retry a request to a ready cluster without a tunnel, which is how it looks while a hub replica restarts.
+    async fn retryable(&self, id: &str, error: ApiError) -> ApiError {
+        let is_expected = |it: Arc<Value>| is_ready(&it) && ManagedCluster::view(&it).uses_tunnel();
+        if error != not_connected(id)
+            || self.members.peers.get().is_none()
+            || !self
+                .members
+                .clusters
+                .find(id)
+                .await
+                .is_ok_and(|it| it.is_some_and(is_expected))
+        {
+            return error;
+        }
+        ApiError {
+            code: Reason::ServiceUnavailable.code(),
+            reason: Reason::ServiceUnavailable,
+            retry_after_seconds: 1,
+            ..error
         }
     }
 
@@ -248,15 +260,15 @@ impl Proxy {
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let target = Target::parse(request.uri())?;
-        let transport = self.transport();
-        if !self.registry.is_connected(id) && transport.peers.is_none() {
+        let transport = self.members.transport();
+        if !self.members.registry.is_connected(id) && transport.peers.is_none() {
             return Err(not_connected(id));
         }
         let credentials = Credentials::from_extra(&user.extra)?;
-        let cluster = self.clusters.find(id).await?;
+        let cluster = self.members.clusters.find(id).await?;
         let destination = target.resolve(id, cluster.as_deref())?;
         let ca = match (&cluster, destination.tls) {
-            (Some(cluster), true) => Some(self.clusters.published(cluster).await?.ca),
+            (Some(cluster), true) => Some(self.members.clusters.published(cluster).await?.ca),
             (None, true) => {
                 return Err(ApiError::not_found(
                     "clusters.clusternet.io",
@@ -362,9 +374,10 @@ impl GroupHandler for Proxy {
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
         Box::pin(async move {
+            let id = info.name.clone();
             match self.dispatch(info, user, request).await {
                 Ok(response) => response,
-                Err(error) => respond::error(&error),
+                Err(error) => respond::error(&self.retryable(&id, error).await),
             }
         })
     }

@@ -4,7 +4,7 @@ use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use kube_http::Body;
 use kube_http::decode::{self, BodyFormat};
-use machinery::ApiError;
+use machinery::{ApiError, Reason};
 use serde_json::Value;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -26,6 +26,13 @@ pub(crate) struct Decoded<T> {
 pub(crate) async fn read(user: &str, headers: &HeaderMap, body: Body) -> Result<Decoded<Value>, ApiError> {
     let bytes = kube_http::read_body(body, user).await?;
     let (value, duplicates) = decode::decode(BodyFormat::from_content_type(media_type(headers))?, &bytes)?;
+    if codec::protobuf::has_unknown_fields(&bytes) {
+        let message = format!(
+            "{} has fields of a newer Kubernetes, which the hub cannot read in protobuf; send it as JSON or YAML",
+            fleet_api::feed::Feed::from_object(&value)
+        );
+        return Err(ApiError::new(Reason::UnsupportedMediaType, message));
+    }
     Ok(Decoded { value, duplicates })
 }
 

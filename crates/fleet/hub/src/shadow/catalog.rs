@@ -33,6 +33,8 @@ pub(crate) enum Source {
     Discovery,
     /// The CRD template in the Manifest of this name.
     Template(String),
+    /// A member cluster with a newer Kubernetes serves it; see [`super::newer`].
+    Member,
     /// The CRD is gone, but templates of the kind remain.
     Orphaned,
     /// The hub has never had its CRD; see [`super::unknown`].
@@ -156,7 +158,7 @@ impl Catalog {
                 let age = ages.get(&it.qualified_name());
                 let is_openyurt = it.resource.group.ends_with(".openyurt.io");
                 Some((
-                    it.source == Source::Unknown,
+                    matches!(it.source, Source::Unknown | Source::Member),
                     !owners.contains(&group_kind(it)),
                     is_openyurt,
                     age.is_none(),
@@ -173,7 +175,7 @@ impl Catalog {
     fn add(&mut self, mirror: Mirror) {
         let candidates = match mirror.source {
             Source::PassThrough => &mut self.pass_through,
-            Source::Discovery | Source::Template(_) | Source::Orphaned | Source::Unknown => {
+            Source::Discovery | Source::Member | Source::Template(_) | Source::Orphaned | Source::Unknown => {
                 self.kinds.entry(mirror.resource.plural.to_string()).or_default()
             }
         };
@@ -192,6 +194,14 @@ impl Catalog {
                     );
                     known.versions.extend(added);
                 }
+            }
+            Some(known) if mirror.source == Source::Member => {
+                known.versions.extend(
+                    mirror
+                        .versions
+                        .into_iter()
+                        .find(|it| !known.versions.contains(it)),
+                );
             }
             Some(known) if known.source == mirror.source => known.versions.extend(mirror.versions),
             Some(_) => {}
@@ -342,6 +352,7 @@ fn from_crd_template(summary: &Value) -> Option<Mirror> {
         &summary["definition"],
         Source::Template(meta::name(summary).to_owned()),
     )
+    .filter(|it| !it.resource.group.is_empty())
 }
 
 fn from_stored_template(summary: &Value) -> Option<Mirror> {
@@ -363,7 +374,7 @@ fn parse_mirror(names: &Value, source: Source) -> Option<Mirror> {
             .map(|it| it.to_owned().into())
     };
     let resource = ApiResource {
-        group: string("group")?,
+        group: string("group").unwrap_or_default(),
         version: string("version")?,
         plural: string("plural")?,
         kind: string("kind")?,

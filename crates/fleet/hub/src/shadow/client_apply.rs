@@ -8,8 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use fleet_api::annotations::KUBECTL_LAST_APPLIED;
 use kube_http::kinds::Kind;
 use machinery::json::list;
-use machinery::meta;
+use machinery::patch::{json_merge_diff, merge_patch};
 use machinery::schema::Schema;
+use machinery::{builtin, meta};
 use serde_json::Value;
 
 /// Applies to `object` the parts of a client-side apply that its patch would get wrong, and removes them from the
@@ -29,6 +30,28 @@ pub(super) fn prepare(object: &mut Value, patch: &mut Value, schema: &Schema) {
         });
     }
     replace_ambiguous_lists(object, patch, &applied, schema);
+}
+
+/// Returns the result of a client-side apply whose kind or fields are those of a newer Kubernetes. The merge keys of their
+/// lists are unknown here, so the configuration is applied as that of a custom kind is.
+pub(super) fn apply_newer(object: &Value, patch: &Value) -> Option<Value> {
+    let (mut applied, gvk) = (last_applied(patch)?, meta::gvk(object));
+    if !builtin::is_group(&gvk.group)
+        || builtin::schema(&gvk).is_some_and(|it| it.unknown_fields(object).is_empty())
+    {
+        return None;
+    }
+    meta::set_annotation(
+        &mut applied,
+        KUBECTL_LAST_APPLIED,
+        meta::annotation(patch, KUBECTL_LAST_APPLIED)?,
+    );
+    let mut merged = object.clone();
+    merge_patch(
+        &mut merged,
+        &json_merge_diff(&last_applied(object).unwrap_or_default(), &applied, object),
+    );
+    Some(merged)
 }
 
 /// Returns whether a patch only reformats a template that an earlier release stored normalized and defaulted.

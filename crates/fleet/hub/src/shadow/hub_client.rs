@@ -10,7 +10,7 @@ use clock::MutexExt as _;
 use extension::delegated::AccessReviewer as _;
 use fleet_api::apps::{AVAILABLE_DETAILS, MANIFESTS, SUBSCRIPTIONS};
 use fleet_api::kubernetes::NAMESPACES;
-use fleet_api::teams::TEAMS;
+use fleet_api::teams::{self, TEAMS, Tenancy};
 use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ETAG, RETRY_AFTER, VARY, WARNING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use k8s_client::{Client, ListOptions, WatchOptions, WatchStream};
@@ -198,6 +198,18 @@ impl HubClient {
             Err(error) if error.is_not_found() || error.is_forbidden() => Ok(None),
             Err(error) => Err(extension::to_api_error(error)),
         }
+    }
+
+    pub(crate) async fn tenancy(&self) -> Result<Tenancy, ApiError> {
+        let teams = match self.list(&TEAMS, "", "").await {
+            // The hub's CRDs or RBAC rules predate Teams. A namespace with a Team's label is then frozen.
+            Err(error) if matches!(error.code, 403 | 404) => Vec::new(),
+            listed => listed?,
+        };
+        Ok(Tenancy::new(
+            &teams,
+            &self.list(&NAMESPACES, "", teams::LABEL).await?,
+        ))
     }
 
     pub(crate) async fn get_subscription(

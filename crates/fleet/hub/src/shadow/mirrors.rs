@@ -8,15 +8,17 @@ use clock::MutexExt as _;
 use fleet_api::apps::MANIFESTS;
 use fleet_api::apps::Manifest;
 use fleet_api::kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
-use fleet_api::labels::CONFIG_GROUP;
+use fleet_api::labels::{CONFIG_GROUP, CONFIG_KIND};
+use futures::future::join_all;
 use k8s_client::{Cache, CacheOptions, Client};
 use kube_http::kinds::Kind;
-use machinery::{ApiError, ApiResource, meta};
+use machinery::{ApiError, ApiResource, builtin, meta};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::catalog::{self, Catalog, Mirror, Source};
+use crate::proxy::Members;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -39,15 +41,38 @@ pub(crate) struct Mirrors {
     /// The discovered kinds. Locked while the catalog is rebuilt, so that an older catalog never replaces a newer one.
     discovered: Mutex<Vec<Mirror>>,
     crds: Cache,
-    /// Summaries of the Manifests that may be of custom kinds, or define one.
-    manifests: Cache,
+    /// The kinds that only newer member clusters serve.
+    newer: Mutex<Vec<Mirror>>,
+    /// Summaries of the Manifests of [`manifest_selectors`].
+    manifests: [Cache; 2],
     kinds: Mutex<Kinds>,
     /// The group versions already logged as excluded.
     logged: Mutex<BTreeSet<String>>,
 }
 
+/// Selects the Manifests that may add a kind to the catalog: all but the known kinds of the most common groups.
+fn manifest_selectors() -> [String; 2] {
+    const COMMON: [&str; 4] = ["apps", "batch", "rbac.authorization.k8s.io", ""];
+    let known = builtin::resources()
+        .iter()
+        .filter(|it| COMMON.contains(&it.group));
+    let (groups, kinds) = (
+        COMMON.join(","),
+        Vec::from_iter(known.map(|it| it.kind)).join(","),
+    );
+    [
+        format!("{CONFIG_GROUP} notin ({groups})"),
+        format!("{CONFIG_GROUP} in ({groups}),{CONFIG_KIND} notin ({kinds})"),
+    ]
+}
+
 impl Mirrors {
-    pub(crate) fn start(client: Client, reserved: String, shutdown: CancellationToken) -> Arc<Self> {
+    pub(crate) fn start(
+        client: Client,
+        members: Arc<Members>,
+        reserved: String,
+        shutdown: CancellationToken,
+    ) -> Arc<Self> {
         let crds = CacheOptions {
             project: |object: Value| {
                 let fields = [
@@ -62,20 +87,19 @@ impl Mirrors {
             },
             ..CacheOptions::default()
         };
-        let manifests = CacheOptions {
-            label_selector: format!(
-                "{CONFIG_GROUP} notin (apps,batch,rbac.authorization.k8s.io),{CONFIG_GROUP}!="
-            ),
+        let manifests = manifest_selectors().map(|label_selector| CacheOptions {
+            label_selector,
             project: catalog::summary,
             ..CacheOptions::namespace(&reserved)
-        };
+        });
         let mirrors = Arc::new(Self {
             client: client.clone(),
             reserved,
             catalog: watch::Sender::default(),
             discovered: Mutex::default(),
             crds: Cache::start(client.clone(), CUSTOM_RESOURCE_DEFINITIONS, crds),
-            manifests: Cache::start(client, MANIFESTS, manifests),
+            newer: Mutex::default(),
+            manifests: manifests.map(|it| Cache::start(client.clone(), MANIFESTS, it)),
             kinds: Mutex::default(),
             logged: Mutex::default(),
         });
@@ -85,7 +109,8 @@ impl Mirrors {
                 biased;
                 () = shutdown.cancelled() => {}
                 () = running.watch_discovery() => {}
-                () = running.watch_templates() => {}
+                _ = join_all(running.manifests.each_ref().map(|it| running.watch_templates(it))) => {}
+                () = super::newer::kinds::watch(&members, |it| running.set_newer(it)) => {}
             }
         });
         mirrors
@@ -106,8 +131,13 @@ impl Mirrors {
         }
     }
 
-    async fn watch_templates(&self) {
-        let mut changes = self.manifests.subscribe();
+    fn set_newer(&self, kinds: Vec<Mirror>) {
+        *self.newer.locked() = kinds;
+        self.rebuild(&self.discovered.locked());
+    }
+
+    async fn watch_templates(&self, manifests: &Cache) {
+        let mut changes = manifests.subscribe();
         loop {
             let change = changes.next().await;
             if change.old.is_none() || change.new.is_none() || change.object()["definition"].is_object() {
@@ -119,7 +149,12 @@ impl Mirrors {
 
     fn rebuild(&self, discovered: &[Mirror]) {
         let created = |name: &str| Some(meta::creation_timestamp(&*self.crds.get(None, name)?).to_owned());
-        let catalog = Catalog::build(discovered, &self.manifests.list(), created);
+        let served = [discovered, &self.newer.locked()].concat();
+        let catalog = Catalog::build(
+            &served,
+            &self.manifests.each_ref().map(Cache::list).concat(),
+            created,
+        );
         self.catalog.send_replace(Arc::new(catalog));
     }
 
@@ -132,7 +167,7 @@ impl Mirrors {
                 return false;
             }
         };
-        let caches = futures::future::join(self.crds.ready(), self.manifests.ready());
+        let caches = join_all(self.manifests.iter().chain([&self.crds]).map(Cache::ready));
         let is_synced = tokio::time::timeout(CACHE_TIMEOUT, caches).await.is_ok();
         let (mut mirrors, excluded) = catalog::select(&discovery.resources);
         for group_version in excluded {
@@ -222,7 +257,7 @@ impl Mirrors {
         let latest = match &mirror.source {
             Source::Discovery => self.crds.get(None, &name).map(|it| revision(&it)),
             Source::Template(manifest) => self.catalog().crds.get(manifest).cloned(),
-            Source::Orphaned | Source::Unknown | Source::PassThrough => return Ok(None),
+            Source::Member | Source::Orphaned | Source::Unknown | Source::PassThrough => return Ok(None),
         };
         let key = (name, version.to_owned());
         if let Some((known, kind)) = self.kinds.locked().get(&key)
@@ -236,7 +271,7 @@ impl Mirrors {
                     .get_opt(&MANIFESTS, Some(&self.reserved), manifest)
                     .await
             }
-            Source::Discovery | Source::Orphaned | Source::Unknown | Source::PassThrough => {
+            Source::Discovery | Source::Member | Source::Orphaned | Source::Unknown | Source::PassThrough => {
                 self.client
                     .get_opt(&CUSTOM_RESOURCE_DEFINITIONS, None, &key.0)
                     .await

@@ -6,6 +6,7 @@
 //! templates. A template keeps `managedFields` from its first server-side apply on. [`endpoint`] serves the same
 //! templates under the standard URLs.
 
+mod argocd;
 mod audience;
 mod body;
 mod catalog;
@@ -13,8 +14,10 @@ mod client_apply;
 mod delete;
 mod endpoint;
 mod feeds;
+mod findings;
 mod hub_client;
 mod mirrors;
+mod newer;
 mod output;
 mod ownership;
 mod read;
@@ -60,10 +63,14 @@ use self::hub_client::HubClient;
 pub(crate) use self::hub_client::Parameters;
 use self::mirrors::Mirrors;
 pub use self::mirrors::kind_of_template;
+pub use self::newer::recipients::planned_parameter;
+use self::newer::verdict::Verdicts;
 pub use self::revisions::revisions_path;
 pub use self::template::to_manifest;
-pub use self::unknown::{UNKNOWN_CATEGORY, assumed_resource};
+pub use self::unknown::{UNKNOWN_CATEGORY, assumed_resource, is_custom};
+pub use self::validate::skips_validation;
 use crate::Config;
+use crate::proxy::Members;
 use crate::respond;
 use crate::stale::Marker;
 
@@ -85,6 +92,8 @@ pub struct Shadow {
     client: HubClient,
     pub(crate) marker: Marker,
     mirrors: Arc<Mirrors>,
+    members: Arc<Members>,
+    verdicts: Verdicts,
     copies: ownership::CopyIndex,
     recent_lists: users::Recent<users::List>,
     recent_scopes: users::Recent<Scope>,
@@ -141,6 +150,16 @@ impl Context<'_> {
 
     fn is_endpoint(&self) -> bool {
         matches!(self.route, Route::Endpoint { .. })
+    }
+
+    /// Returns how unknown fields are treated. As in kube-apiserver, a server-side apply always refuses them.
+    fn unknown_field_validation(&self) -> FieldValidation {
+        if WriteVerb::from_request(&self.info.verb, body::media_type(&self.headers)) == Some(WriteVerb::Apply)
+        {
+            FieldValidation::Strict
+        } else {
+            self.options.validation
+        }
     }
 
     /// Returns the Subscription of a scoped endpoint, whose feeds follow the writes.
@@ -217,9 +236,16 @@ fn conflict(resource: &ApiResource, name: &str) -> ApiError {
 }
 
 impl Shadow {
-    pub(crate) fn new(client: Client, env: Env, config: Arc<Config>, shutdown: CancellationToken) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        members: Arc<Members>,
+        env: Env,
+        config: Arc<Config>,
+        shutdown: CancellationToken,
+    ) -> Self {
         let mirrors = Mirrors::start(
             client.clone(),
+            Arc::clone(&members),
             config.reserved_namespace.clone(),
             shutdown.clone(),
         );
@@ -234,6 +260,8 @@ impl Shadow {
             client: api,
             marker,
             mirrors,
+            members,
+            verdicts: Verdicts::new(),
             copies,
             env,
             shutdown,
@@ -308,6 +336,7 @@ impl Shadow {
             .all()
             .any(|it| it.resource.group == gvk.group && it.resource.kind == gvk.kind);
         let mirror = assumed_resource(&gvk, true)
+            .filter(|_| is_custom(&gvk) || skips_validation(&object))
             .map(Mirror::unknown)
             .filter(|it| !is_known && it.qualified_name() == info.resource);
         Ok((
@@ -388,6 +417,7 @@ impl Shadow {
             _ => {}
         }
         if matches!(ctx.mirror.source, Source::Orphaned | Source::Unknown)
+            && !machinery::builtin::is_group(&ctx.resource().group)
             && matches!(info.verb.as_str(), "create" | "update" | "patch")
         {
             let ApiResource { kind, group, .. } = ctx.resource();

@@ -6,7 +6,7 @@ use http::header::ACCEPT;
 use http::{HeaderMap, Response, StatusCode};
 use kube_http::Body;
 use kube_http::kinds::Kind;
-use kube_http::negotiate::{Accepted, Encoding, Offer, negotiate};
+use kube_http::negotiate::{Accepted, Encoding, Offer, negotiate_lossless};
 use kube_http::present::Presenter;
 use kube_http::respond;
 use kube_http::table::Subject;
@@ -35,7 +35,14 @@ pub(super) fn accepted(headers: &HeaderMap, kind: &Kind) -> Result<Accepted, Api
         protobuf: kind.has_protobuf(),
         forms: true,
     };
-    negotiate(&accept.join(","), offer)
+    negotiate_lossless(&accept.join(","), offer)
+}
+
+/// Adds the defaults to a template, and drops nothing from it.
+pub(super) fn with_defaults(kind: &Kind, template: &Value) -> Value {
+    let mut defaulted = kind.defaulted(template);
+    builtin_kinds::restore_dropped(&mut defaulted, template);
+    defaulted
 }
 
 /// How templates are shown to one client.
@@ -99,7 +106,7 @@ impl View {
     fn defaulted(&self, object: Value) -> Value {
         match &self.defaults {
             Some(kind) if kind.descriptor().api_version == meta::api_version(&object) => {
-                kind.defaulted(&object)
+                with_defaults(kind, &object)
             }
             Some(_) | None => object,
         }
@@ -111,15 +118,17 @@ impl Context<'_> {
     /// identified by their `Accept` header. `kubectl rollout status` needs the update strategy. Other clients see a
     /// template as it was written.
     pub(super) fn view(&self) -> View {
-        let is_typed = self.accepted.encoding == Encoding::Protobuf
+        let accept = self
+            .headers
+            .get(ACCEPT)
+            .and_then(|it| it.to_str().ok())
+            .unwrap_or_default();
+        let is_typed = accept.starts_with(Encoding::Protobuf.content_type())
             || self
                 .headers
                 .get("kubectl-command")
                 .is_some_and(|it| it == "kubectl rollout status")
-            || self
-                .headers
-                .get(ACCEPT)
-                .is_some_and(|it| it == "application/json, */*");
+            || accept == "application/json, */*";
         View {
             is_endpoint: self.is_endpoint(),
             is_scoped: self.scope().is_some(),
@@ -142,7 +151,8 @@ impl Context<'_> {
         )
     }
 
-    pub(super) fn object(&self, status: StatusCode, object: Value) -> Result<Response<Body>, ApiError> {
+    pub(super) fn object(&self, status: StatusCode, mut object: Value) -> Result<Response<Body>, ApiError> {
+        super::argocd::prune_dry_run_status(self, &mut object);
         Ok(self.value(status, &self.presenter()?.object(object)))
     }
 

@@ -1,4 +1,4 @@
-//! Templates of custom kinds whose CRD only the members have, for example from a chart.
+//! Templates of custom kinds whose CRD only the members have, for example from a chart, and of any kind with `skip-validating`.
 //!
 //! The first template of such a kind is written to [`assumed_resource`], which makes the catalog list the kind. Its real
 //! scope is unknown, so each template is namespaced if its URL has a namespace.
@@ -23,22 +23,29 @@ pub(super) fn assumed_plural(kind: &str) -> String {
     }
 }
 
-/// Returns the resource of a kind without a CRD, or `None` if no CRD could define it or it looks like a misspelt
-/// built-in kind.
+/// Returns whether a CRD could define a kind, and it does not look like a misspelt built-in one.
+pub fn is_custom(gvk: &Gvk) -> bool {
+    gvk.group.split_once('.').is_some_and(|(first_label, domain)| {
+        !builtin::resources().iter().any(|it| {
+            let is_similar_group =
+                domain == "k8s.io" || it.group.split_once('.').is_some_and(|it| it.0 == first_label);
+            it.group == gvk.group || it.kind == gvk.kind && is_similar_group
+        })
+    })
+}
+
+/// Returns the resource of a kind that the hub does not know, or `None` if its names are invalid or taken.
 pub fn assumed_resource(gvk: &Gvk, namespaced: bool) -> Option<ApiResource> {
-    let (first_label, domain) = gvk.group.split_once('.')?;
-    let is_misspelt = builtin::resources().iter().any(|it| {
-        let is_similar_group =
-            domain == "k8s.io" || it.group.split_once('.').is_some_and(|it| it.0 == first_label);
-        it.group == gvk.group || it.kind == gvk.kind && is_similar_group
-    });
     let plural = assumed_plural(&gvk.kind);
-    let is_valid = names::is_dns1123_subdomain(&gvk.group).is_ok()
+    let is_taken = builtin::resources()
+        .iter()
+        .any(|it| it.group == gvk.group && it.plural == plural);
+    let is_valid = (gvk.group.is_empty() || names::is_dns1123_subdomain(&gvk.group).is_ok())
         && [&gvk.version, &plural]
             .iter()
             .all(|it| names::is_dns1123_label(it).is_ok())
         && gvk.kind.starts_with(|it: char| it.is_ascii_uppercase());
-    (is_valid && !is_misspelt && !catalog::is_skipped(&gvk.group)).then(|| ApiResource {
+    (is_valid && !is_taken && !catalog::is_skipped(&gvk.group)).then(|| ApiResource {
         group: gvk.group.clone().into(),
         version: gvk.version.clone().into(),
         plural: plural.into(),
@@ -63,7 +70,8 @@ fn accepts_custom_kinds_and_refuses_misspelt_built_in_ones() {
         ("apps.tombolo.io/v1alpha1", "Overide", ""),
         ("example.com/v1", "A/b", ""),
     ] {
-        let resource = assumed_resource(&Gvk::new(api_version, kind), true);
+        let gvk = Gvk::new(api_version, kind);
+        let resource = assumed_resource(&gvk, true).filter(|_| is_custom(&gvk));
         assert_eq!(
             resource.map(|it| it.plural).unwrap_or_default(),
             expected,

@@ -3,35 +3,36 @@
 //! The caller must be allowed to create the real resource in the reserved namespace, unless it holds the verb
 //! `skip-authorization` or a [Team](super::teams) owns the template's namespace. The object is then validated in this
 //! process, so the hub cluster's admission, quotas and allocators play no part. A server-side dry run is used only where
-//! the API server knows more: kinds with no local schema, fields of a newer Kubernetes, and RBAC escalation.
+//! the API server knows more: kinds with no local schema, fields of a newer Kubernetes, and RBAC escalation. What
+//! Kubernetes' rules refuse here, a [newer](super::newer) member cluster may still accept.
 
 use fleet_api::annotations::SKIP_VALIDATING;
 use fleet_api::apps::Manifest;
-use http::header::WARNING;
-use http::{HeaderValue, Response};
-use kube_http::Body;
+use http::HeaderValue;
 use kube_http::authz::Attributes;
-use kube_http::kinds::Kind;
 use kube_http::options::FieldValidation;
-use kube_http::respond::add_warnings;
-use machinery::schema::Schema;
-use machinery::{ApiError, ApiResource, Reason, meta};
+use machinery::{ApiError, ApiResource, Reason, builtin, meta};
 use serde_json::{Value, json};
 
 use super::catalog::Source;
+use super::findings::Findings;
 use super::hub_client::{Parameters, Reply};
+use super::newer::verdict::Verdict;
 use super::{Context, Shadow};
 
 pub(super) const RBAC: &str = "rbac.authorization.k8s.io";
 const ROLES: ApiResource = ApiResource::namespaced(RBAC, "v1", "roles", "Role");
 const CLUSTER_ROLES: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
 
-/// Limits the warnings, because some clients accept no more than 100 headers.
-const MAX_UNKNOWN_FIELDS: usize = 50;
-
 impl Shadow {
-    /// Returns the object without unknown fields and nulls, and the warnings for the caller.
-    pub(super) async fn validate(&self, ctx: &Context<'_>, object: Value) -> Result<Reply, ApiError> {
+    /// Returns the object without unknown fields and nulls, and the warnings for the caller. `stored` is the template that it
+    /// replaces.
+    pub(super) async fn validate(
+        &self,
+        ctx: &Context<'_>,
+        object: Value,
+        stored: Option<&Value>,
+    ) -> Result<Reply, ApiError> {
         let as_written = |value, warnings| Ok(Reply { value, warnings });
         let create = self.real_create(ctx);
         let may_create = self.client.allows(ctx.user, &create).await?;
@@ -47,43 +48,66 @@ impl Shadow {
         if skips_validation(&object) {
             return as_written(object, Vec::new());
         }
-        let version = meta::gvk(&object).version;
-        let kind = self.mirrors.kind(&ctx.mirror, &version).await?;
-        match (&ctx.mirror.source, kind) {
-            (Source::Orphaned | Source::Unknown | Source::PassThrough, _) => as_written(object, Vec::new()),
-            (Source::Template(_), Some(kind)) => {
-                validate_locally(ctx, &kind, &object).map(|(reply, _)| reply)
+        let (gvk, validation) = (meta::gvk(&object), ctx.unknown_field_validation());
+        let kind = self.mirrors.kind(&ctx.mirror, &gvk.version).await?;
+        let is_kubernetes = builtin::is_group(&gvk.group);
+        let findings = match (&ctx.mirror.source, &kind) {
+            (Source::Template(_), Some(kind)) => return Findings::new(kind, &object).into_reply(validation),
+            (Source::Template(_), None) => {
+                return Err(ApiError::bad_request(format!(
+                    "{} {:?}: apiVersion {:?} is not served by the CRD template {:?}",
+                    ctx.resource().kind,
+                    meta::name(&object),
+                    meta::api_version(&object),
+                    ctx.mirror.qualified_name()
+                )));
             }
-            (Source::Template(_), None) => Err(ApiError::bad_request(format!(
-                "{} {:?}: apiVersion {:?} is not served by the CRD template {:?}",
-                ctx.resource().kind,
-                meta::name(&object),
-                meta::api_version(&object),
-                ctx.mirror.qualified_name()
-            ))),
             (Source::Discovery, Some(kind)) => {
-                let local = validate_locally(ctx, &kind, &object);
-                let is_clean = matches!(local, Ok((_, Pruned::Nothing)));
+                let findings = Findings::new(kind, &object);
                 // A newer API server accepts fields and values that are unknown here.
-                if !is_clean
+                if !findings.is_empty()
                     && may_create
                     && self.dry_run(ctx, ctx.resource(), &object, "Strict").await.is_ok()
                 {
                     return as_written(object, Vec::new());
                 }
-                local.map(|(reply, _)| reply)
+                findings
             }
-            (Source::Discovery, None) if !may_create => as_written(object, Vec::new()),
-            (Source::Discovery, None) => {
-                let validation = ctx.query.get("fieldValidation").unwrap_or_default();
-                match self.dry_run(ctx, ctx.resource(), &object, validation).await {
-                    Ok(warnings) => as_written(object, warnings),
+            (Source::Discovery, None) if may_create => {
+                let level = match validation {
+                    FieldValidation::Strict => "Strict",
+                    FieldValidation::Warn => "Warn",
+                    FieldValidation::Ignore => "Ignore",
+                };
+                match self.dry_run(ctx, ctx.resource(), &object, level).await {
+                    Ok(warnings) => return as_written(object, warnings),
                     // The caller is authorized, so this error comes from admission.
-                    Err(error) if error.reason == Reason::Forbidden => as_written(object, Vec::new()),
-                    Err(error) => Err(error),
+                    Err(error) if error.reason == Reason::Forbidden => return as_written(object, Vec::new()),
+                    Err(error) => Findings::refusal(&object, error),
                 }
             }
+            (Source::Discovery, None) if is_kubernetes => match self.verdict(ctx, &object).await? {
+                Verdict::Refused(_) => Findings::unknown_kind(&object),
+                Verdict::NotAsked | Verdict::NoAnswer(_) | Verdict::Accepted => {
+                    return as_written(object, Vec::new());
+                }
+            },
+            (Source::Member | Source::Orphaned | Source::Unknown, None) if is_kubernetes => {
+                Findings::unknown_kind(&object)
+            }
+            (_, _) => return as_written(object, Vec::new()),
+        };
+        if findings.is_empty() || !is_kubernetes {
+            return findings.into_reply(validation);
         }
+        let earlier = stored
+            .filter(|it| !skips_validation(it))
+            .map(|stored| match &kind {
+                Some(kind) => Findings::new(kind, stored),
+                None => Findings::unknown_kind(stored),
+            });
+        let verdict = self.verdict(ctx, &object).await?;
+        findings.resolve(object, &verdict, earlier.as_ref(), validation)
     }
 
     /// Returns the permission to create the real resource on the hub.
@@ -180,64 +204,9 @@ impl Shadow {
     }
 }
 
-fn skips_validation(object: &Value) -> bool {
+/// Returns whether a template has the annotation [`SKIP_VALIDATING`].
+pub fn skips_validation(object: &Value) -> bool {
     meta::annotation(object, SKIP_VALIDATING) == Some("true")
-}
-
-enum Pruned {
-    Nothing,
-    UnknownFields,
-}
-
-fn validate_locally(ctx: &Context<'_>, kind: &Kind, object: &Value) -> Result<(Reply, Pruned), ApiError> {
-    let mut value = object.clone();
-    let mut unknown = Vec::new();
-    if let Some(schema) = kind.schema() {
-        let paths = schema.prune(&mut value).into_iter().take(MAX_UNKNOWN_FIELDS);
-        unknown.extend(paths.map(|path| format!("unknown field \"{path}\"")));
-        if kind.has_protobuf() {
-            schema.drop_nulls(&mut value);
-        } else {
-            drop_forbidden_nulls(schema, &mut value);
-        }
-    }
-    let pruned = if unknown.is_empty() {
-        Pruned::Nothing
-    } else {
-        Pruned::UnknownFields
-    };
-    let mut warnings = match ctx.options.validation {
-        FieldValidation::Strict if !unknown.is_empty() => {
-            return Err(ApiError::bad_request(format!(
-                "{} {:?}: strict decoding error: {}",
-                meta::kind(object),
-                meta::name(object),
-                unknown.join(", ")
-            )));
-        }
-        FieldValidation::Warn => unknown,
-        FieldValidation::Strict | FieldValidation::Ignore => Vec::new(),
-    };
-    warnings.extend(kind.validate(&value)?);
-    let mut response = Response::new(Body::empty());
-    add_warnings(&mut response, &warnings);
-    let warnings = response.headers().get_all(WARNING).iter().cloned().collect();
-    Ok((Reply { value, warnings }, pruned))
-}
-
-/// In a custom object, a null in a field that is not nullable means that the field is absent.
-fn drop_forbidden_nulls(schema: &Schema, value: &mut Value) {
-    if let Some(fields) = value.as_object_mut() {
-        fields.retain(|key, field| {
-            let Some(node) = schema.property(key) else {
-                return true;
-            };
-            drop_forbidden_nulls(node, field);
-            node.nullable || !field.is_null()
-        });
-    } else if let (Some(items), Some(node)) = (value.as_array_mut(), schema.item()) {
-        items.iter_mut().for_each(|item| drop_forbidden_nulls(node, item));
-    }
 }
 
 fn explain_forbidden(mut error: ApiError, resource: &ApiResource, name: &str) -> ApiError {

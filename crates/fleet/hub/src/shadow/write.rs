@@ -47,6 +47,7 @@ impl Shadow {
             metadata.remove("managedFields");
         }
         default_type(ctx, &mut object);
+        super::argocd::refuse_manager(ctx, &object)?;
         let stored = match self.store(ctx, object.clone()).await {
             Err(exists) if exists.reason == Reason::AlreadyExists && ctx.application.is_some() => {
                 ctx.name.clone_from(&exists.name);
@@ -111,7 +112,7 @@ impl Shadow {
         }
         let (resource, namespace, name) = (ctx.resource(), ctx.namespace(), meta::name(&object).to_owned());
         let ApiResource { group, plural, .. } = resource;
-        let validated = self.validate(ctx, as_template(object)).await?;
+        let validated = self.validate(ctx, as_template(object), None).await?;
         if self.locate(ctx, resource, namespace, &name).await?.is_some() {
             return Err(ApiError::already_exists(group, plural, &name));
         }
@@ -124,7 +125,7 @@ impl Shadow {
         }
         // The plain name may be taken by a kind that owned the plural before.
         let is_free = ctx.mirror.owns_plural
-            && !is_unknown
+            && !matches!(ctx.mirror.source, Source::Unknown | Source::Member)
             && (self.client.get_manifest(meta::name(&manifest)).await?)
                 .is_none_or(|it| is_manifest_of(&it, resource, namespace, &name));
         if !is_free {
@@ -268,7 +269,7 @@ impl Shadow {
             });
             let value = as_template(object);
             let validated = match validation {
-                Validation::Full => self.validate(ctx, value).await?,
+                Validation::Full => self.validate(ctx, value, Some(&current)).await?,
                 Validation::Skip => Reply {
                     value,
                     warnings: Vec::new(),
@@ -504,13 +505,20 @@ fn apply_to_empty(ctx: &Context<'_>, kind: Option<&Kind>, config: &Value) -> Res
 
 fn apply_patch(ctx: &Context<'_>, patch: &Patch, object: &Value) -> Result<Value, ApiError> {
     if let Patch::Json(operations) = patch {
-        let defaulted = || ctx.kind.defaulted(object);
+        let defaulted = || super::output::with_defaults(&ctx.kind, object);
         return builtin_kinds::json_patch_with_defaults(object, operations, defaulted)
             .map_err(ApiError::from);
     }
     let Patch::Strategic(patch) = patch else {
         return apply_untyped_patch(patch, object);
     };
+    let is_kubectl = ctx
+        .headers
+        .get(USER_AGENT)
+        .is_some_and(|it| it.as_bytes().starts_with(b"kubectl/"));
+    if is_kubectl && let Some(applied) = client_apply::apply_newer(object, patch) {
+        return Ok(applied);
+    }
     let Some(schema) = builtin::schema(&meta::gvk(object)) else {
         let text = format!(
             "the body of the request was in an unknown format: {} has no strategic merge patch; accepted media types \

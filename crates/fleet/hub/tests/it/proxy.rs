@@ -185,7 +185,7 @@ impl Dialer for Servers {
     }
 }
 
-struct ToHub(Hub);
+pub(crate) struct ToHub(pub(crate) Hub);
 
 impl Connector for ToHub {
     fn connect(&self, _: &str, _: u16, _: bool) -> BoxFuture<'static, std::io::Result<BoxIo>> {
@@ -548,6 +548,25 @@ async fn forwards_through_the_replica_with_the_tunnel() {
             assert_eq!(status, StatusCode::BAD_REQUEST, "{form}: {echo}");
             assert!(message.contains("0002\" is not connected"), "{form}: {echo}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_retry_while_a_ready_cluster_moves_between_replicas() {
+    for (ready, code, delay) in [("True", 503, json!(1)), ("Unknown", 400, Value::Null)] {
+        let fixture = fixture_with_features(&[]);
+        let mut cluster = fixture.api.all("managedclusters").remove(0);
+        cluster["status"]["useSocket"] = json!(true);
+        cluster["status"]["conditions"] = json!([{"type": "Ready", "status": ready}]);
+        fixture.api.put(cluster);
+        fixture
+            .hub
+            .set_peers(Peers::new(Vec::new, Arc::new(ToPeer(fixture.hub.clone()))));
+        let (status, reply) = fixture.get("/proxy/direct/version", &[]).await;
+        assert_eq!(
+            (status.as_u16(), &reply["details"]["retryAfterSeconds"]),
+            (code, &delay)
+        );
     }
 }
 

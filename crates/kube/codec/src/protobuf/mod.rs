@@ -9,6 +9,7 @@ mod encode;
 mod normalizer;
 mod special;
 mod table;
+mod unknown;
 
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use crate::{MemoryBudget, TooLarge, wire};
 use normalizer::Normalizer;
 pub use normalizer::{Quantities, Stage};
 use table::Table;
+pub use unknown::has_unknown_fields;
 
 /// The media type of one object.
 pub const CONTENT_TYPE: &str = "application/vnd.kubernetes.protobuf";

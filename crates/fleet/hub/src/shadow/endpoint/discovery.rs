@@ -19,8 +19,8 @@ use machinery::{ApiError, ApiResource};
 use serde_json::Value;
 
 use super::relay_request;
-use crate::shadow::Shadow;
 use crate::shadow::catalog::{Catalog, Mirror, Source};
+use crate::shadow::{Shadow, argocd};
 
 impl Shadow {
     /// Handles a non-resource request.
@@ -157,6 +157,8 @@ fn descriptor(mirror: &Mirror, version: &str) -> Descriptor {
     }
     if mirror.source != Source::PassThrough {
         descriptor.verbs = &ALL_VERBS;
+    } else if let Some(verbs) = argocd::verbs_of_generated(&resource) {
+        descriptor.verbs = verbs;
     }
     descriptor.subresources = Vec::from_iter(mirror.has_scale.then(|| Subresource {
         name: "scale".into(),

@@ -357,3 +357,61 @@ async fn a_finished_helm_operation_requests_a_revision() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn server_side_apply_refuses_unknown_fields_at_every_validation_level() {
+    let fixture = Fixture::start().await.with_subscriptions(&["a"]).await;
+    let widget = json!({"apiVersion": "example.io/v1", "kind": "Widget", "metadata": {"name": "m"}});
+    for (path, mut object) in [
+        (CONFIG_MAP, config_map("1")),
+        ("/apis/example.io/v1/namespaces/shop/widgets/m", widget),
+    ] {
+        object["typo"] = json!(1);
+        for level in ["", "&fieldValidation=Warn", "&fieldValidation=Ignore"] {
+            let request = format!("PATCH {path}?fieldManager=flux{level}");
+            let (status, reply) = fixture.send_scoped("a", &request, &APPLY, &object).await;
+            assert!(
+                status == 400 && reply.to_string().contains("typo"),
+                "{request}: {reply}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn argo_cd_delivers_no_account_caches_no_manifest_and_can_parse_dry_runs() {
+    let fixture = Fixture::start().await.with_subscriptions(&["a"]).await;
+    let accounts = "/api/v1/namespaces/kube-system/serviceaccounts";
+    let mut account = json!({"metadata": {"name": "argocd-manager"}});
+    assert_eq!(fixture.status("a", "POST", accounts, &account).await, 400);
+    assert!(fixture.feeds("a").await.is_empty());
+    meta::set_annotation(&mut account, fleet_api::annotations::ALLOW_ARGOCD_MANAGER, "true");
+    assert_eq!(fixture.status("a", "POST", accounts, &account).await, 201);
+
+    let group = "/apis/apps.clusternet.io/v1alpha1";
+    let (_, discovery) = fixture
+        .send_scoped("a", &format!("GET {group}"), &[], &Value::Null)
+        .await;
+    for (plural, is_cached) in [("manifests", false), ("subscriptions", true)] {
+        let entry = machinery::json::items(&discovery["resources"])
+            .find(|it| it["name"] == plural)
+            .unwrap();
+        assert_eq!(entry["verbs"].to_string().contains("watch"), is_cached, "{entry}");
+        assert_eq!(
+            fixture
+                .status("a", "GET", &format!("{group}/{plural}"), &Value::Null)
+                .await,
+            200
+        );
+    }
+
+    for (manager, has_status) in [("argocd-controller", false), ("kubectl", true)] {
+        let request = format!("PATCH {CONFIG_MAP}?fieldManager={manager}&dryRun=All");
+        let (status, reply) = fixture.send_scoped("a", &request, &APPLY, &config_map("1")).await;
+        assert_eq!(
+            (status, reply.get("status").is_some()),
+            (201, has_status),
+            "{reply}"
+        );
+    }
+}

@@ -5,6 +5,7 @@ mod copies;
 mod crd_templates;
 mod endpoint;
 mod identities;
+mod newer;
 mod plurals;
 mod reads;
 mod stale;

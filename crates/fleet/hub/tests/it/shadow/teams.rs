@@ -24,14 +24,14 @@ fn binding(user: &str, kind: &str, role: &str) -> Value {
     })
 }
 
-fn unvalidated(mut object: Value) -> Value {
+pub(super) fn unvalidated(mut object: Value) -> Value {
     meta::set_annotation(&mut object, fleet_api::annotations::SKIP_VALIDATING, "true");
     object
 }
 
 impl Fixture {
     /// `ann` has a member's role in the Teams `shop` and `lab`, in the frozen namespace `left`, and in `plain`.
-    async fn with_teams() -> Self {
+    pub(super) async fn with_teams() -> Self {
         let this = Self::start_with(Env::system(), None, |store| {
             Arc::new(apiserver::authz::Rbac::new(store.clone()))
         })
@@ -77,7 +77,7 @@ impl Fixture {
         this
     }
 
-    async fn put(&self, resource: &ApiResource, namespace: Option<&str>, mut object: Value) {
+    pub(super) async fn put(&self, resource: &ApiResource, namespace: Option<&str>, mut object: Value) {
         object["apiVersion"] = json!(resource.api_version());
         object["kind"] = json!(resource.kind);
         self.client
@@ -96,7 +96,7 @@ impl Fixture {
     }
 
     /// Expects `allowed`, or a part of the refusal.
-    async fn check(&self, user: &str, method: &str, path: &str, body: &Value, expected: &str) {
+    pub(super) async fn check(&self, user: &str, method: &str, path: &str, body: &Value, expected: &str) {
         let patch = (method == "PATCH").then_some(("content-type", "application/merge-patch+json"));
         let (status, reply) = self
             .request(UserInfo::new(user, &[]), method, path, patch.as_slice(), body)
@@ -107,7 +107,7 @@ impl Fixture {
             machinery::json::text(&reply["message"])
         };
         assert!(
-            outcome.contains(expected) && !outcome.contains("skip-validating"),
+            outcome.contains(expected) && (status != 403 || !outcome.contains("skip-validating")),
             "{user} {method} {path} {body}: {outcome}"
         );
     }
