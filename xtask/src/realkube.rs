@@ -53,6 +53,15 @@ pub(crate) fn build(binaries: &[&str]) -> anyhow::Result<PathBuf> {
     Ok(directory)
 }
 
+/// Puts binaries of another version in `tests/realkube/versions` into a folder of their own, and returns that.
+pub(crate) fn build_version(version: &str, binaries: &[&str]) -> anyhow::Result<PathBuf> {
+    let directory = directory().join(version);
+    shell::step(&format!("get the {version} Kubernetes"), || {
+        shell::run(command(&directory, binaries).env("TOMBOLO_KUBERNETES", version))
+    })?;
+    Ok(directory)
+}
+
 /// Downloads or builds what is missing or outdated. With a warm Go build cache a build only links.
 pub(crate) fn command(directory: &Path, binaries: &[&str]) -> Command {
     let mut command = Command::new("bash");

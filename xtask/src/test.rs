@@ -17,7 +17,7 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 24] = [
+const LONG_TESTS: [&str; 25] = [
     // Three clusters with real kubelets, through crashes and upgrades.
     "first_hour::readme::the_roles_run_as_pods",
     // The embedded control plane's compatibility with Kubernetes, and its limits.
@@ -38,6 +38,8 @@ const LONG_TESTS: [&str; 24] = [
     "delivery::an_operator_is_pushed",
     "membership::a_removed_cluster_stays_out_in_push_mode",
     "templates_endpoint::standard_tools_manage_templates_on_a_real_hub",
+    // Faults that the crates' tests cover with a scripted server.
+    "restored_etcd::",
     // Scenarios of the simulation, of which `run` has a short case.
     "handover::nothing_is_lost",
     // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
@@ -49,8 +51,27 @@ const LONG_TESTS: [&str; 24] = [
     "pools::real_nodes::",
 ];
 
-/// The end-to-end tests of `bench helm`, `applications` and `tests/e2e/skew.sh`, which supply their inputs.
-const OTHER_COMMANDS_TESTS: [&str; 3] = ["charts_bench::", "delivery::other_peoples_applications", "skew::"];
+/// Delivery, a hub on Kubernetes with exec through its tunnels, Helm, Teams, search and the edge proxy.
+const NEWEST_TESTS: [&str; 8] = [
+    "versions::",
+    "real_kubernetes::",
+    "templates_endpoint::standard_tools_manage_templates_on_a_real_hub",
+    "charts::the_agent_runs_helm_4",
+    "teams::two_teams_share_a_hub",
+    "search::real_clusters",
+    "edge::clients::",
+    "edge::kubelet::",
+];
+
+const OLDEST_TESTS: [&str; 2] = ["real_kubernetes::", "edge::first_steps::"];
+
+/// The end-to-end tests of [`versions`], `bench helm`, `applications` and `tests/e2e/skew.sh`, which supply their inputs.
+const OTHER_COMMANDS_TESTS: [&str; 4] = [
+    "versions::",
+    "charts_bench::",
+    "delivery::other_peoples_applications",
+    "skew::",
+];
 
 /// The limit of end-to-end tests that run at a time; one may start three control planes.
 const MOST_END_TO_END_TESTS: usize = 8;
@@ -68,12 +89,15 @@ pub(crate) fn rest() -> anyhow::Result<()> {
     with_summary(|| steps(|| Ok(())))
 }
 
-/// Runs fresh seeds, the differential suite, [`LONG_TESTS`] and rustdoc, or only the end-to-end tests with `part` in
+/// Runs fresh seeds, the differential suite, [`LONG_TESTS`], [`versions`] and rustdoc, or only the end-to-end tests with `part` in
 /// their names.
 pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
     doctor::require(&[Need::Build, Need::Checks, Need::Kubernetes])?;
     with_summary(|| {
         build()?;
+        if part == Some("versions") {
+            return versions();
+        }
         let directory = realkube::build(&[&binaries()[..], &realkube::LONG].concat())?;
         let mut background = Vec::new();
         if part.is_none() {
@@ -89,8 +113,35 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
         command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
         command.args(part.map_or(LONG_TESTS.to_vec(), |it| vec![it]));
         shell::step("the long end-to-end tests", || shell::run(&mut command))?;
+        if part.is_none() {
+            versions()?;
+        }
         background.into_iter().try_for_each(Background::wait)
     })
+}
+
+/// Runs some of the end-to-end tests on the newest and on the oldest supported Kubernetes.
+fn versions() -> anyhow::Result<()> {
+    let (default, image) = (realkube::build(&binaries())?, test_image()?);
+    let run = |version: &str, binaries: &[&str], tests: &[&str]| {
+        let mut command = end_to_end(
+            &realkube::build_version(version, binaries)?,
+            &["--test", "end_to_end"],
+        );
+        command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
+        command.env("TOMBOLO_DEFAULT_REALKUBE", &default).args(tests);
+        shell::step(&format!("end to end on the {version} Kubernetes"), || {
+            shell::run(&mut command)
+        })
+    };
+    let newest = run("newest", &binaries(), &NEWEST_TESTS);
+    if !shell::has("micromamba", "--version") {
+        return newest.and(skipped::step(
+            "the tests on the oldest Kubernetes",
+            "needs micromamba",
+        ));
+    }
+    newest.and(run("oldest", &realkube::CLUSTER, &OLDEST_TESTS))
 }
 
 fn with_summary(steps: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {

@@ -340,7 +340,7 @@ fn reach_through_another_hub(fleet: &Fleet) {
         Duration::from_secs(30),
         || {
             let version = kubectl.try_run(&line)?;
-            if version.contains("v1.34") {
+            if version.contains("gitVersion") {
                 Ok(())
             } else {
                 Err(version)
