@@ -62,6 +62,8 @@ pub enum Problem {
     },
     /// Its namespace could not be created.
     NoNamespace(ObjectId),
+    /// The member's validation refuses the object, whatever else the member runs.
+    Invalid { id: ObjectId, message: String },
     /// The member rejected the request.
     Rejected {
         id: ObjectId,
@@ -80,6 +82,14 @@ pub enum Problem {
     JobFailed { id: ObjectId, message: String },
     /// No deployer can apply or remove objects in the member, for the given reason.
     NoDeployer(String),
+}
+
+/// A webhook may refuse an object because of another one, and so may the allocators of ports and addresses.
+fn is_invalid_by_itself(error: &machinery::ApiError) -> bool {
+    error.reason == Reason::Invalid
+        && !["admission webhook", "allocate"]
+            .iter()
+            .any(|it| error.message.contains(it))
 }
 
 impl Problem {
@@ -102,6 +112,10 @@ impl Problem {
                 id,
                 verb,
                 resource: resource.clone(),
+            },
+            Some(api) if is_invalid_by_itself(api) => Self::Invalid {
+                id,
+                message: api.message.clone(),
             },
             Some(api) => Self::Rejected {
                 id,
@@ -143,7 +157,7 @@ impl Problem {
             Self::FieldsDropped { .. } => "FieldsDropped",
             Self::Immutable { .. } => "Immutable",
             Self::NoNamespace(_) => "NoNamespace",
-            Self::WrongScope(_) | Self::Rejected { .. } => "Refused",
+            Self::WrongScope(_) | Self::Invalid { .. } | Self::Rejected { .. } => "Refused",
             Self::Unreachable { .. } => "Unreachable",
             Self::DeletionPending { .. } => "Removing",
             Self::JobFailed { .. } => "JobFailed",
@@ -221,7 +235,7 @@ impl From<&Problem> for Cause {
                 let first = message.lines().next().unwrap_or_default().trim_end_matches(':');
                 return about(id, (first.to_owned(), Some(Remedy::AllowAll)));
             }
-            Problem::Rejected { id, message } => (id, message.clone()),
+            Problem::Invalid { id, message } | Problem::Rejected { id, message } => (id, message.clone()),
             Problem::JobFailed { id, message } => (id, format!("{message} (`tombolo sync` runs it again)")),
             Problem::Unavailable { id, cause } => (id, cause.to_string()),
             Problem::WrongScope(id) => (id, scope_remedy(id).to_owned()),

@@ -263,3 +263,33 @@ async fn edits_converge_to_the_last_version() {
     assert!(differing.is_empty(), "{}", differing.join("\n"));
     agent.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_object_stays_until_its_successor_is_valid() {
+    use fleet_api::kubernetes::SERVICES;
+
+    let (fixture, agent) = Fixture::joined().await;
+    let rename = async |name: &str, port: u16, phase: &str| {
+        let service = json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "shop", "name": name},
+            "spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]},
+        });
+        fixture
+            .set_description("app", &[namespace("shop"), service])
+            .await;
+        fixture.await_phase("app", phase).await;
+        let listed = fixture
+            .member
+            .list_all(&SERVICES, Some("shop"), &k8s_client::ListOptions::default())
+            .await;
+        Vec::from_iter(listed.unwrap().items.iter().map(|it| meta::name(it).to_owned()))
+    };
+    assert_eq!(rename("api", 30_080, "Success").await, ["api"]);
+    assert_eq!(rename("2api", 30_081, "Failure").await, ["api"]);
+    assert_eq!(
+        rename("api2", 30_080, "Success").await,
+        ["api2"],
+        "it must give up its port first"
+    );
+    agent.stop().await;
+}

@@ -71,6 +71,17 @@ pub(super) struct Pass {
     pub(super) is_waiting: bool,
 }
 
+impl Pass {
+    /// Returns whether the member refused to create an object that may be a leftover under a new name.
+    fn lacks_successor(&self, leftover: &ObjectId) -> bool {
+        self.problems.iter().any(|problem| {
+            is_misnamed(leftover, problem)
+                || matches!(problem, Problem::Invalid { id, .. }
+                    if id.is(&leftover.kind.group, &leftover.kind.kind) && matches!(self.states.get(id), Some(ObjectState::NotOwned)))
+        })
+    }
+}
+
 impl Deployer {
     /// Applies the desired objects, prunes the others and reports the status.
     pub(super) async fn deploy(
@@ -128,9 +139,7 @@ impl Deployer {
         // What replaces a leftover may be among the objects that could not be fetched.
         let is_incomplete = problems.iter().any(is_payload_missing) || pass.blocked_by.is_some();
         let mounted = self.mounted_leftovers(work, &pass, &leftovers);
-        let is_kept = |id: &ObjectId| {
-            is_incomplete || mounted.contains(id) || pass.problems.iter().any(|it| is_misnamed(id, it))
-        };
+        let is_kept = |id: &ObjectId| is_incomplete || mounted.contains(id) || pass.lacks_successor(id);
         desired_ids.extend(leftovers.into_iter().filter(is_kept));
         let mut removed = self
             .prune_leftovers(key, description, &desired_ids, candidates)
