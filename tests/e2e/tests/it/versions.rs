@@ -76,7 +76,12 @@ fn the_hub_stores_what_a_newer_member_accepts() {
         1,
         &["MutatingAdmissionPolicy"],
     );
-    expect(&up, "apply -f app.yaml --subscription app --to-all", 0, &[]);
+    expect(
+        &up,
+        "apply -f app.yaml --subscription app --to-all",
+        0,
+        &["1 of its clusters do not run"],
+    );
     await_objects(&member, "default", &objects, "first.env");
     eventually(
         &up,
@@ -96,18 +101,31 @@ fn the_hub_stores_what_a_newer_member_accepts() {
         &["spec.reinvocation", "fileKeyRef.volume", "refuses it"],
     );
 
+    write(&objects.replace("emptyDir: {}", "emptyDir: {mode: 448}"));
+    expect(
+        &up,
+        "apply -f app.yaml --subscription app",
+        1,
+        &["would drop", "emptyDir.mode"],
+    );
+
     from_git(&up, &member);
     with_kubectl(&up, &member);
 
     agent.kill();
     expect(&up, "label deployment applied a=b", 0, &[]);
     expect(&up, "get deployment applied -o yaml", 0, &["fileKeyRef:"]);
-    write(&NEWER.replace("NAME", "late"));
+    write(&objects.replace("first.env", "offline.env"));
     expect(
         &up,
-        "apply -f app.yaml --subscription late --to-all",
+        "apply -f app.yaml --subscription app",
         1,
-        &["could not check it", "skip-validating"],
+        &[
+            "Deployment",
+            "MutatingAdmissionPolicy",
+            "could not check it",
+            "skip-validating",
+        ],
     );
 }
 

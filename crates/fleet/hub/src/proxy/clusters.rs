@@ -71,12 +71,12 @@ impl Clusters {
         Ok(())
     }
 
-    /// Returns the clusters that run a newer Kubernetes than the built-in tables describe, by minor version.
-    pub(crate) async fn newer(&self) -> Result<BTreeMap<u32, Vec<Arc<Value>>>, ApiError> {
+    /// Returns the clusters by the minor version of their Kubernetes.
+    pub(crate) async fn by_version(&self) -> Result<BTreeMap<u32, Vec<Arc<Value>>>, ApiError> {
         self.synced().await?;
         let mut found = BTreeMap::<_, Vec<_>>::new();
         for cluster in self.cache.list() {
-            if let Some(minor) = newer_minor(&cluster)
+            if let Some(minor) = minor_of(&cluster)
                 && trusted_id(
                     &cluster,
                     self.namespaces.get(None, meta::namespace(&cluster)).as_deref(),
@@ -89,10 +89,12 @@ impl Clusters {
         Ok(found)
     }
 
-    /// Waits until a cluster runs a [newer](Self::newer) minor version that is not `known`.
+    /// Waits until a cluster runs a minor version that is newer than the built-in tables, and not `known`.
     pub(crate) async fn await_newer(&self, known: &[u32]) {
         let mut changes = self.cache.subscribe();
-        while newer_minor(changes.next().await.object()).is_none_or(|it| known.contains(&it)) {}
+        while minor_of(changes.next().await.object())
+            .is_none_or(|it| it <= builtin::MINOR || known.contains(&it))
+        {}
     }
 
     pub(crate) async fn find(&self, id: &str) -> Result<Option<Arc<Value>>, ApiError> {
@@ -141,9 +143,8 @@ impl Clusters {
     }
 }
 
-fn newer_minor(cluster: &Value) -> Option<u32> {
+fn minor_of(cluster: &Value) -> Option<u32> {
     builtin::minor_version(ManagedCluster::view(cluster).status().k8s_version()?)
-        .filter(|it| *it > builtin::MINOR)
 }
 
 /// Returns the ManagedCluster in the cluster namespace of `id`. A member's claim to that ID in another namespace is not

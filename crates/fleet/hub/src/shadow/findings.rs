@@ -1,12 +1,16 @@
 //! What the hub's own rules find in a template, and what is stored or refused as a result.
 
+use std::collections::BTreeSet;
+
 use fleet_api::annotations::SKIP_VALIDATING;
+use fleet_api::feed::Feed;
 use http::Response;
 use http::header::WARNING;
 use kube_http::Body;
 use kube_http::kinds::Kind;
 use kube_http::options::FieldValidation;
 use kube_http::respond::add_warnings;
+use machinery::json::entries;
 use machinery::schema::Schema;
 use machinery::{ApiError, Cause, builtin, meta};
 use serde_json::Value;
@@ -24,24 +28,44 @@ pub(super) struct Findings {
     unknown: Vec<String>,
     /// The warnings about the rest, or why it is invalid.
     validity: Result<Vec<String>, ApiError>,
+    /// The unknown and the invalid fields, with the hashes of their values.
+    disputed: BTreeSet<(String, u64)>,
 }
 
 impl Findings {
     pub(super) fn new(kind: &Kind, template: &Value) -> Self {
         let (mut pruned, mut unknown) = (template.clone(), Vec::new());
         if let Some(schema) = kind.schema() {
-            let paths = schema.prune(&mut pruned).into_iter().take(MAX_UNKNOWN_FIELDS);
-            unknown.extend(paths.map(|path| format!("unknown field \"{path}\"")));
+            unknown = schema.prune(&mut pruned);
             if kind.has_protobuf() {
                 schema.drop_nulls(&mut pruned);
             } else {
                 drop_forbidden_nulls(schema, &mut pruned);
             }
         }
+        let validity = kind.validate(&pruned);
+        let mut paths = Vec::from_iter(unknown.iter().map(String::as_str));
+        if let Err(error) = &validity {
+            paths.extend(
+                error
+                    .causes
+                    .iter()
+                    .map(|it| &*it.field)
+                    .chain(error.causes.is_empty().then_some("")),
+            );
+        }
+        if paths.len() > MAX_UNKNOWN_FIELDS {
+            paths = vec!["", "metadata"];
+        }
         Self {
-            validity: kind.validate(&pruned),
+            disputed: paths.into_iter().map(|it| field(template, it)).collect(),
+            unknown: unknown
+                .iter()
+                .take(MAX_UNKNOWN_FIELDS)
+                .map(|path| format!("unknown field \"{path}\""))
+                .collect(),
+            validity,
             pruned,
-            unknown,
         }
     }
 
@@ -50,6 +74,7 @@ impl Findings {
             pruned: template.clone(),
             unknown: Vec::new(),
             validity: Err(error),
+            disputed: [field(template, "")].into(),
         }
     }
 
@@ -65,11 +90,6 @@ impl Findings {
 
     pub(super) fn is_empty(&self) -> bool {
         self.unknown.is_empty() && self.validity.is_ok()
-    }
-
-    fn is_subset(&self, other: &Self) -> bool {
-        self.unknown.iter().all(|it| other.unknown.contains(it))
-            && (self.validity.is_ok() || self.validity == other.validity)
     }
 
     /// Decides by the hub's rules alone.
@@ -103,12 +123,22 @@ impl Findings {
             builtin::MINOR
         );
         let (may_be_new, note) = match verdict {
-            Verdict::Accepted => return Ok(reply(template, &[])),
+            Verdict::Accepted { older: 0 } => return Ok(reply(template, &[])),
+            Verdict::Accepted { older } => {
+                let feed = Feed::from_object(&template);
+                let warning = format!(
+                    "{feed} needs a Kubernetes newer than 1.{}, which {older} of its clusters do not run",
+                    builtin::MINOR
+                );
+                return Ok(reply(template, &[warning]));
+            }
             Verdict::Refused(message) => (
                 self.unknown.iter().any(|it| !message.contains(it)),
                 message.clone(),
             ),
-            Verdict::NotAsked | Verdict::NoAnswer(_) if earlier.is_some_and(|it| self.is_subset(it)) => {
+            Verdict::NotAsked | Verdict::NoAnswer(_)
+                if earlier.is_some_and(|it| self.disputed.is_subset(&it.disputed)) =>
+            {
                 return Ok(reply(template, &[]));
             }
             Verdict::NoAnswer(message) => (true, format!("{message}; {remedy}")),
@@ -127,6 +157,32 @@ impl Findings {
             error
         })
     }
+}
+
+/// Returns a path such as `spec.ports[0].name` with the hash of its value, or of its nearest parent that has one. That of the
+/// root omits the metadata.
+fn field(template: &Value, path: &str) -> (String, u64) {
+    let keys = path.split(['.', '[', ']']).filter(|it| !it.is_empty());
+    let values = keys.scan(template, |value, key| {
+        *value = value.get(key).or_else(|| value.get(key.parse::<usize>().ok()?))?;
+        Some(*value)
+    });
+    let root = || {
+        Value::from_iter(
+            entries(template)
+                .filter(|it| it.0 != "metadata")
+                .map(|(key, value)| (key, value.clone())),
+        )
+    };
+    (
+        path.to_owned(),
+        clock::fnv1a(
+            values
+                .last()
+                .map_or_else(|| root().to_string(), Value::to_string)
+                .bytes(),
+        ),
+    )
 }
 
 fn reply(value: Value, warnings: &[String]) -> Reply {
@@ -168,7 +224,7 @@ fn drops_only_fields_that_no_cluster_may_know() {
     );
     let (new, typo, both) = ("new: 1", "typo: 1", "new: 1, typo: 1");
     for (stored, written, verdict, validation, expected) in [
-        ("", new, &Verdict::Accepted, Strict, Some(new)),
+        ("", new, &Verdict::Accepted { older: 1 }, Strict, Some(new)),
         ("", new, &silent, Strict, None),
         ("", new, &silent, Warn, Some(new)),
         ("", typo, &Verdict::NotAsked, Warn, Some("")),
@@ -177,6 +233,16 @@ fn drops_only_fields_that_no_cluster_may_know() {
         (typo, typo, &refused, Strict, None),
         (new, new, &silent, Strict, Some(new)),
         (new, both, &silent, Strict, None),
+        (new, "new: 2", &silent, Strict, None),
+        (
+            new,
+            "new: 1, data: {a: b}",
+            &silent,
+            Strict,
+            Some("new: 1, data: {a: b}"),
+        ),
+        ("data: {'a b': c}", "data: {'a b': d}", &silent, Strict, None),
+        ("data: 1", "data: 2", &silent, Strict, None),
         (new, both, &Verdict::NotAsked, Warn, Some(both)),
         (new, "new: 1, data: {'a b': c}", &silent, Warn, None),
     ] {

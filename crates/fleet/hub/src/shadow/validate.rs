@@ -88,7 +88,7 @@ impl Shadow {
             }
             (Source::Discovery, None) if is_kubernetes => match self.verdict(ctx, &object).await? {
                 Verdict::Refused(_) => Findings::unknown_kind(&object),
-                Verdict::NotAsked | Verdict::NoAnswer(_) | Verdict::Accepted => {
+                Verdict::NotAsked | Verdict::NoAnswer(_) | Verdict::Accepted { .. } => {
                     return as_written(object, Vec::new());
                 }
             },

@@ -26,7 +26,12 @@ pub(crate) async fn watch(members: &Arc<Members>, publish: impl Fn(Vec<Mirror>))
             .clusters
             .await_newer(&Vec::from_iter(known.keys().copied()))
             .await;
-        let newer = members.clusters.newer().await.unwrap_or_default();
+        let newer = members
+            .clusters
+            .by_version()
+            .await
+            .unwrap_or_default()
+            .split_off(&(builtin::MINOR + 1));
         known.retain(|minor, _| newer.contains_key(minor));
         for (minor, mut clusters) in newer {
             clusters.retain(|it| is_ready(it));

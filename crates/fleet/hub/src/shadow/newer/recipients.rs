@@ -1,4 +1,4 @@
-//! Finds the newer clusters that would get a template, and the identity that would apply it there.
+//! Finds the clusters that would get a template, and the identity that would apply it there.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use fleet_api::feed::Feed;
 use fleet_api::teams::{self, Bounds};
 use fleet_api::{clusters, copies};
 use machinery::selector::LabelSelector;
-use machinery::{ApiError, meta};
+use machinery::{ApiError, builtin, meta};
 use serde_json::{Value, json};
 
 use crate::shadow::{Context, Shadow};
@@ -32,14 +32,14 @@ pub(super) struct Recipients {
 }
 
 impl Shadow {
-    /// Returns the newest version first.
+    /// Returns the newest version first, and nothing if the fleet has no newer cluster.
     pub(super) async fn recipients(
         &self,
         ctx: &Context<'_>,
         feed: &Feed,
     ) -> Result<Vec<Recipients>, ApiError> {
-        let (newer, mut found) = (self.members.clusters.newer().await?, Vec::new());
-        if newer.is_empty() {
+        let (all, mut found) = (self.members.clusters.by_version().await?, Vec::new());
+        if all.keys().all(|it| *it <= builtin::MINOR) {
             return Ok(found);
         }
         let tenancy = self.client.tenancy().await?;
@@ -59,7 +59,7 @@ impl Shadow {
                         .team()
                         .is_none_or(|it| it.selects(cluster) && teams::is_supported(cluster))
             };
-            found.extend(newer.iter().map(|(minor, clusters)| Recipients {
+            found.extend(all.iter().map(|(minor, clusters)| Recipients {
                 minor: *minor,
                 team: owner.team().cloned(),
                 clusters: clusters.iter().filter(is_selected).cloned().collect(),

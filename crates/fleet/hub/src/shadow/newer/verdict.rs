@@ -1,17 +1,18 @@
 //! Dry-runs a template in member clusters, once for each content, Team and minor version.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use clock::{MutexExt as _, Recent};
 use extension::delegated::cache;
-use fleet_api::annotations::KUBECTL_LAST_APPLIED;
+use fleet_api::annotations::{KUBECTL_LAST_APPLIED, SKIP_VALIDATING};
 use fleet_api::clusters::is_ready;
 use fleet_api::feed::Feed;
 use fleet_api::teams::Bounds;
 use k8s_client::{Client, FieldValidation, Patch};
 use machinery::names::is_dns1123_label;
-use machinery::{ApiError, ApiResource, meta};
+use machinery::{ApiError, ApiResource, builtin, meta};
 use runtime::Chain;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -36,7 +37,10 @@ pub(crate) enum Verdict {
     NotAsked,
     Refused(String),
     NoAnswer(String),
-    Accepted,
+    /// `older` counts the clusters that would get it too, and are not newer.
+    Accepted {
+        older: usize,
+    },
 }
 
 pub(crate) struct Verdicts(Mutex<Recent<cache::Key, (Instant, Verdict)>>);
@@ -48,7 +52,7 @@ impl Verdicts {
 
     fn get(&self, key: &cache::Key) -> Option<Verdict> {
         let (since, verdict) = self.0.locked().get(key)?;
-        (verdict == Verdict::Accepted || since.elapsed() < REFUSAL_TTL).then_some(verdict)
+        (matches!(verdict, Verdict::Accepted { .. }) || since.elapsed() < REFUSAL_TTL).then_some(verdict)
     }
 
     fn put(&self, key: cache::Key, verdict: &Verdict) {
@@ -80,10 +84,18 @@ impl Shadow {
             ..ctx.resource().clone()
         };
         let (object, deadline) = (content(template), Instant::now() + DEADLINE);
-        for recipients in self.recipients(ctx, &feed).await? {
+        let (newer, older): (Vec<_>, _) = self
+            .recipients(ctx, &feed)
+            .await?
+            .into_iter()
+            .partition(|it| it.minor > builtin::MINOR);
+        for recipients in newer {
             verdict = verdict.max(self.ask(recipients, &resource, &object, deadline).await);
-            if verdict == Verdict::Accepted {
-                break;
+            if matches!(verdict, Verdict::Accepted { .. }) {
+                let older = older.iter().flat_map(|it| &it.clusters).map(|it| meta::uid(it));
+                return Ok(Verdict::Accepted {
+                    older: BTreeSet::from_iter(older).len(),
+                });
             }
         }
         Ok(verdict)
@@ -132,7 +144,15 @@ impl Shadow {
             };
             let unanswered = |cause: &str| Verdict::NoAnswer(message("could not check it", cause));
             verdict = match tokio::time::timeout_at(deadline.min(Instant::now() + TIMEOUT), run).await {
-                Ok(Ok(())) => Verdict::Accepted,
+                Ok(Ok(stored)) => match dropped_field(object, &stored) {
+                    None => Verdict::Accepted { older: 0 },
+                    Some(path) => Verdict::Refused(message(
+                        &format!("would drop {path}"),
+                        &format!(
+                            "enable its feature gate, or annotate the template with {SKIP_VALIDATING}=true"
+                        ),
+                    )),
+                },
                 Ok(Err(error)) => match error.api().filter(|it| is_refusal(it)) {
                     Some(refusal) => Verdict::Refused(message("refuses it", &refusal.message)),
                     None => unanswered(&Chain(&error).to_string()),
@@ -157,6 +177,28 @@ fn content(template: &Value) -> Value {
     object
 }
 
+/// Returns a field that an API server dropped without an error, as it does if the feature gate is off. Positions in lists are
+/// ignored, because admission may add items.
+fn dropped_field(sent: &Value, stored: &Value) -> Option<String> {
+    fn collect(value: &Value, path: &str, found: &mut BTreeSet<String>) {
+        match value {
+            Value::Object(fields) => fields
+                .iter()
+                .for_each(|(key, it)| collect(it, &format!("{path}.{key}"), found)),
+            Value::Array(items) => items.iter().for_each(|it| collect(it, path, found)),
+            // An API server omits zero values.
+            Value::Null | Value::Bool(false) => {}
+            Value::Bool(true) | Value::Number(_) | Value::String(_) => {
+                found.extend((*value != 0 && *value != "").then(|| path.to_owned()))
+            }
+        }
+    }
+    let (mut before, mut after) = (BTreeSet::new(), BTreeSet::new());
+    collect(&sent["spec"], "spec", &mut before);
+    collect(&stored["spec"], "spec", &mut after);
+    before.difference(&after).next().cloned()
+}
+
 fn is_missing_namespace(error: &ApiError) -> bool {
     error.code == 404 && error.kind == "namespaces"
 }
@@ -171,7 +213,7 @@ async fn dry_run(
     team: Option<&Bounds>,
     resource: &ApiResource,
     mut object: Value,
-) -> Result<(), k8s_client::Error> {
+) -> Result<Value, k8s_client::Error> {
     let (client, mut others) = match team {
         Some(it) => (
             deployer::team::client(&deployer, &it.team),
@@ -193,23 +235,19 @@ async fn dry_run(
     outcome
 }
 
-/// Dry-runs a create, which unlike an update does not depend on what the cluster runs now.
-async fn create(client: &Client, resource: &ApiResource, object: &Value) -> Result<(), k8s_client::Error> {
+/// Returns what the cluster would store. A create decides, because unlike an update it does not depend on what runs now.
+async fn create(client: &Client, resource: &ApiResource, object: &Value) -> Result<Value, k8s_client::Error> {
     let namespace = Some(meta::namespace(object)).filter(|_| resource.namespaced);
+    let patch = Patch::Apply {
+        manager: fleet_api::names::HUB.to_owned(),
+        force: true,
+    };
+    let apply = client.dry_run_patch(resource, namespace, meta::name(object), patch, object);
     match client.dry_run_create(resource, namespace, object).await {
         // Storage is reached only after validation.
-        Err(error) if error.is_already_exists() => Ok(()),
+        Err(error) if error.is_already_exists() => Ok(apply.await.unwrap_or_else(|_| object.clone())),
         // A Service that is delivered already holds its own node ports and address.
-        Err(error) if error.is_invalid() && resource.kind == "Service" => {
-            let apply = Patch::Apply {
-                manager: fleet_api::names::HUB.to_owned(),
-                force: true,
-            };
-            let applied = client
-                .dry_run_patch(resource, namespace, meta::name(object), apply, object)
-                .await;
-            applied.map(drop).or(Err(error))
-        }
-        created => created.map(drop),
+        Err(error) if error.is_invalid() && resource.kind == "Service" => apply.await.or(Err(error)),
+        created => created,
     }
 }

@@ -47,6 +47,7 @@ impl Member {
             ("plain", _) => Err(ApiError::not_found("", "namespaces", "plain")),
             (_, "typo") => Err(ApiError::bad_request("unknown field")),
             (_, "forbidden") => Err(ApiError::new(machinery::Reason::Forbidden, "no")),
+            (_, "gated") => Ok(deployment("gated")),
             (_, "slow") => std::future::pending().await,
             _ => Ok(object),
         }
@@ -248,6 +249,16 @@ async fn a_new_kind_is_stored_for_the_clusters_that_serve_it() {
         let path = format!("{SHADOW}/futures{}", planned("default", selector));
         fixture.check("admin", "POST", &path, &future, expected).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_field_that_the_cluster_drops_is_refused() {
+    let fixture = Fixture::with_teams().await;
+    fixture.join(37).await;
+    let path = format!("{SHADOW}{DEPLOYMENTS}{}", planned("default", &json!({})));
+    fixture
+        .check("admin", "POST", &path, &newer("gated"), "would drop spec.future")
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
