@@ -3,8 +3,9 @@
 use fleet_api::annotations::{ALLOW_ARGOCD_MANAGER, KUBECTL_LAST_APPLIED};
 use fleet_api::apps::{BASES, DESCRIPTIONS, HELM_RELEASES, MANIFESTS};
 use fleet_api::payloads::PAYLOADS;
+use machinery::schema::Schema;
 use machinery::{ApiError, ApiResource, meta};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Context;
 
@@ -33,16 +34,14 @@ pub(super) fn verbs_of_generated(resource: &ApiResource) -> Option<&'static [&'s
         .then_some(&["create", "delete", "get", "patch", "update"])
 }
 
-/// Drops the status fields that only the fleet adds to a kind. Argo CD's server-side diff parses a dry run by the kind's schema.
-/// Other clients keep them, because `kubectl diff` compares a dry run with the stored object.
-pub(super) fn prune_dry_run_status(ctx: &Context<'_>, object: &mut Value) {
-    if let Some(schema) = ctx
-        .kind
-        .schema()
-        .filter(|_| ctx.options.dry_run && ctx.manager().starts_with("argocd"))
-    {
-        let mut pruned = object.clone();
-        schema.prune(&mut pruned);
-        builtin_kinds::set_field(object, "status", pruned["status"].take());
-    }
+/// Returns whether a request is Argo CD's. The manager of a read is its user agent.
+pub(super) fn is_client(ctx: &Context<'_>) -> bool {
+    ctx.manager().starts_with("argocd")
+}
+
+/// Drops the status fields that the fleet adds to a kind for kstatus. Argo CD's server-side diff parses objects by their schema.
+pub(super) fn prune_status(schema: &Schema, object: &mut Value) {
+    let mut pruned = json!({"status": object["status"]});
+    schema.prune(&mut pruned);
+    builtin_kinds::set_field(object, "status", pruned["status"].take());
 }

@@ -14,9 +14,9 @@ use machinery::patch::{merge_diff, merge_patch};
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
-use super::Context;
 use super::catalog::is_crd;
 use super::template::to_object;
+use super::{Context, argocd};
 
 /// The `clusterIP` that a delivered LoadBalancer Service shows, because kstatus waits for one. It is never stored.
 pub(super) const PLACEHOLDER_IP: &str = "0.0.0.0";
@@ -51,6 +51,8 @@ pub(super) struct View {
     is_scoped: bool,
     /// The kind, if the client is shown its defaults.
     defaults: Option<Kind>,
+    /// The kind, if the status must match its schema.
+    strict_status: Option<Kind>,
 }
 
 impl View {
@@ -88,6 +90,9 @@ impl View {
         } else if self.is_scoped && kstatus::has_fleet_status(&object) {
             // kstatus takes an object without a status for ready.
             object["status"] = json!({"observedGeneration": 0});
+        }
+        if let Some(schema) = self.strict_status.as_ref().and_then(Kind::schema) {
+            argocd::prune_status(schema, &mut object);
         }
         object
     }
@@ -132,6 +137,7 @@ impl Context<'_> {
         View {
             is_endpoint: self.is_endpoint(),
             is_scoped: self.scope().is_some(),
+            strict_status: argocd::is_client(self).then(|| self.kind.clone()),
             defaults: (self.is_endpoint() && is_typed && self.kind.has_protobuf()).then(|| self.kind.clone()),
         }
     }
@@ -151,8 +157,7 @@ impl Context<'_> {
         )
     }
 
-    pub(super) fn object(&self, status: StatusCode, mut object: Value) -> Result<Response<Body>, ApiError> {
-        super::argocd::prune_dry_run_status(self, &mut object);
+    pub(super) fn object(&self, status: StatusCode, object: Value) -> Result<Response<Body>, ApiError> {
         Ok(self.value(status, &self.presenter()?.object(object)))
     }
 

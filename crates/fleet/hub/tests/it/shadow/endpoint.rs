@@ -379,7 +379,7 @@ async fn server_side_apply_refuses_unknown_fields_at_every_validation_level() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn argo_cd_delivers_no_account_caches_no_manifest_and_can_parse_dry_runs() {
+async fn argo_cd_delivers_no_account_caches_no_manifest_and_can_parse_statuses() {
     let fixture = Fixture::start().await.with_subscriptions(&["a"]).await;
     let accounts = "/api/v1/namespaces/kube-system/serviceaccounts";
     let mut account = json!({"metadata": {"name": "argocd-manager"}});
@@ -405,13 +405,31 @@ async fn argo_cd_delivers_no_account_caches_no_manifest_and_can_parse_dry_runs()
         );
     }
 
-    for (manager, has_status) in [("argocd-controller", false), ("kubectl", true)] {
-        let request = format!("PATCH {CONFIG_MAP}?fieldManager={manager}&dryRun=All");
-        let (status, reply) = fixture.send_scoped("a", &request, &APPLY, &config_map("1")).await;
-        assert_eq!(
-            (status, reply.get("status").is_some()),
-            (201, has_status),
-            "{reply}"
-        );
+    assert_eq!(
+        fixture.status("a", "POST", CONFIG_MAPS, &config_map("1")).await,
+        201
+    );
+    for (client, has_status) in [("argocd-application-controller", false), ("kubectl", true)] {
+        let request = format!("PATCH {CONFIG_MAP}?fieldManager={client}&dryRun=All");
+        let dry_run = fixture
+            .send_scoped("a", &request, &APPLY, &config_map("1"))
+            .await
+            .1;
+        let list = fixture
+            .send_scoped(
+                "a",
+                &format!("GET {CONFIG_MAPS}"),
+                &[("user-agent", client)],
+                &Value::Null,
+            )
+            .await
+            .1;
+        for object in [&dry_run, &list["items"][0]] {
+            assert_eq!(
+                (meta::name(object), object.get("status").is_some()),
+                ("m", has_status),
+                "{object}"
+            );
+        }
     }
 }
