@@ -1,8 +1,9 @@
 //! A hub on Kubernetes goes back to a disk snapshot, and is then uninstalled.
 
 use std::process::Command;
+use std::time::Duration;
 
-use e2e::{Bench, Fleet, Make, Part, Settings, contains, tombolo};
+use e2e::{Bench, Fleet, Make, Part, Settings, contains, tombolo, wait_for};
 
 #[test]
 fn agents_follow_a_hub_that_went_back_in_time() {
@@ -34,32 +35,37 @@ fn agents_follow_a_hub_that_went_back_in_time() {
             "wait configmap/app --for=jsonpath={{.data.v}}={value} --timeout=2m"
         ))
     };
-    let deliver = |value: &str| {
+    let deliver = |fleet: &Fleet, value: &str| {
         let text = format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: app}}\ndata: {{v: {value}}}");
         std::fs::write(&file, text).unwrap();
-        fleet
-            .try_ours(&[
+        wait_for("the hub stores it", Duration::from_mins(1), || {
+            fleet.try_ours(&[
                 "apply",
                 "-f",
                 file.to_str().unwrap(),
                 "--subscription=app",
                 "--to-all",
             ])
-            .unwrap();
+        });
         admin.run("wait subscription/app --for=condition=Available --timeout=2m");
         expect(value);
     };
-    deliver("saved");
-    let etcd = fleet.parent.kubeconfig().with_file_name("etcd");
-    assert!(
-        Command::new("cp")
-            .arg("-a")
-            .args([&etcd, &snapshot])
-            .status()
-            .unwrap()
-            .success()
-    );
-    deliver("lost");
+    deliver(&fleet, "saved");
+    fleet.parent.restart(|etcd| {
+        assert!(
+            Command::new("cp")
+                .arg("-a")
+                .args([etcd, &snapshot])
+                .status()
+                .unwrap()
+                .success()
+        )
+    });
+    for part in [Part::Scheduler, Part::Controllers] {
+        fleet.run(part, &Make::Ours);
+    }
+    fleet.wait_for_the_hub();
+    deliver(&fleet, "lost");
     fleet.parent.restart(|etcd| {
         std::fs::remove_dir_all(etcd).unwrap();
         assert!(

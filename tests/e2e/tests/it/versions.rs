@@ -52,11 +52,7 @@ fn the_hub_stores_what_a_newer_member_accepts() {
     older.realkube = default.into();
     let up = Up::start(
         &bench,
-        &[
-            "--members=0",
-            "--without=search,pools,console",
-            "--allow-local-sources",
-        ],
+        &["--without=search,pools,console", "--allow-local-sources"],
     );
     let (_old, (mut agent, new)) = (join(&up, &older, "old"), join(&up, &bench, "new"));
     eventually(&up, "api-resources", 0, &["mutatingadmissionpolicies"]);
@@ -203,7 +199,9 @@ fn with_kubectl(up: &Up, member: &Kubectl) {
         }
     }
     contains(
-        &tool.try_with_input("create -f -", policy).unwrap_err(),
+        &tool
+            .try_with_input("create --validate=false -f -", policy)
+            .unwrap_err(),
         &["Forbidden"],
     );
 }
