@@ -6,7 +6,7 @@ use crd::{Column, Conversion, Crd, Scope, Version};
 use machinery::ApiResource;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::Rule;
 use crate::app_set::LenientCondition;
@@ -28,6 +28,18 @@ pub const NAME_LABEL: &str = "yurt-iot-dock/edgex-object.name";
 pub const NAME_ANNOTATION: &str = "edge.tombolo.io/edgex-name";
 /// The ClusterRole of `tombolo iot`, and the ServiceAccount and RoleBinding that a PlatformAdmin creates for it.
 pub const DOCK_ACCOUNT: &str = "tombolo-iot";
+
+/// The selectable field with an object's pool.
+pub const POOL_FIELD: &str = "spec.nodePool";
+
+/// Returns the selectable field with an object's id in EdgeX.
+pub fn id_field(resource: &ApiResource) -> &'static str {
+    if *resource == DEVICE_PROFILES {
+        "status.id"
+    } else {
+        "status.edgeId"
+    }
+}
 
 /// What `tombolo iot` needs in its namespace.
 pub const DOCK_RULES: &[Rule] = &[
@@ -351,5 +363,8 @@ fn crd(resource: &ApiResource, short_name: &str, schema: fn(&mut SchemaGenerator
         }],
         conversion: Conversion::None,
     };
-    crd.generate().expect("its only version is the storage version")
+    let mut crd = crd.generate().expect("its only version is the storage version");
+    let selectable = [POOL_FIELD, id_field(resource)].map(|field| json!({"jsonPath": format!(".{field}")}));
+    crd["spec"]["versions"][0]["selectableFields"] = json!(selectable);
+    crd
 }

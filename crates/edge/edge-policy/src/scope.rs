@@ -112,6 +112,7 @@ fn selectable_fields(group: &str, resource: &str) -> &'static [&'static str] {
             "status.phase",
             "status.podIP",
         ],
+        ("iot.openyurt.io", "devices" | "deviceprofiles" | "deviceservices") => &["spec.nodePool"],
         ("resource.k8s.io", "resourceslices") => &["spec.driver", "spec.nodeName"],
         _ => &[],
     }
