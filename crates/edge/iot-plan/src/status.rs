@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::plan::Remote;
 use crate::properties::Report;
-use crate::{Kind, names, text};
+use crate::{Kind, entries, names, text};
 
 /// The reason while EdgeX gives no usable answer. The condition is `Unknown` then.
 pub const UNAVAILABLE: &str = "EdgeXUnavailable";
@@ -62,6 +62,14 @@ fn properties_condition(object: &Value) -> Option<LenientConditionView<'_>> {
 /// Whether a Device's status reports a problem with its properties.
 pub fn has_property_problem(object: &Value) -> bool {
     properties_condition(object).is_some_and(|it| it.status() != Some("True"))
+}
+
+/// Whether a status [`patch`] changes only the values of readings. No decision depends on those, so a dock may restart
+/// with old ones.
+pub fn has_only_readings(patch: &Value) -> bool {
+    let has_only = |value: &Value, field: &str| entries(value).map(|(key, _)| key).eq([field]);
+    has_only(patch, "deviceProperties")
+        && entries(&patch["deviceProperties"]).all(|(_, property)| has_only(property, "actualValue"))
 }
 
 /// What one reconcile found.

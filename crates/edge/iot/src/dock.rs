@@ -67,7 +67,8 @@ pub(crate) struct Term<'a> {
     /// Whether the next round must list, although system events arrive.
     pub(crate) wants_list: AtomicBool,
     pub(crate) is_subscribed: AtomicBool,
-    pub(crate) has_warned_of_second_dock: AtomicBool,
+    /// By kind, whether an import has been compared with the objects of other pools.
+    pub(crate) has_checked_import: [AtomicBool; 3],
     /// Reconciles under way.
     pub(crate) busy: AtomicUsize,
     /// The devices whose properties the next reconcile reads.
@@ -106,7 +107,7 @@ impl Dock {
             listed: Default::default(),
             wants_list: AtomicBool::new(true),
             is_subscribed: AtomicBool::new(false),
-            has_warned_of_second_dock: AtomicBool::new(false),
+            has_checked_import: Default::default(),
             busy: AtomicUsize::new(0),
             due: Mutex::default(),
             unsaved: Mutex::default(),
@@ -135,7 +136,7 @@ impl Dock {
         if request.uri().path() != "/metrics" {
             return self.probe(request);
         }
-        let text = self.edgex.metrics() + &self.manager.metrics.render();
+        let text = self.edgex.metrics() + &self.manager.metrics.render() + &k8s_client::traffic_metrics();
         respond(StatusCode::OK, "text/plain; version=0.0.4", text)
     }
 }

@@ -1,13 +1,19 @@
-//! Keeps the deletion of an object from reaching EdgeX when the dock was probably started by mistake.
+//! Checks beyond the dock's own pool: whether an import's name is taken, and whether the dock was probably started by
+//! mistake, so that a deletion must not reach EdgeX.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use edge_api::NODE_POOLS;
-use iot_plan::Kind;
-use k8s_client::ListOptions;
+use edge_api::device::{common_spec, id_field};
+use iot_plan::{Kind, names};
+use k8s_client::{ListOptions, query_string};
+use machinery::json::{list, text};
+use machinery::meta;
+use machinery::selector::{FieldOp, FieldRequirement, FieldSelector};
 use serde_json::Value;
 
 use crate::dock::Term;
+use crate::objects::stands_for;
 
 impl Term<'_> {
     /// False also where that cannot be known: the dock needs neither the CRD of NodePools nor permission to list them.
@@ -33,10 +39,52 @@ impl Term<'_> {
         }
     }
 
-    /// Warns once if an import already has an object in another pool.
-    pub(crate) fn warn_of_second_dock(&self, kind: Kind, remote: &Value) {
-        if let Some(object) = self.objects(kind).in_other_pool(remote)
-            && !self.has_warned_of_second_dock.swap(true, Relaxed)
+    /// Lists the objects of all pools in which a field has a value.
+    async fn select(&self, kind: Kind, field: &str, value: &str) -> Result<Vec<Value>, k8s_client::Error> {
+        let selector = FieldSelector::new([FieldRequirement {
+            path: field.into(),
+            op: FieldOp::Eq,
+            value: value.into(),
+        }]);
+        // An edge proxy never answers from its mirror if it does not know a parameter.
+        let query = query_string(&[("fieldSelector", &selector.to_string()), ("uncached", "true")]);
+        let path = kind.resource().path(Some(&self.dock.config.namespace), None) + &query;
+        Ok(list(&self.context.client().get_path(&path).await?["items"]).to_vec())
+    }
+
+    fn is_foreign(&self, object: &Value) -> bool {
+        common_spec(object).node_pool() != Some(&self.dock.config.pool)
+    }
+
+    /// Whether an object of another pool or EdgeX name has the name of this import.
+    pub(crate) async fn is_name_taken(&self, kind: Kind, import: &Value) -> Result<bool, k8s_client::Error> {
+        let found = self.select(kind, "metadata.name", meta::name(import)).await?;
+        Ok(found
+            .iter()
+            .any(|it| self.is_foreign(it) || names::edgex_name(it) != names::edgex_name(import)))
+    }
+
+    /// The name of an object of another pool that stands for `remote`.
+    async fn in_other_pool(&self, kind: Kind, remote: &Value) -> Result<Option<String>, k8s_client::Error> {
+        match self
+            .select(kind, id_field(&kind.resource()), text(&remote["id"]))
+            .await
+        {
+            // Without selectable fields, the cache has the objects of all pools.
+            Err(error) if error.api().is_some_and(|it| it.code == 400) => {
+                Ok(self.objects(kind).in_other_pool(remote))
+            }
+            found => Ok(found?
+                .iter()
+                .find(|it| self.is_foreign(it) && stands_for(kind, it, remote))
+                .map(|it| meta::name(it).to_owned())),
+        }
+    }
+
+    /// Warns if the first import of a kind already has an object in another pool.
+    pub(crate) async fn warn_of_second_dock(&self, kind: Kind, remote: &Value) {
+        if !self.has_checked_import[kind as usize].swap(true, Relaxed)
+            && let Ok(Some(object)) = self.in_other_pool(kind, remote).await
         {
             tracing::warn!(
                 kind = kind.path(),
@@ -52,7 +100,7 @@ impl Term<'_> {
         kind: Kind,
         remote: &Value,
     ) -> Result<Option<String>, k8s_client::Error> {
-        if let Some(other) = self.objects(kind).in_other_pool(remote) {
+        if let Some(other) = self.in_other_pool(kind, remote).await? {
             let kind = kind.resource().kind;
             return Ok(Some(format!(
                 "{kind} {other:?} of another pool has the same EdgeX id"

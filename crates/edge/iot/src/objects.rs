@@ -5,10 +5,13 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Mutex, MutexGuard};
 
 use clock::MutexExt as _;
-use edge_api::device::{Device, DeviceProfile, DeviceService, NAME_ANNOTATION, NAME_LABEL, common_spec};
+use edge_api::device::{
+    Device, DeviceProfile, DeviceService, NAME_ANNOTATION, NAME_LABEL, POOL_FIELD, common_spec,
+};
 use iot_plan::{Kind, extras, names, properties, status};
 use k8s_client::controller::Controller;
 use k8s_client::{Bounds, Cache, CacheOptions, Changes, Client};
+use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
 
@@ -33,7 +36,8 @@ struct Stored {
 #[derive(Debug, PartialEq)]
 enum Entry {
     Own(Stored),
-    /// An object of another pool, with the digest of its EdgeX name and id if it stands for something there.
+    /// An object of another pool, with the digest of its EdgeX name and id if it stands for something there. The
+    /// watch has these only where the API server cannot select by pool.
     Foreign(Option<u64>),
 }
 
@@ -54,6 +58,11 @@ impl Entry {
         let id = id.filter(|_| status::is_synced(object) && !meta::is_deleting(object));
         Self::Foreign(id.map(|id| digest(names::edgex_name(object), id)))
     }
+}
+
+/// Whether an object stands for this very object of EdgeX.
+pub(crate) fn stands_for(kind: Kind, object: &Value, remote: &Value) -> bool {
+    Entry::foreign(kind, object) == Entry::Foreign(Some(digest(text(&remote["name"]), text(&remote["id"]))))
 }
 
 fn digest(one: &str, other: &str) -> u64 {
@@ -109,11 +118,18 @@ fn store(mut object: Value) -> Stored {
 
 impl Objects {
     pub(crate) fn start(client: &Client, kind: Kind, config: &Config) -> Self {
-        let client = client.clone().with_bounds(Bounds {
-            page_size: PAGE,
-            ..Bounds::default()
-        });
-        let (pool, options) = (config.pool.clone(), CacheOptions::namespace(&config.namespace));
+        let client = client
+            .clone()
+            .with_optional_field_selectors()
+            .with_bounds(Bounds {
+                page_size: PAGE,
+                ..Bounds::default()
+            });
+        let pool = config.pool.clone();
+        let options = CacheOptions {
+            field_selector: format!("{POOL_FIELD}={pool}"),
+            ..CacheOptions::namespace(&config.namespace)
+        };
         let read = move |object: Value| {
             if common_spec(&object).node_pool() == Some(&pool) {
                 Entry::Own(store(object))
@@ -204,7 +220,7 @@ impl Objects {
         })
     }
 
-    /// The name of an object of another pool that stands for this very object of EdgeX.
+    /// The name of a cached object of another pool that stands for this very object of EdgeX.
     pub(crate) fn in_other_pool(&self, remote: &Value) -> Option<String> {
         let (wanted, index) = (
             digest(remote["name"].as_str()?, remote["id"].as_str()?),
@@ -225,11 +241,21 @@ impl Objects {
         self.index().names.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// Whether the namespace has an object of this name for another pool or EdgeX name. The import of `edgex_name` itself
+    /// Whether the cache has an object of this name for another pool or EdgeX name. The import of `edgex_name` itself
     /// may arrive at any moment, and must not cause a second one.
     pub(crate) fn is_taken(&self, name: &str, edgex_name: &str) -> bool {
         let entry = self.cache.get(Some(&self.namespace), name);
         entry.is_some_and(|entry| entry.own().is_none_or(|it| *it.edgex_name != *edgex_name))
+    }
+
+    /// Writes a status patch that has only readings.
+    pub(crate) async fn write_readings(
+        &self,
+        client: &Client,
+        object: &Value,
+        patch: &Value,
+    ) -> Result<(), k8s_client::Error> {
+        self.cache.patch_status_quietly(client, object, patch).await
     }
 
     /// Takes in the response to a write, so that the next reconcile sees it.

@@ -48,16 +48,8 @@ impl Term<'_> {
         let mut remote = self.read_remote(kind, name).await;
         let objects = self.objects(kind).find(name);
         if let (Remote::Found(theirs), []) = (&remote, objects.as_slice()) {
-            self.warn_of_second_dock(kind, theirs);
-            let config = &self.dock.config;
-            let object = plan::import(kind, &config.pool, theirs, |it| {
-                self.objects(kind).is_taken(it, name)
-            });
-            // Its arrival in the cache brings the reconcile that writes its status.
-            self.context
-                .client()
-                .create(&kind.resource(), Some(&config.namespace), &object)
-                .await?;
+            self.import(kind, name, theirs).await?;
+            self.warn_of_second_dock(kind, theirs).await;
         }
         let owner = plan::owner(&objects).map(str::to_owned);
         let mut outcome = Outcome::Done;
@@ -71,6 +63,21 @@ impl Term<'_> {
             }
         }
         Ok(outcome)
+    }
+
+    /// Creates the object for `remote`. Its arrival in the cache brings the reconcile that writes its status.
+    async fn import(&self, kind: Kind, name: &str, remote: &Value) -> Result<Value, k8s_client::Error> {
+        let (client, config, resource) = (self.context.client(), &self.dock.config, kind.resource());
+        let object = plan::import(kind, &config.pool, remote, |it| {
+            self.objects(kind).is_taken(it, name)
+        });
+        match client.create(&resource, Some(&config.namespace), &object).await {
+            Err(error) if error.is_already_exists() && self.is_name_taken(kind, &object).await? => {
+                let object = plan::import(kind, &config.pool, remote, |_| true);
+                client.create(&resource, Some(&config.namespace), &object).await
+            }
+            created => created,
+        }
     }
 
     async fn read_remote(&self, kind: Kind, name: &str) -> Remote {
@@ -363,7 +370,9 @@ impl Term<'_> {
         object: &Value,
         findings: &Findings<'_>,
     ) -> Result<(), k8s_client::Error> {
-        if let Some(patch) = status::patch(kind, object, findings, self.context.env().now()) {
+        if let Some(patch) = status::patch(kind, object, findings, self.context.env().now())
+            && !self.write_readings(object, &patch).await?
+        {
             self.patch(kind, object, Some("status"), json!({"status": patch}))
                 .await?;
         }
@@ -371,6 +380,21 @@ impl Term<'_> {
             self.unsaved.locked().remove(meta::uid(object));
         }
         Ok(())
+    }
+
+    /// Writes a status patch with little traffic, if it has only readings and `object` is current. Returns whether it did.
+    async fn write_readings(&self, object: &Value, patch: &Value) -> Result<bool, k8s_client::Error> {
+        if !status::has_only_readings(patch) {
+            return Ok(false);
+        }
+        match self
+            .objects(Kind::Device)
+            .write_readings(self.context.client(), object, patch)
+            .await
+        {
+            Err(error) if error.is_conflict() => Ok(false),
+            written => written.map(|()| true),
+        }
     }
 
     /// Reads and writes a device's properties, one at a time.

@@ -7,6 +7,7 @@
 //! change.
 
 mod changes;
+mod echoes;
 mod options;
 mod packed;
 mod reflector;
@@ -61,6 +62,7 @@ struct Store<T> {
     list_count: AtomicUsize,
     /// The resource version up to which the list and the watch have delivered every change.
     observed: AtomicU64,
+    echoes: echoes::Echoes,
 }
 
 impl<T> Default for Store<T> {
@@ -70,6 +72,7 @@ impl<T> Default for Store<T> {
             subscribers: Mutex::default(),
             list_count: AtomicUsize::new(0),
             observed: AtomicU64::new(0),
+            echoes: echoes::Echoes::default(),
         }
     }
 }

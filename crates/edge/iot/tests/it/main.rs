@@ -8,4 +8,5 @@ mod faults;
 mod flows;
 mod properties;
 mod recovery;
+mod traffic;
 mod world;

@@ -1,0 +1,107 @@
+//! A cache that writes readings as the dock does: they are not downloaded, and the mirror has every other change.
+
+use edge_api::device::DEVICES;
+use http_body_util::Full;
+use k8s_client::{BoxError, Cache, CacheOptions, Client};
+
+use super::*;
+
+const PATH: &str = "/apis/iot.openyurt.io/v1alpha1/namespaces/default/devices";
+
+async fn connect(node: &Node) -> (Client, Cache) {
+    let proxy = node.proxy.clone();
+    let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
+        let proxy = proxy.clone();
+        async move {
+            let (mut head, body) = request.into_parts();
+            head.headers.insert("authorization", "Bearer dock".parse()?);
+            let request = Request::from_parts(head, Body::from(body.collect().await?.to_bytes()));
+            Ok::<_, BoxError>(proxy.handle(request, Peer::default(), Listener::Loopback).await)
+        }
+    }));
+    let options = CacheOptions {
+        field_selector: "spec.nodePool=a".to_owned(),
+        ..CacheOptions::namespace("default")
+    };
+    let cache = Cache::start(client.clone().with_optional_field_selectors(), DEVICES, options);
+    eventually(async || cache.is_ready()).await;
+    (client, cache)
+}
+
+/// Writes until the proxy's own watch has ended, and asserts that one more write downloads less than the object.
+async fn write_readings(node: &Node, (client, cache): &(Client, Cache)) {
+    for reading in 0..30 {
+        node.link.state().bytes = 0;
+        let device = cache.get(Some("default"), "meter").unwrap();
+        let status = json!({"deviceProperties": {"n": {"name": "n", "actualValue": reading.to_string()}}});
+        cache
+            .patch_status_quietly(client, &device, &status)
+            .await
+            .unwrap();
+        sleep(Duration::from_secs(10)).await;
+    }
+    let bytes = node.link.state().bytes;
+    assert!(bytes < 8_000, "{bytes}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_restarts_offline_with_every_change_but_its_readings() {
+    for is_selectable in [true, false] {
+        let world = World::start().await;
+        let mut crd = edge_api::crds()
+            .into_iter()
+            .find(|it| it["spec"]["names"]["kind"] == "Device")
+            .unwrap();
+        if !is_selectable {
+            crd["spec"]["versions"][0]["selectableFields"] = json!([]);
+        }
+        world
+            .create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
+            .await;
+        world.user("dock", "dock", &[]).await;
+        world
+            .grant(
+                "User",
+                "dock",
+                edge_api::device::DOCK_RULES
+                    .iter()
+                    .map(|it| it.to_value())
+                    .collect(),
+            )
+            .await;
+        let device = |name: &str| {
+            let spec = json!({"nodePool": "a", "serviceName": "s", "profileName": "p", "notify": false, "description": "x".repeat(8_000)});
+            json!({"apiVersion": DEVICES.api_version(), "kind": "Device", "metadata": {"name": name}, "spec": spec})
+        };
+        world.create(PATH, device("meter")).await;
+        let mut node = world.node(1).await;
+        let mut dock = connect(&node).await;
+        for change in [
+            ask(format!("PATCH {PATH}/meter")).json(&json!({"spec": {"managed": true}})),
+            ask(format!("POST {PATH}")).json(&device("valve")),
+            ask(format!("DELETE {PATH}/valve")),
+        ] {
+            write_readings(&node, &dock).await;
+            // In one of the runs, the cursor of the proxy's stream has expired.
+            node.link.state().compacted = u64::from(is_selectable) * version(&world.send(PATH).await.ok());
+            world.send(change).await.ok();
+            let is_current = async |cache: &Cache| {
+                Value::from_iter(cache.list().iter().map(|it| Value::clone(it)))
+                    == world.send(PATH).await.ok()["items"]
+            };
+            sleep(Duration::from_secs(3)).await;
+            write_readings(&node, &dock).await;
+
+            drop(dock);
+            node = node.restart_offline().await;
+            dock = connect(&node).await;
+            let wanted = world.send(PATH).await.ok();
+            assert_eq!(
+                Vec::from_iter(dock.1.list().iter().map(|it| &it["spec"])),
+                Vec::from_iter(wanted["items"].as_array().unwrap().iter().map(|it| &it["spec"])),
+            );
+            node.set_online(true).await;
+            eventually(async || is_current(&dock.1).await).await;
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! What a dock downloads, and that it misses no change.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use edge_api::builtin::CRDS;
+use http::{Method, Request};
+use http_body_util::{BodyExt as _, Full};
+use iot::edgex::EdgeX;
+use iot::{Config, Scope};
+use iot_plan::Kind::Device;
+use k8s_client::{BoxError, Client};
+use machinery::meta;
+use serde_json::json;
+use tokio::time::sleep;
+use tower::ServiceExt as _;
+
+use crate::world::{NAMESPACE, PERIOD, Running, Site, TIMEOUT, World, config, desire, device_spec};
+
+const NAME: &str = "hz-thermostat-1";
+
+fn reading_all(pool: &str) -> Config {
+    Config {
+        properties: Scope::All,
+        ..config(pool)
+    }
+}
+
+/// Starts a dock, and collects the bodies that it receives. Its patches are slow, and their events overtake the responses.
+fn recorded_dock(world: &World) -> (Running, Arc<Mutex<String>>) {
+    let received = Arc::new(Mutex::new(String::new()));
+    let (server, sink) = (
+        world.plane.server.client_service(kube_http::UserInfo::loopback()),
+        received.clone(),
+    );
+    let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
+        let (server, sink) = (server.clone(), sink.clone());
+        async move {
+            let delay = PERIOD / 4 * u32::from(request.method() == Method::PATCH);
+            sleep(delay).await;
+            let response = server.oneshot(request).await.map_err(BoxError::from)?;
+            sleep(delay).await;
+            Ok::<_, BoxError>(response.map(|body| {
+                body.map_frame(move |frame| {
+                    sink.lock()
+                        .unwrap()
+                        .extend(frame.data_ref().map(|it| String::from_utf8_lossy(it)));
+                    frame
+                })
+            }))
+        }
+    }));
+    let [metadata, command] = world.site.tapped();
+    let edgex = EdgeX::new(metadata, command, TIMEOUT, None).unwrap();
+    (world.dock_of(reading_all("hz"), edgex, client), received)
+}
+
+async fn set_speed(site: &Site, speed: &str) {
+    site.edgex
+        .set("Thermostat-1", "FanSpeed", &json!({"FanSpeed": speed}))
+        .await
+        .unwrap();
+}
+
+/// Changes a value often enough for the dock to stop watching whole objects. Each must reach the status in time.
+async fn change_readings(world: &World, site: &Site, name: &str) {
+    for speed in ["2", "3"].repeat(10) {
+        set_speed(site, speed).await;
+        sleep(PERIOD * 2).await;
+        let device = world.get(Device, name).await;
+        assert_eq!(
+            device["status"]["deviceProperties"]["FanSpeed"]["actualValue"],
+            speed
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn downloads_neither_its_own_readings_nor_other_pools() {
+    let (world, other) = (World::start(Site::simulated(1)).await, Site::simulated(1));
+    let (_dock, received) = recorded_dock(&world);
+    world.imported().await;
+    let _other = world.dock_with(reading_all("other"), &other);
+    change_readings(&world, &world.site, NAME).await;
+    received.lock().unwrap().clear();
+    change_readings(&world, &world.site, NAME).await;
+    change_readings(&world, &other, "other-thermostat-1").await;
+    let received = received.lock().unwrap().clone();
+    assert_eq!(received.matches("MODIFIED").count(), 20);
+    for part in ["actualValue", "managedFields", "other-thermostat"] {
+        assert!(!received.contains(part), "{part} in {received}");
+    }
+    world.assert_idle().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_change_is_lost_among_readings() {
+    let world = World::start(Site::simulated(1)).await;
+    let _dock = recorded_dock(&world);
+    world.imported().await;
+    // An edit before, during and after the write of a reading.
+    for fifths in 0..5 {
+        change_readings(&world, &world.site, NAME).await;
+        set_speed(&world.site, "9").await;
+        world
+            .object(Device, NAME, |it| {
+                it["status"]["deviceProperties"]["FanSpeed"]["actualValue"] == "9"
+            })
+            .await;
+        set_speed(&world.site, "8").await;
+        sleep(PERIOD / 5 * fifths).await;
+        world
+            .edit(Device, NAME, desire("Setpoint", &fifths.to_string()))
+            .await;
+        let device = world.reason(Device, NAME, "PropertiesSynced", "Synced").await;
+        assert_eq!(
+            device["status"]["deviceProperties"]["Setpoint"]["actualValue"],
+            format!("{fifths}.000000e+00")
+        );
+    }
+    change_readings(&world, &world.site, NAME).await;
+    let (resource, patch) = (Device.resource(), json!({"status": {"deviceProperties": null}}));
+    world
+        .plane
+        .client
+        .patch(
+            &resource,
+            NAMESPACE,
+            NAME,
+            Some("status"),
+            k8s_client::Patch::Merge,
+            &patch,
+        )
+        .await
+        .unwrap();
+    world
+        .object(Device, NAME, |it| {
+            it["status"]["deviceProperties"]["Temperature"].is_object()
+        })
+        .await;
+
+    change_readings(&world, &world.site, NAME).await;
+    world
+        .create(Device, "New", device_spec(), json!({"profileName": "Thermostat"}))
+        .await;
+    world.synced(Device, "new").await;
+    change_readings(&world, &world.site, NAME).await;
+    world.delete(Device, "new").await;
+    world.object(Device, "new", serde_json::Value::is_null).await;
+    assert!(world.site.get(Device, "New").await.is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_pools_are_respected_with_and_without_selectable_fields() {
+    for is_selectable in [true, false] {
+        let world = World::start(Site::simulated(1)).await;
+        for mut crd in world
+            .plane
+            .list(&CRDS, None)
+            .await
+            .into_iter()
+            .filter(|_| !is_selectable)
+        {
+            crd["spec"]["versions"][0]
+                .as_object_mut()
+                .unwrap()
+                .remove("selectableFields");
+            world
+                .plane
+                .patch(&CRDS, None, meta::name(&crd), &json!({"spec": crd["spec"]}))
+                .await;
+        }
+        world
+            .create(Device, NAME, device_spec(), json!({"nodePool": "other"}))
+            .await;
+        let _second = world.dock_with(config("typo"), &world.site);
+        world.synced(Device, "typo-thermostat-1").await;
+        let (_dock, received) = recorded_dock(&world);
+        let name = iot_plan::names::object_name("hz", "Thermostat-1", |_| true);
+        let imported = world.synced(Device, &name).await;
+        change_readings(&world, &world.site, &name).await;
+        assert_eq!(received.lock().unwrap().contains("BadRequest"), !is_selectable);
+        assert!(world.get(Device, NAME).await["status"].is_null());
+
+        world.delete(Device, &name).await;
+        world
+            .object(Device, &name, |it| meta::uid(it) != meta::uid(&imported))
+            .await;
+        assert_eq!(world.site.take_writes(), Vec::<String>::new());
+    }
+}

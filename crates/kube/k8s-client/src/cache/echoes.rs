@@ -1,0 +1,121 @@
+//! Status writes that do not come back as whole objects. The entry point is [`Cache::patch_status_quietly`].
+//!
+//! An *echo* is the watch event of such a write. While there are many, the reflector watches Table rows, which carry
+//! little more than a resource version. At any other event it resumes the watch of objects from before that event. So
+//! every other change arrives as it always does, also in an edge proxy's mirror.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use machinery::meta;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::Cache;
+use crate::{Client, Error};
+
+/// The quiet writes after which a watch of rows is worth its two further requests.
+const THRESHOLD: usize = 16;
+/// How long an event waits for the responses that may show it to be an echo.
+const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
+/// Objects are watched at least this often, because an edge proxy discards what nobody reads.
+const REFRESH_PERIOD: Duration = Duration::from_hours(24);
+
+#[derive(Default)]
+pub(super) struct Echoes(watch::Sender<State>);
+
+#[derive(Default)]
+struct State {
+    /// The resource versions of the echoes that are still to come.
+    expected: BTreeSet<u64>,
+    in_flight: usize,
+    /// The quiet writes since the last reset, and the time of the first.
+    writes: Option<(usize, Instant)>,
+}
+
+/// Counts a write as in flight until it is dropped.
+struct InFlight<'a>(&'a Echoes);
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.0.0.send_modify(|state| state.in_flight -= 1);
+    }
+}
+
+impl Echoes {
+    /// Returns whether to watch rows instead of objects.
+    pub(super) fn prefers_rows(&self) -> bool {
+        let writes = self.0.borrow().writes;
+        if writes.is_some_and(|(_, first)| first.elapsed() >= REFRESH_PERIOD) {
+            self.reset();
+            return false;
+        }
+        writes.is_some_and(|(count, _)| count >= THRESHOLD)
+    }
+
+    /// Goes back to watching objects.
+    pub(super) fn reset(&self) {
+        self.0.send_modify(|state| {
+            state.expected.clear();
+            state.writes = None;
+        });
+    }
+
+    /// Returns whether the event with this resource version is an echo. It may overtake the response to its write.
+    pub(super) async fn take(&self, resource_version: &str) -> bool {
+        let Ok(version) = resource_version.parse() else {
+            return false;
+        };
+        let mut changes = self.0.subscribe();
+        let is_decided = |state: &State| state.in_flight == 0 || state.expected.contains(&version);
+        drop(timeout(RESPONSE_PATIENCE, changes.wait_for(is_decided)).await);
+        self.0.send_if_modified(|state| state.expected.remove(&version))
+    }
+
+    fn begin(&self) -> InFlight<'_> {
+        self.0.send_modify(|state| state.in_flight += 1);
+        InFlight(self)
+    }
+
+    fn expect(&self, version: u64) {
+        self.0.send_modify(|state| {
+            state.expected.insert(version);
+            state.writes.get_or_insert_with(|| (0, Instant::now())).0 += 1;
+        });
+    }
+}
+
+impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
+    /// Merges `status` into the status of `object`, on the server and in this cache, without downloading the result.
+    /// Use it for frequent values that the server stores as sent, and that an edge proxy's mirror can do without.
+    ///
+    /// # Errors
+    /// [`Error::is_conflict`] if `object` is outdated.
+    pub async fn patch_status_quietly(
+        &self,
+        client: &Client,
+        object: &Value,
+        status: &Value,
+    ) -> Result<(), Error> {
+        let _in_flight = self.store.echoes.begin();
+        // With this precondition, the new version holds no other change.
+        let before = meta::resource_version(object);
+        let mut patch = json!({"metadata": {"resourceVersion": before}, "status": status});
+        let after = client
+            .patch_status_for_version(&self.resource, object, &patch)
+            .await?;
+        if after != before
+            && !self.builder.is_bounded
+            && let Ok(version) = after.parse()
+        {
+            // Before the put, so that a list which overwrites the object also resets the echo.
+            self.store.echoes.expect(version);
+            patch["metadata"]["resourceVersion"] = after.into();
+            let mut patched = object.clone();
+            machinery::patch::merge_patch(&mut patched, &patch);
+            self.put(patched);
+        }
+        Ok(())
+    }
+}
