@@ -13,3 +13,28 @@ pub use config::{Config, FlagError, Forwarding, Gates};
 pub const CLUSTER_ANNOTATION: &str = "shadow.clusterpedia.io/cluster-name";
 /// Holds the member's own resourceVersion where `metadata.resourceVersion` is the fleet's sequence number.
 pub const VERSION_ANNOTATION: &str = "search.tombolo.io/resource-version";
+
+/// Checks the syntax of a query of `tombolo find`. Only a running search knows which kinds and clusters exist.
+///
+/// # Errors
+/// A message with the invalid term.
+pub fn check_syntax(text: &str) -> Result<(), String> {
+    let context = query::Context {
+        now: jiff::Timestamp::UNIX_EPOCH,
+        cluster: None,
+        namespace: None,
+        raw_sql: false,
+        parameterized_sql: false,
+        remaining_count_by_default: false,
+        kinds: &|_| vec![query::ResourceFilter::default()],
+        cluster_labels: &[],
+    };
+    let parameters = [("q".to_owned(), text.to_owned())];
+    if query::needs_cluster_labels(&parameters) {
+        return Err(format!(
+            "{text:?} selects clusters by label, which is not supported here"
+        ));
+    }
+    let parsed = query::Query::parse(&parameters, &context);
+    parsed.map(drop).map_err(|error| error.message)
+}

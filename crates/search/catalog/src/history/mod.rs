@@ -66,6 +66,8 @@ pub struct Entry {
     pub noticed_at: i64,
     /// It happened between this and `noticed_at`; 0 if there is no lower bound.
     pub earliest_at: i64,
+    /// Whether the query matches `old`.
+    pub matched_before: bool,
     pub old: Option<Bytes>,
     pub new: Option<Bytes>,
 }

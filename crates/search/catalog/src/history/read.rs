@@ -64,7 +64,10 @@ pub(crate) async fn read<S: Session>(
         };
         let is_granted =
             (query.grants.as_ref()).is_none_or(|all| all.iter().any(|it| it.allows(cluster, gvr, namespace)));
-        if is_granted && (undecided.is_empty() || versions.iter().any(matches)) {
+        let is_match =
+            |json: &str| is_granted && !json.is_empty() && (undecided.is_empty() || matches(&json));
+        let matched_before = is_match(versions[0]);
+        if matched_before || is_match(versions[1]) {
             let [old, new] =
                 versions.map(|json| (!json.is_empty()).then(|| Bytes::copy_from_slice(json.as_bytes())));
             history.entries.push(Entry {
@@ -72,6 +75,7 @@ pub(crate) async fn read<S: Session>(
                 action: row.text(4)?.to_owned(),
                 noticed_at: row.integer(0)?,
                 earliest_at: row.integer(3)?,
+                matched_before,
                 old,
                 new,
             });
