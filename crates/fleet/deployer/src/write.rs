@@ -163,6 +163,25 @@ impl<'a> Writer<'a> {
             .member
             .dry_run_create(self.resource, id.key.namespace(), &fresh)
             .await;
+        // A quota or a policy would refuse the replacement, so the object stays.
+        if let Some(refusal) = dry_run
+            .as_ref()
+            .err()
+            .filter(|it| !it.is_already_exists())
+            .and_then(Error::api)
+            && let Some(api) = rejection.api().filter(|it| step::is_replaceable(desired, it))
+            && !refusal.causes.iter().any(|it| api.causes.contains(it))
+            && refusal.message != api.message
+        {
+            let message = format!(
+                "it must be replaced, but its replacement is refused: {}",
+                refusal.message
+            );
+            return Err(WriteError::Failed(Problem::Rejected {
+                id: id.clone(),
+                message,
+            }));
+        }
         let is_valid = dry_run.is_err_and(|error| error.is_already_exists());
         let Some(api) = rejection.api().filter(|_| is_valid) else {
             return Err(rejected());

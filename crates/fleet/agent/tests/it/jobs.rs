@@ -72,6 +72,30 @@ async fn an_edited_job_replaces_the_existing_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_refused_replacement_is_reported_and_the_job_stays() {
+    let (fixture, agent) = Fixture::joined().await;
+    let rules = json!([{"apiGroups": ["batch"], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["jobs"]}]);
+    let validations = json!([{"expression": "false", "message": "no more Jobs"}]);
+    fixture
+        .deliver("app", &[namespace("shop"), job("migrate:1", None)])
+        .await;
+    let policy = [
+        ("ValidatingAdmissionPolicy", json!({"matchConstraints": {"resourceRules": rules}, "validations": validations})),
+        ("ValidatingAdmissionPolicyBinding", json!({"policyName": "jobs", "validationActions": ["Deny"]})),
+    ]
+    .map(|(kind, spec)| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "jobs"}, "spec": spec}));
+    fixture.deliver("policy", &policy).await;
+    fixture
+        .set_description("app", &[namespace("shop"), job("migrate:2", None)])
+        .await;
+    fixture
+        .await_description("app", |it| message(it, "Applied").contains("no more Jobs"))
+        .await;
+    assert!(fixture.live(&job("", None)).await.is_some());
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_job_that_is_deleted_before_it_finishes_is_created_again() {
     for job in [job("migrate:1", Some(0)), job("migrate:1", None)] {
         let (fixture, agent) = Fixture::joined().await;
