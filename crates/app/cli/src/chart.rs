@@ -7,6 +7,7 @@ use application::manifest::ParseError;
 use distribution::attachment::{self, Archives};
 use distribution::overrides::scoped::merge_values;
 use fleet_api::apps::HELM_CHARTS;
+use fleet_api::feed::Feed;
 use fleet_api::overrides::OVERRIDES;
 use machinery::ApiResource;
 use serde_json::{Value, json};
@@ -164,12 +165,27 @@ pub(crate) async fn warn_of_second_release(hub: &Hub, name: &str, spec: &Value) 
         .list_all(&HELM_CHARTS, None, &k8s_client::ListOptions::default())
         .await
         .unwrap_or_default();
-    if let Some(other) = all.items.iter().find(|it| {
+    let mut others = all.items;
+    others.retain(|it| {
         let [other, own] = [&it["spec"], spec].map(fleet_api::apps::HelmChartSpec::view);
         other.options().chart() == own.options().chart()
             && other.target_namespace() == own.target_namespace()
             && machinery::meta::name(it) != name
-    }) {
+    });
+    if others.is_empty() {
+        return;
+    }
+    // A HelmChart outlives a Subscription that was deleted with kubectl, but its release does not.
+    let options = k8s_client::ListOptions::default();
+    if let Ok(users) = hub
+        .client
+        .list_all(&fleet_api::apps::SUBSCRIPTIONS, None, &options)
+        .await
+    {
+        let feeds = Vec::from_iter(users.items.iter().flat_map(Feed::all_from_spec));
+        others.retain(|chart| feeds.iter().any(|it| it.is_same(&Feed::from_object(chart))));
+    }
+    if let Some(other) = others.first() {
         let other = machinery::meta::namespaced_name(other);
         hub.warn(&format!(
             "this installs a second release beside HelmChart {other}, and takes over neither its objects nor its data"
