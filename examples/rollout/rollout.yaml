@@ -13,6 +13,10 @@ spec:
       clusterSelector:
         matchLabels:
           clusters.clusternet.io/cluster-name: member-1
+      # which fail if any pod in the namespace is OOM-killed or starts to crash before successTime ends;
+      checks:
+        - query: kind:pod ns:shop status:OOMKilled,CrashLoopBackOff
+          max: 0
     # then 10% of all clusters; the others come last.
     - name: tenth
       count: 10%

@@ -5,13 +5,17 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 /// Files that read other JSON with the same field names, and what that is.
-const OTHER_JSON: [(&str, &str); 6] = [
+const OTHER_JSON: [(&str, &str); 7] = [
     ("crates/edge/iot/src/simulator/", "EdgeX's API"),
     ("crates/edge/iot-plan/src/convert.rs", "EdgeX's objects"),
     ("crates/edge/iot-plan/src/properties.rs", "EdgeX's objects"),
     (
         "crates/edge/pools-plan/src/app_set/conversion.rs",
         "the annotation that keeps v1beta1's fields",
+    ),
+    (
+        "crates/fleet/controllers/src/deployer/checks.rs",
+        "the kinds of search, which the fleet may not import",
     ),
     (
         "crates/search/search/src/api/access.rs",

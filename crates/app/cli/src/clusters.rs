@@ -99,22 +99,8 @@ pub async fn label_clusters(
     confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    if names.is_empty() == selector.is_none() {
-        return Err(Error::Usage(
-            "name the clusters or use --selector, but not both".into(),
-        ));
-    }
-    let all = list(hub, selector.unwrap_or_default()).await?;
-    let selected: Vec<&Value> = match selector {
-        Some(selector) if all.is_empty() => {
-            return Err(Error::Missing(format!("no clusters match {selector}")));
-        }
-        Some(_) => all.iter().collect(),
-        None => names
-            .iter()
-            .map(|name| find_by_name(&all, name))
-            .collect::<Result<_, _>>()?,
-    };
+    let clusters = select(hub, names, selector).await?;
+    let selected = Vec::from_iter(&clusters);
     confirm_labels(
         hub,
         &selected,
@@ -130,6 +116,24 @@ pub async fn label_clusters(
         failures.record(line.and_then(|line| Ok(writeln!(out, "{line}")?)))?;
     }
     failures.finish()
+}
+
+/// Returns the ManagedClusters that a command names, or else those that its selector matches.
+pub(crate) async fn select(hub: &Hub, names: &[String], selector: Option<&str>) -> Result<Vec<Value>, Error> {
+    if names.is_empty() == selector.is_none() {
+        return Err(Error::Usage(
+            "name the clusters or use --selector, but not both".into(),
+        ));
+    }
+    let all = list(hub, selector.unwrap_or_default()).await?;
+    match selector {
+        Some(selector) if all.is_empty() => Err(Error::Missing(format!("no clusters match {selector}"))),
+        Some(_) => Ok(all),
+        None => names
+            .iter()
+            .map(|name| Ok(find_by_name(&all, name)?.clone()))
+            .collect(),
+    }
 }
 
 fn row(cluster: &Value, connected: Option<&BTreeSet<String>>, now: Timestamp) -> Vec<String> {

@@ -240,7 +240,7 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
             let numbers = [
                 wave.clusters(),
                 wave.updated(),
-                wave.available(),
+                wave.serving().unwrap_or(wave.available()),
                 wave.failed(),
                 wave.unreachable(),
             ];

@@ -11,6 +11,7 @@
 //! Every fourth seed runs another scenario instead, in which manifests and Helm releases change owners (`handover.rs`).
 //! Every sixteenth runs that of two Teams (`teams.rs`), as many that of dependencies and gates (`order.rs`), and as many that
 //! of two applications with the same object names (`applications.rs`).
+//! Every 32nd pauses clusters during waves, rollbacks and deletions (`pause.rs`).
 //! Every 64th kills the hub and the agents after each write of an edit whose objects are Payloads (`payloads.rs`).
 //! [`run_paired_edits`] runs another, with edits that belong together. The entry points are [`run`],
 //! [`run_with_progress`], [`run_paired_edits`] and [`run_seeds`].
@@ -25,6 +26,7 @@ mod invariants;
 mod link;
 mod order;
 mod paired_edits;
+mod pause;
 mod payloads;
 mod recorded;
 mod scenario;
@@ -242,6 +244,9 @@ fn main_scenario<'a>(
     }
     if config.seed % 16 == 8 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
         return Box::pin(applications::run_scenario(config, trace));
+    }
+    if config.seed % 32 == 16 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
+        return Box::pin(pause::run_scenario(config, trace));
     }
     if config.seed % 64 == 9 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
         return Box::pin(payloads::run_scenario(config, trace));

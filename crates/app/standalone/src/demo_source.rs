@@ -11,14 +11,16 @@ use fleet_api::sources::{SOURCES, Source};
 use k8s_client::{Client, Patch};
 use serde_json::json;
 
-use crate::Error;
 use crate::demo::LABEL;
+use crate::{Error, UpConfig};
 
 const NAME: &str = "baseline";
 const DIRECTORY: &str = "demo-repository";
 /// The label that chooses a member's directory.
 const STAGE: &str = "stage";
 const ROLLOUT: &str = include_str!("../../../../examples/demo/source/base/rollout.yaml");
+/// Starts the last part of [`ROLLOUT`], which needs search.
+const CHECKS: &str = "      # A check";
 const PRODUCTION: &str = include_str!("../../../../examples/demo/source/overlays/production/baseline.yaml");
 const STAGING: &str = include_str!("../../../../examples/demo/source/overlays/staging/baseline.yaml");
 /// How long the demo waits for its Rollout.
@@ -34,9 +36,9 @@ pub(crate) fn stage(member: &str) -> (String, String) {
     (STAGE.to_owned(), stage.to_owned())
 }
 
-fn write_overlays(root: &Path) -> io::Result<()> {
+fn write_overlays(root: &Path, rollout: &str) -> io::Result<()> {
     fs::create_dir(root.join("base"))?;
-    fs::write(root.join("base/rollout.yaml"), ROLLOUT)?;
+    fs::write(root.join("base/rollout.yaml"), rollout)?;
     for (stage, content) in [("staging", STAGING), ("production", PRODUCTION)] {
         let overlay = root.join("overlays").join(stage);
         fs::create_dir_all(&overlay)?;
@@ -52,10 +54,10 @@ pub fn demo_repository(data_dir: &Path) -> PathBuf {
 }
 
 /// Works without the user's Git configuration, which may ask for a signature or run hooks.
-fn create_repository(path: &Path, has_overlays: bool) -> io::Result<()> {
+fn create_repository(path: &Path, rollout: Option<&str>) -> io::Result<()> {
     let draft = tempfile::tempdir_in(path.parent().unwrap_or(path))?;
-    if has_overlays {
-        write_overlays(draft.path())?;
+    if let Some(rollout) = rollout {
+        write_overlays(draft.path(), rollout)?;
     } else {
         fs::write(draft.path().join("baseline.yaml"), PRODUCTION)?;
     }
@@ -89,9 +91,15 @@ fn create_repository(path: &Path, has_overlays: bool) -> io::Result<()> {
 /// to print, unless the user has deleted or changed the Source.
 pub(crate) async fn ensure(
     admin: &Client,
-    data_dir: &Path,
+    config: &UpConfig,
     is_first_start: bool,
 ) -> Result<Option<String>, Error> {
+    let data_dir = &config.data_dir;
+    let without_checks = ROLLOUT
+        .split(CHECKS)
+        .next()
+        .filter(|_| !config.searches_members());
+    let rollout = without_checks.unwrap_or(ROLLOUT);
     let (path, namespace) = (demo_repository(data_dir), Some("default"));
     let live = admin.get_opt(&SOURCES, namespace, NAME).await?;
     let url = live.as_ref().map(|it| Source::view(it).spec().url());
@@ -103,7 +111,7 @@ pub(crate) async fn ensure(
         .as_ref()
         .is_none_or(|it| Source::view(it).spec().path().is_some());
     if !path.exists()
-        && let Err(error) = create_repository(&path, has_overlays)
+        && let Err(error) = create_repository(&path, has_overlays.then_some(rollout))
     {
         return Ok(Some(format!(
             "the sample Source is left out, because git failed: {error}"

@@ -312,7 +312,7 @@ pub fn write_guard(label_prefixes: Vec<String>) -> apiserver::Guard {
         let denial = limits::denial(&label_prefixes, user, kind, old, new).filter(|_| !old.is_null());
         denial
             .map(str::to_owned)
-            .or_else(|| hub::validate(old, new).err())
+            .or_else(|| hub::validate_with(old, new, Some(::search::check_syntax)).err())
     })
 }
 

@@ -210,7 +210,7 @@ async fn start(
     if config.demo {
         let sample = demo::create_sample(&admin).await?;
         print_line(format!("{:>8}  {sample}", format_duration(started.elapsed())))?;
-        if let Some(line) = demo_source::ensure(&admin, &config.data_dir, !sample.was_stored).await? {
+        if let Some(line) = demo_source::ensure(&admin, config, !sample.was_stored).await? {
             print_line(format!("{:>8}  {line}", format_duration(started.elapsed())))?;
         }
         has_sample = sample.deleted.is_empty();
@@ -341,9 +341,13 @@ async fn start_members(
 /// Waits for search to synchronize the members. The wait is bounded, since one may have opted out since the last start.
 async fn is_searchable(config: &UpConfig, admin: &Client, members: usize) -> bool {
     let synchronized = search::wait_for_members(admin, members);
-    !config.without.contains(&Role::Search)
-        && !config.search.skip_members
-        && tokio::time::timeout(SEARCH_TIMEOUT, synchronized).await.is_ok()
+    config.searches_members() && tokio::time::timeout(SEARCH_TIMEOUT, synchronized).await.is_ok()
+}
+
+impl UpConfig {
+    pub(crate) fn searches_members(&self) -> bool {
+        !self.without.contains(&Role::Search) && !self.search.skip_members
+    }
 }
 
 async fn start_roles(

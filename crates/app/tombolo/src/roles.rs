@@ -38,6 +38,7 @@ pub(crate) async fn hub(args: HubRoleArgs, shutdown: CancellationToken) -> Resul
         .with_gates(&args.feature_gates)
         .map_err(|error| Failure::usage(error.into()))?;
     config.hub.reserved_namespace = args.reserved_namespace;
+    config.query_syntax = Some(::search::check_syntax);
     let address = SocketAddr::from((args.bind_address, args.secure_port));
     let listener = listen(address).await?;
     let client = client(&args.cluster).await?;

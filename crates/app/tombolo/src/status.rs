@@ -4,11 +4,12 @@ use std::io::Write;
 
 use application::clusters::Scheduling;
 use application::metadata::{ExistingValues, MetadataChanges};
-use cli::{ClusterListOptions, DeliveredObjects, StatusOptions};
+use cli::{ClusterListOptions, Confirm, DeliveredObjects, PauseOptions, StatusOptions};
 use clock::Env;
 use fleet_client::Namespaces;
+use tombolo_node::flags::duration;
 
-use crate::args::{ClustersArgs, ClustersCommand, StatusArgs};
+use crate::args::{ClustersArgs, ClustersCommand, PauseArgs, StatusArgs};
 use crate::run::{Failure, hub, hub_in};
 
 /// Exit code 1 means unhealthy, so every other failure has 2.
@@ -32,6 +33,16 @@ pub(crate) async fn status(args: StatusArgs, out: &mut (dyn Write + Send)) -> Re
         Ok(false) => Err(Failure { error: None, code: 1 }),
         Err(error) => Err(Failure::from(error).with_code_2()),
     }
+}
+
+/// `selector` is the one before the subcommand.
+fn pause_options(args: PauseArgs, selector: Option<String>) -> Result<PauseOptions, Failure> {
+    Ok(PauseOptions {
+        names: args.names,
+        selector: args.selector.or(selector),
+        subscription: args.subscription,
+        timeout: duration("--timeout", &args.timeout).map_err(Failure::usage)?,
+    })
 }
 
 pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -72,6 +83,35 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
                 out,
             )
             .await
+        }
+        Some(ClustersCommand::Pause {
+            scope,
+            length,
+            reason,
+        }) => {
+            let options = pause_options(scope, args.selector)?;
+            let length = length
+                .map(|it| duration("--for", &it))
+                .transpose()
+                .map_err(Failure::usage)?;
+            cli::pause(
+                &hub.await?,
+                &options,
+                length,
+                reason.as_deref(),
+                Env::system().now(),
+                out,
+            )
+            .await
+        }
+        Some(ClustersCommand::Resume { scope, yes }) => {
+            let options = pause_options(scope, args.selector)?;
+            let confirm = if yes {
+                Confirm::Skip
+            } else {
+                Confirm::on_terminal(&[])
+            };
+            cli::resume(&hub.await?, &options, confirm, Env::system().now(), out).await
         }
         Some(_) if args.selector.is_some() => Err(cli::Error::Usage(
             "--selector does not apply here: name the clusters".into(),

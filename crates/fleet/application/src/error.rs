@@ -94,6 +94,10 @@ pub enum Error {
     Metadata(#[from] crate::metadata::MetadataError),
     #[error("{0} has no template")]
     NoTemplate(Box<Feed>),
+    #[error(
+        "the agent of cluster {0:?} does not support pauses, so nothing was paused; upgrade it with `tombolo join`"
+    )]
+    CannotPause(String),
 
     #[error("subscription {:?} not found, so no template was deleted", .0.to_string())]
     NoSubscription(SubscriptionName),
@@ -143,6 +147,7 @@ impl Error {
             Self::Unpatchable { .. } | Self::NoSubscription(_) | Self::NoTemplate(_) => ErrorKind::Missing,
             Self::NothingChanged
             | Self::NothingDeleted
+            | Self::CannotPause(_)
             | Self::RestNotDeleted
             | Self::LeftFrozen { .. }
             | Self::InvalidObject { .. }

@@ -22,6 +22,7 @@ pub mod manifest;
 pub mod metadata;
 mod observer;
 pub mod ownership;
+pub mod pause;
 pub mod plan;
 pub mod preview;
 pub mod rollout;

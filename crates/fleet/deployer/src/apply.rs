@@ -79,7 +79,7 @@ impl Applier {
     }
 
     /// Returns the client that reads and writes a Description's objects.
-    fn client(&self, description: &Value) -> Client {
+    pub(crate) fn client(&self, description: &Value) -> Client {
         teams::of(description).map_or_else(|| self.member.clone(), |it| team::client(&self.member, it))
     }
 

@@ -4,6 +4,7 @@ mod confirm;
 mod deploy;
 mod observe;
 mod orphans;
+mod pause;
 mod remove;
 mod report;
 mod sequence;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use clock::{Env, MutexExt as _};
 use fleet_api::apps::Description;
+use fleet_api::pause::in_effect;
 use fleet_api::{annotations, apps, finalizers, teams};
 use futures::future::BoxFuture;
 use helm_plan::spec::Target;
@@ -203,7 +205,8 @@ impl Deployer {
                 self.queue.add(ObjectKey::from_object(description));
             }
         }
-        let [before, after] = [old, new].map(|it| meta::annotation(it?, annotations::SYNC));
+        let [before, after] =
+            [old, new].map(|it| it.map(|it| (meta::annotation(it, annotations::SYNC), in_effect(it))));
         if before != after
             && let Some(records) = self.records().get_mut(&change.key)
         {
@@ -277,6 +280,9 @@ impl Deployer {
         self.orphans.begin(&key);
         let result = match self.descriptions.get_key(&key) {
             None => self.prune(&key, mode).await,
+            Some(description) if mode != Mode::Observe && in_effect(&description).is_some() => {
+                Box::pin(self.confirm_pause(&key, &description, mode)).await
+            }
             Some(description)
                 if Description::view(&description).spec().deployer()
                     != fleet_api::apps::Deployer::Generic =>

@@ -1,7 +1,7 @@
 //! Builds a Description's status from the state of its objects. Pure.
 
 use fleet_api::apps::{Description, DescriptionPhase, ManifestStatusView};
-use fleet_api::reasons::WARNINGS;
+use fleet_api::reasons::{PAUSED, WARNINGS};
 use fleet_api::run::{RUN, When};
 use jiff::Timestamp;
 use k8s_client::ObjectKey;
@@ -171,12 +171,12 @@ pub fn status(description: &Value, progress: Progress<'_>, manifests: Vec<Value>
         "observedGeneration": generation,
         "lastTransitionTime": conditions::time(now),
     });
-    let old_conditions = old.conditions().as_slice();
+    let old_conditions = Vec::from_iter(old.conditions().iter().filter(|it| it["type"] != PAUSED).cloned());
     let mut status = json!({
         "phase": phase,
         "reason": reason,
         "observedGeneration": generation,
-        "conditions": conditions::merge(old_conditions, new),
+        "conditions": conditions::merge(&old_conditions, new),
     });
     if !manifests.is_empty() || old.manifest_statuses().is_present() {
         status["manifestStatuses"] = Value::Array(manifests);

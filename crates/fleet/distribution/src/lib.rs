@@ -19,6 +19,7 @@ pub mod fuzz;
 pub mod labels;
 pub mod ordering;
 pub mod overrides;
+pub mod pause;
 pub mod render;
 pub mod revision;
 pub mod rollout;

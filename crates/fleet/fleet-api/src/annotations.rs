@@ -102,6 +102,12 @@ pub const MOVED_OBJECTS: &str = "apps.tombolo.io/moved-objects";
 pub const WAITING_SINCE: &str = "apps.tombolo.io/waiting-since";
 /// On a Base: its cluster's last heartbeat at the end of the wave's `successTime`. The wave waits for a newer one.
 pub const LAST_HEARTBEAT: &str = "apps.tombolo.io/last-heartbeat";
+/// On a Base: since when its Rollout's checks apply to its cluster.
+pub const UPDATED_AT: &str = "apps.tombolo.io/updated-at";
+/// On a Base: the check that its cluster has failed since [`UPDATED_AT`].
+pub const FAILED_CHECK: &str = "apps.tombolo.io/failed-check";
+/// On a ManagedCluster: its time zone, such as `Europe/Berlin`, for windows with `timeZone: Cluster`.
+pub const TIME_ZONE: &str = "apps.tombolo.io/time-zone";
 /// On a Base: the revision of each override that is in effect in its cluster, as JSON.
 pub const OVERRIDES_IN_FORCE: &str = "apps.tombolo.io/overrides-in-force";
 /// On a Base and its Subscription, set by the controllers: the pending `ApplyLater` overrides, as JSON.

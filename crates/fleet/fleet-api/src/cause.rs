@@ -44,6 +44,8 @@ pub enum Reason {
     NothingDelivered,
     /// The cluster lacks the latest edit.
     Outdated,
+    /// The cluster lacks the latest edit, or a deletion, because it is paused.
+    Paused,
     /// The Subscription has no weights to divide replicas by.
     Undivided,
     /// The object is not healthy. Holds a predicate, such as `has 1 of 2 replicas ready`.
@@ -176,7 +178,8 @@ impl fmt::Display for Cause {
 
 impl Reason {
     /// The reasons whose text never varies.
-    const FIXED: [Self; 5] = [
+    const FIXED: [Self; 6] = [
+        Self::Paused,
         Self::ClusterUnknown,
         Self::ChangeSetIncomplete,
         Self::NothingDelivered,
@@ -201,6 +204,7 @@ impl fmt::Display for Reason {
             Self::ChangeSetIncomplete => "edits are waiting for an incomplete change set",
             Self::NothingDelivered => "nothing is delivered yet",
             Self::Outdated => "the latest generation is not applied yet",
+            Self::Paused => "the cluster is paused",
             Self::Undivided => UNDIVIDED_MESSAGE,
             Self::Unavailable(text) | Self::NeedsPermission(text) | Self::Other(text) => text,
         })

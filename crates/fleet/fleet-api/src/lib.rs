@@ -30,6 +30,7 @@ pub mod names;
 pub mod outline;
 pub mod overrides;
 mod patterns;
+pub mod pause;
 pub mod payloads;
 pub mod proxies;
 pub mod reasons;

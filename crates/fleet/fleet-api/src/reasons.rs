@@ -21,6 +21,10 @@ pub const INVALID_DEPENDENCIES: &str = "InvalidDependencies";
 /// Condition type and event (warning) of a Subscription: a JSON patch was dropped for a missing path. A Tombolo
 /// extension.
 pub const OVERRIDES_DROPPED: &str = "OverridesDropped";
+/// Condition of a Description: its deployer has [confirmed a pause](crate::pause::Confirmation).
+pub const PAUSED: &str = "Paused";
+/// Event (normal) of a ManagedCluster or Subscription.
+pub const PAUSE_EXPIRED: &str = "PauseExpired";
 /// Reason of [`AVAILABLE`] at `False`: some objects are not available in some clusters.
 pub const NOT_AVAILABLE: &str = "NotAvailable";
 /// Reason of [`APPLIED`] and [`AVAILABLE`] at `False`: the Subscription is being deleted.
@@ -218,6 +222,8 @@ pub const WAVE_APPROVED: &str = "WaveApproved";
 pub const WAITING_FOR_APPROVAL: &str = "WaitingForApproval";
 /// Reason of [`PROGRESSING`].
 pub const WAITING_FOR_WINDOW: &str = "WaitingForWindow";
+/// Reason of [`PROGRESSING`]: a cluster lacks the time zone that a window needs.
+pub const WAITING_FOR_TIME_ZONE: &str = "WaitingForTimeZone";
 /// Reason of [`PROGRESSING`].
 pub const WAITING_FOR_DEPENDENCY: &str = "WaitingForDependency";
 /// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`.

@@ -101,6 +101,23 @@ pub struct RolloutSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("maxItems" = 32))]
     pub windows: Vec<Window>,
+    /// Searches that fail a wave's clusters if they find too much. They need a `successTime`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("maxItems" = 10))]
+    pub checks: Vec<Check>,
+}
+
+/// A search over a wave's clusters, from each one's update to the end of `successTime`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct Check {
+    /// A query of `tombolo find`, such as `ns:shop status:OOMKilled`.
+    #[schemars(extend("maxLength" = 1024))]
+    pub query: String,
+    /// How many objects of the whole wave may start to match. Defaults to 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("minimum" = 0))]
+    pub max: Option<i32>,
 }
 
 /// A recurring period in which clusters may start an update.
@@ -113,7 +130,7 @@ pub struct Window {
     /// How long it stays open, such as `4h`.
     #[schemars(extend("pattern" = DURATION_PATTERN))]
     pub duration: String,
-    /// The time zone of the schedule, such as `Europe/Berlin`. Defaults to UTC.
+    /// The time zone of the schedule, such as `Europe/Berlin`, or `Cluster` for each cluster's own. Defaults to UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
 }
@@ -147,6 +164,14 @@ pub struct Wave {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("maxItems" = 32))]
     pub windows: Vec<Window>,
+    /// Replaces the Rollout's `successTime` for this wave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("pattern" = DURATION_PATTERN))]
+    pub success_time: Option<String>,
+    /// Checks for this wave, in addition to the Rollout's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("maxItems" = 10))]
+    pub checks: Vec<Check>,
 }
 
 /// What happens when too many clusters have failed.
@@ -300,6 +325,9 @@ pub struct WaveStatus {
     pub updated: i32,
     /// Number of updated clusters in which all feeds are available.
     pub available: i32,
+    /// Number of ready clusters that are available with the version that they have, updated or not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serving: Option<i32>,
     /// Number of clusters that failed.
     pub failed: i32,
     /// Number of clusters that are not ready. The wave waits for them until the progress deadline; those that have the
@@ -314,6 +342,9 @@ pub struct WaveStatus {
     /// Since when the whole wave has been available.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub available_since: Option<Time>,
+    /// For a first version: since when its checks apply, if search was not ready before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checked_since: Option<Time>,
     /// When the wave completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Time>,

@@ -133,7 +133,12 @@ pub struct Entry {
 
 /// Returns the merge patch for a Description's status, or `None` if it is up to date. The worst release decides the
 /// phase, and each deployed one has an element of `manifestStatuses` that lists its workloads.
-pub fn description(description: &Value, entries: &[Entry], now: Timestamp) -> Option<Value> {
+pub fn description(
+    description: &Value,
+    entries: &[Entry],
+    pause: Option<&fleet_api::pause::Confirmation>,
+    now: Timestamp,
+) -> Option<Value> {
     let rank = |entry: &&Entry| match entry.state {
         State::Failed(_) => 0,
         State::Running(_) => 1,
@@ -198,6 +203,10 @@ pub fn description(description: &Value, entries: &[Entry], now: Timestamp) -> Op
             "observedGeneration": generation, "lastTransitionTime": conditions::time(now),
         });
         all = conditions::merge(&all, drifted);
+    }
+    match pause {
+        Some(pause) => all = conditions::merge(&all, pause.to_condition(now)),
+        None => all.retain(|it| it["type"] != reasons::PAUSED),
     }
     status["conditions"] = json!(all);
     changes(old, status)
@@ -312,13 +321,13 @@ mod tests {
                 drift: Vec::new(),
             };
             let entries: Vec<Entry> = states.iter().enumerate().map(entry).collect();
-            let patch = description(&object, &entries, Timestamp::UNIX_EPOCH).unwrap();
+            let patch = description(&object, &entries, None, Timestamp::UNIX_EPOCH).unwrap();
             merge_patch(&mut object, &patch);
             let status = &object["status"];
             assert_eq!(json!([status["phase"], status["reason"]]), expected);
             let deployed = states.iter().filter(|it| **it == State::Deployed).count();
             assert_eq!(list(&status["manifestStatuses"]).len(), deployed);
-            assert_eq!(description(&object, &entries, Timestamp::MAX), None);
+            assert_eq!(description(&object, &entries, None, Timestamp::MAX), None);
         }
     }
 

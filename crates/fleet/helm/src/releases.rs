@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use clock::{Backoff, Env, MutexExt as _};
 use deployer::{Deployer, ReleaseDrift};
-use fleet_api::apps;
 use fleet_api::apps::Description;
+use fleet_api::{apps, pause};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use helm_plan::spec::Target;
@@ -32,6 +32,8 @@ use crate::program::Helm;
 
 /// Changes within this window trigger a single report.
 const DEBOUNCE: Duration = Duration::from_millis(50);
+/// The hub updates HelmReleases only after a resume. This delay saves a pass over their earlier spec.
+const RESUME_DELAY: Duration = Duration::from_secs(2);
 
 /// The controller's responsibility for its HelmReleases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -155,6 +157,8 @@ struct Record {
     workloads: Vec<(Workload, Option<Value>)>,
     retry: Option<Retry>,
     drift: ReleaseDrift,
+    /// Set by a pass that found the release paused.
+    pause: Option<pause::Confirmation>,
 }
 
 /// When a HelmRelease that failed is tried again.
@@ -220,6 +224,17 @@ impl Controller<'_> {
 
     fn description_changed(&self, change: &Change) {
         self.reports.add_after(change.key.name.clone(), DEBOUNCE);
+        let [before, after] = [&change.old, &change.new].map(|it| pause::in_effect(it.as_deref()?));
+        if before != after {
+            let delay = if after.is_some() {
+                Duration::ZERO
+            } else {
+                RESUME_DELAY
+            };
+            for release in self.releases_of(change.object()) {
+                self.queue.add_after(meta::name(&release).to_owned(), delay);
+            }
+        }
         // A Team's releases fail until its namespaces and RoleBindings exist.
         if let Some(team) = fleet_api::teams::set_up_by(change.object())
             .filter(|_| Description::view(change.object()).is_success())
@@ -241,6 +256,12 @@ impl Controller<'_> {
         if !Description::view(change.object()).is_helm() {
             self.requeue_removals();
         }
+    }
+
+    fn releases_of(&self, description: &Value) -> Vec<Arc<Value>> {
+        let mut owned = self.releases.list();
+        owned.retain(|it| meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(description)));
+        owned
     }
 
     fn requeue_removals(&self) {

@@ -32,7 +32,7 @@ pub use crate::proxy::StartingProxy;
 pub use config::{Config, ConfigError};
 pub use error::Error;
 pub use serve::{PeerConfig, ServeConfig, serve};
-pub use webhook::validate;
+pub use webhook::{validate, validate_with};
 
 use crate::peers::Peers;
 use crate::proxy::{Members, Proxy};

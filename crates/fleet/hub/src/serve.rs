@@ -39,6 +39,8 @@ pub struct ServeConfig {
     pub limits: listen::Limits,
     /// `None` if there is a single replica.
     pub peers: Option<PeerConfig>,
+    /// Validates the queries of Rollouts' checks.
+    pub query_syntax: Option<distribution::rollout::checks::QuerySyntax>,
 }
 
 #[derive(Debug, Clone)]
@@ -119,7 +121,7 @@ pub async fn serve(
     let serving = listen::serve(
         listener,
         server_config(certificate, &[])?,
-        Arc::new(WithWebhook(delegated.clone())),
+        Arc::new(WithWebhook(delegated.clone(), config.query_syntax)),
         config.limits,
         shutdown.clone(),
     );

@@ -260,6 +260,8 @@ pub struct Subscription {
     pub spec_hash: u64,
     /// Whether it is being deleted.
     pub deleting: bool,
+    /// The namespaces of the clusters in which it has a pause of its own.
+    pub paused: Vec<String>,
     /// The binding in its status.
     pub bound: Bound,
     /// Its Team, once [`Self::confine`] has narrowed the subscribers to it.
@@ -322,6 +324,9 @@ impl Subscription {
             deleting: !metadata["deletionTimestamp"].is_null(),
             bound: Bound::from_value(&object["status"], interner),
             team: None,
+            paused: Vec::from_iter(
+                fleet_api::pause::Pause::of_subscription(object).map(|it| it.0.to_owned()),
+            ),
         })
     }
 
@@ -374,6 +379,7 @@ impl Subscription {
             deleting: _,
             bound: _,
             team,
+            paused,
         } = self;
         *spec_hash == other.spec_hash
             && *strategy == other.strategy
@@ -384,6 +390,7 @@ impl Subscription {
             && *tolerations == other.tolerations
             && *feeds == other.feeds
             && *team == other.team
+            && *paused == other.paused
     }
 
     /// Returns whether any subscriber's affinity matches these labels.

@@ -53,6 +53,8 @@ pub struct Health {
     pub transitions: Vec<(Timestamp, bool)>,
     /// Whether an operator has declared that the cluster no longer runs any workloads.
     pub fenced: bool,
+    /// Whether the whole cluster is paused.
+    pub paused: bool,
 }
 
 impl Health {
@@ -67,6 +69,7 @@ impl Health {
                 .filter_map(|transition| Some((time(Some(transition.at))?, transition.ready)))
                 .collect(),
             fenced: clusters::is_fenced(object),
+            paused: fleet_api::pause::Pause::of_cluster(object).is_some(),
         }
     }
 
@@ -122,6 +125,7 @@ enum HoldReason {
     /// Its taint is tolerated for a limited time.
     Tainted,
     Cordoned,
+    Paused,
 }
 
 /// The effect of a cluster's readiness, or of a temporarily tolerated taint, on divided replicas.
@@ -226,7 +230,16 @@ impl<'a> Outages<'a> {
         let bound = &subscription.bound;
         let is_placed = !bound.clusters.is_empty();
         let state_entry = |cluster: &'a Cluster| {
-            let (state, until) = cluster_state(cluster, &subscription.tolerations, time)?;
+            let (state, until) = if cluster.health.paused
+                || subscription
+                    .paused
+                    .iter()
+                    .any(|it| **it == *cluster.key.namespace)
+            {
+                (ClusterState::Held(HoldReason::Paused), None)
+            } else {
+                cluster_state(cluster, &subscription.tolerations, time)?
+            };
             // A Subscription's first placement may use any ready cluster.
             let is_relevant = match state {
                 ClusterState::Recovering { .. } => is_placed,
@@ -382,6 +395,7 @@ impl<'a> Outages<'a> {
             let group = match state {
                 ClusterState::Held(HoldReason::Off) => Group::Off,
                 ClusterState::Held(HoldReason::Cordoned) => continue,
+                ClusterState::Held(HoldReason::Paused) => Group::Paused,
                 ClusterState::Held(HoldReason::Tainted) if !is_bound => continue,
                 ClusterState::Held(HoldReason::Tainted) => Group::Tainted,
                 ClusterState::Held(HoldReason::Flapping) => Group::Flapping,
@@ -467,6 +481,7 @@ enum Group {
     Tainted,
     Moved,
     Recovering,
+    Paused,
 }
 
 impl Group {
@@ -475,6 +490,7 @@ impl Group {
             Self::Off => OFF,
             Self::Frozen => FROZEN,
             Self::NoTarget => "NoTarget",
+            Self::Paused => reasons::PAUSED,
             Self::Stateful => "Stateful",
             Self::Flapping => FLAPPING,
             Self::Waiting | Self::Tainted => "Waiting",
@@ -511,6 +527,7 @@ impl Group {
                 "stateful replicas stay in clusters that may still be running them: {list}; if they are \
                  stopped, delete the ManagedCluster or label it {FENCED}=true"
             ),
+            Self::Paused => format!("paused clusters keep their replicas, and get no more: {list}"),
             Self::Flapping => format!("readiness is flapping, so no replicas move: {list}"),
             Self::Waiting => format!("not ready, but not for long enough to move replicas: {list}"),
             Self::Tainted => format!("tainted, but tolerationSeconds has not elapsed: {list}"),
@@ -525,7 +542,7 @@ impl Group {
 pub struct Report {
     /// Whether replicas were moved because clusters are not ready.
     pub active: bool,
-    /// One word: `Off`, `Frozen`, `NoTarget`, `Stateful`, `Flapping`, `Waiting`, `Moved`, or [`IDLE`].
+    /// One word: `Off`, `Frozen`, `NoTarget`, `Stateful`, `Flapping`, `Waiting`, `Moved`, `Paused`, or [`IDLE`].
     pub reason: &'static str,
     pub message: String,
 }

@@ -45,6 +45,9 @@ fn cluster(text: &str) -> Value {
                     &transitions.join(","),
                 );
             }
+            _ if word == "paused" => {
+                object["metadata"]["annotations"][fleet_api::pause::CLUSTER] = json!("{}")
+            }
             _ if word == "unready" => {
                 object["status"]["conditions"][0]["status"] = json!("Unknown");
                 taints(&mut object, reasons::TAINT_UNSCHEDULABLE);
@@ -703,13 +706,15 @@ fn an_unstable_cluster_is_a_last_resort() {
 }
 
 #[test]
-fn a_cordoned_cluster_keeps_its_replicas_and_gets_no_more() {
+fn a_cordoned_or_paused_cluster_keeps_its_replicas_and_gets_no_more() {
     for dynamic in [false, true] {
         for (current, b, expected) in [
             ("a5 b5", "b cordoned", "a5 b5: AllReady"),
             ("a2 b2", "b cordoned", "a8 b2: AllReady"),
             ("a2 b2", "b cordoned history=-900,+990", "a8 b2: AllReady"),
             ("", "b cordoned", "a10: AllReady"),
+            ("a2 b2", "b paused", "a8 b2: Paused"),
+            ("a5 b5", "b paused unready since=0", "a5 b5: Paused"),
             ("a5 b5", "b cordoned unready since=0", "a10: Moved"),
         ] {
             let clusters = ["a", b];

@@ -145,6 +145,7 @@ fn is_same_except_labels(old: &CachedCluster, new: &CachedCluster, fail_over: Fa
         && *deleting == new.cluster.deleting
         && *id == new.cluster.id
         && *predictor == new.cluster.predictor
+        && health.paused == new.cluster.health.paused
         && (fail_over == FailOver::Off || *health == new.cluster.health)
 }
 

@@ -160,6 +160,13 @@ rules:
   - apiGroups: ["apps.clusternet.io"]
     resources: ["subscriptions/status","descriptions/status","helmcharts/status","helmreleases/status"]
     verbs: ["get","list","watch","update","patch"]
+  - apiGroups: ["clusterpedia.io"]
+    resourceNames: ["any"]
+    resources: ["collectionresources"]
+    verbs: ["get"]
+  - apiGroups: ["search.tombolo.io"]
+    resources: ["*"]
+    verbs: ["list"]
   - apiGroups: ["cluster.clusterpedia.io"]
     resources: ["pediaclusters"]
     verbs: ["list"]
@@ -727,6 +734,9 @@ rules:
   - apiGroups: ["apps.clusternet.io","clusters.clusternet.io","apps.tombolo.io","proxies.clusternet.io","shadow","multicluster.x-k8s.io"]
     resources: ["*"]
     verbs: ["*"]
+  - apiGroups: ["clusterpedia.io","search.tombolo.io"]
+    resources: ["*"]
+    verbs: ["get","list","watch"]
   - apiGroups: [""]
     resources: ["namespaces","secrets"]
     verbs: ["get","list","watch","create","update","patch","delete"]
@@ -897,6 +907,9 @@ spec:
     - expression: "object.metadata.?ownerReferences.orValue([]) == oldObject.metadata.?ownerReferences.orValue([])"
       message: "a member cluster may not change the owner references of this object"
       reason: "Forbidden"
+    - expression: "request.resource.resource != 'managedclusters' || (object.metadata.?annotations[?'clusters.tombolo.io/paused'] == oldObject.metadata.?annotations[?'clusters.tombolo.io/paused'])"
+      message: "a member cluster may not pause or resume itself"
+      reason: "Forbidden"
 ---
 apiVersion: "admissionregistration.k8s.io/v1"
 kind: "ValidatingAdmissionPolicyBinding"
@@ -938,6 +951,41 @@ metadata:
   name: "tombolo-approvals"
 spec:
   policyName: "tombolo-approvals"
+  validationActions: ["Deny"]
+---
+apiVersion: "admissionregistration.k8s.io/v1"
+kind: "ValidatingAdmissionPolicy"
+metadata:
+  annotations:
+    helm.sh/resource-policy: "keep"
+  name: "tombolo-checks"
+spec:
+  matchConstraints:
+    resourceRules:
+      - apiGroups: ["apps.tombolo.io"]
+        apiVersions: ["*"]
+        operations: ["CREATE","UPDATE"]
+        resources: ["rollouts"]
+        scope: "*"
+  validations:
+    - expression: "!has(object.spec.checks) && !object.spec.?waves.orValue([]).exists(w, has(w.checks)) || oldObject != null && object.spec.?subscription == oldObject.spec.?subscription && object.spec.?checks == oldObject.spec.?checks && object.spec.?waves == oldObject.spec.?waves || namespaceObject.metadata.?labels[?'apps.tombolo.io/team'].hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-source' || authorizer.group('clusterpedia.io').resource('collectionresources').check('get').allowed()"
+      message: "outside a Team's namespaces, checks need permission to search all clusters: get on collectionresources in the API group clusterpedia.io"
+      reason: "Forbidden"
+    - expression: "!has(object.spec.checks) && !object.spec.?waves.orValue([]).exists(w, has(w.checks)) || oldObject != null && object.spec.?subscription == oldObject.spec.?subscription && object.spec.?checks == oldObject.spec.?checks && object.spec.?waves == oldObject.spec.?waves || namespaceObject.metadata.?labels[?'apps.tombolo.io/team'].hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-source' || authorizer.group('proxies.clusternet.io').resource('sockets').subresource('proxy').check('get').allowed()"
+      message: "outside a Team's namespaces, checks need permission to search all clusters: get on sockets/proxy in the API group proxies.clusternet.io"
+      reason: "Forbidden"
+    - expression: "!has(object.spec.checks) && !object.spec.?waves.orValue([]).exists(w, has(w.checks)) || oldObject != null && object.spec.?subscription == oldObject.spec.?subscription && object.spec.?checks == oldObject.spec.?checks && object.spec.?waves == oldObject.spec.?waves || namespaceObject.metadata.?labels[?'apps.tombolo.io/team'].hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-source' || authorizer.group('search.tombolo.io').resource('*').check('list').allowed()"
+      message: "outside a Team's namespaces, checks need permission to search all clusters: list on * in the API group search.tombolo.io"
+      reason: "Forbidden"
+---
+apiVersion: "admissionregistration.k8s.io/v1"
+kind: "ValidatingAdmissionPolicyBinding"
+metadata:
+  annotations:
+    helm.sh/resource-policy: "keep"
+  name: "tombolo-checks"
+spec:
+  policyName: "tombolo-checks"
   validationActions: ["Deny"]
 ---
 apiVersion: "admissionregistration.k8s.io/v1"

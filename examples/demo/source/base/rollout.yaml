@@ -5,6 +5,8 @@ metadata:
   name: baseline
 spec:
   subscription: baseline
+  # A cluster that is unavailable for this long has failed, and all are rolled back.
+  progressDeadline: 30s
   waves:
     - name: staging
       clusterSelector: {matchLabels: {stage: staging}}
@@ -12,5 +14,7 @@ spec:
       clusterSelector: {matchLabels: {stage: production}}
       approval: true
       optional: true
-  # A cluster that is unavailable for this long has failed, and all are rolled back.
-  progressDeadline: 30s
+      # A check rolls back if any pod in the namespace is OOM-killed or starts to crash in the wave's successTime.
+      checks:
+        - query: kind:pod ns:default status:OOMKilled,CrashLoopBackOff
+      successTime: 2s

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use e2e::cli::{eventually, expect};
 use e2e::{Bench, Kubectl, Up, contains, wait_for};
 use serde_json::Value;
 
@@ -66,6 +67,72 @@ impl Fleet {
     fn image(&self, member: usize) -> Result<String, String> {
         let path = "-o jsonpath={.spec.template.spec.containers[0].image}";
         self.members[member].try_run(&format!("-n shop get deployment web {path}"))
+    }
+
+    /// The release itself is healthy, and the pod that crashes is gone again at once.
+    fn a_neighbour_fails_the_check(&self) {
+        let patch = |spec: &str| {
+            self.kubectl.try_run(&format!(
+                r#"patch rollout shop --type=merge -p {{"spec":{spec}}}"#
+            ))
+        };
+        contains(
+            &patch(r#"{"checks":[{"query":"(ns:shop"}]}"#).unwrap_err(),
+            &["spec.checks[0].query", "is not closed"],
+        );
+        self.kubectl
+            .run("create clusterrolebinding operator --clusterrole=tombolo:approver --user=operator");
+        let refusal = self.kubectl.try_run(
+            r#"--as=operator patch rollout shop --type=merge -p {"spec":{"checks":[{"query":"web"}]}}"#,
+        );
+        contains(&refusal.unwrap_err(), &["checks need permission to search"]);
+        patch(r#"{"successTime":"10m"}"#).unwrap();
+        self.distribute(&templates("nginx:greedy", "{}"));
+        self.await_status("the canary", |it| {
+            it["phase"] == "Progressing" && it["waves"][0]["available"] == 1
+        });
+        self.members[0]
+            .run("-n shop run cache --image=cache --annotations=members.tombolo.io/fail=CrashLoopBackOff");
+        eventually(&self.up, "find kind:pod status:CrashLoopBackOff", 0, &["cache"]);
+        self.members[0].run("-n shop delete pod cache --wait=false");
+        self.await_phase("RolledBack");
+        expect(
+            &self.up,
+            "rollout status shop",
+            1,
+            &["member-1: Pod shop/cache matched the check", "after revision"],
+        );
+    }
+
+    fn a_pause_keeps_a_fix(&self) {
+        let (up, member) = (&self.up, &self.members[1]);
+        member.run("-n shop rollout restart deployment web");
+        for scope in ["", " --subscription shop"] {
+            expect(
+                up,
+                &format!("clusters pause member-2{scope}"),
+                0,
+                &["cluster member-2 paused"],
+            );
+        }
+        member.run("-n shop set image deployment web *=nginx:fix");
+        let resumed = expect(
+            up,
+            "clusters resume member-2",
+            0,
+            &["cluster member-2 stays paused by"],
+        );
+        assert!(!resumed.contains("revert"), "{resumed}");
+        let preview = "member-2: revert Deployment shop/web: .spec.template.spec.containers[0].image\n";
+        expect(up, "clusters resume member-2 --subscription shop", 0, &[preview]);
+        self.await_images("nginx:1.29");
+        // A restart is no drift, and survives a repair.
+        contains(
+            &member.run("-n shop get deployment web -o yaml"),
+            &["kubectl.kubernetes.io/restartedAt"],
+        );
+        // This pause must expire for the next version to arrive.
+        e2e::cli::run(up, "clusters pause member-2 --for 2s --timeout 1s");
     }
 
     fn await_images(&self, image: &str) {
@@ -171,12 +238,14 @@ fn a_bad_version_is_seen_by_its_canary_alone() {
     fleet.await_phase("RolledBack");
     up.ours(&["rollout", "resume", "shop"]);
     fleet.await_images("nginx:1.29");
+    fleet.a_neighbour_fails_the_check();
+    fleet.a_pause_keeps_a_fix();
 
     // Without the Rollout the templates are delivered directly. The history goes with the Subscription.
     let kept = || kubectl.run("-n clusternet-reserved get secrets -o name");
     contains(&kept(), &["secret/revision-"]);
     kubectl.run("delete rollout shop");
-    fleet.await_images("nginx:bad");
+    fleet.await_images("nginx:greedy");
     let annotated = kubectl.run("get bases,descriptions -A -o yaml");
     assert!(!annotated.contains("apps.tombolo.io/version"), "{annotated}");
     kubectl.run("delete subscription shop");

@@ -326,7 +326,49 @@ impl Hub {
             });
             assert!(!found.contains(other), "{found}");
         }
+        self.a_check_sees_only_its_team();
         self.admin.run("delete apiservice v1beta1.clusterpedia.io");
+    }
+
+    fn a_check_sees_only_its_team(&self) {
+        let apply = |value: &str, query: &str| {
+            let spec = json!({"subscription": "checked", "successTime": "1h", "checks": [{"query": query}]});
+            let metadata = json!({"namespace": "team-a", "name": "checked"});
+            let objects = [
+                json!({"apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Rollout", "metadata": metadata, "spec": spec}),
+                json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"a": value}}),
+            ];
+            let skipped = usize::from(query.is_empty());
+            self.ours(
+                "a",
+                "apply --subscription checked --to a=yes",
+                &objects[skipped..],
+            )
+        };
+        apply("1", "").unwrap();
+        shows(
+            &self.members[0],
+            "-n team-a get configmap checked -o yaml",
+            &["a: \"1\""],
+        );
+        contains(&apply("2", "(bait").unwrap_err(), &["spec.checks[0].query"]);
+        apply("2", "kind:deployment name:bait").unwrap();
+        shows(
+            &self.members[0],
+            "-n team-a get configmap checked -o yaml",
+            &["a: \"2\""],
+        );
+        for namespace in ["team-b", "team-a"] {
+            self.members[0].run(&format!(
+                "-n {namespace} create deployment bait --image=bait --replicas=0"
+            ));
+        }
+        self.reports(
+            "rollout/checked",
+            &["Deployment team-a/bait matched", "1 object(s)"],
+        );
+        self.members[0].run("delete deployments -A -l app=bait");
+        self.ours("a", "delete --subscription checked", &[]).unwrap();
     }
 
     fn the_hub_refuses(&self) {
@@ -453,6 +495,15 @@ impl Hub {
         let claims = "get pvc -A -o jsonpath={..metadata.uid}{..metadata.deletionTimestamp}";
         let before = member.run(claims);
         self.enter("a", "child-2");
+        for others in ["", " --subscription team-b/app"] {
+            self.ours("a", &format!("clusters pause child-2{others}"), &[])
+                .unwrap_err();
+        }
+        // The Team's pauses must not delay its revocation.
+        for own in ["app", "chart"] {
+            self.ours("a", &format!("clusters pause child-2 --subscription {own}"), &[])
+                .unwrap();
+        }
         self.admin
             .run(&format!("label mcls child-2 -n {namespace} --overwrite a=no"));
         self.admin.run(&format!(

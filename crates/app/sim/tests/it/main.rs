@@ -56,6 +56,15 @@ fn dependencies_approvals_and_windows_hold_under_faults() {
 }
 
 #[test]
+fn nothing_changes_in_a_paused_cluster_and_it_converges_after_the_resume() {
+    let report = run_ok(SimConfig::new(16));
+    assert_eq!(
+        report.trace.iter().filter(|it| it.contains("is resumed")).count(),
+        3
+    );
+}
+
+#[test]
 fn two_applications_with_the_same_names_never_change_each_other() {
     let report = run_ok(SimConfig::new(8));
     for expected in ["configmaps.web.own.for-", "store.for-", "is killed"] {

@@ -85,6 +85,11 @@ tombolo clusters label -l region=eu env=staging --overwrite"),
 tombolo clusters remove edge-7
 # Remove a cluster and leave its applications running
 tombolo clusters remove edge-7 --keep-objects"),
+    ("clusters pause", "# Keep a fix that is made by hand in one cluster
+tombolo clusters pause edge-7 --for 4h --reason hotfix
+# Hold one application in a region
+tombolo clusters pause -l region=eu --subscription web"),
+    ("clusters resume", "tombolo clusters resume edge-7"),
     ("clusters cordon", "tombolo clusters cordon edge-7"),
     ("clusters uncordon", "tombolo clusters uncordon edge-7"),
     ("explain", "# Show why a Subscription is, or is not, scheduled to each cluster
@@ -113,7 +118,8 @@ tombolo kubeconfig --templates --subscription shop --to env=prod > shop.kubeconf
 # Use kubectl on the objects of all clusters
 tombolo kubeconfig --search > search.kubeconfig"),
     ("exec", "tombolo exec --cluster edge-7 -n shop deployment/web -it -- sh"),
-    ("logs", "tombolo logs --cluster edge-7 -n shop deployment/web -f"),
+    ("logs", "tombolo logs --cluster edge-7 -n shop deployment/web -f
+tombolo logs --subscription web -f"),
     ("port-forward", "tombolo port-forward --cluster edge-7 -n shop service/web 8080:80"),
     ("join", "# Join a member cluster
 tombolo join --name edge-7 --parent-url https://hub.example.com:8443 --label env=prod > join.yaml

@@ -8,6 +8,7 @@ mod groups;
 mod import;
 mod leading;
 mod local;
+mod logs;
 #[cfg(test)]
 mod page;
 mod plane;
@@ -37,12 +38,13 @@ pub(crate) use fleet::{
 };
 pub(crate) use import::{ImportAction, ImportArgs};
 pub(crate) use local::{InstallArgs, RestoreArgs, RoleName, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
+pub(crate) use logs::LogsArgs;
 pub(crate) use pools::PoolsArgs;
 pub(crate) use roles::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
 pub(crate) use source::{SourceCommand, SourceControllerArgs};
 use static_pod::StaticPodArgs;
-pub(crate) use status::{ClustersArgs, ClustersCommand, CompletionArgs, StatusArgs};
+pub(crate) use status::{ClustersArgs, ClustersCommand, CompletionArgs, PauseArgs, StatusArgs};
 pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
 
 /// Manage many Kubernetes clusters from one hub: deliver applications, search their objects, run edge nodes.
@@ -153,7 +155,7 @@ pub(crate) enum ClientCommand {
     /// Each problem comes with its cause, down to why a pod does not start, and with the command to run next. Exit code: 0 if
     /// there are only warnings, 1 if there are errors, 2 if the hub cannot be read.
     Status(StatusArgs),
-    /// List, label, cordon or remove member clusters.
+    /// List, label, cordon, pause or remove member clusters.
     Clusters(ClustersArgs),
     /// Explain why a Subscription is or is not scheduled to each cluster.
     Explain(ExplainArgs),
@@ -174,8 +176,8 @@ pub(crate) enum ClientCommand {
     Kubeconfig(KubeconfigArgs),
     /// Run a command in a pod of a member cluster.
     Exec(MemberArgs),
-    /// Print the logs of a pod in a member cluster.
-    Logs(MemberArgs),
+    /// Print the logs of a pod, or of an application in all its clusters.
+    Logs(LogsArgs),
     /// Forward local ports to a pod in a member cluster.
     PortForward(MemberArgs),
     /// Print what a cluster needs to join; with --edge, make this machine an edge node.

@@ -91,6 +91,43 @@ pub(crate) enum ClustersCommand {
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
+    /// Stop updates, repairs and deletions in member clusters, to keep a fix that is made by hand.
+    ///
+    /// Status is still reported. Exits with 1 if a cluster has not confirmed the pause, which is stored all the same.
+    Pause {
+        #[command(flatten)]
+        scope: PauseArgs,
+        /// Resume after this time, such as 4h, without asking [default: never].
+        #[arg(long = "for", value_name = "DURATION")]
+        length: Option<String>,
+        /// Why, for `tombolo status` and the console.
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// End a pause, after showing what that reverts, updates and removes.
+    Resume {
+        #[command(flatten)]
+        scope: PauseArgs,
+        /// Do not ask. Without a terminal, nothing is asked.
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PauseArgs {
+    /// The clusters: name, NAMESPACE/NAME or id.
+    #[arg(value_name = "NAME")]
+    pub(crate) names: Vec<String>,
+    /// The clusters that match this label selector now, instead of named ones.
+    #[arg(short = 'l', long)]
+    pub(crate) selector: Option<String>,
+    /// Only this Subscription in those clusters.
+    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    pub(crate) subscription: Option<String>,
+    /// How long to wait for the clusters to answer.
+    #[arg(long, default_value = "30s", value_name = "DURATION")]
+    pub(crate) timeout: String,
 }
 
 #[derive(Debug, Args)]

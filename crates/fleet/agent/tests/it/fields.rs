@@ -302,3 +302,18 @@ async fn a_workload_is_recreated_for_an_immutable_field_only_on_request() {
     );
     agent.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_is_not_drift() {
+    let (fixture, agent) = Fixture::joined().await;
+    fixture.deliver("app", &[namespace("shop"), deployment()]).await;
+    let restart = json!({"kubectl.kubernetes.io/restartedAt": "2026-01-01T00:00:00Z"});
+    let patch = json!({"spec": {"template": {"metadata": {"annotations": restart}}}});
+    fixture.patch_as("kubectl-rollout", &deployment(), patch).await;
+    fixture.assert_no_writes().await;
+    let scaled = with(deployment(), json!({"spec": {"replicas": 7}}));
+    fixture.deliver("app", &[namespace("shop"), scaled]).await;
+    let live = fixture.live(&deployment()).await.unwrap();
+    assert_eq!(live["spec"]["template"]["metadata"]["annotations"], restart);
+    agent.stop().await;
+}

@@ -253,7 +253,7 @@ fn stays_frozen(subscription: &Value) -> bool {
     held_by(subscription).is_some() || sets.any(|it| change_set::command_of(it).is_none())
 }
 
-async fn current_user(hub: &Hub) -> Option<String> {
+pub(crate) async fn current_user(hub: &Hub) -> Option<String> {
     let review = json!({"apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind});
     let review = hub.client.create(&SELF_REVIEWS, None, &review).await.ok()?;
     review["status"]["userInfo"]["username"]

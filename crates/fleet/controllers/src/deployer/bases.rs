@@ -155,6 +155,7 @@ impl Deployer {
         descriptions: &[Arc<Value>],
         mut plan: distribution::Plan,
     ) -> Outcome {
+        self.pauses_of(base).add_to(&mut plan, descriptions);
         if let Some(subscription) = subscription {
             base::add_health_checks(&mut plan, subscription);
             if let Some(description) = base::final_description(&plan, subscription, descriptions) {

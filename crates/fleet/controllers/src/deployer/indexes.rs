@@ -309,7 +309,9 @@ fn base_keys(object: &Value) -> Vec<IndexKey> {
 
 /// Returns whether a Description has a job of its own.
 pub(crate) fn needs_reconcile(description: &Value) -> bool {
-    meta::is_deleting(description) || Description::view(description).is_helm()
+    meta::is_deleting(description)
+        || Description::view(description).is_helm()
+        || fleet_api::pause::in_effect(description).is_some()
 }
 
 fn description_keys(object: &Value) -> Vec<IndexKey> {

@@ -4,9 +4,11 @@
 //! level-triggered, so it does not matter which changes, or how many, queued a job.
 
 mod bases;
+mod checks;
 mod dependencies;
 mod handlers;
 mod indexes;
+mod pause;
 pub(crate) mod payloads;
 mod reconcile;
 mod rendering;
@@ -52,7 +54,7 @@ pub(crate) enum Job {
     Subscription(ObjectKey),
     /// A Base's Descriptions.
     Base(ObjectKey),
-    /// A terminating Description, or the HelmReleases of a Helm Description.
+    /// A Description's pauses, its deletion, and its HelmReleases.
     Description(ObjectKey),
     /// A Subscription's status.
     Status(ObjectKey),
@@ -77,6 +79,10 @@ pub(crate) enum Job {
     Values(ObjectKey),
     /// The status of a Manifest's template.
     TemplateStatus(ObjectKey),
+    /// The expiry of a ManagedCluster's pause.
+    ClusterPause(ObjectKey),
+    /// The expiry of a Subscription's pauses.
+    SubscriptionPauses(ObjectKey),
     /// Once, at the start: the Subscriptions whose history an earlier release has stored.
     EarlierApplications,
 }
@@ -109,6 +115,8 @@ pub(crate) struct Deployer {
     rejected_size: AtomicUsize,
     /// A cache of immutable versions, by Subscription UID and version name.
     versions: Mutex<BTreeMap<(String, String), Arc<Version>>>,
+    /// By Subscription, while a wave with checks is in progress.
+    searches: Mutex<BTreeMap<ObjectKey, checks::Searches>>,
     histories: Mutex<BTreeMap<ObjectKey, revisions::Progress>>,
 }
 
@@ -154,6 +162,7 @@ pub(crate) async fn run(
         reserved_namespace: config.reserved_namespace.clone(),
         rejected_size: AtomicUsize::new(usize::MAX),
         versions: Mutex::default(),
+        searches: Mutex::default(),
         histories: Mutex::default(),
     };
     let controller = deployer.controller(config.workers);

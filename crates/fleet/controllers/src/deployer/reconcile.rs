@@ -47,6 +47,8 @@ impl Deployer {
             Job::Revisions(key) => self.sync_rollout(&key).await,
             Job::TemplateStatus(key) => self.sync_template_status(&key).await,
             Job::Values(key) => self.sync_values(key).await,
+            Job::ClusterPause(key) => self.expire_pauses(&clusters::MANAGED_CLUSTERS, &key).await,
+            Job::SubscriptionPauses(key) => self.expire_pauses(&apps::SUBSCRIPTIONS, &key).await,
             Job::EarlierApplications => self.mark_applications().await,
         }
     }
@@ -251,6 +253,13 @@ impl Deployer {
         let Some(object) = self.shared.cache(&apps::DESCRIPTIONS).get_key(key) else {
             return Outcome::Done;
         };
+        if let Some(patch) = self.pauses_of(&object).patch(&object) {
+            // The resulting watch event requeues the Description.
+            let plan = distribution::Plan::from_iter([patch]);
+            return self
+                .execute(&object, reasons::FAILED_SYNCING_DESCRIPTION, plan)
+                .await;
+        }
         let uid = IndexKey::Uid(meta::uid(&object).to_owned());
         let mut releases = self.indexes().releases.find(&uid);
         // Releases in other namespaces have forged labels.

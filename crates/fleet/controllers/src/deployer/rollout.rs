@@ -23,6 +23,7 @@ use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::{Value, json};
 
+use super::checks::Searches;
 use super::indexes::{feed_key, lookup, subscription_key};
 use super::{Deployer, Job};
 use crate::index::IndexKey;
@@ -77,6 +78,7 @@ struct RolloutInputs<'a> {
     secrets: &'a BTreeMap<&'a str, &'a Arc<Value>>,
     recorded_secrets: Option<&'a BTreeSet<String>>,
     history: &'a [(String, fleet_api::revisions::Name)],
+    searches: Searches,
 }
 
 impl Deployer {
@@ -131,6 +133,7 @@ impl Deployer {
         is_complete: bool,
     ) -> Outcome {
         let index_key = subscription_key(&key.namespace, &key.name);
+        let searches = self.searches.locked().remove(key).unwrap_or_default();
         let stored = self.stored(key, subscription.as_deref());
         let (history, recorded_secrets) = match subscription.as_deref() {
             Some(it) => self.named_versions(it, &stored),
@@ -146,7 +149,8 @@ impl Deployer {
             return Outcome::Done;
         }
         let rollouts = self.indexes().rollouts.find(&index_key);
-        let inputs = RolloutInputs {
+        let mut inputs = RolloutInputs {
+            searches,
             key,
             subscription: subscription.as_deref(),
             rollouts: &rollouts,
@@ -180,8 +184,18 @@ impl Deployer {
             }
             plan = self.plan_rollouts(&inputs, &payloads).0;
         }
-        self.execute(&event_object, reasons::FAILED_ROLLING_OUT, plan)
-            .await
+        let outcome = self
+            .execute(&event_object, reasons::FAILED_ROLLING_OUT, plan)
+            .await;
+        // A search takes time, so its answer is judged by the next reconcile, with a new snapshot.
+        let owner = self.tenancy().owner(&key.namespace);
+        if inputs.searches.refresh(&self.shared, &owner).await {
+            self.enqueue_rollouts([key.clone()]);
+        }
+        if !inputs.searches.is_empty() {
+            self.searches.locked().insert(key.clone(), inputs.searches);
+        }
+        outcome
     }
 
     /// Returns the Rollouts' plan, and the references that it needs beyond `payloads`. Only a first Rollout needs any.
@@ -230,6 +244,7 @@ impl Deployer {
             unmet_dependency: &|namespace| {
                 self.unmet_dependency(subscription?, namespace, &Job::Revisions(key.clone()))
             },
+            search: &|request| inputs.searches.answer(request),
             secrets: inputs.secrets,
             recorded_secrets: inputs.recorded_secrets,
             history: inputs.history,

@@ -241,6 +241,7 @@ impl Deployer {
             let is_setup = |it: &Value| teams::set_up_by(it).is_some();
             owners.retain(|it| {
                 it != key
+                    && !self.is_paused(it)
                     && self
                         .descriptions
                         .get_key(it)
@@ -251,7 +252,7 @@ impl Deployer {
     }
 
     /// Resolves entries into desired objects. Failures are appended to `problems`.
-    async fn resolve_entries(
+    pub(super) async fn resolve_entries(
         &self,
         key: &ObjectKey,
         description: &Value,
@@ -494,7 +495,7 @@ impl Deployer {
         if owner == desired.owner {
             return Some(merged);
         }
-        if !live.is_some_and(|it| merged.was_applied_to(&it)) {
+        if !self.is_paused(&owner) && !live.is_some_and(|it| merged.was_applied_to(&it)) {
             self.applier
                 .reconcile(&merged, resource, description, None, exists)
                 .await;

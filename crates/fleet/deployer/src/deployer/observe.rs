@@ -23,6 +23,27 @@ impl Deployer {
         if !self.config.recovery {
             return Ok(Outcome::Done);
         }
+        let (manifests, outcome) = self.read_statuses(key, description).await;
+        if *fleet_api::apps::Description::view(description)
+            .status()
+            .manifest_statuses()
+            .json()
+            == manifests
+        {
+            self.record_reported(key, description);
+        } else {
+            self.patch_status(
+                key,
+                description,
+                &json!({"status": {"manifestStatuses": manifests}}),
+            )
+            .await?;
+        }
+        Ok(outcome)
+    }
+
+    /// Returns the `manifestStatuses` of a Description, and when to read them again.
+    pub(super) async fn read_statuses(&self, key: &ObjectKey, description: &Value) -> (Value, Outcome) {
         let entries = plan::entries(description).0;
         // Keep the entries of objects that the applying deployer has yet to remove.
         let leftovers = plan::leftovers(description, [], &plan::ids(&entries));
@@ -58,32 +79,20 @@ impl Deployer {
             needs_polling |= matches!(state, ObjectState::Unknown | ObjectState::Shared(_));
             observed.push(Observed { id, state });
         }
-        self.applier.watches.set(key, &resources);
+        if self.config.recovery {
+            self.applier.watches.set(key, &resources);
+        }
         observed.extend(leftovers.into_iter().map(|id| Observed {
             id,
             state: ObjectState::Unknown,
         }));
         let manifests = json!(outcome::manifest_statuses(&observed, description));
-        if *fleet_api::apps::Description::view(description)
-            .status()
-            .manifest_statuses()
-            .json()
-            == manifests
-        {
-            self.record_reported(key, description);
-        } else {
-            self.patch_status(
-                key,
-                description,
-                &json!({"status": {"manifestStatuses": manifests}}),
-            )
-            .await?;
-        }
-        Ok(if needs_polling {
+        let outcome = if needs_polling {
             Outcome::After(POLL_PERIOD)
         } else {
             Outcome::Done
-        })
+        };
+        (manifests, outcome)
     }
 
     /// Returns whether a live object belongs to another Description and matches this one's desired state.

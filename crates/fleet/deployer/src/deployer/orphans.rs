@@ -12,6 +12,7 @@ use std::sync::{Mutex, MutexGuard};
 use clock::{Backoff, MutexExt as _};
 use fleet_api::annotations::HOLD_ORPHANS;
 use fleet_api::apps::Description;
+use fleet_api::pause::Pause;
 use fleet_api::{apps, clusters, reasons, teams};
 use k8s_client::{Change, EventType, ListOptions, ObjectKey, Outcome};
 use machinery::meta;
@@ -340,6 +341,17 @@ impl Deployer {
             .list_all(&clusters::MANAGED_CLUSTERS, Some(namespace), &everything)
             .await?
             .items;
+        // A Team's setup has no Base, and its revocation does not wait for a pause.
+        let can_pause =
+            distribution::render::base::base_name(&key.name).is_some() || key.name == UNKNOWN_OWNER;
+        if can_pause
+            && members
+                .iter()
+                .any(|it| Pause::of_cluster(it).is_some() && !meta::is_deleting(it))
+        {
+            self.orphans.remember(key, ids);
+            return Ok(true);
+        }
         let Some(reason) = plan::hold_reason(&members) else {
             return Ok(false);
         };

@@ -72,7 +72,8 @@ impl Deployer {
                 status.phase().as_str(),
                 status.reason(),
                 status.observed_generation(),
-                applied
+                applied,
+                machinery::conditions::condition(description, reasons::PAUSED).map(|it| &it["message"])
             ]));
         }
         hash

@@ -48,6 +48,10 @@ pub fn plan(view: &View<'_>) -> Plan {
     if !meta::is_deleting(description) {
         return plan;
     }
+    if fleet_api::pause::in_effect(description).is_some() && view.namespace_terminating_for.is_none() {
+        plan.next = Next::Blocked(fleet_api::cause::Reason::Paused.to_string());
+        return plan;
+    }
     let reachability = reachability(view);
     if let (Reachability::Lost(_), Some(cluster)) = (&reachability, view.clusters.first())
         && !clusters::is_fenced(cluster)

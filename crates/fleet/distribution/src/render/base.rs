@@ -136,6 +136,8 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
             annotations::WAITING_SINCE,
             annotations::LAST_HEARTBEAT,
             annotations::WAITING_FOR,
+            annotations::UPDATED_AT,
+            annotations::FAILED_CHECK,
         ] {
             if meta::annotation(base, key).is_some() {
                 patch["metadata"]["annotations"][key] = Value::Null;

@@ -30,7 +30,9 @@ pub struct View<'a> {
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let description = view.description;
-    if meta::is_deleting(description) || !Description::view(description).is_helm() {
+    // A deployer could see a new HelmRelease before it sees the pause on its Description.
+    let is_paused = fleet_api::pause::in_effect(description).is_some();
+    if is_paused || meta::is_deleting(description) || !Description::view(description).is_helm() {
         return plan;
     }
     let desired = match build(description) {

@@ -10,6 +10,10 @@ impl Reconciler<'_> {
     pub(super) fn update_conditions(&mut self) {
         let (view, rollout) = (self.view, self.rollout);
         let blocked = self.current.as_ref().err().or(self.hold_reason.as_ref()).cloned();
+        let blocked = blocked.or(self
+            .check_problem
+            .take()
+            .filter(|_| self.state.phase == Some(Progressing)));
         let (status, mut reason, mut message) = self.progress();
         if let Some(gate) = self
             .closed_gate()
@@ -19,6 +23,10 @@ impl Reconciler<'_> {
         }
         if let Some(subject) = &self.waiting_for {
             message = format!("{message}; waiting for {subject}");
+        }
+        let paused = Vec::from_iter((0..self.members.len()).filter(|it| self.members[*it].is_paused));
+        if !paused.is_empty() {
+            message = format!("{message}; skipping paused clusters ({})", self.names(&paused));
         }
         if let Some(cause) = blocked {
             if self.state.message(reasons::PROGRESSING) != cause {

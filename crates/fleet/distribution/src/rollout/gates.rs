@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
-use fleet_api::{annotations, reasons};
+use fleet_api::annotations::{self, TIME_ZONE};
+use fleet_api::reasons;
+use jiff::Timestamp;
 use machinery::meta;
 
 use super::reconciler::Reconciler;
-use super::window;
+use super::window::{self, Closed};
 
 /// Timers do not follow changes of the wall clock, so a closed window is checked at least this often.
 const WINDOW_POLL: Duration = Duration::from_mins(1);
+/// How much of an invalid time zone a message quotes.
+const MAX_ZONE_BYTES: usize = 64;
 
 /// A closed gate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,14 +60,17 @@ impl Reconciler<'_> {
                 .copied()
                 .filter(|it| !self.members[*it].is_at(target)),
         );
-        let gate = if self.spec.waves[index].needs_approval && state.approved.or(state.completed).is_none() {
-            Gate {
-                reason: reasons::WAITING_FOR_APPROVAL,
-                message: format!("waiting for the approval of wave {}", state.name),
+        if !self.spec.waves[index].needs_approval || state.approved.or(state.completed).is_some() {
+            for member in &behind {
+                self.members[*member].gate = self.closed_window(index, *member);
             }
-        } else {
-            behind.first()?;
-            self.closed_window(index)?
+            // The wave waits only while all of these do. The messages sort by the time at which a window opens.
+            let gates: Option<Vec<&Gate>> = behind.iter().map(|it| self.members[*it].gate.as_ref()).collect();
+            return gates?.into_iter().min_by_key(|it| &it.message).cloned();
+        }
+        let gate = Gate {
+            reason: reasons::WAITING_FOR_APPROVAL,
+            message: format!("waiting for the approval of wave {}", state.name),
         };
         for member in behind {
             self.members[member].gate = Some(gate.clone());
@@ -71,13 +78,27 @@ impl Reconciler<'_> {
         Some(gate)
     }
 
-    fn closed_window(&mut self, wave: usize) -> Option<Gate> {
-        let opens = window::closed_until(&self.spec.waves[wave].windows, self.now())?;
-        self.requeue_by(opens.min(self.now() + WINDOW_POLL));
-        Some(Gate {
-            reason: reasons::WAITING_FOR_WINDOW,
-            message: format!("waiting for the window that opens at {opens}"),
-        })
+    fn closed_window(&mut self, wave: usize, member: usize) -> Option<Gate> {
+        let (now, windows) = (self.now(), &self.spec.waves[wave].windows);
+        let zone = meta::annotation(&self.members[member].cluster, TIME_ZONE).unwrap_or_default();
+        let known = self.closed_windows.entry((wave, zone.to_owned()));
+        let (reason, subject, opens) = match (*known.or_insert_with(|| window::closed(windows, zone, now)))? {
+            Closed::Until(opens) => (
+                reasons::WAITING_FOR_WINDOW,
+                format!("the window that opens at {opens}"),
+                opens,
+            ),
+            Closed::NoTimeZone => {
+                let value = &zone[..zone.floor_char_boundary(MAX_ZONE_BYTES)];
+                let subject = format!(
+                    "a time zone such as Europe/Berlin in the annotation {TIME_ZONE}, which is {value:?}"
+                );
+                (reasons::WAITING_FOR_TIME_ZONE, subject, Timestamp::MAX)
+            }
+        };
+        self.requeue_by(opens.min(now + WINDOW_POLL));
+        let message = format!("waiting for {subject}");
+        Some(Gate { reason, message })
     }
 
     /// Marks a member that is waiting for a dependency, and returns whether it is.
@@ -104,14 +125,16 @@ impl Reconciler<'_> {
         let Some(wave) = wave.filter(|it| !self.spec.waves[*it].windows.is_empty()) else {
             return false;
         };
-        self.members[member].gate = self.closed_window(wave);
+        self.members[member].gate = self.closed_window(wave, member);
         let it = &self.members[member];
-        it.gate.is_some() || !it.is_reachable || self.hold_for_dependency(member)
+        it.gate.is_some() || !it.is_reachable || it.is_paused || self.hold_for_dependency(member)
     }
 
-    /// Returns the gate of the current wave or else of the first waiting cluster, with the clusters at it.
+    /// Returns the gate of the current wave or else of a waiting cluster, with the clusters at it.
     pub(super) fn closed_gate(&self) -> Option<Gate> {
-        let first = self.members.iter().find_map(|it| it.gate.as_ref());
+        let gates = self.members.iter().filter_map(|it| it.gate.as_ref());
+        // As for a wave, a missing time zone comes first, and then the next window.
+        let first = gates.min_by_key(|it| (it.reason == reasons::WAITING_FOR_DEPENDENCY, &it.message));
         let mut gate = self.wave_gate.as_ref().or(first)?.clone();
         let waiting = Vec::from_iter(
             (0..self.members.len()).filter(|it| self.members[*it].gate.as_ref() == Some(&gate)),

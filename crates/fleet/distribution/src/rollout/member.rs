@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
 use fleet_api::clusters::ManagedCluster;
+use fleet_api::pause::Pause;
 use fleet_api::{annotations, apps, attachments, clusters};
 use jiff::Timestamp;
 use machinery::meta;
@@ -30,6 +31,12 @@ pub(super) struct Member {
     /// What keeps it from starting the update. Each reconcile evaluates it anew.
     pub(super) gate: Option<Gate>,
     pub(super) is_reachable: bool,
+    /// A paused cluster is neither updated by a wave, nor waited for, nor checked.
+    pub(super) is_paused: bool,
+    /// Since when checks apply to the cluster.
+    pub(super) updated_at: Option<Timestamp>,
+    /// The check that it has failed since then.
+    pub(super) failed_check: Option<String>,
     /// The number of divided feeds of which the cluster has no replicas.
     pub(super) idle_feeds: usize,
 }
@@ -78,10 +85,15 @@ impl Member {
                 let cluster = cluster(namespace, name)?;
                 let base = bases.get(namespace).copied().cloned();
                 let annotation = |key: &str| base.as_deref().and_then(|it| meta::annotation(it, key));
+                let is_paused = !Pause::all(subscription, &cluster).is_empty();
+                let progress = |key: &str| annotation(key).filter(|_| !is_paused);
                 Some(Self {
+                    is_paused,
+                    updated_at: progress(annotations::UPDATED_AT).and_then(|it| it.parse().ok()),
+                    failed_check: progress(annotations::FAILED_CHECK).map(str::to_owned),
                     descriptions: descriptions.get(namespace).cloned().unwrap_or_default(),
                     version: annotation(annotations::VERSION).map(str::to_owned),
-                    waiting_since: annotation(annotations::WAITING_SINCE).and_then(|it| it.parse().ok()),
+                    waiting_since: progress(annotations::WAITING_SINCE).and_then(|it| it.parse().ok()),
                     last_heartbeat: annotation(annotations::LAST_HEARTBEAT).map(str::to_owned),
                     gate: None,
                     is_reachable: clusters::is_ready(&cluster),
@@ -185,10 +197,13 @@ impl Member {
     pub(super) fn base_patch(&self) -> Option<Action> {
         let base = self.base.as_deref()?;
         let waiting_since = self.waiting_since.map(machinery::conditions::time);
+        let updated_at = self.updated_at.map(machinery::conditions::time);
         let mut changed = serde_json::Map::new();
         for (key, value) in [
             (annotations::VERSION, self.version.as_deref()),
             (annotations::WAITING_SINCE, waiting_since.as_deref()),
+            (annotations::UPDATED_AT, updated_at.as_deref()),
+            (annotations::FAILED_CHECK, self.failed_check.as_deref()),
             (annotations::LAST_HEARTBEAT, self.last_heartbeat.as_deref()),
             (
                 annotations::WAITING_FOR,

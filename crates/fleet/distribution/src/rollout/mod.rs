@@ -8,6 +8,7 @@
 //! the deletion of unreferenced Secrets.
 
 mod baseline;
+pub mod checks;
 mod conditions;
 mod gates;
 mod member;
@@ -64,6 +65,8 @@ pub struct View<'a> {
     pub changed_feeds: &'a dyn Fn(&Value, &Version) -> BTreeSet<Feed>,
     /// Returns which dependency new content is waiting for in a cluster namespace, if any.
     pub unmet_dependency: &'a dyn Fn(&str) -> Option<String>,
+    /// Returns the latest answer to a check's query, which may be for an earlier request.
+    pub search: &'a dyn Fn(&checks::Request) -> Option<Arc<checks::Answer>>,
     /// The Secrets that store the Subscription's revisions, by name.
     pub secrets: &'a BTreeMap<&'a str, &'a Arc<Value>>,
     /// The names of those that its history refers to, or `None` if they are not known, so that none may be deleted.

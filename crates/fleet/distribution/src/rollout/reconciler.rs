@@ -15,6 +15,7 @@ use super::gates::Gate;
 use super::member::{Member, Stage};
 use super::spec::{Amount, Spec};
 use super::state::State;
+use super::window::Closed;
 use super::{Retained, View, baseline};
 use crate::action::{Action, Next, Plan};
 use crate::revision::version::{Index, Version};
@@ -32,7 +33,7 @@ pub(super) struct Reconciler<'a> {
     /// The version that the first Rollout found in the clusters, if it differs from `current`. This reconcile stores
     /// it.
     pub(super) baseline: Option<Version>,
-    /// Each member's stage for the target and the stable version, by version name.
+    /// Each member's stage for the versions in use, by version name.
     pub(super) stages: BTreeMap<String, Vec<Stage>>,
     /// Each wave's name and the indexes of its members.
     pub(super) waves: Vec<(String, Vec<usize>)>,
@@ -40,6 +41,12 @@ pub(super) struct Reconciler<'a> {
     pub(super) hold_reason: Option<String>,
     /// The approval or window that the current wave is waiting for.
     pub(super) wave_gate: Option<Gate>,
+    /// The state of the windows, by wave and cluster time zone.
+    pub(super) closed_windows: BTreeMap<(usize, String), Option<Closed>>,
+    /// For each wave whose checks have complete answers, up to when.
+    pub(super) checked_until: BTreeMap<usize, Timestamp>,
+    /// Why a check of the current wave has no complete answer.
+    pub(super) check_problem: Option<String>,
     /// What the wave or the rollback is waiting for, if the counts do not show it.
     pub(super) waiting_for: Option<String>,
     pub(super) events: Vec<Action>,
@@ -68,6 +75,9 @@ pub(super) fn reconcile(
         waves: Vec::new(),
         hold_reason: None,
         wave_gate: None,
+        closed_windows: BTreeMap::new(),
+        checked_until: BTreeMap::new(),
+        check_problem: None,
         waiting_for: None,
         events: Vec::new(),
         requeue_at: None,
@@ -93,7 +103,9 @@ impl Reconciler<'_> {
     }
 
     fn evaluate(&mut self) {
-        for version in [&self.state.target, &self.state.stable].into_iter().flatten() {
+        let assigned = self.members.iter().map(|it| &it.version);
+        for version in BTreeSet::from_iter(assigned.chain([&self.state.target, &self.state.stable]).flatten())
+        {
             if let Some(index) = self.index_of(version) {
                 let member_stages = self.members.iter().map(|it| it.stage(version, &index)).collect();
                 self.stages.insert(version.clone(), member_stages);
@@ -252,6 +264,7 @@ impl Reconciler<'_> {
             self.state.failed = None;
             self.state.phase = Some(Progressing);
             self.state.begin(self.view.now);
+            self.members.iter_mut().for_each(|it| it.failed_check = None);
             let note = format!("retrying {}", self.view.title(&version));
             self.emit(reasons::ROLLOUT_STARTED, note);
         }
@@ -300,6 +313,7 @@ impl Reconciler<'_> {
         }
         if phase == Progressing && !is_stable {
             self.track_all_waiting(&target);
+            self.run_checks(&target);
             let failed = self.failed(&target);
             let updated = self.members.iter().filter(|it| it.is_at(&target)).count();
             self.record_failures(&failed);

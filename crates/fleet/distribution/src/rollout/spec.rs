@@ -7,6 +7,7 @@ use fleet_api::rollouts::{OnFailure, Rollout};
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
+use super::checks::Check;
 use super::window::Window;
 
 const DEFAULT_PROGRESS_DEADLINE: Duration = Duration::from_mins(10);
@@ -84,6 +85,9 @@ pub(crate) struct Wave {
     pub(crate) needs_approval: bool,
     /// Its own windows, or else the Rollout's.
     pub(crate) windows: Vec<Window>,
+    pub(crate) success_time: Duration,
+    /// The Rollout's checks and its own.
+    pub(crate) checks: Vec<Check>,
 }
 
 impl Wave {
@@ -101,7 +105,6 @@ pub(crate) struct Spec {
     pub(crate) waves: Vec<Wave>,
     /// `None` means no limit.
     pub(crate) max_concurrent: Option<Amount>,
-    pub(crate) success_time: Duration,
     pub(crate) progress_deadline: Duration,
     pub(crate) failure_threshold: Amount,
     pub(crate) rolls_back: bool,
@@ -112,6 +115,8 @@ impl Spec {
     pub(crate) fn from_rollout(rollout: &Value) -> Result<Self, SpecError> {
         let spec = Rollout::view(rollout).spec();
         let windows = Window::parse_all(spec.windows(), "")?;
+        let success_time = duration(spec.json(), "successTime")?.unwrap_or_default();
+        super::checks::validate(rollout, |_| Ok(()))?;
         let mut waves = Vec::new();
         for (index, wave) in spec.waves().iter().enumerate() {
             let name = match wave.name() {
@@ -141,6 +146,15 @@ impl Spec {
                 is_optional: wave.optional() == Some(true),
                 needs_approval: wave.approval() == Some(true),
                 windows: if own.is_empty() { windows.clone() } else { own },
+                success_time: duration(wave.json(), "successTime")
+                    .map_err(|error| invalid(error.problem))?
+                    .unwrap_or(success_time),
+                checks: spec
+                    .checks()
+                    .iter()
+                    .chain(wave.checks())
+                    .map(Check::new)
+                    .collect(),
             });
         }
         let name = (1..)
@@ -158,6 +172,8 @@ impl Spec {
             selection: Selection::Rest,
             is_optional: false,
             needs_approval: false,
+            success_time,
+            checks: spec.checks().iter().map(Check::new).collect(),
             windows,
         });
         let max_concurrent = Amount::parse(spec.max_concurrent(), "maxConcurrent")?;
@@ -168,7 +184,6 @@ impl Spec {
             });
         }
         let threshold = Amount::parse(spec.failure_threshold(), "failureThreshold")?;
-        let success_time = duration(spec.json(), "successTime")?;
         let progress_deadline = duration(spec.json(), "progressDeadline")?;
         if let Some(other) = spec.on_failure().unknown() {
             return Err(SpecError {
@@ -179,7 +194,6 @@ impl Spec {
         Ok(Self {
             waves,
             max_concurrent,
-            success_time: success_time.unwrap_or(Duration::ZERO),
             progress_deadline: progress_deadline.unwrap_or(DEFAULT_PROGRESS_DEADLINE),
             failure_threshold: threshold.unwrap_or(Amount::Count(0)),
             rolls_back: spec.on_failure() != OnFailure::Pause,
@@ -313,7 +327,7 @@ mod tests {
         let spec = spec.unwrap();
         let names: Vec<&str> = spec.waves.iter().map(|it| it.name.as_str()).collect();
         assert_eq!(names, ["rest", "rest-2"]);
-        assert_eq!(spec.success_time, Duration::ZERO);
+        assert_eq!(spec.waves[0].success_time, Duration::ZERO);
         assert_eq!(spec.progress_deadline, Duration::from_mins(10));
         assert_eq!(spec.failure_threshold, Amount::Count(0));
         assert!(spec.rolls_back && !spec.paused && spec.max_concurrent.is_none());

@@ -21,6 +21,7 @@ pub(super) struct WaveState {
     pub(super) approved: Option<Timestamp>,
     pub(super) started: Option<Timestamp>,
     pub(super) available_since: Option<Timestamp>,
+    pub(super) checked_since: Option<Timestamp>,
     pub(super) completed: Option<Timestamp>,
     pub(super) counts: Counts,
 }
@@ -31,6 +32,7 @@ pub(super) struct Counts {
     pub(super) clusters: usize,
     pub(super) updated: usize,
     pub(super) available: usize,
+    pub(super) serving: usize,
     pub(super) failed: usize,
     pub(super) unreachable: usize,
 }
@@ -197,11 +199,13 @@ impl WaveState {
             approved: time(wave.approved_at()),
             started: time(wave.started_at()),
             available_since: time(wave.available_since()),
+            checked_since: time(wave.checked_since()),
             completed: time(wave.completed_at()),
             counts: Counts {
                 clusters: count(wave.clusters()),
                 updated: count(wave.updated()),
                 available: count(wave.available()),
+                serving: count(wave.serving().unwrap_or(0)),
                 failed: count(wave.failed()),
                 unreachable: count(wave.unreachable()),
             },
@@ -214,6 +218,7 @@ impl WaveState {
             approved,
             started,
             available_since,
+            checked_since,
             completed,
             counts,
         } = self;
@@ -221,6 +226,7 @@ impl WaveState {
             clusters,
             updated,
             available,
+            serving,
             failed,
             unreachable,
         } = counts;
@@ -230,11 +236,13 @@ impl WaveState {
             ("clusters", Some(json!(clusters))),
             ("updated", Some(json!(updated))),
             ("available", Some(json!(available))),
+            ("serving", Some(json!(serving))),
             ("failed", Some(json!(failed))),
             ("unreachable", Some(json!(unreachable))),
             ("approvedAt", timestamp(approved)),
             ("startedAt", timestamp(started)),
             ("availableSince", timestamp(available_since)),
+            ("checkedSince", timestamp(checked_since)),
             ("completedAt", timestamp(completed)),
         ]))
     }

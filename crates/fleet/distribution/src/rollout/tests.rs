@@ -18,6 +18,7 @@ use crate::revision::version::Version;
 use crate::world::World;
 
 mod assignment;
+mod checks;
 mod completion;
 mod gates;
 mod properties;
@@ -30,6 +31,8 @@ struct Fleet {
     now: Timestamp,
     /// The cluster namespace in which a dependency is not available.
     lacks_dependency: &'static str,
+    /// What search answers: its history, and why that is incomplete.
+    search: (Vec<super::checks::Change>, Option<String>),
 }
 
 fn image_of(object: &Value) -> String {
@@ -54,6 +57,7 @@ impl Fleet {
         let mut fleet = Self {
             world: World::default(),
             lacks_dependency: "",
+            search: Default::default(),
             now: "2026-03-01T00:00:00.7Z".parse().unwrap(),
         };
         for name in names.chars() {
@@ -212,6 +216,15 @@ impl Fleet {
             },
             unmet_dependency: &|namespace| {
                 (namespace == self.lacks_dependency).then(|| "waiting for dns".to_owned())
+            },
+            search: &|request| {
+                let (changes, problem) = self.search.clone();
+                Some(Arc::new(super::checks::Answer {
+                    request: request.clone(),
+                    time: self.now,
+                    changes,
+                    problem,
+                }))
             },
             secrets: &secrets.iter().map(|it| (meta::name(it), it)).collect(),
             recorded_secrets: Some(&BTreeSet::new()),

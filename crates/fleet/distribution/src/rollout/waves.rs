@@ -20,7 +20,7 @@ const UNREACHABLE_MESSAGE: &str = "the cluster stopped being ready after it got 
 /// Returns each wave's name and member indexes. The implicit last wave is omitted if it is empty.
 pub(super) fn memberships(waves: &[Wave], members: &[Member], target: &str) -> Vec<(String, Vec<usize>)> {
     // A cluster without replicas does not test the version, so it sorts last. Among the rest, clusters that already
-    // have the target come first, so that a new cluster cannot displace them, and then reachable ones.
+    // have the target come first, so that a new cluster cannot displace them, and then those that can be updated.
     let mut remaining: Vec<usize> = (0..members.len()).collect();
     remaining.sort_by_key(|index| {
         let member = &members[*index];
@@ -28,7 +28,7 @@ pub(super) fn memberships(waves: &[Wave], members: &[Member], target: &str) -> V
         (
             member.idle_feeds,
             !is_updated,
-            !is_updated && !member.is_reachable,
+            !is_updated && (!member.is_reachable || member.is_paused),
         )
     });
     let mut assigned = Vec::new();
@@ -68,7 +68,7 @@ impl Reconciler<'_> {
 
     /// Returns when a member counts as failed, or `None` if it is not being waited for. The time starts over after a Job
     /// that has a deadline of its own.
-    fn deadline(&self, member: usize) -> Option<Timestamp> {
+    pub(super) fn deadline(&self, member: usize) -> Option<Timestamp> {
         let waiting = self.members[member].waiting_since?;
         let since = self.state.started.map_or(waiting, |started| started.max(waiting));
         let jobs_end = self.members[member]
@@ -86,6 +86,9 @@ impl Reconciler<'_> {
         self.members[member].version = Some(version.to_owned());
         self.members[member].waiting_since = None;
         self.members[member].last_heartbeat = None;
+        let has_checks = self.spec.waves.iter().any(|it| !it.checks.is_empty());
+        self.members[member].updated_at = (has_checks && !self.members[member].is_paused).then(|| self.now());
+        self.members[member].failed_check = None;
         self.track_waiting(member, version);
     }
 
@@ -96,7 +99,8 @@ impl Reconciler<'_> {
 
     /// Records when the wait for a member started, or clears that once it is available.
     fn track_waiting(&mut self, member: usize, version: &str) {
-        let (is_waiting, now) = (!self.is_available(member, version), self.now());
+        let is_waiting = !self.members[member].is_paused && !self.is_available(member, version);
+        let now = self.now();
         let waiting = &mut self.members[member].waiting_since;
         *waiting = is_waiting.then(|| waiting.unwrap_or(now));
     }
@@ -118,9 +122,12 @@ impl Reconciler<'_> {
                     .deadline(*member)
                     .is_some_and(|deadline| deadline <= self.now())
         };
+        let updated = self.members.iter().enumerate().filter(|it| it.1.is_at(version));
+        let by_check = updated.filter_map(|(index, it)| Some((index, it.failed_check.clone()?)));
         (0..self.members.len())
             .filter(is_overdue)
             .filter_map(|member| Some((member, self.problem(member, version)?)))
+            .chain(by_check)
             .collect()
     }
 
@@ -180,12 +187,14 @@ impl Reconciler<'_> {
         let mut all_completed = true;
         for (index, (name, members)) in waves.iter().enumerate() {
             self.state.current_wave = Some(index + 1);
+            let (paused, members): (Vec<usize>, Vec<usize>) =
+                members.iter().partition(|it| self.members[**it].is_paused);
+            let members = &members;
             let gate = self.hold_wave(index, members, target);
-            let is_open = gate.is_none();
             if let Some(gate) = gate.filter(|_| self.state.waves[index].completed.is_none()) {
                 // A wave whose window closes may still complete, if only offline clusters are left.
                 all_completed =
-                    gate.reason == reasons::WAITING_FOR_WINDOW && self.state.waves[index].started.is_some();
+                    gate.reason != reasons::WAITING_FOR_APPROVAL && self.state.waves[index].started.is_some();
                 self.wave_gate = Some(gate);
                 if !all_completed {
                     break;
@@ -197,13 +206,14 @@ impl Reconciler<'_> {
                 let note = format!("wave {name}: {} cluster(s)", members.len());
                 self.emit(reasons::WAVE_STARTED, note);
             }
-            if is_open {
-                self.move_wave(members, target, failed);
-            }
+            self.move_wave(members, target, failed);
             if self.state.waves[index].completed.is_some() {
                 continue;
             }
-            if !self.is_completed(index, members, target, failed) {
+            self.hold_reason = self
+                .untested_reason(index, &paused, target)
+                .filter(|_| members.is_empty());
+            if self.hold_reason.is_some() || !self.is_completed(index, members, target, failed) {
                 all_completed = false;
                 break;
             }
@@ -239,7 +249,7 @@ impl Reconciler<'_> {
         let mut in_flight = members.iter().filter(in_flight).count();
         for member in members {
             let it = &self.members[*member];
-            if it.is_at(target) || !it.is_reachable || it.base.is_none() {
+            if it.is_at(target) || !it.is_reachable || it.base.is_none() || it.gate.is_some() {
                 continue;
             }
             // Checking a dependency renders it, so without a free slot only a recorded wait is checked again.
@@ -256,6 +266,20 @@ impl Reconciler<'_> {
                 in_flight += 1;
             }
         }
+    }
+
+    /// Returns why a required wave of only paused clusters cannot be skipped: no other cluster has tried the version.
+    fn untested_reason(&self, index: usize, paused: &[usize], target: &str) -> Option<String> {
+        let wave = &self.spec.waves[index];
+        let is_tested = self.members.iter().any(|it| it.is_at(target) && !it.is_paused);
+        (!paused.is_empty() && !is_tested && !wave.is_optional).then(|| {
+            format!(
+                "all clusters of wave {} are paused ({}), and no other has run this version; resume one, or set \
+                 `optional: true` on the wave",
+                wave.name,
+                self.names(paused)
+            )
+        })
     }
 
     /// Returns why a required wave is blocked: none of its clusters can run the version.
@@ -344,7 +368,7 @@ impl Reconciler<'_> {
         }
         let since = *since.get_or_insert(now);
         let until = since
-            .checked_add(self.spec.success_time)
+            .checked_add(self.spec.waves[index].success_time)
             .unwrap_or(Timestamp::MAX);
         if until > now {
             self.requeue_by(until);
@@ -353,7 +377,7 @@ impl Reconciler<'_> {
             }
             return false;
         }
-        if self.spec.success_time.is_zero() {
+        if self.spec.waves[index].success_time.is_zero() {
             return true;
         }
         // A cluster stays `Ready` for three missed heartbeats, so only a new one proves that it survived the success
@@ -362,7 +386,7 @@ impl Reconciler<'_> {
         if !updated_members.is_empty() {
             self.waiting_for = Some(format!("the next heartbeat of {}", self.names(&updated_members)));
         }
-        updated_members.is_empty()
+        updated_members.is_empty() && self.has_passed_checks(index)
     }
 
     /// Updates the cluster counts in the status.
@@ -404,6 +428,9 @@ impl Reconciler<'_> {
                 for member in members {
                     let counts = &mut wave.counts;
                     counts.unreachable += usize::from(!self.members[*member].is_reachable);
+                    let version = self.members[*member].version.as_deref();
+                    let is_serving = version.is_some_and(|it| self.stage(*member, it) == Stage::Available);
+                    counts.serving += usize::from(is_serving && self.members[*member].is_reachable);
                     counts.failed += usize::from(failed.contains_key(member));
                     match stages[*member] {
                         Some(Stage::Available) => {

@@ -66,6 +66,7 @@ pub(crate) struct DescriptionState {
     /// Whether it has only the feeds of one of several directories.
     pub(crate) has_directory: bool,
     pub(crate) is_deleting: bool,
+    pub(crate) is_paused: bool,
     pub(crate) is_success: bool,
     pub(crate) is_observed: bool,
     /// The Rollout's version that it was rendered from.
@@ -133,6 +134,7 @@ impl DescriptionRow {
             is_helm: view.is_helm(),
             has_directory: meta::annotation(description, fleet_api::attachments::DIRECTORY).is_some(),
             is_deleting: meta::is_deleting(description),
+            is_paused: fleet_api::pause::in_effect(description).is_some(),
             is_success: view.is_success(),
             is_observed: view.is_observed(),
             version: meta::annotation(description, annotations::VERSION).map(str::to_owned),

@@ -51,6 +51,15 @@ impl<'a> State<'a> {
     }
 }
 
+fn has_reason(description: &DescriptionState) -> bool {
+    description.reason.as_ref().is_some_and(|it| !it.is_empty())
+}
+
+/// Whether a pause, and not a failure from before it, is why a Description is not applied.
+fn waits_for_resume(it: &DescriptionState) -> bool {
+    it.is_paused && (!it.is_observed || !it.is_success && (it.is_helm || !has_reason(it)))
+}
+
 /// The clusters that are in one state.
 pub(super) struct Group<'a> {
     /// Their Descriptions, including terminating ones.
@@ -61,7 +70,7 @@ pub(super) struct Group<'a> {
     pub(super) stale: Option<String>,
     /// Why not everything is applied.
     pub(super) unapplied: Option<String>,
-    /// Why what they were given before a hold fails, which the hold's own cause must not hide.
+    /// Why what they were given before a hold or an outage fails, which that cause must not hide.
     pub(super) held_failure: Option<String>,
     /// The number of clusters.
     pub(super) size: usize,
@@ -76,12 +85,17 @@ impl<'a> Group<'a> {
         } else if change_set::is_frozen(subscription) {
             let message = change_set::interrupted(subscription);
             Some(message.map_or_else(|| Reason::ChangeSetIncomplete.to_string(), str::to_owned))
+        } else if report.descriptions.iter().any(|it| waits_for_resume(it)) {
+            Some(Reason::Paused.to_string())
         } else {
             (report.is_outdated || state.is_outdated).then(|| Reason::Outdated.to_string())
         };
         let unapplied = state.blocked.or(stale.as_deref()).or(report.unapplied.as_deref());
-        let is_held = state.blocked.is_some() || change_set::is_frozen(subscription);
-        let is_failing = state.unready.is_none() && !report.is_outdated && !report.refusal.is_empty();
+        let is_held =
+            state.unready.is_some() || state.blocked.is_some() || change_set::is_frozen(subscription);
+        let is_failing = !report.is_outdated
+            && !report.refusal.is_empty()
+            && (state.unready.is_none() || report.descriptions.iter().any(|it| has_reason(it)));
         Self {
             unapplied: unapplied.map(str::to_owned),
             held_failure: (is_held && is_failing).then(|| report.refusal.clone()),
@@ -95,6 +109,20 @@ impl<'a> Group<'a> {
 
     pub(super) fn required_replicas(&self, feed: &Feed) -> Option<i64> {
         self.descriptions.iter().find_map(|it| it.required_replicas(feed))
+    }
+
+    /// Returns why a feed was unavailable when clusters that are now offline or paused last reported on it.
+    pub(super) fn last_failure(&self, feed: &Feed) -> Option<String> {
+        let mut descriptions = self
+            .report
+            .descriptions
+            .iter()
+            .filter(|it| self.is_offline || self.stale.is_some() && it.is_paused && !it.is_helm);
+        let mut report = descriptions.find_map(|it| it.object(feed))?.report.clone();
+        if !self.report.is_outdated {
+            report.require_replicas(|| self.required_replicas(feed));
+        }
+        report.cause.filter(|_| !report.is_unreported)
     }
 
     pub(super) fn feed_report(&self, feed: &Feed, object_count: usize) -> FeedReport {

@@ -37,6 +37,9 @@ pub(super) fn waiting_message(view: &View<'_>) -> Option<String> {
 
 /// Returns what a Description's deletion is known to wait for.
 pub(super) fn description_cause(description: &Value) -> Option<String> {
+    if fleet_api::pause::in_effect(description).is_some() {
+        return Some(fleet_api::cause::Reason::Paused.to_string());
+    }
     if !meta::has_finalizer(description, finalizers::APP)
         && let Some(cause) = foreign_finalizers(description)
     {

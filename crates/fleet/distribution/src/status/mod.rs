@@ -368,6 +368,9 @@ impl Aggregate {
             .then(|| feed::blocker(feed, (view.template)(feed).as_deref()))
             .flatten();
         let message = |(group, report): (&Group<'_>, &&FeedReport)| {
+            if let Some(state) = group.last_failure(feed) {
+                return Some(unavailable(feed, state));
+            }
             let state = report.cause.as_ref().filter(|_| group.stale.is_none())?;
             let message = match &blocker {
                 Some(blocker) if report.undelivered => blocker.note.clone(),

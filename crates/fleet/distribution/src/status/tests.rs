@@ -892,3 +892,26 @@ fn reports_current_warnings_without_failing() {
     );
     assert_eq!(later["conditions"].as_array().unwrap().len(), 3);
 }
+
+#[test]
+fn a_known_failure_is_kept_while_its_cluster_is_away() {
+    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "foo", "name": "web",
+        "observedStatus": {"observedGeneration": 1, "replicas": 2, "updatedReplicas": 2}});
+    for (reported, cause) in [
+        (
+            json!({"manifestStatuses": [web]}),
+            "web has 0 of 2 replicas ready",
+        ),
+        (
+            json!({"phase": "Failure", "reason": "exceeded quota"}),
+            "exceeded quota",
+        ),
+    ] {
+        let status = status_with("lost", &json!({"status": reported}), &json!({}), &json!({}));
+        let message = condition(&status, "Available")["message"].to_string();
+        assert!(
+            message.contains(cause) && message.contains("is not ready"),
+            "{message}"
+        );
+    }
+}

@@ -31,6 +31,7 @@ pub const WEBHOOK_PATH: &str = "/validate";
 pub fn policies() -> Vec<Value> {
     [
         approvals(),
+        checks(),
         values_sources(),
         sources(),
         source_subscriptions(),
@@ -98,6 +99,40 @@ fn approvals() -> [Value; 2] {
     policy(
         "tombolo-approvals",
         &resource_rules(&["rollouts"], &["CREATE", "UPDATE", "DELETE"]),
+        rules,
+    )
+}
+
+/// The controllers run a check with their own permissions, and the status names what it finds. They confine a Team's checks.
+fn checks() -> [Value; 2] {
+    let unchanged =
+        ["subscription", "checks", "waves"].map(|it| format!("object.spec.?{it} == oldObject.spec.?{it}"));
+    // A Source outside a Team may deliver anything, so its author can already read every cluster.
+    let is_exempt = format!(
+        "!has(object.spec.checks) && !object.spec.?waves.orValue([]).exists(w, has(w.checks)) || oldObject != null && {} \
+         || namespaceObject.metadata.?labels[?'{}'].hasValue() || request.userInfo.username == '{}'",
+        unchanged.join(" && "),
+        crate::teams::LABEL,
+        crate::sources::account_user(None)
+    );
+    let needed = [
+        ("get", "clusterpedia.io", "collectionresources"),
+        ("get", crate::proxies::GROUP, "sockets/proxy"),
+        ("list", "search.tombolo.io", "*"),
+    ];
+    let rules = needed.map(|(verb, group, resource)| {
+        let path = resource.replace('/', "').subresource('");
+        (
+            format!("{is_exempt} || authorizer.group('{group}').resource('{path}').check('{verb}').allowed()"),
+            format!(
+                "outside a Team's namespaces, checks need permission to search all clusters: {verb} on {resource} in \
+                 the API group {group}"
+            ),
+        )
+    });
+    policy(
+        "tombolo-checks",
+        &resource_rules(&["rollouts"], &["CREATE", "UPDATE"]),
         rules,
     )
 }

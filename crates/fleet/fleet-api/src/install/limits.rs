@@ -8,7 +8,7 @@
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
-use crate::{apps, clusters};
+use crate::{apps, clusters, pause};
 
 /// Name of the policy and of its binding.
 pub const POLICY: &str = "tombolo-children";
@@ -25,6 +25,7 @@ const SPEC_DENIED: &str = "a member cluster may not change the spec of its Manag
 const LABELS_DENIED: &str =
     "a member cluster may change only those labels of its ManagedCluster that it aggregates from its nodes";
 const FINALIZERS_DENIED: &str = "a member cluster may not change the finalizers of its ManagedCluster";
+const PAUSE_DENIED: &str = "a member cluster may not pause or resume itself";
 const OWNERS_DENIED: &str = "a member cluster may not change the owner references of this object";
 
 /// Returns the policy and its binding for kube-apiserver. `prefixes` are those of the labels that members aggregate
@@ -41,6 +42,9 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
     );
     let unchanged =
         |list: &str| format!("object.metadata.?{list}.orValue([]) == oldObject.metadata.?{list}.orValue([])");
+    let same_pause = ["object", "oldObject"]
+        .map(|it| format!("{it}.metadata.?annotations[?'{}']", pause::CLUSTER))
+        .join(" == ");
     let for_clusters = |rule: &str| {
         format!(
             "request.resource.resource != '{}' || ({rule})",
@@ -68,6 +72,7 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
                     {"expression": for_clusters(&labels), "message": LABELS_DENIED, "reason": "Forbidden"},
                     {"expression": for_clusters(&unchanged("finalizers")), "message": FINALIZERS_DENIED, "reason": "Forbidden"},
                     {"expression": unchanged("ownerReferences"), "message": OWNERS_DENIED, "reason": "Forbidden"},
+                    {"expression": for_clusters(&same_pause), "message": PAUSE_DENIED, "reason": "Forbidden"},
                 ],
             },
         }),
@@ -107,6 +112,9 @@ pub fn denial(prefixes: &[String], user: &str, kind: &str, old: &Value, new: &Va
     }
     if protected_labels(old, prefixes) != protected_labels(new, prefixes) {
         return Some(LABELS_DENIED);
+    }
+    if pause::Pause::of_cluster(old) != pause::Pause::of_cluster(new) {
+        return Some(PAUSE_DENIED);
     }
     has_changed("finalizers").then_some(FINALIZERS_DENIED)
 }

@@ -147,6 +147,11 @@ mod tests {
                 // A Source writes templates of any kind.
                 text = text.replace(r#""apiGroups":["shadow"],"resources":["*"]"#, "");
             }
+            if machinery::meta::name(&object) == crate::names::CONTROLLERS {
+                // A Rollout's check may search for any kind.
+                let rule = r#""apiGroups":["search.tombolo.io"],"resources":["*"],"verbs":["list"]"#;
+                text = text.replace(rule, "");
+            }
             assert!(!text.contains("\"*\""), "{text}");
             assert!(!text.contains("cluster-admin"), "{text}");
         }

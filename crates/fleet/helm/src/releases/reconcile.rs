@@ -4,6 +4,7 @@
 mod drift;
 mod guard;
 mod identity;
+mod pause;
 mod pull;
 mod remove;
 mod values;
@@ -21,6 +22,7 @@ use helm_plan::redact::Redactor;
 use helm_plan::spec::{DesiredRelease, SpecError, Target};
 use helm_plan::status::{self, Failure, State};
 use helm_plan::stored::{self, StoredRevision};
+use helm_plan::workload::Workload;
 use helm_plan::{archive, markers, output};
 use k8s_client::{EventType, ListOptions, Outcome, Patch};
 use machinery::meta;
@@ -107,7 +109,8 @@ impl Controller<'_> {
                 return Outcome::Done;
             }
             let retry = self.records().get(&name).and_then(|it| it.retry.clone());
-            let retry = retry.filter(|it| it.retry_key == retry_key(&release));
+            let pauses = self.pauses_of(&release);
+            let retry = retry.filter(|it| pauses.is_none() && it.retry_key == retry_key(&release));
             if let Some(retry) = retry.as_ref().filter(|it| it.due > Instant::now()) {
                 return Outcome::After(retry.due - Instant::now());
             }
@@ -122,7 +125,10 @@ impl Controller<'_> {
                 origin: markers::CREATED.to_owned(),
                 redactor: Redactor::default(),
             };
-            pass.run().await
+            match pauses {
+                Some(pauses) => pass.observe(pauses).await,
+                None => pass.run().await,
+            }
         })
     }
 
@@ -294,7 +300,10 @@ impl Pass<'_> {
             .demand()
             .await
             .map_err(PassError::Waiting)?;
-        let yields = |it: &Value| meta::controller(it).is_some_and(|owner| demand.yields(&owner.name));
+        let yields = |it: &Value| {
+            self.controller.pauses_of(it).is_none()
+                && meta::controller(it).is_some_and(|owner| demand.yields(&owner.name))
+        };
         let Some(owner) = plan::other_owner(&all, &self.release, desired, yields) else {
             return Ok(());
         };
@@ -540,14 +549,7 @@ impl Pass<'_> {
             return Err(PassError::Waiting("its hooks must run after a repair".to_owned()));
         }
         self.mark(stored, &self.origin, Some(&inputs)).await?;
-        let member = self.identity(&desired.target.namespace).await?.existing;
-        let mut workloads = Vec::new();
-        for workload in &stored.workloads {
-            let live = read_workload(&member, workload)
-                .await
-                .map_err(PassError::Member)?;
-            workloads.push((workload.clone(), live));
-        }
+        let workloads = self.read_workloads(&desired.target, stored).await?;
         self.write_status(&State::Deployed, Some((&desired.target, Some(stored))))
             .await?;
         self.record(Record {
@@ -556,8 +558,25 @@ impl Pass<'_> {
             workloads,
             retry: None,
             drift,
+            pause: None,
         });
         Ok(Outcome::After(next_check))
+    }
+
+    async fn read_workloads(
+        &self,
+        target: &Target,
+        stored: &StoredRevision,
+    ) -> Result<Vec<(Workload, Option<Value>)>, PassError> {
+        let member = self.identity(&target.namespace).await?.existing;
+        let mut workloads = Vec::new();
+        for workload in &stored.workloads {
+            let live = read_workload(&member, workload)
+                .await
+                .map_err(PassError::Member)?;
+            workloads.push((workload.clone(), live));
+        }
+        Ok(workloads)
     }
 
     async fn fail(&mut self, failure: Failure) -> Outcome {
@@ -633,6 +652,7 @@ impl Pass<'_> {
             workloads: Vec::new(),
             retry: self.retry.clone(),
             drift: deployer::ReleaseDrift::default(),
+            pause: None,
         });
     }
 

@@ -150,7 +150,9 @@ impl Controller<'_> {
             }
             entries.push(entry);
         }
-        if let Some(mut patch) = status::description(&description, &entries, config.env.now()) {
+        let pause = self.confirmation(&description);
+        if let Some(mut patch) = status::description(&description, &entries, pause.as_ref(), config.env.now())
+        {
             // With Clusternet's CRD, only this precondition ties the status to a generation.
             patch["metadata"] = json!({"resourceVersion": meta::resource_version(&description)});
             let written = config
@@ -173,8 +175,7 @@ impl Controller<'_> {
     /// been reconciled, so that the stored status is kept.
     #[expect(clippy::type_complexity, reason = "mirrors `Record::workloads`")]
     fn entries(&self, description: &Value) -> Option<Vec<(Entry, Vec<(Workload, Option<Value>)>)>> {
-        let mut owned = self.releases.list();
-        owned.retain(|it| meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(description)));
+        let owned = self.releases_of(description);
         let records = self.records();
         let status = Description::view(description).status();
         let is_reported = status.observed_generation() == Some(meta::generation(description))

@@ -5,6 +5,7 @@ use std::time::Duration;
 use distribution::Feed;
 use fleet_api::apps::{Base, Description, SUBSCRIPTIONS, Subscription};
 use fleet_api::entry::{self};
+use fleet_api::pause::IN_EFFECT;
 use fleet_api::{annotations, labels, payloads};
 use k8s_client::{Change, ObjectKey};
 use machinery::meta;
@@ -108,7 +109,10 @@ impl Deployer {
         self.indexes().descriptions.catch_up();
         self.wake_waiting(change.object());
         let is_changed = changed(change, &["/metadata", "/spec"]);
-        if is_changed && change.new.as_deref().is_some_and(needs_reconcile) {
+        let has_other_pauses = annotated(change, &[IN_EFFECT]);
+        let is_due =
+            |it: &Value| needs_reconcile(it) || has_other_pauses && self.pauses_of(it).patch(it).is_some();
+        if is_changed && change.new.as_deref().is_some_and(is_due) {
             self.queue.add(Job::Description(change.key.clone()));
         }
         let has_references = |it: &Value| Description::view(it).spec().raw().iter().any(entry::is_reference);
@@ -143,7 +147,11 @@ impl Deployer {
             &["/spec", "/status", DELETION, "/metadata/labels", FINALIZERS],
         ) || annotated(
             change,
-            &[annotations::DROPPED_OVERRIDES, annotations::HEALTH_CHECKS],
+            &[
+                annotations::DROPPED_OVERRIDES,
+                annotations::HEALTH_CHECKS,
+                IN_EFFECT,
+            ],
         ) {
             self.enqueue_subscription(change.object(), Job::Status);
         }

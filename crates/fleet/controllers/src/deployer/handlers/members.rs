@@ -1,17 +1,18 @@
 //! Handles changes of ManagedClusters and their namespaces.
 
 use fleet_api::clusters::ManagedCluster;
-use fleet_api::{apps, clusters, labels};
+use fleet_api::{annotations, apps, clusters, labels, pause};
 use k8s_client::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
 
-use super::{changed, differs, is_deleting};
+use super::{annotated, changed, differs, is_deleting};
 use crate::deployer::{Deployer, Job};
 use crate::index::IndexKey;
 
 impl Deployer {
     pub(super) fn on_cluster(&self, change: &Change) {
+        self.on_cluster_pause(change);
         // Globalizations select clusters by label, and rendering depends on the features that the agent reports.
         let render_inputs = |it: &Value| {
             let (labels, status) = (
@@ -87,7 +88,8 @@ impl Deployer {
         }
         if differs(change, |it| {
             (readiness(it), is_deleting(it), it["metadata"]["labels"].clone())
-        }) {
+        }) || annotated(change, &[annotations::TIME_ZONE, pause::CLUSTER])
+        {
             let index_key = IndexKey::Namespace(change.key.namespace.clone());
             let indexes = self.indexes();
             let bound = indexes.subscriptions.keys(&[index_key]);

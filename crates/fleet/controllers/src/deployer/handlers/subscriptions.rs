@@ -96,6 +96,7 @@ impl Deployer {
             self.queue.add(Job::Subscription(change.key.clone()));
             self.enqueue_bases(change.object());
         }
+        self.on_subscription_pauses(change);
         self.on_history(change);
         self.on_feeds(change);
     }

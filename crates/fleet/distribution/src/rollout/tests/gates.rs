@@ -105,3 +105,58 @@ fn waiting_for_a_dependency_is_no_failure_and_takes_no_slot() {
     fleet.lacks_dependency = "";
     fleet.check("Complete 1/1 3/3 a=2 b=2 c=2");
 }
+
+fn annotate_cluster(fleet: &mut Fleet, name: &str, key: &str, value: Option<&str>) {
+    let cluster = fleet
+        .world
+        .get(&clusters::MANAGED_CLUSTERS, &format!("ns-{name}"), name);
+    let mut cluster = Value::clone(cluster.unwrap());
+    machinery::patch::merge_patch(&mut cluster, &json!({"metadata": {"annotations": {key: value}}}));
+    fleet.world.put(&clusters::MANAGED_CLUSTERS, cluster);
+}
+
+#[test]
+fn each_cluster_has_its_window_in_its_own_time_zone() {
+    let mut windows = at(2);
+    windows[0]["timeZone"] = json!("Cluster");
+    let mut fleet = stable("abcd", &json!({"windows": windows}));
+    for (name, zone) in [("a", "America/New_York"), ("b", "Europe/Berlin"), ("c", "Berlin")] {
+        annotate_cluster(&mut fleet, name, annotations::TIME_ZONE, Some(zone));
+    }
+    fleet.set_image("2");
+    fleet.check("Progressing 1/1 0/4 a=1 b=1 c=1 d=1");
+    fleet.pass_time(HOUR);
+    for (name, waiting) in [("d", "which is \"\" (d)"), ("c", "which is \"Berlin\" (c)")] {
+        fleet.check("Progressing 1/1 1/4 a=1 b=2 c=1 d=1");
+        assert!(fleet.condition("Progressing").ends_with(waiting));
+        annotate_cluster(&mut fleet, name, annotations::TIME_ZONE, Some("UTC"));
+    }
+    fleet.pass_time(HOUR);
+    fleet.check("Progressing 1/1 3/4 a=1 b=2 c=2 d=2");
+    assert!(
+        fleet
+            .condition("Progressing")
+            .ends_with("opens at 2026-03-01T07:00:00Z (a)")
+    );
+    fleet.pass_time(5 * HOUR);
+    fleet.check("Complete 1/1 4/4 a=2 b=2 c=2 d=2");
+}
+
+#[test]
+fn pausing_the_only_canary_neither_fails_it_nor_releases_an_untested_version() {
+    let mut fleet = stable("abc", &json!({"waves": [{"count": 1}]}));
+    fleet.set_image("bad");
+    fleet.converge();
+    annotate_cluster(&mut fleet, "a", fleet_api::pause::CLUSTER, Some("{}"));
+    fleet.pass_time(HOUR);
+    fleet.check("Progressing 1/2 1/3 a=bad b=1 c=1");
+    assert!(fleet.condition("Progressing").contains("are paused (a)"));
+    // Another cluster is the canary of the next version.
+    fleet.set_image("2");
+    fleet.converge();
+    assert!(
+        fleet
+            .condition("Progressing")
+            .ends_with("completed all waves; skipping paused clusters (a)")
+    );
+}

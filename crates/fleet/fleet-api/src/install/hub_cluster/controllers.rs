@@ -134,6 +134,9 @@ fn deployer() -> Registration {
     ];
     let mut rules = vec![
         rule(&[APPS], &statuses, STATUS),
+        // For the checks of Rollouts.
+        named_rule(&["clusterpedia.io"], &["collectionresources"], &["any"], &["get"]),
+        rule(&["search.tombolo.io"], &["*"], &["list"]),
         // For the fleet's metrics.
         rule(&["cluster.clusterpedia.io"], &["pediaclusters"], &["list"]),
         rule(&[""], &["nodes"], &["list"]),

@@ -13,7 +13,7 @@ use super::{Pass, PassError};
 /// The resync interval of a deployed release, which may have been changed by hand.
 const RESYNC: Duration = Duration::from_mins(10);
 /// The same if drift is repaired, or has been found.
-const SHORT_RESYNC: Duration = Duration::from_mins(1);
+pub(super) const SHORT_RESYNC: Duration = Duration::from_mins(1);
 /// When an upgrade is checked, because Helm may have left a field that the chart dropped.
 const AFTER_UPGRADE: Duration = Duration::from_secs(5);
 
@@ -26,6 +26,11 @@ impl Pass<'_> {
             format!("{}-{}", annotations::SYNC, meta::uid(&self.release)),
             request,
         ))
+    }
+
+    pub(super) fn is_sync_due(&self, stored: &StoredRevision) -> bool {
+        self.sync_request()
+            .is_some_and(|(key, request)| meta::annotation(&stored.secret, &key) != Some(request))
     }
 
     /// Returns the drift, and the time until the next check.
@@ -41,9 +46,7 @@ impl Pass<'_> {
                 return Ok((drift, RESYNC));
             }
         };
-        let is_sync = self
-            .sync_request()
-            .is_some_and(|(key, request)| meta::annotation(&stored.secret, &key) != Some(request));
+        let is_sync = self.is_sync_due(stored);
         if !self.has_run && (is_sync || policy != DriftPolicy::Ignore) {
             let previous = self
                 .controller

@@ -183,6 +183,7 @@ pub fn redact(resource: &ApiResource, object: &mut Value) {
         CONFIG_VERSION,
         copies::OWNER,
         annotations::VERSION,
+        fleet_api::pause::IN_EFFECT,
     ];
     meta::ensure_annotations(object).retain(|key, _| kept.contains(&key.as_str()));
     meta::ensure_metadata(object).remove("managedFields");

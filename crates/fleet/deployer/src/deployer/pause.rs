@@ -1,0 +1,114 @@
+//! Reconciles a paused Description: reports its objects and what a resume would change, and writes nothing to the member.
+
+use fleet_api::apps::Description;
+use fleet_api::pause::{self, Confirmation};
+use k8s_client::{ObjectKey, Outcome};
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+use super::deploy::Resolved;
+use super::{Deployer, Mode};
+use crate::desired::Desired;
+use crate::step::{Step, step};
+use crate::{drift, finished, outcome, plan};
+
+impl Deployer {
+    /// Returns whether the Description with this key is paused.
+    pub(super) fn is_paused(&self, key: &ObjectKey) -> bool {
+        self.descriptions
+            .get_key(key)
+            .is_some_and(|it| pause::in_effect(&it).is_some())
+    }
+
+    /// The passes of one Description never overlap, so no write follows the confirmation.
+    pub(super) async fn confirm_pause(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+        mode: Mode,
+    ) -> Result<Outcome, k8s_client::Error> {
+        let view = Description::view(description);
+        if view.is_helm() || mode == Mode::Prune {
+            return Ok(Outcome::Done);
+        }
+        let (manifests, outcome) = self.read_statuses(key, description).await;
+        let confirmation = Confirmation {
+            pauses: pause::in_effect(description).unwrap_or_default().to_owned(),
+            changes: self.pending_changes(key, description).await?,
+        };
+        // The phase and the observed generation stay those of the last pass that applied.
+        let mut status = view.status().json().clone();
+        let condition = confirmation.to_condition(self.config.env.now());
+        status["conditions"] = conditions::merge(view.status().conditions().as_slice(), condition).into();
+        status["manifestStatuses"] = manifests;
+        if status == *view.status().json() {
+            self.record_reported(key, description);
+        } else {
+            self.patch_status(key, description, &json!({"status": status}))
+                .await?;
+        }
+        Ok(outcome)
+    }
+
+    async fn pending_changes(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+    ) -> Result<Vec<String>, k8s_client::Error> {
+        let (entries, mut problems) = if meta::is_deleting(description) {
+            Default::default()
+        } else {
+            plan::entries(description)
+        };
+        let leftovers = plan::leftovers(description, [], &plan::ids(&entries));
+        let existing = leftovers
+            .iter()
+            .filter(|it| outcome::last_seen(description, it).is_some());
+        let mut changes = Vec::from_iter(existing.map(|id| format!("remove {id}")));
+        for resolved in self
+            .resolve_entries(key, description, entries, &mut problems)
+            .await?
+        {
+            if let Resolved::Desired(desired, _) = resolved {
+                changes.extend(self.pending_change(&desired, description).await);
+            }
+        }
+        changes.extend(problems.iter().map(|it| format!("cannot compare {it}")));
+        Ok(changes)
+    }
+
+    async fn pending_change(&self, desired: &Desired, description: &Value) -> Option<String> {
+        let (id, member) = (&desired.id, self.applier.client(description));
+        let live = match self.applier.resource(id).await {
+            Ok(resource) => member.get_opt(&resource, id.key.namespace(), &id.key.name).await,
+            Err(problem) => return Some(format!("cannot compare {problem}")),
+        };
+        let live = match live {
+            Ok(Some(live)) => drift::view(live),
+            Ok(None) if finished::runs_once(id) && outcome::last_seen(description, id).is_some() => {
+                return None;
+            }
+            Ok(None) => return Some(format!("create {id}")),
+            Err(error) => return Some(format!("cannot compare {id}: {}", runtime::Chain(&error))),
+        };
+        let record = self
+            .records()
+            .get(&desired.owner)
+            .and_then(|it| it.get(id).cloned());
+        let exists = |key: &ObjectKey| self.description_exists(key);
+        if step(desired, &live, record.as_ref(), exists, self.config.env.now()) != Step::Write {
+            return None;
+        }
+        let paths = Vec::from_iter(drift::differences(desired, &live).into_iter().map(|it| it.0));
+        // A Namespace is applied merged with those of other Descriptions.
+        if paths.is_empty() && id.is("", "Namespace") {
+            return None;
+        }
+        let verb = if desired.was_applied_to(&live) {
+            "revert"
+        } else {
+            "update"
+        };
+        Some(format!("{verb} {id}: {}", drift::format_paths(paths)))
+    }
+}

@@ -1,0 +1,119 @@
+//! Observes a paused release, and confirms the pause once all releases of its Description have seen it.
+
+use deployer::{DriftPolicy, ReleaseDrift};
+use fleet_api::cause::Reason;
+use fleet_api::pause::{self, Confirmation};
+use helm_plan::plan::{self, Step};
+use helm_plan::spec::{DesiredRelease, Target};
+use helm_plan::status::{self, State};
+use k8s_client::Outcome;
+use machinery::json::text;
+use machinery::meta;
+use serde_json::Value;
+
+use super::drift::SHORT_RESYNC;
+use super::{Controller, Pass, PassError, Record, generation};
+
+fn title(release: &Value) -> String {
+    let name =
+        Target::from_release(release).map_or_else(|_| meta::name(release).to_owned(), |it| it.to_string());
+    format!("release {name}")
+}
+
+impl Controller<'_> {
+    /// Returns the pauses of a HelmRelease's Description, if it has any.
+    pub(super) fn pauses_of(&self, release: &Value) -> Option<String> {
+        let (config, owner) = (self.config, meta::controller(release)?);
+        let description = config.descriptions.get(Some(&config.namespace), &owner.name)?;
+        pause::in_effect(&description).map(str::to_owned)
+    }
+
+    /// Returns the confirmation of a Description's pauses, unless Helm may still be running for it.
+    pub(in crate::releases) fn confirmation(&self, description: &Value) -> Option<Confirmation> {
+        let pauses = pause::in_effect(description)?.to_owned();
+        let (owned, mut changes) = (self.releases_of(description), Vec::new());
+        let charts = Vec::from_iter(status::charts(description).filter(|_| !meta::is_deleting(description)));
+        for release in &owned {
+            let own = self
+                .records()
+                .get(meta::name(release))?
+                .pause
+                .clone()
+                .filter(|it| it.pauses == pauses)?;
+            match charts.iter().position(|it| it.1 == meta::name(release)) {
+                None => changes.push(format!("remove {}", title(release))),
+                Some(index) if status::is_current(description, index, release) => changes.extend(own.changes),
+                Some(_) => changes.push(format!("upgrade {}", title(release))),
+            }
+        }
+        let new = charts
+            .iter()
+            .filter(|(_, name)| owned.iter().all(|it| meta::name(it) != name));
+        changes.extend(new.map(|(chart, _)| format!("install HelmChart {}", text(&chart["name"]))));
+        Some(Confirmation { pauses, changes })
+    }
+}
+
+impl Pass<'_> {
+    /// Records the state of a paused release without changing it.
+    pub(super) async fn observe(self, pauses: String) -> Outcome {
+        let mut record = Record {
+            generation: generation(&self.release),
+            state: State::Waiting(Reason::Paused.to_string()),
+            workloads: Vec::new(),
+            retry: None,
+            drift: ReleaseDrift::default(),
+            pause: None,
+        };
+        let changes = Box::pin(self.pending_changes(&mut record)).await;
+        let changes = changes.unwrap_or_else(|_| vec![format!("cannot compare {}", title(&self.release))]);
+        record.pause = Some(Confirmation { pauses, changes });
+        self.record(record);
+        Outcome::After(SHORT_RESYNC)
+    }
+
+    /// Returns what a resume would change, and fills in the record if the release is up to date.
+    async fn pending_changes(&self, record: &mut Record) -> Result<Vec<String>, PassError> {
+        let (config, release) = (self.controller.config, &self.release);
+        let (opened, redactor) = self
+            .controller
+            .open(release)
+            .map_err(|it| PassError::Waiting(it.to_string()))?;
+        let desired = DesiredRelease::from_release(&opened)?;
+        let Some(stored) = self.read(&desired.target).await? else {
+            return Ok(vec![format!("install {}", title(release))]);
+        };
+        let step = plan::step(&plan::View {
+            release,
+            desired: &desired,
+            stored: Some(&stored),
+            pulled: None,
+            now: config.env.now(),
+        });
+        if !matches!(step, Step::UpToDate | Step::Adopt) {
+            return Ok(vec![format!(
+                "upgrade {} from its revision {}",
+                title(release),
+                stored.revision
+            )]);
+        }
+        record.workloads = self.read_workloads(&desired.target, &stored).await?;
+        record.state = State::Deployed;
+        let policy = DriftPolicy::of(release).unwrap_or(DriftPolicy::Ignore);
+        let repairs = policy == DriftPolicy::Repair || self.is_sync_due(&stored);
+        if repairs || policy == DriftPolicy::Report {
+            let member = self.identity(&desired.target.namespace).await?.deploying;
+            let check = config.deployer.check_release(
+                &member,
+                release,
+                &stored,
+                DriftPolicy::Report,
+                ReleaseDrift::default(),
+            );
+            let found = check.await.map_err(PassError::Member)?.remaining;
+            record.drift.remaining = found.iter().map(|it| redactor.apply(it)).collect();
+        }
+        let reverted = record.drift.remaining.iter().filter(|_| repairs);
+        Ok(reverted.map(|it| format!("revert {it}")).collect())
+    }
+}
