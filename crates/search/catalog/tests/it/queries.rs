@@ -158,6 +158,10 @@ status:SchedulingDisabled status:Ready | good
 status:0/* | down
 is:unhealthy | bad crashy down evicted init-crash lost oom stuck widget
 is:healthy -kind:pods | good up edge
+nodes/good | good
+pods/good |
+a/b/c | ! TYPE/NAME
+is:healthy -kind:pods -nodes/good | up edge
 is:broken | ! is:unhealthy
 status:crashloopbackoff | ! did you mean CrashLoopBackOff?
 status:CrashLoop | ! did you mean CrashLoopBackOff?

@@ -99,7 +99,19 @@ impl Term<'_> {
             return Err("the value is missing; write \"\" for an empty one".into());
         }
         let filter = match self.key {
-            None => word(value)?,
+            // No name has a slash, so this is kubectl's TYPE/NAME.
+            None => match value.split(|symbol| *symbol == ('/', false)).collect::<Vec<_>>()[..] {
+                [kind @ [_, ..], name @ [_, ..]] => {
+                    word(value)?;
+                    let both = vec![kinds(kind, context)?.into(), Test::Name(patterns(name)).into()];
+                    if !negated {
+                        return Ok(Item::Filters(both));
+                    }
+                    Filter::all(both)
+                }
+                [_] => word(value)?,
+                _ => return Err("no name has a slash: write TYPE/NAME, image:REFERENCE or label:KEY".into()),
+            },
             Some("cluster") if self.selects_clusters_by_label() => clusters(value, negated, context)?,
             Some(key @ ("cluster" | "ns" | "namespace" | "name" | "status"))
                 if matches!(value, [('<' | '>', false), ..]) =>
