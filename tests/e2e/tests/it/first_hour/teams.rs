@@ -109,6 +109,12 @@ fn check_viewers(terminal: &mut Terminal, page: impl Fn(&str) -> String) {
         check(terminal, "tombolo status", &["billing invoices Available"], &[]);
         check(
             terminal,
+            "tombolo rollout history billing/invoices",
+            &["REVISION"],
+            &[],
+        );
+        check(
+            terminal,
             "tombolo get manifests -A -o yaml",
             &["kind: Secret"],
             &["PASSWORD"],

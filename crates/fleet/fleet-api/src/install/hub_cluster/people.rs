@@ -140,6 +140,7 @@ fn fleet_admin() -> Vec<Value> {
             &["*"],
             &["*"],
         ),
+        rule(&["clusterpedia.io", "search.tombolo.io"], &["*"], READ),
         rule(&[""], &["namespaces", "secrets"], WRITE),
         // For an Override's `valuesFrom`. Writing those of kube-system could reconfigure the hub cluster.
         rule(&[""], &["configmaps"], READ),
