@@ -50,6 +50,25 @@ tests:
         exp_alerts: [{exp_labels: {namespace: a, name: b, severity: critical}, exp_annotations: {summary: Subscription a/b is not healthy}}]
   - interval: 1m
     input_series:
+      - {series: 'tombolo_subscription_state{job="j",namespace="a",name="b",reason="NotAvailable"}', values: '1x4 stale _x7 1x4 stale'}
+      - {series: 'tombolo_fleet_collected_timestamp_seconds{job="j"}', values: '1x4 stale _x7 1x20'}
+    alert_rule_test:
+      - alertname: TomboloSubscriptionUnhealthy
+        eval_time: 15m
+        exp_alerts: [{exp_labels: {job: j, namespace: a, name: b, severity: critical}, exp_annotations: {summary: Subscription a/b is not healthy}}]
+      - {alertname: TomboloSubscriptionUnhealthy, eval_time: 19m}
+  - interval: 1m
+    input_series:
+      - {series: 'tombolo_pause_start_timestamp_seconds{namespace="a",name="b",kind="Cluster",user="admin"}', values: '60x70'}
+    alert_rule_test:
+      - {alertname: TomboloDeliveryPaused, eval_time: 60m}
+      - alertname: TomboloDeliveryPaused
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: {namespace: a, name: b, kind: Cluster, user: admin, severity: warning}
+            exp_annotations: {summary: "Cluster a/b is paused by admin since 1970-01-01 00:01:00 +0000 UTC"}
+  - interval: 1m
+    input_series:
       - {series: 'tombolo_rollout_state{namespace="a",name="b",phase="RolledBack"}', values: '1x30'}
       - {series: 'tombolo_rollout_state{name="fine",phase="Progressing"}', values: '1x30'}
     alert_rule_test:

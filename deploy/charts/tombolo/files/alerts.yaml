@@ -22,8 +22,17 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations: {summary: "Cluster {{ $labels.name }} is not ready"}
+      - alert: TomboloDeliveryPaused
+        expr: max without (instance, pod) (tombolo_pause_start_timestamp_seconds) < time() - 3600
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.kind }} {{ $labels.namespace }}/{{ $labels.name }} is paused{{ with $labels.user }} by {{ . }}{{ end }}{{ with $value }} since {{ humanizeTimestamp . }}{{ end }}"}
       - alert: TomboloSubscriptionUnhealthy
-        expr: max without (instance, pod, reason) (tombolo_subscription_state{reason!~"Available|ClustersNotReady|NoFeeds"})
+        # While no leader reports, the alert keeps itself, and so its age.
+        expr: |-
+          max without (instance, pod, reason, alertname, alertstate, severity) (
+          tombolo_subscription_state{reason!~"Available|ClustersNotReady|NoFeeds|Paused"}
+          or ALERTS{alertname="TomboloSubscriptionUnhealthy"} unless on (job) tombolo_fleet_collected_timestamp_seconds)
         for: 15m
         labels: {severity: critical}
         annotations: {summary: "Subscription {{ $labels.namespace }}/{{ $labels.name }} is not healthy"}
