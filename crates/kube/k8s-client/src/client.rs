@@ -2,6 +2,8 @@
 //!
 //! Every verb ends in a boxed future, because the body of an `async fn` is compiled into each crate that awaits it.
 
+mod narrow;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -23,7 +25,7 @@ use crate::error::{BoxError, Error};
 use crate::https::{Connection, Https, Proxy};
 use crate::options::{DeleteOptions, ListOptions, Patch, Query, ResponseFormat, WatchOptions, segment};
 use crate::rate::Rate;
-use crate::retry::Retries;
+use crate::retry::{Retries, was_not_processed};
 use crate::transport::{Body, Transport};
 use crate::watch::WatchStream;
 
@@ -33,6 +35,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const UNTRUSTED_BODY_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long after the server-side timeout the client abandons a watch.
 const WATCH_GRACE: Duration = Duration::from_secs(15);
+const CACHE_WATCH_TIMEOUT: Duration = Duration::from_secs(290);
 
 /// Limits on how much data is read from a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +68,8 @@ pub struct Client {
     bounds: Bounds,
     /// The total time allowed for reading one body.
     body_timeout: Option<Duration>,
+    /// How long one watch of a cache lasts.
+    pub(crate) watch_timeout: Duration,
     /// The bytes used by the client's watch caches.
     cache_bytes: Arc<AtomicUsize>,
     /// Seeds the retry jitter: random for a network client, and fixed in-process so that simulations are reproducible.
@@ -101,6 +106,7 @@ impl Client {
             user_agent: USER_AGENT,
             bounds: Bounds::default(),
             body_timeout: None,
+            watch_timeout: CACHE_WATCH_TIMEOUT,
             cache_bytes: Arc::default(),
             jitter_seed: 0,
         }
@@ -174,6 +180,7 @@ impl Client {
             user_agent: USER_AGENT,
             bounds: Bounds::default(),
             body_timeout: None,
+            watch_timeout: CACHE_WATCH_TIMEOUT,
             cache_bytes: Arc::default(),
             jitter_seed: clock::Env::system().random_u64(),
         })
@@ -189,6 +196,7 @@ impl Client {
             user_agent: self.user_agent.clone(),
             bounds: self.bounds,
             body_timeout: self.body_timeout,
+            watch_timeout: self.watch_timeout,
             cache_bytes: Arc::default(),
             jitter_seed: self.jitter_seed,
         }
@@ -232,6 +240,14 @@ impl Client {
             body_timeout: Some(UNTRUSTED_BODY_TIMEOUT),
             ..self
         }
+    }
+
+    /// Makes caches renew their watches every hour instead of every five minutes, which saves traffic. A dead connection
+    /// is detected just as soon, by its pings or its read timeout.
+    #[must_use]
+    pub fn with_long_watches(mut self) -> Self {
+        self.watch_timeout = Duration::from_hours(1);
+        self
     }
 
     pub(crate) fn bounds(&self) -> Bounds {
@@ -668,12 +684,27 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Transport`] or [`Error::Timeout`].
-    pub fn forward(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Body>, Error>> {
+    pub fn forward(&self, mut request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Body>, Error>> {
+        request.extensions_mut().insert(crate::https::Dedicated);
+        self.forward_multiplexed(request)
+    }
+
+    /// Like [`Client::forward`], but on the shared HTTP/2 connection, so the response must be read promptly. A request
+    /// that the server has not processed, as after a GOAWAY, is sent once more.
+    pub fn forward_multiplexed(
+        &self,
+        request: Request<Bytes>,
+    ) -> BoxFuture<'_, Result<Response<Body>, Error>> {
         Box::pin(async move {
             let label = self.describe(request.method(), request.uri().path());
-            let mut request = request.map(Full::new);
-            request.extensions_mut().insert(crate::https::Dedicated);
-            let sent = tokio::time::timeout(REQUEST_TIMEOUT, self.transport.send(request)).await;
+            let request = request.map(Full::new);
+            let sending = async {
+                match self.transport.send(request.clone()).await {
+                    Err(error) if was_not_processed(&error) => self.transport.send(request).await,
+                    outcome => outcome,
+                }
+            };
+            let sent = tokio::time::timeout(REQUEST_TIMEOUT, sending).await;
             sent.map_err(|_| timeout(&label, REQUEST_TIMEOUT))?
                 .map_err(|source| Error::Transport {
                     request: label,

@@ -34,10 +34,10 @@ pub use cache::{Cache, CacheOptions, Change, Changes};
 pub use client::{Bounds, Client, ListResult};
 pub use elect::{Elector, ElectorConfig, Leadership};
 pub use error::{BoxError, Error};
-pub use https::{BundleVerifier, Connection, Dialer, Trust};
+pub use https::{BundleVerifier, Connection, Counted, Dialer, Trust, traffic_metrics};
 pub use key::ObjectKey;
 pub use kubeconfig::{ConfigOverrides, Kubeconfig, Target};
-pub use mapper::{Discovered, Discovery, Mapper};
+pub use mapper::{AGGREGATED_DISCOVERY, Discovered, Discovery, Mapper};
 pub use options::{
     DeleteOptions, DryRun, ListOptions, Patch, Propagation, ResponseFormat, WatchOptions, query_string,
 };

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::error::Error;
 
-/// Kubernetes 1.27 to 1.29 serve the aggregated form as `v2beta1` only.
-const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
+/// The `Accept` header for aggregated discovery. Kubernetes 1.27 to 1.29 serve it as `v2beta1` only.
+pub const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
 /// The average interval between a mapper's discovery requests.
@@ -95,7 +95,7 @@ impl Client {
 
     async fn read_discovery(&self, path: &str) -> Result<Value, Error> {
         let request = Request::get(path)
-            .header(header::ACCEPT, AGGREGATED)
+            .header(header::ACCEPT, AGGREGATED_DISCOVERY)
             .body(Vec::new())
             .map_err(|error| Error::InvalidResponse {
                 request: path.to_owned(),

@@ -32,7 +32,7 @@ impl Retries {
         let delay = match outcome {
             Ok(response) => retry_after(response)?,
             // One GOAWAY is routine; a series means that the server is in trouble.
-            Err(error) if causes(error).any(is_unprocessed) => INITIAL_DELAY * u32::from(self.count >= 2),
+            Err(error) if was_not_processed(error) => INITIAL_DELAY * u32::from(self.count >= 2),
             Err(error) if method == Method::GET && is_connection_lost(error) => INITIAL_DELAY,
             Err(_) => return None,
         };
@@ -40,6 +40,11 @@ impl Retries {
         self.total_delay += delay;
         (self.count <= MAX_RETRIES && self.total_delay <= MAX_TOTAL_DELAY).then_some(delay)
     }
+}
+
+/// Whether a request can be sent again because the server has not acted on it.
+pub(crate) fn was_not_processed(error: &BoxError) -> bool {
+    causes(error).any(is_unprocessed)
 }
 
 /// Returns the `Retry-After` of a 429 or 5xx.

@@ -294,7 +294,8 @@ impl Acceptor {
             // for.
             .initial_connection_window_size(STREAM_WINDOW.saturating_mul(self.limits.streams).min(1 << 30))
             .max_send_buf_size(64 * 1024)
-            .keep_alive_interval(Duration::from_secs(30))
+            // Longer than a client's interval, because an idle client pays for both ends' pings.
+            .keep_alive_interval(Duration::from_mins(3))
             .keep_alive_timeout(Duration::from_secs(20));
         let responder = self.responder();
         let service = service_fn(move |request| respond_http2(responder.clone(), request, peer.clone()));

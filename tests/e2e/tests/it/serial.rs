@@ -8,7 +8,7 @@ use serde_json::json;
 
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// The informers are stopped while 100 MB are written. The server closes a connection that answers no ping for 50 seconds,
+/// The informers are stopped while 100 MB are written. The server closes a connection that answers no ping for 200 seconds,
 /// and an informer may then list again without having seen a 410.
 #[test]
 fn informers_live_through_expired_watches_and_a_crash() {

@@ -19,7 +19,6 @@ use crate::key::ObjectKey;
 use crate::options::{ListOptions, WatchOptions};
 use crate::watch::WatchEvent;
 
-const WATCH_TIMEOUT: Duration = Duration::from_secs(290);
 const RETRY_BASE: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// The delay before retrying a list that exceeded the size limit.
@@ -183,6 +182,8 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
 
     /// Lists the objects' metadata, and returns whether a watch from `resource_version` will deliver every difference.
     async fn can_resume(&self, resource_version: &str) -> Result<bool, Error> {
+        // A restored server gives the resource versions of expected echoes to other changes.
+        self.store.echoes.reset();
         let (namespace, options) = (self.options.namespace.as_deref(), self.list_options());
         let entry = |object: Value| (ObjectKey::from_object(&object), parse_revision(&object));
         let client = self.client.clone().with_metadata_lists();
@@ -215,6 +216,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             self.account(entry.size, 0)?;
         }
         self.store.replace_all(objects);
+        self.store.echoes.reset();
         self.store.observe(&resource_version);
         self.set_freshness(Freshness::Current);
         Ok(resource_version)
@@ -229,11 +231,18 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             label_selector: self.options.label_selector.clone(),
             field_selector: self.options.field_selector.clone(),
             resource_version: resource_version.clone(),
-            timeout: WATCH_TIMEOUT,
+            timeout: self.client.watch_timeout,
             ..WatchOptions::default()
         };
         let namespace = self.options.namespace.as_deref();
-        let mut stream = match self.client.watch(&self.resource, namespace, &options).await {
+        let echoes = &self.store.echoes;
+        let has_rows = echoes.prefers_rows();
+        let opened = if has_rows {
+            Box::pin(self.client.watch_rows(&self.resource, namespace, &options)).await
+        } else {
+            self.client.watch(&self.resource, namespace, &options).await
+        };
+        let mut stream = match opened {
             Ok(stream) => stream,
             Err(error) => return (next_step(&error, resource_version), Err(error)),
         };
@@ -247,13 +256,21 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             };
             has_events = true;
             let version = event.resource_version();
+            if has_rows && !matches!(event, WatchEvent::Bookmark(_)) && !Box::pin(echoes.take(version)).await
+            {
+                echoes.reset();
+                break Ok(());
+            }
             if !version.is_empty() {
                 version.clone_into(&mut resource_version);
             }
-            if let Err(error) = self.apply_event(event) {
+            if !has_rows && let Err(error) = self.apply_event(event) {
                 return (Step::List, Err(error));
             }
             self.store.observe(&resource_version);
+            if has_rows != echoes.prefers_rows() {
+                break Ok(());
+            }
         };
         let has_worked = has_events || started.elapsed() >= MIN_WATCH_DURATION;
         if has_worked {

@@ -24,6 +24,7 @@ use tokio::net::TcpStream;
 use tower::Service;
 
 use super::proxy::{Protocol, Proxy};
+use super::traffic::Counted;
 use super::{Connection, tls};
 use crate::error::{BoxError, Error};
 
@@ -144,26 +145,31 @@ struct ProxyError {
 }
 
 impl Service<Uri> for Route {
-    type Response = Hop;
+    type Response = TokioIo<Counted<TokioIo<Hop>>>;
     type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Hop, BoxError>>;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
-        let Self::Proxied(proxied) = self else {
-            let connecting = tcp(GaiResolver::new()).call(server);
-            return Box::pin(async { Ok(MaybeHttpsStream::Http(connecting.await?)) });
-        };
-        let (proxy, connector) = (**proxied).clone();
+        let route = self.clone();
         Box::pin(async move {
-            let address = proxy.address.authority().map(ToString::to_string);
-            handshake(proxy, connector, server).await.map_err(|source| {
-                let proxy = address.unwrap_or_default();
-                ProxyError { proxy, source }.into()
-            })
+            let hop = match route {
+                Self::Direct => MaybeHttpsStream::Http(tcp(GaiResolver::new()).call(server.clone()).await?),
+                Self::Proxied(proxied) => {
+                    let (proxy, connector) = (*proxied).clone();
+                    let address = proxy.address.authority().map(ToString::to_string);
+                    handshake(proxy, connector, server.clone())
+                        .await
+                        .map_err(|source| {
+                            let proxy = address.unwrap_or_default();
+                            ProxyError { proxy, source }
+                        })?
+                }
+            };
+            Ok(TokioIo::new(Counted::new(TokioIo::new(hop), &server)))
         })
     }
 }

@@ -9,6 +9,7 @@ mod gzip;
 mod pool;
 mod proxy;
 mod tls;
+mod traffic;
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -27,6 +28,7 @@ use self::pool::Pool;
 pub(crate) use self::pool::{Dedicated, NotSent};
 pub(crate) use self::proxy::Proxy;
 pub use self::tls::BundleVerifier;
+pub use self::traffic::{Counted, traffic_metrics};
 use crate::error::{BoxError, Error};
 use crate::transport::{Body, Transport};
 

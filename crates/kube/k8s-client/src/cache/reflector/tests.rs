@@ -84,7 +84,7 @@ async fn an_interrupted_watch_resumes_unless_the_server_may_have_been_restored()
                 &json!({"metadata": {"resourceVersion": latest}, "items": items}),
             ));
             let _cache = start(&fake);
-            tokio::time::sleep(WATCH_TIMEOUT + Duration::from_secs(30)).await;
+            tokio::time::sleep(Duration::from_secs(320)).await;
             assert_eq!(
                 fake.requests()[3].contains("resourceVersion=5"),
                 resumes,
