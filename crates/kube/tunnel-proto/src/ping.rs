@@ -1,4 +1,4 @@
-//! Ping payloads, which announce the sender's ping interval so that its silence is detected sooner. remotedialer's
+//! Ping payloads, which announce the sender's ping interval so that the hub knows when one is overdue. remotedialer's
 //! pings are empty.
 
 use std::time::Duration;
@@ -22,11 +22,6 @@ pub(crate) fn parse_interval(payload: &[u8]) -> Option<Duration> {
         .parse::<u32>()
         .ok()
         .map(|interval| Duration::from_millis(interval.into()))
-}
-
-/// How long one who pings this often may be silent: a ping may come late, two may not.
-pub(crate) fn silence_limit(interval: Duration) -> Duration {
-    interval * 5 / 2
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rustix::net::sockopt;
 use tokio::net::TcpStream;
 
 use crate::connector::BoxIo;
@@ -49,7 +50,7 @@ impl Dialer for TcpDialer {
                 return Err(DialerError::Protocol { proto });
             }
             let dialed = match tokio::time::timeout(DIAL_DEADLINE, TcpStream::connect(&address)).await {
-                Ok(Ok(socket)) => socket.set_nodelay(true).map(|()| socket),
+                Ok(Ok(socket)) => configure(&socket).map(|()| socket),
                 Ok(Err(source)) => Err(source),
                 Err(_) => Err(io::ErrorKind::TimedOut.into()),
             };
@@ -59,6 +60,14 @@ impl Dialer for TcpDialer {
             }
         })
     }
+}
+
+/// Keepalives detect a target that vanished under a silent watch, and keep a load balancer from forgetting the connection.
+fn configure(socket: &TcpStream) -> io::Result<()> {
+    sockopt::set_socket_keepalive(socket, true)?;
+    sockopt::set_tcp_keepidle(socket, Duration::from_secs(15))?;
+    sockopt::set_tcp_keepintvl(socket, Duration::from_secs(3))?;
+    socket.set_nodelay(true)
 }
 
 /// Lets through only the addresses that it names. The hub can ask for any address: without this it would be a way into

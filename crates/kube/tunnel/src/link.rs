@@ -217,6 +217,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             let next = {
                 let mut state = self.link.lock();
                 let next = state.session.poll_transmit();
+                if matches!(next, Some(Outgoing::Frame(_))) {
+                    state.session.handle_sent(self.link.now());
+                }
                 state.deliver();
                 next
             };
@@ -271,6 +274,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 Poll::Ready(Some(Ok(Message::Pong(_) | Message::Frame(_)))) => Incoming::Pong,
                 Poll::Ready(Some(Ok(Message::Close(_)))) => Incoming::Close,
             };
+            // Otherwise the bytes of a pong would count as the start of a frame, and be answered with a ping.
+            self.socket.get_mut().received = false;
             let now = self.link.now();
             let mut state = self.link.lock();
             state.session.handle_message(message, now);

@@ -5,6 +5,7 @@
 //! [`Session::poll_transmit`].
 
 mod conn;
+mod liveness;
 mod types;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::conn::{Conn, State};
+use self::liveness::Liveness;
 pub use self::types::{
     CloseReason, Config, DialError, Event, Incoming, Outgoing, Read, Role, SessionEnd, Stats, Write,
 };
@@ -44,10 +46,7 @@ pub struct Session {
     /// All streams together hold too much: no stream with unread bytes may receive.
     pressure: bool,
     ping_due: bool,
-    next_ping: Duration,
-    last_heard: Duration,
-    /// How long the peer may be silent.
-    silence_limit: Duration,
+    liveness: Liveness,
     ended: Option<SessionEnd>,
     close_due: bool,
     stats: Stats,
@@ -67,11 +66,9 @@ impl Session {
             inbox_bytes: 0,
             outbox_bytes: 0,
             pressure: false,
-            // At once, because it says how soon this end is to be missed.
+            // At once, because it announces the interval.
             ping_due: true,
-            next_ping: now + config.limits.ping_every,
-            last_heard: now,
-            silence_limit: config.limits.dead_after,
+            liveness: Liveness::new(config.role, config.limits.ping_every, now),
             ended: None,
             close_due: false,
             stats: Stats::default(),
@@ -84,36 +81,27 @@ impl Session {
         if self.ended.is_some() {
             return;
         }
-        self.last_heard = now;
+        self.liveness.heard(now);
         match message {
-            Incoming::Binary(bytes) => self.handle_frame(bytes),
-            Incoming::Ping(payload) => {
-                self.handle_ping(&payload);
-                // The pong tells an agent all that a ping would, and a hub has thousands to tell.
-                if self.config.role == Role::Hub {
-                    self.next_ping = now + self.config.limits.ping_every * 3 / 2;
-                }
+            Incoming::Binary(bytes) => {
+                self.liveness.received_frame(now);
+                self.handle_frame(bytes);
             }
+            Incoming::Ping(payload) => self.liveness.received_ping(ping::parse_interval(&payload), now),
             Incoming::Pong => {}
             Incoming::Text => self.end(SessionEnd::Protocol("a message is not binary")),
             Incoming::Close => self.end(SessionEnd::PeerClosed),
         }
     }
 
-    /// A peer that says how often it pings is missed sooner; how soon, it does not decide alone.
-    fn handle_ping(&mut self, payload: &[u8]) {
-        if let Some(every) = ping::parse_interval(payload) {
-            let limits = &self.config.limits;
-            self.silence_limit = ping::silence_limit(every)
-                .max(ping::silence_limit(limits.ping_every))
-                .min(limits.dead_after);
-        }
+    /// Records that a frame from [`Session::poll_transmit`] was passed to the socket.
+    pub fn handle_sent(&mut self, now: Duration) {
+        self.liveness.sent_frame(now);
     }
 
-    /// Bytes moved that are no whole message yet: some came in, or the socket took some after it had been full. Somebody
-    /// at the far side is there.
+    /// Records a sign of life: a part of a message arrived, or a full socket accepted bytes again.
     pub fn handle_progress(&mut self, now: Duration) {
-        self.last_heard = self.last_heard.max(now);
+        self.liveness.received_frame(now);
     }
 
     /// Ends the session if the peer is silent for too long, else pings when it is time.
@@ -121,14 +109,9 @@ impl Session {
         if self.ended.is_some() {
             return;
         }
-        if now >= self.last_heard + self.silence_limit {
-            let silent_for = now.saturating_sub(self.last_heard);
-            self.end(SessionEnd::PeerSilent { silent_for });
-            return;
-        }
-        if now >= self.next_ping {
-            self.ping_due = true;
-            self.next_ping = now + self.config.limits.ping_every;
+        match self.liveness.fatal_silence(now) {
+            Some(silent_for) => self.end(SessionEnd::PeerSilent { silent_for }),
+            None => self.ping_due |= self.liveness.take_ping(now),
         }
     }
 
@@ -136,7 +119,7 @@ impl Session {
     pub fn poll_timeout(&self) -> Option<Duration> {
         match self.ended {
             Some(_) => None,
-            None => Some(self.next_ping.min(self.last_heard + self.silence_limit)),
+            None => Some(self.liveness.next_timeout()),
         }
     }
 

@@ -332,19 +332,16 @@ fn pings_and_notices_a_dead_peer() {
     let conn = hub.dial("tcp", "a:1").unwrap();
     sent(&mut hub);
     hub.read(conn, 1);
-    assert_eq!(hub.poll_timeout(), Some(seconds(2)));
-    hub.handle_timeout(seconds(2));
+    assert_eq!(hub.poll_timeout(), Some(seconds(20)));
+    hub.handle_timeout(seconds(20));
     assert_eq!(sent(&mut hub), ["ping"]);
-    hub.handle_message(Incoming::Pong, seconds(3));
-    for at in [4, 6, 8, 10, 12, 14, 16] {
-        hub.handle_timeout(seconds(at));
-        assert_eq!(sent(&mut hub), ["ping"]);
-    }
-    hub.handle_timeout(seconds(17));
-    assert_eq!(hub.poll_timeout(), Some(seconds(18)));
-    hub.handle_timeout(seconds(18));
+    hub.handle_message(Incoming::Pong, seconds(21));
+    hub.handle_timeout(seconds(40));
+    assert_eq!(sent(&mut hub), ["ping"]);
+    assert_eq!(hub.poll_timeout(), Some(seconds(50)));
+    hub.handle_timeout(seconds(50));
     let end = SessionEnd::PeerSilent {
-        silent_for: seconds(15),
+        silent_for: seconds(29),
     };
     assert_eq!(
         events(&mut hub),
@@ -357,17 +354,16 @@ fn pings_and_notices_a_dead_peer() {
 
 #[test]
 fn the_silence_limit_follows_the_announced_interval() {
-    let cases: [(&[u8], u64); 7] = [
-        (b"", 15_000),
-        (b"every-ms=2000", 5_000),
-        (b"every-ms=4000", 10_000),
-        (b"every-ms=1", 5_000),
-        (b"every-ms=0", 5_000),
-        (b"every-ms=4294967295", 15_000),
-        (b"anything else", 15_000),
+    let cases: [(&[u8], u64); 6] = [
+        (b"", 29_000),
+        (b"every-ms=2000", 29_000),
+        (b"every-ms=50000", 59_000),
+        (b"every-ms=0", 29_000),
+        (b"every-ms=4294967295", 69_000),
+        (b"anything else", 29_000),
     ];
-    for (payload, expected) in cases {
-        for role in [Role::Hub, Role::Agent] {
+    for (payload, on_hub) in cases {
+        for (role, expected) in [(Role::Hub, on_hub), (Role::Agent, 29_000)] {
             let mut session = session(role);
             session.handle_message(Incoming::Ping(Bytes::from_static(payload)), START);
             let mut now = START;
@@ -383,12 +379,12 @@ fn the_silence_limit_follows_the_announced_interval() {
 
 #[test]
 fn a_hub_pings_only_an_agent_that_does_not() {
-    for (role, expected) in [(Role::Hub, &[9][..]), (Role::Agent, &[2, 4, 6, 8, 10])] {
+    for (role, expected) in [(Role::Hub, &[82][..]), (Role::Agent, &[20, 40, 60, 80])] {
         let mut session = session(role);
-        let pings = (0..=10).filter(|second| {
+        let pings = (0..=85).filter(|second| {
             let now = Duration::from_secs(*second);
             session.handle_timeout(now);
-            if [0, 2, 4, 6].contains(second) {
+            if [0, 20, 40, 60].contains(second) {
                 session.handle_message(Incoming::Ping(Bytes::new()), now);
             }
             sent(&mut session) == ["ping"]
@@ -427,7 +423,7 @@ fn a_payload_arrives_intact_for_any_size_and_window() {
 fn bytes_leaving_a_full_socket_are_a_sign_of_life() {
     let mut hub = session(Role::Hub);
     hub.handle_progress(Duration::from_secs(10));
-    hub.handle_timeout(Duration::from_secs(20));
+    hub.handle_timeout(Duration::from_secs(35));
     assert_eq!(hub.ended(), None);
 }
 

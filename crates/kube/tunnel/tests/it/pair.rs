@@ -407,11 +407,37 @@ async fn both_ends_notice_a_dead_link_in_seconds() {
     let start = tokio::time::Instant::now();
     hub.stall.notify_waiters();
     let (reason, error) = tokio::join!(agent.disconnected(), stream.read_u8());
-    assert!(start.elapsed() <= Duration::from_secs(5), "{:?}", start.elapsed());
-    assert_eq!(reason, "the peer has been silent for 5 s");
+    assert!(
+        start.elapsed() <= Duration::from_secs(30),
+        "{:?}",
+        start.elapsed()
+    );
+    assert_eq!(reason, "the peer has been silent for 29 s");
     let error = error.expect_err("its tunnel is gone");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     agent.connected(&hub).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_finds_a_dead_link_sooner_and_survives_a_slow_target() {
+    for idle in [0, 1, 7, 19, 21] {
+        let hub = Hub::new();
+        let mut agent = start_agent(&hub);
+        agent.connected(&hub).await;
+        let mut stream = hub.registry.dial(CLUSTER, "tcp", "hang:1").expect("a tunnel");
+        stream.write_all(b"unanswered").await.expect("an open stream");
+        tokio::time::sleep(Duration::from_secs(100 + idle)).await;
+        hub.stall.notify_waiters();
+        stream
+            .write_all(b"lost")
+            .await
+            .expect("a silent target does not end the tunnel");
+        let read = tokio::time::timeout(Duration::from_secs(10), stream.read_u8()).await;
+        let error = read
+            .expect("the loss is detected")
+            .expect_err("its tunnel is gone");
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -435,8 +461,12 @@ async fn a_slow_link_works_and_its_loss_is_detected_quickly() {
     let start = tokio::time::Instant::now();
     hub.stall.notify_waiters();
     let (reason, error) = tokio::join!(agent.disconnected(), reader.read_to_end(&mut read));
-    assert!(start.elapsed() <= Duration::from_secs(5), "{:?}", start.elapsed());
-    assert_eq!(reason, "the peer has been silent for 5 s");
+    assert!(
+        start.elapsed() <= Duration::from_secs(30),
+        "{:?}",
+        start.elapsed()
+    );
+    assert_eq!(reason, "the peer has been silent for 29 s");
     let error = error.expect_err("its tunnel is gone");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     drop(writing.await);

@@ -1,0 +1,97 @@
+//! When one end of a tunnel pings, and when it declares its peer dead.
+//!
+//! The agent pings at its interval, and the hub only when that ping is overdue. After sending a frame, the hub expects a
+//! sign of life within [`GRACE`], so an agent that has nothing to answer yet pings early. Clusternet's agent and earlier
+//! releases meet that deadline because they ping every few seconds.
+
+use std::time::Duration;
+
+use super::Role;
+
+/// How late a sign of life may be.
+const GRACE: Duration = Duration::from_secs(9);
+/// How long an agent waits for an answer of its own before it pings instead, and a hub for an overdue ping.
+const PING_DELAY: Duration = Duration::from_secs(2);
+/// The longest interval that a hub accepts from its agent.
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Liveness {
+    role: Role,
+    interval: Duration,
+    next_ping: Duration,
+    last_heard: Duration,
+    /// When the oldest frame of the hub that has no answer was sent (on the hub) or received (on the agent).
+    unanswered_since: Option<Duration>,
+}
+
+impl Liveness {
+    pub(super) fn new(role: Role, interval: Duration, now: Duration) -> Self {
+        Self {
+            role,
+            interval,
+            next_ping: now + interval,
+            last_heard: now,
+            unanswered_since: None,
+        }
+    }
+
+    /// Records any sign of life.
+    pub(super) fn heard(&mut self, now: Duration) {
+        self.last_heard = self.last_heard.max(now);
+        if self.role == Role::Hub {
+            self.unanswered_since = None;
+        }
+    }
+
+    /// Records a frame, or a part of one.
+    pub(super) fn received_frame(&mut self, now: Duration) {
+        self.heard(now);
+        if self.role == Role::Agent {
+            self.unanswered_since.get_or_insert(now);
+        }
+    }
+
+    pub(super) fn received_ping(&mut self, announced: Option<Duration>, now: Duration) {
+        if self.role == Role::Hub {
+            self.interval = self.interval.max(announced.unwrap_or_default().min(MAX_INTERVAL));
+            self.next_ping = now + self.interval + PING_DELAY;
+        }
+    }
+
+    pub(super) fn sent_frame(&mut self, now: Duration) {
+        self.unanswered_since = match self.role {
+            Role::Hub => self.unanswered_since.or(Some(now)),
+            Role::Agent => None,
+        };
+    }
+
+    /// Returns how long the peer has been silent, if that makes it dead.
+    pub(super) fn fatal_silence(&self, now: Duration) -> Option<Duration> {
+        (now >= self.dead_at()).then(|| now.saturating_sub(self.last_heard))
+    }
+
+    /// Returns whether a ping is due, and schedules the next one if so.
+    pub(super) fn take_ping(&mut self, now: Duration) -> bool {
+        let is_due = now >= self.ping_at();
+        if is_due {
+            self.next_ping = now + self.interval;
+            self.unanswered_since.take_if(|_| self.role == Role::Agent);
+        }
+        is_due
+    }
+
+    pub(super) fn next_timeout(&self) -> Duration {
+        self.ping_at().min(self.dead_at())
+    }
+
+    fn ping_at(&self) -> Duration {
+        let received = self.unanswered_since.filter(|_| self.role == Role::Agent);
+        received.map_or(self.next_ping, |since| self.next_ping.min(since + PING_DELAY))
+    }
+
+    fn dead_at(&self) -> Duration {
+        let sent = self.unanswered_since.filter(|_| self.role == Role::Hub);
+        (self.last_heard + self.interval).min(sent.unwrap_or(Duration::MAX)) + GRACE
+    }
+}
