@@ -51,7 +51,10 @@ impl Node {
             if conditions.is_empty() {
                 continue;
             }
-            let (client, patch) = (self.cloud.client(), json!({"status": {"conditions": conditions}}));
+            let (client, patch) = (
+                self.cloud.client().with_metadata_responses(),
+                json!({"status": {"conditions": conditions}}),
+            );
             let name = &self.config.node_name;
             if let Err(error) = client
                 .patch(&NODES, None, name, Some("status"), Patch::Strategic, &patch)

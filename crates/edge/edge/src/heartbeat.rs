@@ -125,6 +125,8 @@ impl Heartbeat {
     pub(crate) async fn run(&self, env: &Env) {
         let (client, mut written) = (self.cloud.client(), self.written.subscribe());
         let (complaint, mut node_uid) = (kube_http::throttled_log::ThrottledLog::default(), None);
+        // What was last written whole. It is forgotten after a failure or an outage, in which others may have written.
+        let mut stored = None;
         loop {
             self.cloud.online().await;
             let latest = written.borrow_and_update().clone();
@@ -140,8 +142,23 @@ impl Heartbeat {
                 .min(Duration::from_secs(seconds) / 4)
                 .max(RETRY_PERIOD);
             let (started, mut link) = (Instant::now(), self.cloud.link());
-            let next = match timeout(period, self.renew(&client, &lease, &mut node_uid, env)).await {
-                Ok(Ok(())) => started + period,
+            let fields = (
+                seconds,
+                lease["metadata"]["ownerReferences"].clone(),
+                link.borrow().clone(),
+            );
+            let is_stored = stored.take().is_some_and(|it| it == fields);
+            let renewal = async {
+                if is_stored && self.renew_time(&client, env).await? {
+                    return Ok(());
+                }
+                self.renew(&client, &lease, &mut node_uid, env).await
+            };
+            let next = match timeout(period, renewal).await {
+                Ok(Ok(())) => {
+                    stored = Some(fields);
+                    started + period
+                }
                 Ok(Err(error)) => {
                     complaint.warn("cannot renew the node's Lease", &runtime::Chain(&error));
                     started + RETRY_PERIOD
@@ -150,6 +167,20 @@ impl Heartbeat {
             };
             let _period_is_over = tokio::time::timeout_at(next, link.changed()).await;
         }
+    }
+
+    /// Writes only the time, and returns whether the server accepted that.
+    ///
+    /// It also resets `managedFields`, which would be half of each response.
+    async fn renew_time(&self, client: &Client, env: &Env) -> Result<bool, k8s_client::Error> {
+        let patch =
+            json!({"metadata": {"managedFields": [{}]}, "spec": {"renewTime": format!("{:.6}", env.now())}});
+        let request = Request::patch(&self.path)
+            .header(header::CONTENT_TYPE, "application/merge-patch+json")
+            .header(header::ACCEPT, crate::SHORT_RESPONSE)
+            .body(patch.to_string().into_bytes());
+        let request = request.map_err(|error| k8s_client::Error::Config(error.into()))?;
+        Ok(client.request(request).await?.status().is_success())
     }
 
     /// A patch, so that there is no resourceVersion to conflict.
@@ -265,13 +296,23 @@ mod tests {
         let request = Request::put(lease_path("n1")).body(lease.to_string().into());
         heartbeat.answer(request.unwrap()).await;
         sleep(Duration::from_secs(15)).await;
+        heartbeat.cloud.set_online(false);
+        sleep(Duration::from_secs(1)).await;
+        heartbeat.cloud.set_online(true);
+        sleep(Duration::from_secs(1)).await;
         let owner = |(method, body): &(Method, Value)| {
             format!("{method} {}", body["metadata"]["ownerReferences"][0]["uid"])
         };
         let owners: Vec<String> = seen.lock().unwrap().iter().map(owner).collect();
         assert_eq!(
             owners,
-            [r#"PATCH "old""#, "GET null", r#"POST "new""#, r#"PATCH "new""#]
+            [
+                r#"PATCH "old""#,
+                "GET null",
+                r#"POST "new""#,
+                "PATCH null",
+                r#"PATCH "new""#
+            ]
         );
     }
 

@@ -25,3 +25,7 @@ pub use node::{Error, run};
 
 /// What the proxy calls itself in requests of its own.
 const USER_AGENT: &str = "tombolo-edge";
+
+/// The `Accept` header of a request whose response body is not needed.
+const SHORT_RESPONSE: &str =
+    "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";

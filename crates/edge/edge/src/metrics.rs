@@ -51,6 +51,15 @@ impl Metrics {
         InFlight(series)
     }
 
+    /// Renders only the bytes, as the counter `name`.
+    pub(crate) fn bytes_to_text(&self, name: &str) -> String {
+        let mut text = format!("# TYPE {name} counter\n");
+        for (labels, series) in self.0.locked().iter() {
+            let _infallible = writeln!(text, "{name}{labels} {}", series.bytes.load(Ordering::Relaxed));
+        }
+        text
+    }
+
     /// `pool_scope` has the plural names of the resources whose lists and watches YurtHub calls aggregated.
     pub(crate) fn to_text(
         &self,
@@ -143,6 +152,10 @@ fn labels(values: [&str; 4]) -> String {
 pub(crate) struct InFlight(Arc<Series>);
 
 impl InFlight {
+    pub(crate) fn add(&self, bytes: usize) {
+        self.0.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     /// The same body, whose bytes are counted.
     pub(crate) fn around(self, body: Body) -> Body {
         Body::new(Counted { body, request: self })
@@ -170,10 +183,7 @@ impl http_body::Body for Counted {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
-            self.request
-                .0
-                .bytes
-                .fetch_add(data.len() as u64, Ordering::Relaxed);
+            self.request.add(data.len());
         }
         Poll::Ready(frame)
     }

@@ -75,6 +75,7 @@ impl Admin {
                 let storage_error = proxy.status().storage_error;
                 let text = metrics.to_text(&cloud.servers(), &proxy.pool_scope(), storage_error.as_deref())
                     + &self.node.check_metrics()
+                    + &cloud.traffic_metrics()
                     + &kube_http::metrics::to_text(&self.registry);
                 let content_type = "text/plain; version=0.0.4; charset=utf-8";
                 return Ok(respond::bytes(StatusCode::OK, content_type, text.into()));
@@ -170,6 +171,11 @@ impl Admin {
         });
         let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
         let postponed = result.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
+        // Only the kubelet requests these tokens.
+        if let Some((pod, token)) = self.node.proxy.missing_tokens().first() {
+            let why = format!("the objects were read again, but pod {pod} still needs {token}");
+            return Err((StatusCode::CONFLICT, why));
+        }
         let lines = postponed.iter().map(|class| format!("\n{class}"));
         Ok(std::iter::once("OK".to_owned()).chain(lines).collect())
     }

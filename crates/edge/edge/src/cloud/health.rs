@@ -1,4 +1,4 @@
-//! Probes each API server by reading the node's Lease. The kubelet's state plays no part in it.
+//! Probes each API server by reading the node's Lease, unless its renewals already show that the server is healthy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,8 @@ use crate::config::Probing;
 const RECOVERY_PERIOD: Duration = Duration::from_secs(2);
 /// The least pause between two attempts, however many requests fail meanwhile.
 const PAUSE: Duration = Duration::from_millis(200);
+/// How much later than the interval the response to a renewal may arrive before a probe is sent.
+const RENEWAL_SLACK: Duration = Duration::from_secs(1);
 const UNAUTHORIZED: &str = "it rejects the node's credential (401)";
 
 impl Cloud {
@@ -62,7 +64,15 @@ impl Cloud {
                 (true, false) | (false, true) => PAUSE,
             };
             sleep(PAUSE).await;
-            let _period_is_over = timeout(period.saturating_sub(PAUSE), server.suspected.notified()).await;
+            let mut remaining = period.saturating_sub(PAUSE);
+            loop {
+                tokio::select! {
+                    biased;
+                    () = server.suspected.notified() => break,
+                    () = sleep(remaining) => break,
+                    () = server.written.notified(), if failures == 0 => remaining = period + RENEWAL_SLACK,
+                }
+            }
         }
     }
 
@@ -77,13 +87,16 @@ impl Cloud {
 }
 
 /// A server is healthy if it knows the node and is not failing; the Lease need not exist.
-async fn attempt(server: &Server, path: &str, limit: Duration) -> Result<(), String> {
+async fn attempt(server: &Arc<Server>, path: &str, limit: Duration) -> Result<(), String> {
     let request = Request::get(path).header(header::USER_AGENT, crate::USER_AGENT);
+    let request = request.header(header::ACCEPT, crate::SHORT_RESPONSE);
     let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
     let (carrier, received) = (server.carrier(), server.received());
     // In a task, so that on a slow link the handshake goes on and the next attempt finds its connection.
+    let probed = Arc::clone(server);
     let reading = tokio::spawn(async move {
         let (parts, body) = carrier(Identity::Node, request).await?.into_parts();
+        probed.set_protocol(parts.version);
         body.read(1 << 20).await?;
         Ok::<_, kube_http::BoxError>(parts.status)
     });

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 pub(crate) use self::access::Access;
 use self::server::Server;
 use crate::config::Balance;
+use crate::metrics::Metrics;
 use crate::status::ServerStatus;
 
 /// Sends a request to one server.
@@ -39,6 +40,11 @@ pub enum Identity {
     /// Only the request's own `Authorization` header.
     Caller,
 }
+
+/// A request extension: use a connection of its own. A response that a client reads at its own pace could otherwise use up
+/// the flow-control window of the shared one.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Dedicated;
 
 /// Why a request brought no response.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +78,8 @@ struct Inner {
     next: AtomicUsize,
     link: watch::Sender<Link>,
     access: Mutex<Arc<Access>>,
+    /// The bodies of requests and responses.
+    traffic: Metrics,
     /// Stands in for the network.
     fake: Option<Carrier>,
 }
@@ -124,6 +132,7 @@ impl Cloud {
             next: AtomicUsize::new(0),
             link: watch::Sender::new(link),
             access: Mutex::new(Arc::new(access)),
+            traffic: Metrics::default(),
             fake,
         }))
     }
@@ -134,6 +143,33 @@ impl Cloud {
     /// # Errors
     /// See [`CloudError`]. Any HTTP status is a response.
     pub async fn send(&self, who: Identity, request: Request<Bytes>) -> Result<Response<Body>, CloudError> {
+        let (counted, sent) = (self.0.traffic.begin(&request), request.body().len());
+        let response = self.send_to_any(who, request).await?;
+        counted.add(sent);
+        Ok(response.map(|body| counted.around(body)))
+    }
+
+    /// Renders the metrics of the traffic to the cloud.
+    pub(crate) fn traffic_metrics(&self) -> String {
+        self.0
+            .traffic
+            .bytes_to_text("tombolo_edge_cloud_body_bytes_total")
+            + &k8s_client::traffic_metrics()
+    }
+
+    /// Whether the healthy servers speak HTTP/2, whose pings detect a dead connection under a silent watch.
+    pub(crate) fn is_multiplexed(&self) -> bool {
+        self.0
+            .servers
+            .iter()
+            .all(|server| !server.is_healthy() || server.speaks_http2())
+    }
+
+    async fn send_to_any(
+        &self,
+        who: Identity,
+        request: Request<Bytes>,
+    ) -> Result<Response<Body>, CloudError> {
         let mut candidates = self.candidates();
         let mut server = candidates.next().ok_or(CloudError::Offline)?;
         if request.method() == Method::GET {
@@ -283,6 +319,8 @@ impl Remote {
     /// # Errors
     /// [`CloudError::Failed`] if there is no response.
     pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, CloudError> {
+        // A leader that died silently must not be tried again on its old connection.
+        request.extensions_mut().insert(Dedicated);
         let sending = async {
             if self.cloud.0.fake.is_some() {
                 *request.uri_mut() = Uri::try_from(format!("{}{}", self.url, request.uri()))?;
@@ -323,7 +361,15 @@ fn connect(access: &Access, url: &str) -> Result<Carrier, BoxError> {
                 }
                 Identity::Caller => &clients.1,
             };
-            Ok(client.forward(request).await?.map(Body::new))
+            // kube-apiserver closes an HTTP/2 connection after an anonymous request.
+            let is_anonymous =
+                who == Identity::Caller && !request.headers().contains_key(header::AUTHORIZATION);
+            let sending = if is_anonymous || request.extensions().get::<Dedicated>().is_some() {
+                client.forward(request)
+            } else {
+                client.forward_multiplexed(request)
+            };
+            Ok(sending.await?.map(Body::new))
         })
     }))
 }

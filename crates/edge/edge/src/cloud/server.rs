@@ -2,19 +2,19 @@
 
 use std::future::Future as _;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use clock::MutexExt as _;
-use http::{Request, Response};
+use http::{Method, Request, Response, Version};
 use http_body::{Frame, SizeHint};
 use kube_http::{Body, BoxError};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use super::{Carrier, Identity};
+use super::{Carrier, Dedicated, Identity};
 
 const CUT: &str = "the API server became unreachable";
 
@@ -22,6 +22,9 @@ pub(super) struct Server {
     pub(super) url: String,
     /// Asks for a probe at once.
     pub(super) suspected: Notify,
+    /// Notified when it has stored a patch by the node, which shows all that a probe would. A read may come from its cache.
+    pub(super) written: Notify,
+    speaks_http2: AtomicBool,
     /// Counts the body frames that came from it.
     received: AtomicU64,
     state: Mutex<State>,
@@ -41,6 +44,8 @@ impl Server {
         Arc::new(Self {
             url,
             suspected: Notify::new(),
+            written: Notify::new(),
+            speaks_http2: AtomicBool::new(false),
             received: AtomicU64::new(0),
             state: Mutex::new(State {
                 carrier,
@@ -78,6 +83,16 @@ impl Server {
         state.problem = problem;
     }
 
+    pub(super) fn speaks_http2(&self) -> bool {
+        self.speaks_http2.load(Ordering::Relaxed)
+    }
+
+    /// Records the protocol of a response on the shared connection.
+    pub(super) fn set_protocol(&self, version: Version) {
+        self.speaks_http2
+            .store(version == Version::HTTP_2, Ordering::Relaxed);
+    }
+
     pub(super) fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
     }
@@ -91,8 +106,16 @@ impl Server {
             let state = self.state.locked();
             (Arc::clone(&state.carrier), state.cut.clone())
         };
+        let is_node_patch = who == Identity::Node && request.method() == Method::PATCH;
+        let is_shared = who == Identity::Node && request.extensions().get::<Dedicated>().is_none();
         let response = cut.run_until_cancelled(carrier(who, request)).await.ok_or(CUT)?;
         let response = response.inspect_err(|_| self.suspected.notify_one())?;
+        if is_shared {
+            self.set_protocol(response.version());
+        }
+        if is_node_patch && response.status().is_success() {
+            self.written.notify_waiters();
+        }
         Ok(response.map(|body| {
             Body::new(Cuttable {
                 body,

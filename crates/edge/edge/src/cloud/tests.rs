@@ -148,6 +148,21 @@ async fn a_silent_link_ends_watches_and_is_used_again_soon_after_it_returns() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn renewals_replace_probes_until_they_stop() {
+    let (cloud, states) = probed(&[200]).await;
+    // Any probe between two renewals would fail.
+    for _ in 0..10 {
+        states[0].store(200, Ordering::Relaxed);
+        send(&cloud, Method::PATCH, "/lease").await.unwrap();
+        states[0].store(REFUSES, Ordering::Relaxed);
+        sleep(Duration::from_secs(10)).await;
+        assert!(cloud.is_online());
+    }
+    states[0].store(SILENT, Ordering::Relaxed);
+    assert!(time_until(&cloud, false).await < Duration::from_secs(8));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_request_is_probed_at_once() {
     let (cloud, states) = probed(&[200]).await;
     states[0].store(REFUSES, Ordering::Relaxed);

@@ -22,7 +22,7 @@ use super::leases::LEASE_PATIENCE;
 use super::sync::LIST_LIMIT;
 use super::wire::{self, Failure};
 use super::{Answer, Call, Proxy};
-use crate::cloud::Identity;
+use crate::cloud::{Dedicated, Identity};
 
 /// A forwarded response is stored only up to this size, in bytes.
 pub(super) const BUFFER_LIMIT: usize = 32 << 20;
@@ -175,7 +175,17 @@ impl Proxy {
             return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
         }
         let body = kube_http::read_body(body, &call.collection.class).await?;
-        let mut response = self.send(&call.credential, call.outgoing(body)).await?;
+        let mut request = call.outgoing(body);
+        // Only the response about one object is known to be short.
+        let is_one_object = matches!(
+            call.info.verb.as_str(),
+            "get" | "create" | "update" | "patch" | "delete"
+        ) && matches!(call.info.subresource.as_str(), "" | "status")
+            && !call.info.resource.is_empty();
+        if !is_one_object || relay::requested_upgrade(request.headers()).is_some() {
+            request.extensions_mut().insert(Dedicated);
+        }
+        let mut response = self.send(&call.credential, request).await?;
         if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), upgrade) {
             let carry = relay::splice(client, hyper::upgrade::on(&mut response));
             tokio::spawn(self.stop.clone().run_until_cancelled_owned(carry));

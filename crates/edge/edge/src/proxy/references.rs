@@ -1,7 +1,7 @@
 //! Keeps what the node's pods refer to stored and current, whether or not a client reads it.
 //!
 //! Each such object is pinned in the node's stream for its name, which is also the one that the kubelet lists and
-//! watches. A watch costs a TLS connection, so the proxy opens only a few itself, and otherwise polls metadata.
+//! watches. A watch costs memory at both ends, so the proxy opens only a few itself, and otherwise polls metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +29,8 @@ use crate::config::Mode;
 const WATCH_LIMIT: usize = 16;
 /// Between two polls of an object: so many seconds, or one for each reference if that is more.
 const POLL_SECONDS: u64 = 60;
+/// The same for a stored ServiceAccount or CSINode, whose edits do not decide whether a pod starts offline.
+const SLOW_POLL: Duration = Duration::from_mins(15);
 /// How long changes of the pods are collected before their references are read again.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 
@@ -154,7 +156,9 @@ impl Proxy {
             let due = next.as_ref().map(|(_, pin)| pin.due).filter(|_| is_online);
             if let Some((reference, pin)) = next.filter(|_| due.is_some_and(|due| due <= now)) {
                 let result = self.poll(&pin.stream).await;
-                pin.due = Instant::now() + period;
+                let is_slow = matches!(reference.kind, Kind::ServiceAccount | Kind::CsiNode)
+                    && pin.stream.snapshot().is_some_and(|it| !it.objects.is_empty());
+                pin.due = Instant::now() + if is_slow { period.max(SLOW_POLL) } else { period };
                 match result {
                     Ok(()) => pin.backoff.reset(),
                     Err(error) => {

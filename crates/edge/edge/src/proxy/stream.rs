@@ -245,6 +245,15 @@ impl Stream {
             .take_if(|partial| now - partial.updated > PAGING_TIME);
     }
 
+    /// Records that a watch without bookmarks is still open.
+    pub(super) fn mark_current(&self) {
+        let mut state = self.state();
+        state.heard = Some(Instant::now());
+        if let Some(cursor) = state.cursor {
+            self.mirror.bookmark(&self.key, &cursor.to_string());
+        }
+    }
+
     /// Applies an event of the source. One that is older than the contents changes nothing.
     pub(super) fn apply(&self, event: WatchEvent) {
         let mut state = self.state();

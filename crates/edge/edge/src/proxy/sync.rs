@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Proxy;
 use super::forward::{encode, json_request, path_of};
-use super::stream::{INEXACT, Phase, Stream};
+use super::stream::{Contents, INEXACT, Phase, Stream};
 use super::wire::{self, EventDecoder, Failure, Page};
 use crate::cloud::Remote;
 
@@ -36,6 +36,10 @@ const LEADER_LIST_TIMEOUT: Duration = Duration::from_secs(20);
 const BEHIND_TIME: Duration = Duration::from_secs(20);
 /// How long a page of a list may take on a slow link.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// A stream up to this size is cheaper to list again than the bookmarks that would keep its cursor from expiring.
+const SMALL_STREAM_BYTES: usize = 16 << 10;
+/// How often a watch without bookmarks records that it is current.
+const CURRENT_PERIOD: Duration = Duration::from_secs(60);
 const PAGE_SIZE: usize = 500;
 /// The largest list that is mirrored, in bytes.
 pub(super) const LIST_LIMIT: usize = 256 << 20;
@@ -297,16 +301,41 @@ impl Task {
         Ok(())
     }
 
+    /// Whether the watch can do without bookmarks. Followers resume from a leader's cursor, and the watches of references
+    /// start at that of the pods.
+    fn omits_bookmarks(&self, source: &Source) -> bool {
+        let (proxy, key) = (&self.proxy, &self.stream.key);
+        let size = |contents: Contents| contents.objects.iter().map(|it| it.bytes.len()).sum::<usize>();
+        matches!(source, Source::Cloud)
+            && proxy.cloud.is_multiplexed()
+            && key.class == NODE_CLASS
+            && !proxy.is_pool_scope(key)
+            && key.resource != "pods"
+            && self
+                .stream
+                .snapshot()
+                .map(size)
+                .is_some_and(|it| it <= SMALL_STREAM_BYTES)
+    }
+
     async fn watch(&self, source: &Source, resumed: bool) -> Result<(), Failure> {
         // A follower that reads from the cloud ends its watch when a leader is due for another try.
         let retry = self.avoided.values().map(|(until, _)| *until).min();
         let seconds = match (source, retry) {
             (Source::Cloud, Some(retry)) => (retry - Instant::now()).as_secs() + CATCH_UP.as_secs() + 1,
+            // A user's watch ends sooner, so that a revoked permission is noticed.
+            (Source::Cloud, None)
+                if self.stream.key.class == NODE_CLASS && self.proxy.cloud.is_multiplexed() =>
+            {
+                1_800 + self.proxy.env.random_u64() % 1_800
+            }
             (Source::Cloud | Source::Leader { .. }, _) => 300 + self.proxy.env.random_u64() % 300,
         };
         let cursor = self.stream.cursor().unwrap_or(INEXACT);
-        let query =
-            format!("watch=true&allowWatchBookmarks=true&resourceVersion={cursor}&timeoutSeconds={seconds}");
+        let has_bookmarks = !self.omits_bookmarks(source);
+        let query = format!(
+            "watch=true&allowWatchBookmarks={has_bookmarks}&resourceVersion={cursor}&timeoutSeconds={seconds}"
+        );
         let response = self
             .proxy
             .request(&self.stream.key, source, &query, Detail::Whole)
@@ -318,6 +347,7 @@ impl Task {
         let silence = match heartbeat {
             Some(period) => Duration::from_secs(3 * u64::from(period)),
             None if is_probed => LEADER_WATCH_TIMEOUT,
+            None if !has_bookmarks => CURRENT_PERIOD,
             None => Duration::from_secs(seconds + 30),
         };
         let began = Instant::now();
@@ -353,6 +383,10 @@ impl Task {
                     continue;
                 }
                 Err(_) if is_probed => return Ok(()),
+                Err(_) if !has_bookmarks && began.elapsed().as_secs() < seconds + 30 => {
+                    self.stream.mark_current();
+                    continue;
+                }
                 Err(_) => return Err(Failure::unreachable("the watch went silent")),
             };
             let Some(chunk) = frame.data_ref() else { continue };

@@ -229,7 +229,7 @@ impl Proxy {
                 if !self.is_for_api(&audiences) && self.mirror.record(&key).is_none() {
                     missing.push((
                         format!("{}/{}", pod.namespace, pod.name),
-                        format!("a token for the audience {audience:?}"),
+                        format!("a token for the audience {audience:?} (to store one, restart the kubelet while the node is online)"),
                     ));
                 }
             }

@@ -144,6 +144,14 @@ impl Proxy {
         if is_lease && self.config.offline_leases.is_empty() {
             return self.relay(call, body, None).await;
         }
+        // The writer has asked not to download the object, so there is nothing to store.
+        if offline == OfflineWrite::Unavailable
+            && call.info.subresource == "status"
+            && call.query.get("includeObject") == Some("None")
+            && self.view(call, false).is_ok_and(|view| !view.is_exact())
+        {
+            return self.relay(call, body, None).await;
+        }
         let (view, body) = (
             self.view(call, false)?,
             kube_http::read_body(body, &key.class).await?,

@@ -35,6 +35,7 @@ pub(super) struct State {
     pub is_silent: bool,
     /// Leaders do not announce heartbeats, as with YurtHub.
     pub hides_heartbeat: bool,
+    pub is_http2: bool,
     /// Connections are refused.
     pub is_down: bool,
     /// Requests whose target contains this text fail.
@@ -109,6 +110,9 @@ impl Link {
             return Ok(Response::new(format!("{event}\n").into()));
         }
         let (mut head, body) = server(request.map(Body::from)).await.into_parts();
+        if self.state().is_http2 {
+            head.version = http::Version::HTTP_2;
+        }
         if self.state().hides_heartbeat {
             head.headers.remove("x-tombolo-heartbeat");
         }

@@ -8,6 +8,7 @@ mod leases;
 mod link;
 mod peers;
 mod pool;
+mod readings;
 mod reads;
 mod references;
 mod restore;

@@ -192,3 +192,35 @@ async fn selectors_on_a_pool_scope_stream_turn_changes_into_additions_and_deleti
     }
     assert_eq!(node.link.count(&[SERVICES, "Selector"]), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_small_stream_costs_nothing_when_idle_and_recovers_from_an_expired_cursor() {
+    let world = World::start().await;
+    world.config_map("a", "web").await;
+    let node = world.node(1).await;
+    node.link.state().is_http2 = true;
+    let from = version(&node.send(CONFIG_MAPS).await.ok());
+    let mut watch = node
+        .watch(format!(
+            "{CONFIG_MAPS}?watch=true&resourceVersion={from}&timeoutSeconds=9000"
+        ))
+        .await;
+    tokio::time::sleep(Duration::from_mins(25)).await;
+    assert_eq!(node.link.count(&[CONFIG_MAPS]), 2, "one list and one watch");
+    assert_eq!(node.link.count(&[CONFIG_MAPS, "allowWatchBookmarks=false"]), 1);
+    assert!(
+        node.proxy
+            .status()
+            .streams
+            .iter()
+            .all(|it| it.resource != "configmaps" || it.age_seconds <= 60)
+    );
+
+    node.set_online(false).await;
+    let large = json!({"data": {"large": "x".repeat(20_000)}});
+    let changed = version(&world.patch(&format!("{CONFIG_MAPS}/a"), large).await);
+    node.link.state().compacted = changed;
+    node.set_online(true).await;
+    watch.expect("MODIFIED a").await;
+    eventually(async || node.link.count(&[CONFIG_MAPS, "allowWatchBookmarks=true"]) == 1).await;
+}
