@@ -1,5 +1,4 @@
-//! Expires the Node conditions `OfflineReady` and `Autonomy` when the edge proxy that reported them is gone and the
-//! kubelet is not.
+//! Expires the Node conditions `OfflineReady` and `Autonomy` when the edge proxy that reported them is gone.
 
 use edge_api::builtin::NODES;
 use edge_api::keys::{AUTONOMY_CONDITION, OFFLINE_READY_CONDITION};
@@ -7,15 +6,17 @@ use jiff::{SignedDuration, Timestamp};
 use machinery::conditions;
 use machinery::json::list;
 use machinery::patch::merge_patch;
-use machinery::reconcile::{Action, Plan};
+use machinery::reconcile::{Action, Next, Plan};
 use serde_json::{Value, json};
 
 use super::condition;
 
 /// The proxy renews `OfflineReady` every 10 minutes.
 const GRACE: SignedDuration = SignedDuration::from_mins(30);
+/// The same while the kubelet is silent too, as it is behind a dead proxy.
+const UNREACHABLE_GRACE: SignedDuration = SignedDuration::from_mins(15);
 
-/// The write that a Node needs. Both heartbeats are by the node's clock, and both stop while it is offline.
+/// Returns the write that a Node needs. An unreachable node keeps `Autonomy`, because it may only be offline.
 pub fn plan(node: &Value, now: Timestamp) -> Plan {
     let heartbeat = |r#type| {
         condition(node, r#type)["lastHeartbeatTime"]
@@ -30,20 +31,31 @@ pub fn plan(node: &Value, now: Timestamp) -> Plan {
     let is_stale = heartbeat("Ready")
         .zip(renewed)
         .is_some_and(|(kubelet, proxy)| kubelet.duration_since(proxy) > GRACE);
-    if !is_stale {
-        return Plan::default();
-    }
+    let unreachable = renewed.filter(|_| condition(node, "Ready")["status"] == "Unknown");
+    let message = match unreachable.map(|renewed| UNREACHABLE_GRACE - now.duration_since(renewed)) {
+        _ if is_stale => "The edge proxy has stopped reporting, although the kubelet has not.",
+        None => return Plan::default(),
+        Some(remaining) if remaining.is_positive() => {
+            return Plan {
+                actions: Vec::new(),
+                next: Next::RequeueAfter(remaining.unsigned_abs()),
+            };
+        }
+        Some(_) => {
+            "The edge proxy and the kubelet have stopped reporting: the proxy is down, or the node is offline."
+        }
+    };
     let current = list(&node["status"]["conditions"]);
     let mut all = current.to_vec();
     for it in all.iter_mut().filter(|it| it["status"] == "True") {
         let reason = match it["type"].as_str() {
             Some(OFFLINE_READY_CONDITION) => "OfflineCheckIncomplete",
-            Some(AUTONOMY_CONDITION) if !is_replaced => "ProxyNotReporting",
+            Some(AUTONOMY_CONDITION) if is_stale && !is_replaced => "ProxyNotReporting",
             Some(_) | None => continue,
         };
         let expired = json!({
             "status": "Unknown", "reason": reason, "lastTransitionTime": conditions::time(now),
-            "message": "The edge proxy has stopped reporting, although the kubelet has not.",
+            "message": message,
         });
         merge_patch(it, &expired);
     }

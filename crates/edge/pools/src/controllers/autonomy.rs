@@ -54,8 +54,9 @@ async fn expire_verdicts(host: Host) {
     let nodes = host.nodes();
     let plan = |node: &Value| offline_ready::plan(node, host.context.env().now());
     let reconcile = async |key: ObjectKey| -> Result<Plan, Error> {
-        if !nodes.get_key(&key).is_some_and(|node| plan(&node).has_writes()) {
-            return Ok(Plan::default());
+        let cached = nodes.get_key(&key).map(|node| plan(&node)).unwrap_or_default();
+        if !cached.has_writes() {
+            return Ok(cached);
         }
         // The informer lacks most conditions, and a patch replaces their whole list.
         let node = host.context.client().get_opt(&NODES, None, &key.name).await?;

@@ -188,3 +188,25 @@ async fn a_verdict_expires_when_only_the_kubelet_goes_on_reporting() {
         [Some("Kept"); 2]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_verdict_expires_when_nothing_passes_a_dead_proxy() {
+    let world = World::start(&["offlineready"]).await;
+    let now = machinery::conditions::time(world.env.now());
+    let conditions = [
+        ("Ready", "Unknown"),
+        ("Autonomy", "True"),
+        ("OfflineReady", "True"),
+    ]
+    .map(
+        |(kind, status)| json!({"type": kind, "status": status, "reason": "Kept", "lastHeartbeatTime": now}),
+    );
+    let node = json!({"metadata": {"name": "dead"}, "status": {"conditions": conditions}});
+    world.create(&NODES, None, &node).await;
+    for (minutes, expected) in [(14, "Kept"), (2, "OfflineCheckIncomplete")] {
+        tokio::time::sleep(std::time::Duration::from_mins(minutes)).await;
+        let node = world.get(&NODES, None, "dead").await;
+        assert_eq!(reason(&node, "OfflineReady"), Some(expected));
+        assert_eq!(reason(&node, "Autonomy"), Some("Kept"));
+    }
+}
