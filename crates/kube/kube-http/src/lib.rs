@@ -28,6 +28,7 @@ pub mod plain;
 pub mod present;
 pub mod pretty;
 pub mod query;
+pub mod quiet_watch;
 pub mod read;
 pub mod relay;
 pub mod request_info;

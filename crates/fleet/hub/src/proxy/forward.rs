@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use kube_http::{Body, BoxError, relay};
+use kube_http::{Body, BoxError, quiet_watch, relay};
 use machinery::ApiError;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -79,7 +79,8 @@ pub(crate) async fn forward(
 ) -> Result<Response<Body>, ApiError> {
     let upgrading = relay::requested_upgrade(request.headers()).is_some();
     let caller = upgrading.then(|| hyper::upgrade::on(&mut request));
-    let request = prepare(call, request)?;
+    let mut request = prepare(call, request)?;
+    let is_quiet = quiet_watch::remove_bookmarks(&mut request);
     let key = Key {
         cluster_id: call.cluster_id.to_owned(),
         tls: call.destination.tls,
@@ -97,13 +98,12 @@ pub(crate) async fn forward(
             call.destination.address()
         )));
     }
-    Ok(into_response(
-        response,
-        sender,
-        caller,
-        Arc::clone(transport.pool),
-        key,
-    ))
+    let response = into_response(response, sender, caller, Arc::clone(transport.pool), key);
+    Ok(if is_quiet {
+        quiet_watch::keep_alive(response)
+    } else {
+        response
+    })
 }
 
 fn prepare(call: &Call<'_>, request: Request<Body>) -> Result<Request<Body>, ApiError> {

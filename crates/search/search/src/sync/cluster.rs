@@ -16,15 +16,14 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::endpoint::{self, Endpoint};
+use super::health::{self, Health, Link};
 use super::report::{Report, Resource, State};
 use super::select::{Selected, Selection, gvr, is_built_in_group, qualified};
-use super::stream::{Syncer, fetch};
+use super::stream::Syncer;
 use super::{Shared, describe, member};
 
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Health checks between two discoveries while new resources could be selected or one fails, and otherwise.
 const CHECKS_A_DISCOVERY: (u32, u32) = (5, 100);
-const RELIST_PERIOD: Duration = Duration::from_hours(24);
 /// Lists of one cluster at a time.
 const LISTS: usize = 2;
 /// The status names so many objects of a resource that cannot be stored.
@@ -46,6 +45,9 @@ pub(crate) struct Connection {
     pub(super) cluster_id: String,
     /// When its token must be replaced.
     pub(super) renew_after: Option<Duration>,
+    pub(super) link: Link,
+    /// The resourceVersion of the Secret that a member's agent publishes.
+    pub(super) published_version: String,
 }
 
 /// The writing end of a cluster's report.
@@ -107,6 +109,7 @@ struct Session {
     /// The resources that the previous session was watching when it ended as planned.
     watched: BTreeSet<Gvr>,
     needs_discovery: Arc<AtomicBool>,
+    health: Health,
     /// Stored resources that the last discovery did not have.
     vanished: BTreeSet<Gvr>,
     /// Whether the CRD of this name has no conversion webhook, as read when it served these versions.
@@ -141,6 +144,11 @@ impl Session {
         }
     }
 
+    /// Whether the next discovery has work to do even if it finds the same resources.
+    fn has_pending_changes(&self) -> bool {
+        !self.vanished.is_empty() || self.needs_discovery.load(Ordering::Relaxed)
+    }
+
     /// The resources whose CRD was recreated with another kind or scope.
     fn recreated(&self, selected: &Selected) -> BTreeSet<Gvr> {
         self.needs_discovery.store(false, Ordering::Relaxed);
@@ -169,7 +177,7 @@ impl Cluster {
     pub(super) async fn run(self) {
         let period = self.shared.config.health_period;
         let mut backoff = Backoff::new(period / 50, period * 3);
-        let mut relist_at = Instant::now() + self.jittered(RELIST_PERIOD);
+        let mut relist_at = None;
         let mut watched = BTreeSet::new();
         while !self.stop.is_cancelled() {
             let mut session = Session {
@@ -178,7 +186,7 @@ impl Cluster {
             };
             let ended = self.session(&mut session, &mut relist_at, &mut backoff).await;
             if ended.is_err() && !session.syncers.is_empty() {
-                relist_at = Instant::now();
+                relist_at = Some(Instant::now());
             }
             session.stop(|_| false).await;
             let Some(error) = ended.err().filter(|_| !self.stop.is_cancelled()) else {
@@ -219,51 +227,91 @@ impl Cluster {
             .unwrap_or_else(|| Err("stopped".to_owned()))
     }
 
-    /// Ends with `Ok` when the token is due for renewal, or everything is to be listed again.
+    /// Ends with `Ok` when the connection is due for renewal, or everything is to be listed again.
     async fn session(
         &self,
         session: &mut Session,
-        relist_at: &mut Instant,
+        relist_at: &mut Option<Instant>,
         backoff: &mut Backoff,
     ) -> Result<(), String> {
         let connection = self.unless_stopped(self.connect()).await?;
         let (client, began) = (&connection.client, Instant::now());
         let lists = Arc::new(Semaphore::new(LISTS));
-        self.unless_stopped(check(client)).await?;
-        let discovery = self.unless_stopped(self.discover(client)).await?;
-        let relist = Instant::now() >= *relist_at;
-        if relist {
-            *relist_at = Instant::now() + self.jittered(RELIST_PERIOD);
+        self.unless_stopped(health::check(client)).await?;
+        let discovery = self.discover_changed(session, &connection, true).await?;
+        let relist = relist_at.take_if(|at| Instant::now() >= *at).is_some();
+        let next = Instant::now() + self.jittered(connection.link.relist_period());
+        let relist_at = *relist_at.get_or_insert(next);
+        if let Some(discovery) = discovery {
+            self.follow(session, &connection, &discovery, &lists, relist)
+                .await;
         }
-        self.follow(session, &connection, &discovery, &lists, relist)
-            .await;
         backoff.reset();
         let (mut failures, mut checks) = (0, 0);
-        while Instant::now() < *relist_at
-            && connection.renew_after.is_none_or(|limit| began.elapsed() < limit)
+        while Instant::now() < relist_at && connection.renew_after.is_none_or(|limit| began.elapsed() < limit)
         {
             let checked = self.unless_stopped(async {
                 tokio::time::sleep(self.jittered(self.shared.config.health_period)).await;
-                check(client).await
+                let reported = self.reported(&connection).await;
+                session
+                    .health
+                    .check(client, reported.is_ready)
+                    .await
+                    .map(|()| reported)
             });
-            if let Err(error) = checked.await {
-                failures += 1;
-                if failures == 2 {
-                    return Err(error);
+            let reported = match checked.await {
+                Ok(reported) if reported.is_outdated => break,
+                Ok(reported) => reported,
+                Err(error) if failures > 0 => return Err(error),
+                Err(_) => {
+                    failures += 1;
+                    continue;
                 }
-                continue;
-            }
+            };
             (failures, checks) = (0, checks + 1);
             let (often, seldom) = CHECKS_A_DISCOVERY;
-            if checks >= if self.is_unsettled(session) { often } else { seldom } {
+            if checks >= connection.link.slowdown() * if self.is_unsettled(session) { often } else { seldom }
+            {
                 checks = 0;
+                let is_needed = session.has_pending_changes()
+                    || !self.selection.namespaces().is_empty()
+                    || reported.version != self.reporter.0.borrow().version;
                 // Where discovery fails, everything stays as it is.
-                if let Ok(discovery) = self.unless_stopped(self.discover(client)).await {
+                if let Ok(Some(discovery)) = self.discover_changed(session, &connection, is_needed).await {
                     self.follow(session, &connection, &discovery, &lists, false).await;
                 }
             }
         }
         Ok(())
+    }
+
+    async fn reported(&self, connection: &Connection) -> member::Reported {
+        let Endpoint::Member(member) = &self.endpoint else {
+            return member::Reported::default();
+        };
+        let uses_published = connection.fallback.is_some() && self.selection.has_fleet_wide();
+        let reported = member::reported(&self.shared.host, member, connection, uses_published);
+        reported.await.unwrap_or_default()
+    }
+
+    /// Returns `None` if the cluster's resources are known to be unchanged, unless the discovery `is_needed` anyway.
+    async fn discover_changed(
+        &self,
+        session: &mut Session,
+        connection: &Connection,
+        is_needed: bool,
+    ) -> Result<Option<Discovery>, String> {
+        let (client, health) = (&connection.client, &mut session.health);
+        let discovered = self.unless_stopped(async {
+            if connection.link != Link::Unmonitored && health.has_same_resources(client).await && !is_needed {
+                return Ok(None);
+            }
+            self.discover(client)
+                .await
+                .map(Some)
+                .inspect_err(|_| health.forget_resources())
+        });
+        discovered.await
     }
 
     fn is_unsettled(&self, session: &Session) -> bool {
@@ -276,8 +324,7 @@ impl Cluster {
         is_failing
             || self.selection.has_wildcards()
             || !report.missing.is_empty()
-            || !session.vanished.is_empty()
-            || session.needs_discovery.load(Ordering::Relaxed)
+            || session.has_pending_changes()
     }
 
     /// Whether another version replaces this one and has not been listed yet. Until it has, it cannot inherit the history.
@@ -300,7 +347,7 @@ impl Cluster {
     }
 
     async fn connect(&self) -> Result<Connection, String> {
-        let mut connection = match &self.endpoint {
+        let connection = match &self.endpoint {
             Endpoint::Member(member) => member::connect(&self.shared.host, member, None).await?,
             Endpoint::Kubeconfig(kubeconfig) => {
                 let client = endpoint::client(kubeconfig).await.map_err(describe)?;
@@ -309,12 +356,11 @@ impl Cluster {
                     fallback: None,
                     cluster_id: String::new(),
                     renew_after: None,
+                    link: Link::Unmonitored,
+                    published_version: String::new(),
                 }
             }
         };
-        if connection.fallback.is_some() && self.selection.has_fleet_wide() {
-            connection.renew_after = Some(member::PUBLISHED_RENEWAL);
-        }
         self.reporter.update(|report| {
             connection.client.server().clone_into(&mut report.apiserver);
             report.cluster_id.clone_from(&connection.cluster_id);
@@ -520,6 +566,9 @@ impl Cluster {
                 has_written: false,
                 is_verified: session.watched.remove(&gvr),
                 needs_discovery: session.needs_discovery.clone(),
+                link: connection.link,
+                is_suspect: session.health.is_suspect.clone(),
+                broken_watches: 0,
                 unstored: BTreeSet::new(),
                 page_size: self.shared.config.page_size,
                 lists: lists.clone(),
@@ -528,10 +577,10 @@ impl Cluster {
             let running = (syncer.wanted.resource.clone(), stop, tokio::spawn(syncer.run()));
             session.syncers.insert(gvr, running);
         }
-        self.purge(purged).await;
+        self.purge(session, purged).await;
     }
 
-    async fn purge(&self, purged: BTreeSet<Gvr>) {
+    async fn purge(&self, session: &Session, purged: BTreeSet<Gvr>) {
         for gvr in purged {
             // The next discovery finds it stored and tries again.
             if let Err(error) = self
@@ -544,21 +593,8 @@ impl Cluster {
                 .await
             {
                 tracing::warn!(cluster = self.name, error = %runtime::Chain(&error), "a resource was not purged");
+                session.needs_discovery.store(true, Ordering::Relaxed);
             }
         }
     }
-}
-
-/// `/readyz`, or `/healthz` on a server that is older.
-async fn check(client: &Client) -> Result<(), String> {
-    let checked = tokio::time::timeout(HEALTH_TIMEOUT, async {
-        match fetch(client, "/readyz").await {
-            Err(error) if error.is_not_found() => fetch(client, "/healthz").await,
-            answer => answer,
-        }
-    });
-    let answer = checked
-        .await
-        .map_err(|_| format!("no answer to the health check within {HEALTH_TIMEOUT:?}"))?;
-    answer.map(drop).map_err(describe)
 }

@@ -15,6 +15,7 @@ use search_api::{MANAGED_CLUSTERS, ManagedClusterRef, PediaClusterSpec};
 use serde_json::json;
 
 use super::cluster::Connection;
+use super::health::Link;
 use super::{SECRETS, describe, endpoint};
 
 pub(super) const NAMESPACES: ApiResource = ApiResource::cluster("", "v1", "namespaces", "Namespace");
@@ -23,9 +24,12 @@ const CLUSTER_ID_LABEL: &str = "clusters.clusternet.io/cluster-id";
 const PUBLISHED_SECRET: &str = "child-cluster-deployer";
 const READER_NAMESPACE: &str = "clusternet-system";
 const READER: &str = "tombolo-search-reader";
-const TOKEN_SECONDS: u64 = 3_600;
+/// A new token restarts all watches. The published token, which may write, lasts as long.
+const TOKEN_SECONDS: u64 = 24 * 3_600;
+/// kube-apiserver cannot be configured to issue shorter tokens.
+const MIN_TOKEN_LIFETIME: Duration = Duration::from_hours(1);
 /// The agent replaces its published token, and the read-only account may be added.
-pub(super) const PUBLISHED_RENEWAL: Duration = Duration::from_mins(10);
+const PUBLISHED_RENEWAL: Duration = Duration::from_mins(10);
 
 /// Connects with `token` if there is one; an empty one is anonymous.
 pub(crate) async fn connect(
@@ -72,6 +76,8 @@ pub(crate) async fn connect(
         fallback,
         cluster_id: id.to_owned(),
         renew_after,
+        link: Link::of(&cluster),
+        published_version: meta::resource_version(&secret).to_owned(),
     };
     if let Some(token) = token {
         return Ok(connection(client(token).await?, None, None));
@@ -92,16 +98,52 @@ pub(crate) async fn connect(
     let (client, fallback, renew_after) = match issued {
         Ok(issued) => {
             let token = issued["status"]["token"].as_str().unwrap_or_default();
+            // The server may have shortened it.
+            let lifetime = Duration::from_secs(
+                issued["spec"]["expirationSeconds"]
+                    .as_u64()
+                    .unwrap_or(0)
+                    .min(TOKEN_SECONDS),
+            );
             (
                 client(token).await?,
                 Some(published),
-                Duration::from_secs(TOKEN_SECONDS * 3 / 4),
+                lifetime.max(MIN_TOKEN_LIFETIME) * 3 / 4,
             )
         }
         Err(error) if error.is_forbidden() || error.is_not_found() => (published, None, PUBLISHED_RENEWAL),
         Err(error) => return Err(describe(error)),
     };
     Ok(connection(client, fallback, Some(renew_after)))
+}
+
+/// What the hub knows of a connected member.
+#[derive(Default)]
+pub(super) struct Reported {
+    /// The connection has another link or credential than a new one would get.
+    pub(super) is_outdated: bool,
+    /// Its link is monitored, and its agent reports a ready API server.
+    pub(super) is_ready: bool,
+    pub(super) version: String,
+}
+
+/// Reads the ManagedCluster, and the published credential if `uses_published`. This causes no traffic to the member.
+pub(super) async fn reported(
+    host: &Client,
+    member: &ManagedClusterRef,
+    connection: &Connection,
+    uses_published: bool,
+) -> Result<Reported, k8s_client::Error> {
+    let namespace = Some(member.namespace.as_str());
+    let cluster = host.get(&MANAGED_CLUSTERS, namespace, &member.name).await?;
+    let is_replaced = uses_published
+        && meta::resource_version(&host.get(&SECRETS, namespace, PUBLISHED_SECRET).await?)
+            != connection.published_version;
+    Ok(Reported {
+        is_outdated: is_replaced || Link::of(&cluster) != connection.link,
+        is_ready: connection.link != Link::Unmonitored && cluster["status"]["readyz"] == true,
+        version: machinery::json::text(&cluster["status"]["k8sVersion"]).to_owned(),
+    })
 }
 
 fn through_hub(host: &Client, id: &str, token: &str) -> Result<Client, String> {

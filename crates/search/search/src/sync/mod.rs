@@ -4,6 +4,7 @@
 mod cluster;
 pub(crate) mod endpoint;
 mod filter;
+mod health;
 pub(crate) mod member;
 mod metrics;
 pub(crate) mod report;

@@ -22,18 +22,19 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::cluster::Reporter;
+use super::health::Link;
 use super::report::State;
 use super::select::Wanted;
 use super::{Shared, WRITING_BYTES, describe, verify};
 
 /// Bytes of one page of a list. A page that is larger is asked for again with fewer objects.
-const PAGE_BYTES: usize = 32 << 20;
+pub(super) const PAGE_BYTES: usize = 32 << 20;
 /// Watch events in one transaction, and their bytes.
 const BATCH: (usize, usize) = (500, 4 << 20);
 /// Keys read at once in a sweep.
 const SWEEP: usize = 2_000;
-/// A watch lasts this long, and up to as long again.
-const WATCH_SECONDS: u64 = 900;
+/// After so many broken watches in a row, bookmarks are used: a load balancer in the member may close silent connections.
+const MAX_BROKEN_WATCHES: u32 = 2;
 /// Bookmarks alone move the cursor this seldom.
 const BOOKMARK_PERIOD: Duration = Duration::from_mins(5);
 /// A failure after so many health periods without one starts the backoff anew.
@@ -74,6 +75,11 @@ pub(super) struct Syncer {
     pub(super) is_verified: bool,
     /// Set when an object has another kind than discovery reported, because its CRD was recreated.
     pub(super) needs_discovery: Arc<AtomicBool>,
+    pub(super) link: Link,
+    /// Set when a failure calls for a health check of the cluster.
+    pub(super) is_suspect: Arc<AtomicBool>,
+    /// Watches that were cut since the last one without bookmarks ended in time.
+    pub(super) broken_watches: u32,
     /// The objects that exist and cannot be stored.
     pub(super) unstored: BTreeSet<ObjectKey>,
     pub(super) page_size: u32,
@@ -86,7 +92,7 @@ pub(super) struct Syncer {
 impl Syncer {
     pub(super) async fn run(mut self) {
         let period = self.shared.config.health_period;
-        let mut backoff = Backoff::new(period / 6, period * 6);
+        let mut backoff = Backoff::new(period / 6, period * 6 * self.link.slowdown());
         let mut has_switched = false;
         loop {
             let began = Instant::now();
@@ -115,6 +121,9 @@ impl Syncer {
                 }
                 Err(Failure::Member(error)) => {
                     self.versions.clear();
+                    if !error.is_forbidden() && !error.is_not_found() {
+                        self.is_suspect.store(true, Ordering::Relaxed);
+                    }
                     if error.is_too_large() {
                         self.page_size = (self.page_size / 4).max(1);
                     }
@@ -285,7 +294,22 @@ impl Syncer {
 
     /// Returns when the watch of any namespace ends. Changes up to the resourceVersion `missed` precede the watch.
     async fn watch(&mut self, namespaces: &[Option<String>], missed: u64) -> Result<(), Failure> {
-        let timeout = Duration::from_secs(WATCH_SECONDS + self.shared.env.random_u64() % WATCH_SECONDS);
+        // The watch of a whole resource can resume from its last event, so it needs no bookmarks.
+        let is_quiet = self.link != Link::Unmonitored
+            && namespaces == [None]
+            && self.wanted.filter.label_selector.is_empty()
+            && self.broken_watches < MAX_BROKEN_WATCHES;
+        let client = self.client.clone().with_headers(move |headers| {
+            headers.extend(is_quiet.then(|| {
+                (
+                    kube_http::quiet_watch::HEADER,
+                    http::HeaderValue::from_static("true"),
+                )
+            }));
+            Ok(())
+        });
+        let seconds = self.link.watch_timeout().as_secs();
+        let timeout = Duration::from_secs(seconds + self.shared.env.random_u64() % seconds);
         let mut events = stream::SelectAll::new();
         for (at, namespace) in namespaces.iter().enumerate() {
             let options = WatchOptions {
@@ -294,9 +318,7 @@ impl Syncer {
                 timeout,
                 ..WatchOptions::default()
             };
-            let watch = self
-                .client
-                .watch(&self.wanted.resource, namespace.as_deref(), &options);
+            let watch = client.watch(&self.wanted.resource, namespace.as_deref(), &options);
             let next = move |mut watch: k8s_client::WatchStream| async move {
                 Some(((at, watch.next_with_skipped().await), watch))
             };
@@ -315,8 +337,10 @@ impl Syncer {
             // What was read may be older than the last write, so only a write can tell.
             let is_doubtful = next.is_none() && cursors.borrow().get(&self.stream) != self.stored.as_ref();
             let (mut changes, mut bytes, mut versions) = (Vec::new(), 0, self.versions.clone());
-            let mut is_late = next.is_none();
+            let mut is_late = is_doubtful;
             while let Some((at, event)) = next.take() {
+                self.broken_watches +=
+                    u32::from(matches!(event, Some(Err(k8s_client::Error::Transport { .. }))));
                 let Some((event, skipped)) = event.transpose().map_err(Failure::Member)? else {
                     has_ended = true;
                     break;
@@ -332,7 +356,8 @@ impl Syncer {
                     next = events.next().now_or_never().flatten();
                 }
             }
-            let is_due = versions != self.versions && written.elapsed() > BOOKMARK_PERIOD;
+            // A write also tells the history that the stream is up to date.
+            let is_due = (is_quiet || versions != self.versions) && written.elapsed() > BOOKMARK_PERIOD;
             if !changes.is_empty() || is_doubtful || is_due {
                 let phase = if is_late {
                     Phase::Replaying
@@ -344,6 +369,9 @@ impl Syncer {
             } else {
                 self.versions = versions;
             }
+        }
+        if is_quiet {
+            self.broken_watches = 0;
         }
         Ok(())
     }

@@ -6,16 +6,28 @@ use machinery::raw::{self, Fields};
 use query::{Pattern, Query, Test};
 use serde_json::Value;
 
+use super::health::Link;
 use super::stream::{Syncer, fetch_as};
 
 const PAGE: usize = 500;
 const METADATA_ONLY: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1, application/json";
 
-/// False also if the member cannot list that resourceVersion, as after a compaction.
+/// False also if the member cannot list that resourceVersion, as after a compaction. The cursor of a watch without
+/// bookmarks is often that old, so there the current objects are compared too.
 pub(super) async fn is_stored(
     syncer: &Syncer,
     namespaces: &[Option<String>],
+) -> Result<bool, catalog::Error> {
+    let latest = vec![String::new(); namespaces.len()];
+    Ok(is_stored_at(syncer, namespaces, &syncer.versions).await?
+        || (syncer.link != Link::Unmonitored && is_stored_at(syncer, namespaces, &latest).await?))
+}
+
+async fn is_stored_at(
+    syncer: &Syncer,
+    namespaces: &[Option<String>],
+    versions: &[String],
 ) -> Result<bool, catalog::Error> {
     let hasher = RandomState::new();
     let hash = |kind: &str, metadata: &Value| {
@@ -27,7 +39,7 @@ pub(super) async fn is_stored(
     };
     // Equal objects cancel out, in any order.
     let mut difference = 0;
-    for (namespace, version) in namespaces.iter().zip(&syncer.versions) {
+    for (namespace, version) in namespaces.iter().zip(versions) {
         let add = |metadata: &Value| difference ^= hash(&syncer.wanted.resource.kind, metadata);
         if list_at(syncer, namespace.as_deref(), version, add)
             .await
@@ -57,7 +69,7 @@ pub(super) async fn is_stored(
     }
 }
 
-/// Passes the metadata of each selected object at exactly this resourceVersion to `add`.
+/// Passes the metadata of each selected object at exactly this resourceVersion to `add`. An empty one is the latest.
 async fn list_at(
     syncer: &Syncer,
     namespace: Option<&str>,
@@ -67,17 +79,17 @@ async fn list_at(
     let (filter, limit, mut token) = (&syncer.wanted.filter, PAGE.to_string(), String::new());
     loop {
         let mut parameters = vec![("labelSelector", &*filter.label_selector), ("limit", &limit)];
-        if token.is_empty() {
-            parameters.extend([("resourceVersion", version), ("resourceVersionMatch", "Exact")]);
-        } else {
+        if !token.is_empty() {
             parameters.push(("continue", &token));
+        } else if !version.is_empty() {
+            parameters.extend([("resourceVersion", version), ("resourceVersionMatch", "Exact")]);
         }
         let path =
             syncer.wanted.resource.path(namespace, None) + k8s_client::query_string(&parameters).as_str();
         let body = fetch_as(&syncer.client, &path, METADATA_ONLY).await.ok()?;
         let page = Fields::from_json(&body).ok()?;
         let list: Value = page.parse("metadata").ok()?;
-        if list["resourceVersion"] != version {
+        if !version.is_empty() && list["resourceVersion"] != version {
             return None;
         }
         for item in raw::items(page.text("items")).ok()? {

@@ -74,6 +74,8 @@ pub(crate) struct Member {
     pub(crate) requests: Mutex<Vec<String>>,
     /// The `Authorization` header of the last request.
     pub(crate) credential: Mutex<String>,
+    /// If set, this server is a hub, and proxies requests to that member.
+    proxied: std::sync::OnceLock<Arc<Self>>,
 }
 
 impl Member {
@@ -86,6 +88,7 @@ impl Member {
             state: Mutex::new((empty_plane().await, Fault::None, CancellationToken::new())),
             requests: Mutex::default(),
             credential: Mutex::default(),
+            proxied: std::sync::OnceLock::new(),
         });
         let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[]).unwrap();
         tokio::spawn(kube_http::listen::serve(
@@ -96,6 +99,22 @@ impl Member {
             CancellationToken::new(),
         ));
         member
+    }
+
+    /// Makes the host read this member through a hub's proxy, and returns that hub.
+    pub(crate) async fn behind_hub(self: &Arc<Self>, host: &mut Host) -> Arc<Self> {
+        let hub = Self::start().await;
+        hub.switch_to(host.plane.clone(), Fault::None);
+        hub.proxied.get_or_init(|| self.clone());
+        let connection = k8s_client::Connection {
+            server: hub.url.clone(),
+            trust: k8s_client::Trust::Ca(hub.ca.clone().into()),
+            token: String::new(),
+        };
+        host.stop_sync().await;
+        host.plane.client = Client::from_token(&connection).unwrap();
+        host.start_sync();
+        hub
     }
 
     pub(crate) fn plane(&self) -> TestPlane {
@@ -146,7 +165,18 @@ fn inflate(chunk: bytes::Bytes) -> bytes::Bytes {
 }
 
 impl kube_http::listen::Handle for Member {
-    fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
+    fn handle(self: Arc<Self>, mut request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
+        if let Some((_, target)) = request.uri().to_string().split_once("/proxy/direct") {
+            *request.uri_mut() = target.parse().unwrap();
+            kube_http::relay::filter_request(request.headers_mut(), &[]);
+            kube_http::quiet_watch::remove_bookmarks(&mut request);
+            return self
+                .proxied
+                .get()
+                .unwrap()
+                .clone()
+                .handle(request, Peer::default());
+        }
         self.requests.lock().unwrap().push(request.uri().to_string());
         let credential = request
             .headers()

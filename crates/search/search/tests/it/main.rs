@@ -12,6 +12,7 @@ mod history;
 mod queries;
 mod sync;
 mod teams;
+mod tunnel;
 
 #[path = "../../../catalog/tests/it/testdb.rs"]
 mod testdb;

@@ -1,0 +1,128 @@
+//! Checks that a cluster is healthy, and decides when its resources are discovered again.
+//!
+//! A member behind a tunnel is rarely asked itself: its watches fail when the tunnel does, and its agent reports the API
+//! server's health to the hub.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use http::{HeaderValue, Request, StatusCode, header};
+use k8s_client::Client;
+use machinery::json::items;
+use serde_json::Value;
+
+use super::describe;
+use super::stream::fetch;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The way to a cluster, which sets the intervals of everything periodic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Link {
+    /// Only requests and bookmarks show that it works.
+    Unmonitored,
+    /// A tunnel whose ends detect the loss of a silent connection.
+    Monitored,
+    /// The same, and its traffic is paid for.
+    Metered,
+}
+
+impl Link {
+    /// Reads the features that a ManagedCluster's agent announces.
+    pub(super) fn of(cluster: &Value) -> Self {
+        let has = |feature: &str| items(&cluster["status"]["features"]).any(|it| it == feature);
+        match (
+            cluster["status"]["useSocket"] == true && has("keepalive"),
+            has("metered"),
+        ) {
+            (false, _) => Self::Unmonitored,
+            (true, false) => Self::Monitored,
+            (true, true) => Self::Metered,
+        }
+    }
+
+    /// Returns how much longer than usual the intervals of discoveries and retries are.
+    pub(super) fn slowdown(self) -> u32 {
+        if self == Self::Metered { 12 } else { 1 }
+    }
+
+    /// Returns the shortest duration of a watch. The longest is twice that.
+    pub(super) fn watch_timeout(self) -> Duration {
+        match self {
+            Self::Unmonitored => Duration::from_mins(15),
+            Self::Monitored => Duration::from_hours(3),
+            Self::Metered => Duration::from_hours(12),
+        }
+    }
+
+    /// Returns the time after which everything is listed again.
+    pub(super) fn relist_period(self) -> Duration {
+        Duration::from_hours(if self == Self::Metered { 7 * 24 } else { 24 })
+    }
+}
+
+/// The checks of one connection.
+#[derive(Default)]
+pub(super) struct Health {
+    /// Set when a request has failed for another reason than its resource.
+    pub(super) is_suspect: Arc<AtomicBool>,
+    /// That of the last aggregated discovery document.
+    etag: Option<HeaderValue>,
+    has_no_etag: bool,
+}
+
+impl Health {
+    /// Asks the cluster, unless its agent reports it as ready and no request has failed.
+    pub(super) async fn check(&self, client: &Client, is_reported_ready: bool) -> Result<(), String> {
+        if !self.is_suspect.swap(false, Ordering::Relaxed) && is_reported_ready {
+            return Ok(());
+        }
+        let checked = check(client).await;
+        checked.inspect_err(|_| self.is_suspect.store(true, Ordering::Relaxed))
+    }
+
+    /// Returns whether the cluster's API groups are known to be those of the last call.
+    pub(super) async fn has_same_resources(&mut self, client: &Client) -> bool {
+        if self.has_no_etag {
+            return false;
+        }
+        let mut request = Request::new(Vec::new());
+        *request.uri_mut() = http::Uri::from_static("/apis");
+        let headers = request.headers_mut();
+        headers.insert(
+            header::ACCEPT,
+            HeaderValue::from_static(k8s_client::AGGREGATED_DISCOVERY),
+        );
+        headers.extend(self.etag.clone().map(|etag| (header::IF_NONE_MATCH, etag)));
+        match client.request_at_most(request, super::stream::PAGE_BYTES).await {
+            Ok(response) if response.status() == StatusCode::NOT_MODIFIED => return true,
+            Ok(response) if response.status().is_success() => {
+                self.etag = response.headers().get(header::ETAG).cloned();
+                self.has_no_etag = self.etag.is_none();
+            }
+            Ok(_) | Err(_) => self.is_suspect.store(true, Ordering::Relaxed),
+        }
+        false
+    }
+
+    /// Records that the discovery after [`Health::has_same_resources`] has failed.
+    pub(super) fn forget_resources(&mut self) {
+        self.etag = None;
+        self.is_suspect.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Asks for `/readyz`, or `/healthz` on an older server.
+pub(super) async fn check(client: &Client) -> Result<(), String> {
+    let checked = tokio::time::timeout(TIMEOUT, async {
+        match fetch(client, "/readyz").await {
+            Err(error) if error.is_not_found() => fetch(client, "/healthz").await,
+            answer => answer,
+        }
+    });
+    let answer = checked
+        .await
+        .map_err(|_| format!("no answer to the health check within {TIMEOUT:?}"))?;
+    answer.map(drop).map_err(describe)
+}

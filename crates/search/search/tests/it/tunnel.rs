@@ -1,0 +1,88 @@
+//! A member of the fleet behind a tunnel, which is not asked anything while nothing changes.
+
+use machinery::ApiResource;
+use search_api::{MANAGED_CLUSTERS, PEDIA_CLUSTERS};
+use serde_json::json;
+
+use crate::fleet::{CRDS, Fault, Host, Member, eventually};
+
+const STORED: &str = "resources/api/v1/configmaps";
+
+async fn register(host: &Host) {
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let crd = json!({"metadata": {"name": "managedclusters.clusters.clusternet.io"}, "spec": {
+        "group": MANAGED_CLUSTERS.group, "scope": "Namespaced", "names": {"plural": "managedclusters", "kind": "ManagedCluster"},
+        "versions": [{"name": MANAGED_CLUSTERS.version, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+    }});
+    let namespace =
+        json!({"metadata": {"name": "shop", "labels": {"clusters.clusternet.io/cluster-id": "id"}}});
+    let secret = json!({"metadata": {"name": "child-cluster-deployer"}, "data": {"token": "dG9rZW4="}});
+    let managed = json!({"metadata": {"name": "a"}, "spec": {"clusterId": "id"},
+        "status": {"useSocket": true, "readyz": true, "features": ["keepalive", "metered"]}});
+    let pedia = json!({"metadata": {"name": "a"}, "spec": {"managedCluster": {"namespace": "shop", "name": "a"},
+        "syncResources": [{"group": "", "resources": ["configmaps"]}]}});
+    for (resource, object) in [
+        (CRDS, crd),
+        (
+            ApiResource::cluster("", "v1", "namespaces", "Namespace"),
+            namespace,
+        ),
+        (ApiResource::namespaced("", "v1", "secrets", "Secret"), secret),
+        (MANAGED_CLUSTERS, managed),
+        (PEDIA_CLUSTERS, pedia),
+    ] {
+        host.plane
+            .create(&resource, resource.namespaced.then_some("shop"), &object)
+            .await;
+    }
+}
+
+fn count(server: &Member, text: &str) -> usize {
+    server
+        .requests
+        .lock()
+        .unwrap()
+        .iter()
+        .filter(|it| it.contains(text))
+        .count()
+}
+
+async fn await_requests(server: &Member, text: &str, more: usize) {
+    let expected = count(server, text) + more;
+    eventually(async || {
+        (count(server, text) >= expected)
+            .then_some(())
+            .ok_or(text.to_owned())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_member_is_checked_only_when_its_watches_or_its_agent_report_a_failure() {
+    let (mut host, member) = (Host::start().await, Member::start().await);
+    let hub = member.behind_hub(&mut host).await;
+    register(&host).await;
+    host.await_reason("a", "ResourcesSynced", "Synced").await;
+    let before = count(&member, "");
+    await_requests(&hub, "/managedclusters/a", 10).await;
+    member.put("web", "one", "x").await;
+    host.await_names(STORED, "a/web/one").await;
+    assert_eq!((count(&member, ""), count(&member, "Bookmarks")), (before, 0));
+
+    for (fault, reason) in [(Fault::Down, "NotReachable"), (Fault::None, "Healthy")] {
+        member.switch_to(member.plane(), fault);
+        host.await_reason("a", "ClusterHealthy", reason).await;
+    }
+    for status in [json!({"readyz": false}), json!({"readyz": true, "features": []})] {
+        host.plane
+            .patch(&MANAGED_CLUSTERS, Some("shop"), "a", &json!({"status": status}))
+            .await;
+        await_requests(&member, "/readyz", 5).await;
+    }
+    eventually(async || {
+        (count(&member, "Bookmarks") > 0)
+            .then_some(())
+            .ok_or("an older agent needs bookmarks".to_owned())
+    })
+    .await;
+}
