@@ -7,6 +7,8 @@ token: ""
 ca: ""
 # As KEY=VALUE. The cluster gets them when it first joins.
 labels: []
+# Saves traffic to the hub with longer intervals.
+metered: false
 
 # What the hub may do in the cluster, as the flags of `tombolo join`.
 allow: []

@@ -72,6 +72,7 @@ pub struct Agent<'a> {
     pub ca: Option<&'a str>,
     /// As `KEY=VALUE`.
     pub labels: &'a [String],
+    pub is_metered: bool,
     pub permissions: &'a MemberOptions,
     pub workloads: &'a Workloads,
 }
@@ -93,6 +94,10 @@ impl Agent<'_> {
                 [json!("--cluster-labels"), json!(self.labels.join(","))],
             );
         }
+        extend(
+            &mut container(&mut deployment)["args"],
+            self.is_metered.then(|| json!("--metered")),
+        );
         let mut objects = member(self.permissions);
         objects.extend([bootstrap_secret(self.token, self.ca), deployment]);
         self.workloads.configure(objects)
@@ -120,7 +125,7 @@ impl Agent<'_> {
         });
         let all = json!({
             "image": self.image, "name": self.name, "parentURL": self.hub_url, "token": self.token, "ca": self.ca, "labels": self.labels,
-            "allow": Vec::from_iter(allow), "allowAll": allow_all, "teams": team_roles.is_some(), "teamRoles": team_roles,
+            "allow": Vec::from_iter(allow), "allowAll": allow_all, "teams": team_roles.is_some(), "teamRoles": team_roles, "metered": self.is_metered,
             "replicas": replicas, "resources": resources, "nodeSelector": node_selector, "tolerations": tolerations, "imagePullSecrets": pull_secrets,
         });
         // Defaults are left out, so that they do not override another values file.

@@ -160,6 +160,9 @@ pub struct AgentArgs {
     /// The port that identifies the built-in predictor in the tunnel. Nothing listens on it.
     #[arg(long, default_value_t = 8080)]
     predictor_port: u16,
+    /// Save traffic to the hub with longer intervals. The annotation clusters.tombolo.io/metered of the ManagedCluster overrides it.
+    #[arg(long)]
+    metered: bool,
     /// Report resource usage from metrics.k8s.io.
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     use_metrics_server: bool,
@@ -192,7 +195,7 @@ pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(),
         name: names::AGENT,
         default_port: 10_650,
         client: client.clone(),
-        metrics: Box::new(move || metrics.render()),
+        metrics: Box::new(move || metrics.render() + &k8s_client::traffic_metrics()),
     };
     let member = MemberCluster {
         client,
@@ -204,6 +207,7 @@ pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(),
 
 impl AgentArgs {
     fn fill_from(&mut self, file: &JoinFile) {
+        self.metered |= file.is_metered;
         self.cluster_reg_parent_url
             .get_or_insert_with(|| file.parent_url.clone());
         self.cluster_reg_token.get_or_insert_with(|| file.token.clone());
@@ -277,6 +281,7 @@ pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Conf
         .promotion
         .prefixes
         .clone_from(&args.labels_aggregate_prefix);
+    config.is_metered = args.metered;
     config.use_metrics_server = args.use_metrics_server;
     // An empty environment variable counts as unset.
     let is_set = |text: &&String| !text.is_empty();

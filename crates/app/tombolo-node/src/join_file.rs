@@ -20,6 +20,7 @@ pub(crate) struct JoinFile {
     pub(crate) ca: Option<String>,
     pub(crate) name: Option<String>,
     pub(crate) labels: String,
+    pub(crate) is_metered: bool,
     /// All but the Deployment.
     objects: Vec<Value>,
 }
@@ -64,6 +65,7 @@ impl JoinFile {
                 "--cluster-reg-parent-url" => file.parent_url = value(),
                 "--cluster-reg-name" => file.name = Some(value()),
                 "--cluster-labels" => file.labels = value(),
+                "--metered" => file.is_metered = true,
                 "--cluster-reg-parent-ca" | "--v" => drop(value()),
                 _ => bail!("its Deployment has the argument {flag}: move that to the command line"),
             }

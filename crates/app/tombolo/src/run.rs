@@ -19,7 +19,7 @@ use tombolo_node::process::{self, shutdown_on_signal};
 
 use crate::args::{
     ClientCommand, Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, ImportAction, ImportArgs,
-    JoinArgs, LeaveArgs, MemberArgs, MetadataArgs, PlanArgs, RoleCommand, RoleName, RolloutAction,
+    JoinArgs, LeaveArgs, LogsArgs, MemberArgs, MetadataArgs, PlanArgs, RoleCommand, RoleName, RolloutAction,
     RolloutArgs, SimArgs, UpArgs,
 };
 use crate::output::{CommandOutput, OnWriteError};
@@ -173,6 +173,7 @@ fn on_write_error(command: &ClientCommand) -> OnWriteError {
         | ClientCommand::Crds(_) => OnWriteError::Stop,
         ClientCommand::Rollout(args) if args.action == RolloutAction::Status => OnWriteError::Stop,
         ClientCommand::Clusters(args) if args.command.is_none() => OnWriteError::Stop,
+        ClientCommand::Logs(args) if args.has_subscription() => OnWriteError::Stop,
         ClientCommand::Status(args) if args.watch => OnWriteError::Stop,
         ClientCommand::Join(args) if args.print_rights => OnWriteError::Stop,
         ClientCommand::Join(args) if args.node.host.edge => OnWriteError::Continue,
@@ -293,7 +294,7 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
         ClientCommand::Kubeconfig(args) => products::kubeconfig(args, out).await?,
         ClientCommand::Find(args) => products::find(args, out).await?,
         ClientCommand::Exec(args) => run_in_member("exec", args).await?,
-        ClientCommand::Logs(args) => run_in_member("logs", args).await?,
+        ClientCommand::Logs(args) => logs(args, out).await?,
         ClientCommand::PortForward(args) => run_in_member("port-forward", args).await?,
         ClientCommand::Version(args) => {
             cli::version(&hub(&args).await?, env!("CARGO_PKG_VERSION"), out).await?;
@@ -435,6 +436,21 @@ async fn leave(args: LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(), Fail
 }
 
 /// Runs kubectl, and exits with its code.
+async fn logs(args: LogsArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    if args.has_subscription() {
+        let options = args.options().map_err(cli::Error::Usage)?;
+        return Ok(cli::logs(&hub(&args.hub).await?, options, out).await?);
+    }
+    let missing = || cli::Error::Usage("name a --cluster before the pod, or a --subscription".to_owned());
+    let args = MemberArgs {
+        cluster: args.cluster.ok_or_else(missing)?,
+        kubectl: args.kubectl,
+        hub: args.hub,
+        words: args.words,
+    };
+    run_in_member("logs", args).await
+}
+
 async fn run_in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
     let kubectl_args = KubectlArgs::parse(verb, args.words)?;
     // Survive Ctrl-C, which ends kubectl, so that its temporary kubeconfig is deleted.
@@ -684,6 +700,7 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             token,
             ca,
             labels: &args.label,
+            is_metered: args.metered,
             permissions: &permissions,
             workloads: &(&args.workloads).into(),
         };

@@ -46,6 +46,8 @@ pub struct Config {
     pub token_lifetime: Option<Duration>,
     /// The interval between status reports. Default 3 min, at least 1 s.
     pub report_interval: Duration,
+    /// Use longer intervals on the link to the hub, unless the ManagedCluster's annotation says otherwise.
+    pub is_metered: bool,
     /// The interval between samples of the member's state. Default 20 s, at least 1 s.
     pub collect_interval: Duration,
     /// Take pod counts and usage from the metrics API. Default off: pods are counted by a watch, usage is left out.
@@ -209,6 +211,7 @@ impl Config {
             ),
             token_lifetime: Some(Duration::from_hours(30 * 24)),
             report_interval: Duration::from_mins(3),
+            is_metered: false,
             collect_interval: Duration::from_secs(20),
             use_metrics_server: false,
             promotion: LabelPromotion::default(),

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::error::chain;
+use crate::metered::{self, Metered};
 
 /// The requested token lifetime.
 const TOKEN_SECONDS: i64 = 24 * 3_600;
@@ -25,6 +26,7 @@ const RESYNC_PERIOD: Duration = Duration::from_mins(10);
 /// Publishes the credential for one session.
 pub(crate) struct Publisher {
     pub(crate) config: Arc<Config>,
+    pub(crate) metered: Metered,
     pub(crate) env: Env,
     pub(crate) member: Client,
     pub(crate) hub: Client,
@@ -59,9 +61,14 @@ impl Publisher {
         loop {
             let result = async {
                 let token = self.current(cached.as_ref()).await?;
+                let period = if *self.metered.borrow() {
+                    metered::POLL_INTERVAL
+                } else {
+                    RESYNC_PERIOD
+                };
                 let is_published = published
                     .as_ref()
-                    .is_some_and(|(at, last)| *last == token && at.elapsed() < RESYNC_PERIOD);
+                    .is_some_and(|(at, last)| *last == token && at.elapsed() < period);
                 if !is_published {
                     self.publish(&token).await?;
                     published = Some((Instant::now(), token.clone()));

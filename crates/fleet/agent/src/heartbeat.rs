@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clock::{Backoff, Env};
 use fleet_api::clusters::ManagedCluster;
-use fleet_api::{clusters, kubernetes, labels, teams};
+use fleet_api::{clusters, kubernetes, labels, proxies, teams};
 use http::Request;
 use k8s_client::{Cache, Client, ListOptions, ObjectKey, Patch};
 use machinery::meta;
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::error::chain;
 use crate::informers::Informers;
+use crate::metered::{self, Metered};
 use crate::payloads;
 use crate::report::{self, Cidrs, Health, Snapshot, Usage};
 use crate::sealing_key;
@@ -50,6 +51,7 @@ pub(crate) struct Heartbeat {
     pub(crate) clusters: Cache,
     /// The cluster's keys. The first is reported to the hub.
     pub(crate) ring: Arc<KeyRing>,
+    pub(crate) metered: Metered,
     /// Logs only once that the hub rejects the promoted labels.
     pub(crate) label_warning: Once,
 }
@@ -68,14 +70,18 @@ impl Heartbeat {
         }
         let mut cidrs = Cidrs::default();
         let mut features = Vec::new();
-        let mut has_teams = false;
+        let (mut has_teams, mut is_metered) = (false, false);
         let mut last: Option<(Instant, Value)> = None;
         let mut unauthorized = 0;
         let mut backoff = Backoff::new(Duration::from_secs(1), self.config.collect_interval);
         loop {
+            // The hub must learn of a longer interval before it applies.
+            if *self.metered.borrow() != is_metered {
+                (is_metered, last) = (!is_metered, None);
+            }
             let due = last
                 .as_ref()
-                .is_none_or(|(at, _)| at.elapsed() >= self.config.report_interval);
+                .is_none_or(|(at, _)| at.elapsed() >= self.interval());
             if due && (cidrs.cluster.is_none() || cidrs.service.is_none()) {
                 cidrs = self.find_cidrs().await;
             }
@@ -98,7 +104,8 @@ impl Heartbeat {
                 features
                     .iter()
                     .copied()
-                    .filter(|it| has_teams || *it != teams::FEATURE),
+                    .filter(|it| has_teams || *it != teams::FEATURE)
+                    .chain(is_metered.then_some(proxies::METERED_FEATURE)),
             );
             let sample = self.sample().await;
             let changed = last
@@ -129,6 +136,15 @@ impl Heartbeat {
             }
             tokio::time::sleep(delay).await;
         }
+    }
+
+    fn interval(&self) -> Duration {
+        let shortest = if *self.metered.borrow() {
+            metered::REPORT_INTERVAL
+        } else {
+            Duration::ZERO
+        };
+        self.config.report_interval.max(shortest)
     }
 
     /// The pods, if they are counted by a watch.
@@ -275,6 +291,7 @@ impl Heartbeat {
         let key = ObjectKey::from_object(cluster);
         let snapshot = Snapshot {
             now: self.env.now(),
+            interval: self.interval(),
             version: &sample.version,
             nodes: &sample.nodes,
             health: sample.health,
@@ -284,10 +301,13 @@ impl Heartbeat {
             encryption_key: self.ring.public().map(|key| key.to_string()),
             conditions: ManagedCluster::view(cluster).status().conditions().as_slice(),
         };
-        let patch = json!({
-            "metadata": {"resourceVersion": meta::resource_version(cluster)},
-            "status": report::status(&self.config, &snapshot),
-        });
+        let mut status = report::status(&self.config, &snapshot);
+        // The precondition guarantees that the fields which are left out still have these values.
+        if let Some(fields) = status.as_object_mut() {
+            fields.retain(|field, value| cluster["status"][field] != *value);
+        }
+        let patch =
+            json!({"metadata": {"resourceVersion": meta::resource_version(cluster)}, "status": status});
         self.patch(&key, Some("status"), &patch).await?;
         let promotion = &self.config.promotion;
         let promoted = report::promote(&sample.nodes, &promotion.prefixes, promotion.threshold);
@@ -313,8 +333,10 @@ impl Heartbeat {
         subresource: Option<&str>,
         patch: &Value,
     ) -> Result<(), k8s_client::Error> {
-        let response = self
-            .hub
+        // The watch delivers the whole object.
+        self.hub
+            .clone()
+            .with_metadata_responses()
             .patch(
                 &clusters::MANAGED_CLUSTERS,
                 key.namespace(),
@@ -324,7 +346,6 @@ impl Heartbeat {
                 patch,
             )
             .await?;
-        self.clusters.put(response);
         Ok(())
     }
 }

@@ -44,7 +44,7 @@ impl HttpsHub {
 
 impl HubConnector for HttpsHub {
     fn connect(&self, credential: &Credential) -> Result<Client, k8s_client::Error> {
-        Client::from_token(&self.connection(credential))
+        Client::from_token(&self.connection(credential)).map(Client::with_long_watches)
     }
 
     fn connect_pinned(&self, credential: &Credential) -> Option<Client> {

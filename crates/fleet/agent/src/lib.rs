@@ -18,6 +18,7 @@ mod hub;
 pub mod identity;
 mod informers;
 mod leave;
+mod metered;
 mod metrics;
 mod payloads;
 mod predictor;

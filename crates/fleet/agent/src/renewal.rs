@@ -10,10 +10,12 @@ use std::time::Duration;
 use clock::Env;
 use fleet_api::{clusters, names};
 use k8s_client::Client;
+use tokio::time::Instant;
 
 use crate::error::chain;
 use crate::exchange::{self, Claims};
 use crate::hub::HubConnector;
+use crate::metered::{self, Metered};
 use crate::registration::{self, Decision, Membership};
 
 /// The interval between reads of the registration request, plus up to 50% jitter.
@@ -27,14 +29,19 @@ pub(crate) async fn await_renewal(
     cluster_id: &str,
     current: &Membership,
     lifetime: Option<Duration>,
+    metered: &Metered,
     env: &Env,
 ) -> Membership {
+    let mut checked: Option<Instant> = None;
     loop {
-        match check(hub, connector, cluster_id, current).await {
-            Ok(Some(membership)) => return membership,
-            Ok(None) => {}
-            Err(error) => {
-                tracing::debug!(cluster = %cluster_id, error = %chain(&error), "cannot check for a new credential");
+        let is_due = !*metered.borrow() || checked.is_none_or(|at| at.elapsed() >= metered::POLL_INTERVAL);
+        if is_due {
+            match check(hub, connector, cluster_id, current).await {
+                Ok(Some(membership)) => return membership,
+                Ok(None) => checked = Some(Instant::now()),
+                Err(error) => {
+                    tracing::debug!(cluster = %cluster_id, error = %chain(&error), "cannot check for a new credential");
+                }
             }
         }
         let jitter = u32::try_from(env.random_u64() % 500).expect("below 500");

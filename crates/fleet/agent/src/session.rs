@@ -23,7 +23,7 @@ use crate::informers::Informers;
 use crate::predictor::Predictor;
 use crate::registration::Membership;
 use crate::run::MemberCluster;
-use crate::{demand, payloads, renewal, sealing_key, tunnel};
+use crate::{demand, metered, payloads, renewal, sealing_key, tunnel};
 
 /// How long reconciles in progress may take after the session ends.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
@@ -67,6 +67,7 @@ impl Session {
             .map_err(Error::context("connect to the hub"))?
             .with_user_agent(names::AGENT);
         let own_cluster = watch_own_cluster(&hub, &membership.namespace, &cluster_id);
+        let (metered_tx, metered) = watch::channel(config.is_metered);
         let built_in = config.built_in_predictor();
         let informers = Arc::new(Informers::new(member.clone(), built_in.is_some()));
         let ring = sealing_key::ring(&member, &config.namespace, &env).await;
@@ -80,9 +81,11 @@ impl Session {
             cluster_id: cluster_id.clone(),
             clusters: own_cluster.clone(),
             ring: ring.clone(),
+            metered: metered.clone(),
             label_warning: Once::new(),
         };
         let publisher = Publisher {
+            metered: metered.clone(),
             config: config.clone(),
             env: env.clone(),
             member: member.clone(),
@@ -125,7 +128,15 @@ impl Session {
             env: env.clone(),
         };
         let lifetime = config.token_lifetime;
-        let renewed = renewal::await_renewal(&hub, &*connector, &cluster_id, &membership, lifetime, &env);
+        let renewed = renewal::await_renewal(
+            &hub,
+            &*connector,
+            &cluster_id,
+            &membership,
+            lifetime,
+            &metered,
+            &env,
+        );
         let dialer: Arc<dyn Dialer> = match built_in {
             Some(address) => Arc::new(Predictor::new(informers, address, dialer, config.metrics.clone())),
             None => dialer,
@@ -135,12 +146,16 @@ impl Session {
                 return session_stop.cancelled().await;
             }
             let (credential, client) = (&membership.credential, member.clone());
-            let (member, env, stop) = (
-                MemberCluster { client, dialer },
+            let member = MemberCluster { client, dialer };
+            let running = tunnel::run(
+                &config,
+                &cluster_id,
+                &*connector,
+                credential,
+                member,
                 env.clone(),
-                session_stop.clone(),
+                metered.clone(),
             );
-            let running = tunnel::run(&config, &cluster_id, &*connector, credential, member, env, stop);
             if let Err(error) = running.await {
                 tracing::error!(error = %chain(&error), "no tunnel to the hub");
                 session_stop.cancelled().await;
@@ -162,6 +177,7 @@ impl Session {
             reason = heartbeat.run() => Ok(SessionEnd::Deregistered(reason)),
             membership = renewed => Ok(SessionEnd::Renewed(membership)),
             _ = &mut deploying => Ok(SessionEnd::Stopped),
+            () = metered::follow(&own_cluster, &metered_tx) => Ok(SessionEnd::Stopped),
             () = publisher.run() => Ok(SessionEnd::Stopped),
             () = tunnel => Ok(SessionEnd::Stopped),
             () = exports.run(config.gates.exports(), &session_stop) => Ok(SessionEnd::Stopped),

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use clock::Env;
 use fleet_api::{kubernetes, names};
-use k8s_client::CancellationToken;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -82,9 +81,8 @@ impl Standby<'_> {
             return Ok(());
         };
         tracing::info!(cluster = %cluster_id, "the leader is not renewing its Lease; opening the tunnel from this replica");
-        // Dropping the future closes the tunnel.
-        let (env, stop) = (self.env.clone(), CancellationToken::new());
+        let (env, metered) = (self.env.clone(), watch::channel(config.is_metered).1);
         let (connector, credential) = (&**self.connector, &membership.credential);
-        tunnel::run(config, cluster_id, connector, credential, member, env, stop).await
+        tunnel::run(config, cluster_id, connector, credential, member, env, metered).await
     }
 }

@@ -15,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::Config;
 use crate::error::{Error, chain};
 use crate::hub::{Credential, HubConnector};
+use crate::metered::{self, Metered};
 use crate::run::MemberCluster;
 
 /// A dialer that can be shared.
@@ -110,7 +111,7 @@ fn addresses(object: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Keeps the tunnel open until `shutdown`.
+/// Keeps the tunnel open until the future is dropped. It reconnects when `metered` changes.
 pub(crate) async fn run(
     config: &Config,
     cluster_id: &str,
@@ -118,7 +119,7 @@ pub(crate) async fn run(
     credential: &Credential,
     member: MemberCluster,
     env: Env,
-    shutdown: CancellationToken,
+    mut metered: Metered,
 ) -> Result<(), Error> {
     let sockets = connector.tunnel(credential).map_err(Error::Tunnel)?;
     let client = ClientConfig {
@@ -126,10 +127,29 @@ pub(crate) async fn run(
         ..ClientConfig::new(url(&config.hub_url, cluster_id), cluster_id)
     };
     let dialer = Arc::new(Targets::new(config, member.client, member.dialer));
-    // Use a separate task. Otherwise every tunnel message would poll all of the session's futures and wait for them.
-    let task = AbortOnDropHandle::new(tokio::spawn(run_client(client, sockets, dialer, env, shutdown)));
-    let result = task.await.map_err(|error| Error::Tunnel(error.into()))?;
-    result.map_err(|error| Error::Tunnel(error.into()))
+    loop {
+        let mut client = client.clone();
+        if *metered.borrow_and_update() {
+            client.limits.ping_every = metered::PING_INTERVAL;
+        }
+        let running = run_client(
+            client,
+            sockets.clone(),
+            dialer.clone(),
+            env.clone(),
+            CancellationToken::new(),
+        );
+        // Use a separate task. Otherwise every tunnel message would poll all of the session's futures and wait for them.
+        let task = AbortOnDropHandle::new(tokio::spawn(running));
+        tokio::select! {
+            biased;
+            Ok(()) = metered.changed() => {}
+            joined = task => {
+                let result = joined.map_err(|error| Error::Tunnel(error.into()))?;
+                return result.map_err(|error| Error::Tunnel(error.into()));
+            }
+        }
+    }
 }
 
 fn bearer(token: &str) -> ::tunnel::client::HeaderProvider {

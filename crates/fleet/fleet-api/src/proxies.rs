@@ -12,6 +12,12 @@ pub const PAYLOAD_BATCHES: &str = "sockets/payloadbatches";
 pub const DEMAND: &str = "sockets/demand";
 /// In `ManagedCluster.status.features`: the agent reads [`DEMAND`] before it deletes anything.
 pub const DEMAND_FEATURE: &str = "demand";
+/// In `ManagedCluster.status.features`: the agent detects a dead connection to its API server even if nothing is sent on it.
+pub const KEEPALIVE_FEATURE: &str = "keepalive";
+/// In `ManagedCluster.status.features`: the agent uses the longer intervals of a metered link.
+pub const METERED_FEATURE: &str = "metered";
+/// `true` or `false` on a ManagedCluster. It overrides the agent's `--metered`.
+pub const METERED_ANNOTATION: &str = "clusters.tombolo.io/metered";
 pub const SOCKETS: ApiResource = ApiResource::cluster(GROUP, VERSION, "sockets", "Socket");
 
 /// Returns the path on the hub below which a member's API server sees the caller's own identity.

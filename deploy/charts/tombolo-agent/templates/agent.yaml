@@ -411,6 +411,9 @@ spec:
             {{- if .Values.labels }}
             - {{ join "," .Values.labels | toJson }}
             {{- end }}
+            {{- if .Values.metered }}
+            - "--metered"
+            {{- end }}
             {{- range .Values.args }}
             - {{ toJson . }}
             {{- end }}

@@ -101,7 +101,7 @@ fn console([client_secret, issuer_ca, tls_secret]: [bool; 3]) -> Vec<Value> {
     hub.objects().into_iter().map(for_helm).collect()
 }
 
-fn agent([replicas, ca, labels, allow_all, teams]: [bool; 5]) -> Vec<Value> {
+fn agent([replicas, ca, labels, allow_all, teams, is_metered]: [bool; 6]) -> Vec<Value> {
     let team_roles = teams.then(|| vec!["{{ range .Values.teamRoles }}".into()]);
     let mut permissions = MemberOptions {
         allow_all,
@@ -120,6 +120,7 @@ fn agent([replicas, ca, labels, allow_all, teams]: [bool; 5]) -> Vec<Value> {
         token: "",
         ca: ca.then_some(""),
         labels: &Vec::from_iter(labels.then(|| r#"{{ join "," .Values.labels }}"#.to_owned())),
+        is_metered,
         permissions: &permissions,
         workloads: &workloads(replicas),
     };
@@ -277,12 +278,13 @@ fn the_charts_are_current() {
             ".Values.labels",
             ".Values.allowAll",
             ".Values.teams",
+            ".Values.metered",
         ],
         agent,
     );
     check(
         "tombolo-agent/templates/agent.yaml",
-        &[HEADER, &body, &adoption_guards(&agent([false; 5]))].concat(),
+        &[HEADER, &body, &adoption_guards(&agent([false; 6]))].concat(),
     );
     for (name, description) in [
         ("tombolo", "Tombolo's hub, search and node pools"),

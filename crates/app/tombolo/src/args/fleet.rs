@@ -521,6 +521,9 @@ pub(crate) struct JoinArgs {
     /// Another ClusterRole that a Team's memberRole may name; may be repeated.
     #[arg(long, value_name = "NAME", requires = "teams")]
     pub(crate) team_role: Vec<String>,
+    /// Save traffic between the cluster and the hub with longer intervals.
+    #[arg(long, conflicts_with_all = ["edge", "print_rights"])]
+    pub(crate) metered: bool,
     /// Print the values of the chart tombolo-agent instead of manifests.
     #[arg(long, requires = "image", conflicts_with_all = ["edge", "print_rights"])]
     pub(crate) helm_values: bool,

@@ -31,6 +31,8 @@ pub struct Usage {
 #[derive(Debug, Clone)]
 pub struct Snapshot<'a> {
     pub now: Timestamp,
+    /// The time until the next report, at the latest.
+    pub interval: std::time::Duration,
     /// The response of `/version`.
     pub version: &'a Value,
     pub nodes: &'a [Arc<Value>],
@@ -50,6 +52,7 @@ pub struct Snapshot<'a> {
 pub fn status(config: &Config, snapshot: &Snapshot<'_>) -> Value {
     let Snapshot {
         now,
+        interval,
         version,
         nodes: all_nodes,
         health,
@@ -80,7 +83,7 @@ pub fn status(config: &Config, snapshot: &Snapshot<'_>) -> Value {
         "allocatable": nodes::sums(all_nodes, "allocatable"),
         "capacity": nodes::sums(all_nodes, "capacity"),
         "nodeStatistics": nodes::statistics(all_nodes),
-        "heartbeatFrequencySeconds": config.report_interval.as_secs(),
+        "heartbeatFrequencySeconds": interval.as_secs(),
         "predictorEnabled": config.gates.predictor,
         "predictorAddress": config.predictor_address(),
         "features": features,
@@ -141,6 +144,7 @@ mod tests {
         let node = Arc::new(json!({"status": {"capacity": {"cpu": "2"}, "allocatable": {"cpu": "1"}}}));
         let snapshot = Snapshot {
             now: "2026-01-01T00:00:00.5Z".parse().unwrap(),
+            interval: std::time::Duration::from_mins(3),
             version: &json!({"gitVersion": "v1.34.0", "platform": "linux/amd64"}),
             nodes: &[node],
             health: Health {

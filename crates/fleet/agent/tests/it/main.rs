@@ -12,6 +12,7 @@ mod harness;
 mod jobs;
 mod leaving;
 mod member;
+mod metered;
 mod orphans;
 mod ownership;
 mod registering;
