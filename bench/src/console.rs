@@ -37,7 +37,7 @@ const CHANGES: usize = 10;
 /// After this long the console shows an unavailable application as broken.
 const SETTLING: Duration = Duration::from_secs(30);
 /// Title, path, and what a complete page has in it.
-const PAGES: [(&str, &str, &str); 8] = [
+const PAGES: [(&str, &str, &str); 9] = [
     ("overview", "/", "default/all"),
     ("cluster", "/clusters/member-7", "default/all"),
     (
@@ -61,6 +61,11 @@ const PAGES: [(&str, &str, &str); 8] = [
         "pod",
         "/object?cluster=c3&apiVersion=v1&kind=Pod&namespace=ns-7&name=pod-7",
         "log4j",
+    ),
+    (
+        "logs of the application in all members",
+        "/logs?application=default/all",
+        "There are more",
     ),
 ];
 

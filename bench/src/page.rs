@@ -47,6 +47,11 @@ fn each_benchmark_replaces_only_its_own_section() {
             "pairs kubernetes",
             "pairs etcd",
             "console users",
+            "traffic node",
+            "traffic member",
+            "traffic regions",
+            "traffic failover",
+            "traffic dock",
         ])
     {
         page = replace(&page, command, "REPLACED\n").expect(command);

@@ -117,6 +117,7 @@ fn planning() -> anyhow::Result<f64> {
         addresses: Vec::new(),
         lan_mtu: 1500,
         uplink_mtu: 1500,
+        path_mtus: [].into(),
     };
     let settings = raven_plan::Settings {
         node: "n0-1".into(),

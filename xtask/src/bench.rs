@@ -5,6 +5,9 @@ use std::process::Command;
 use crate::{realkube, shell};
 
 pub(crate) fn run(names: &[&str]) -> anyhow::Result<()> {
+    if let ["traffic", parts @ ..] = names {
+        return crate::test::traffic_bench(parts);
+    }
     let directory =
         realkube::build(&[&realkube::CLUSTER[..], &["oidc-provider", "kustomize", "helm4"]].concat())?;
     // Together, so that what both depend on is built once.

@@ -65,8 +65,9 @@ const NEWEST_TESTS: [&str; 8] = [
 
 const OLDEST_TESTS: [&str; 2] = ["real_kubernetes::", "edge::first_steps::"];
 
-/// The end-to-end tests of [`versions`], `bench helm`, `applications` and `tests/e2e/skew.sh`, which supply their inputs.
-const OTHER_COMMANDS_TESTS: [&str; 4] = [
+/// The end-to-end tests of [`versions`], `bench helm`, `bench traffic`, `applications` and `tests/e2e/skew.sh`, which supply their inputs.
+const OTHER_COMMANDS_TESTS: [&str; 5] = [
+    "traffic_bench::",
     "versions::",
     "charts_bench::",
     "delivery::other_peoples_applications",
@@ -222,6 +223,20 @@ pub(crate) fn helm_bench() -> anyhow::Result<()> {
             .env("TOMBOLO_BENCH_HELM", "1")
             .env("TOMBOLO_BINARY", shell::target().join("optimized/tombolo")),
     )
+}
+
+/// Counts the bytes on a site's link, for all parts at once or for the named ones. The test build sends the same bytes.
+pub(crate) fn traffic_bench(parts: &[&str]) -> anyhow::Result<()> {
+    const PARTS: [&str; 4] = ["node", "member", "regions", "dock"];
+    if let Some(unknown) = parts.iter().find(|it| !PARTS.contains(it)) {
+        anyhow::bail!("unknown part {unknown:?}: the parts are {}", PARTS.join(", "));
+    }
+    build()?;
+    let directory = realkube::build(&[&realkube::CLUSTER[..], &["kubelet"]].concat())?;
+    let parts = if parts.is_empty() { &PARTS } else { parts };
+    let mut command = end_to_end(&directory, &["--test", "end_to_end"]);
+    command.args(parts.iter().map(|it| format!("traffic_bench::{it}::")));
+    shell::run(command.env("RUST_TEST_THREADS", PARTS.len().to_string()))
 }
 
 /// Builds both programs with the whole workspace's features, so that they share the build of `cargo test`.

@@ -37,6 +37,7 @@ mod systemd;
 mod teams;
 mod templates;
 mod templates_endpoint;
+mod traffic_bench;
 mod versions;
 mod webhooks;
 mod whole;

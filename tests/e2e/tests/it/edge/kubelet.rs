@@ -176,7 +176,7 @@ impl<'a> Machine<'a> {
 }
 
 /// Installs the edge product, runs the pool controllers, and creates the autonomous pool `a`, which has no leader.
-fn start_pools(site: &Site, admin: &Kubectl, plane: &ControlPlane) -> Process {
+pub(crate) fn start_pools(site: &Site, admin: &Kubectl, plane: &ControlPlane) -> Process {
     let manifests = tombolo(&site.bench, &["install", "--components=edge"])
         .output()
         .unwrap();

@@ -3,7 +3,7 @@
 mod certificates;
 mod clients;
 mod first_steps;
-mod kubelet;
+pub(crate) mod kubelet;
 mod process;
 
 use std::process::Command;
