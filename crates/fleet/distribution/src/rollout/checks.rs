@@ -18,6 +18,8 @@ use super::spec::{SpecError, duration};
 pub const INTERVAL: Duration = Duration::from_secs(5);
 /// Search dates a change by when it stored it, which is a little after it happened.
 const SEARCH_LAG: Duration = Duration::from_secs(2);
+/// For this long after a wave starts, an incomplete answer is reported as a wait and not as an error.
+const START_UP: Duration = Duration::from_mins(2);
 
 /// Checks the syntax of a query. The fleet does not know it, so the program supplies this.
 pub type QuerySyntax = fn(&str) -> Result<(), String>;
@@ -201,7 +203,11 @@ impl Reconciler<'_> {
         };
         let state = &mut self.state.waves[wave];
         let (query, name) = (&request.query, &state.name);
-        self.check_problem = Some(format!("the check {query:?} holds wave {name}: {problem}"));
+        if state.started.is_some_and(|it| self.view.now - START_UP < it) {
+            self.waiting_for = Some(format!("the check {query:?}: {problem}"));
+        } else {
+            self.check_problem = Some(format!("the check {query:?} holds wave {name}: {problem}"));
+        }
         // A new fleet gets its first version before search has a history, so the success time starts over.
         if self.state.stable.is_none() {
             state.checked_since = Some(answer.time.max(request.since));
@@ -225,7 +231,7 @@ impl Reconciler<'_> {
         let has_passed = self.spec.waves[wave].checks.is_empty()
             || self.checked_until.get(&wave) >= Some(&self.end_of_checks(wave));
         if !has_passed {
-            self.waiting_for = Some("its checks".to_owned());
+            self.waiting_for.get_or_insert_with(|| "its checks".to_owned());
         }
         has_passed
     }

@@ -383,7 +383,7 @@ impl Reconciler<'_> {
         // A cluster stays `Ready` for three missed heartbeats, so only a new one proves that it survived the success
         // time.
         updated_members.retain(|it| !self.members[*it].has_new_heartbeat());
-        if !updated_members.is_empty() {
+        if !updated_members.is_empty() && self.waiting_for.is_none() {
             self.waiting_for = Some(format!("the next heartbeat of {}", self.names(&updated_members)));
         }
         updated_members.is_empty() && self.has_passed_checks(index)

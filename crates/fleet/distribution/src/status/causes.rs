@@ -15,6 +15,22 @@ const MAX_CAUSES: usize = 5;
 const EXAMPLES: usize = 3;
 /// The maximum length of a cause, in characters.
 const MAX_CAUSE_LENGTH: usize = 500;
+/// The size from which further errors of one cluster are only counted, in bytes.
+const MAX_JOINED_BYTES: usize = 3_000;
+
+/// Truncates each of the errors that a cluster has joined, so that a long one does not hide the next. Each starts with
+/// the kind of its object.
+fn shorten(text: &str) -> String {
+    let ends = text.match_indices("; ").map(|(at, _)| at);
+    let ends = ends.filter(|at| text[at + 2..].starts_with(|it: char| it.is_ascii_uppercase()));
+    let mut start = 0;
+    let errors = ends.chain([text.len()]).map(|end| {
+        let error = &text[std::mem::replace(&mut start, end + 2)..end];
+        let cut = error.char_indices().nth(MAX_CAUSE_LENGTH);
+        cut.map_or_else(|| error.to_owned(), |(at, _)| format!("{}…", &error[..at]))
+    });
+    cause::join_within(&Vec::from_iter(errors), MAX_JOINED_BYTES)
+}
 
 /// Clusters grouped by the text of their cause, in binding order.
 #[derive(Debug, Default)]
@@ -30,8 +46,8 @@ impl Causes {
     /// Records a problem in a cluster.
     pub fn add(&mut self, cause: &(impl ToString + ?Sized), cluster: &str) {
         let mut text = cause.to_string();
-        if let Some((end, _)) = text.char_indices().nth(MAX_CAUSE_LENGTH) {
-            text.replace_range(end.., "…");
+        if text.len() > MAX_CAUSE_LENGTH {
+            text = shorten(&text);
         }
         if text.contains(char::is_control) {
             text = text.replace(char::is_control, " ");

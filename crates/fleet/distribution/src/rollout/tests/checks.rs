@@ -67,6 +67,8 @@ fn an_incomplete_answer_holds_the_wave_and_a_tolerated_failure_is_remembered() {
     let mut fleet = updated(0, 1);
     record(&mut fleet, ('a', "x", 10, false));
     fleet.search.1 = Some("b is not synchronized".to_owned());
+    fleet.converge();
+    assert!(fleet.condition("Progressing").starts_with("True WaveStarted"));
     fleet.pass_time(3_600);
     fleet.check("Progressing 1/2 2/3 a=2 b=2 c=1");
     assert!(
