@@ -77,7 +77,8 @@ pub async fn leave(
         writeln!(out, "{removed} removed")?;
     }
     for kept in &outcome.kept {
-        writeln!(out, "{kept} kept, no longer managed")?;
+        let (object, reason) = kept.split_at(kept.find(": ").unwrap_or(kept.len()));
+        writeln!(out, "{object} kept, no longer managed{reason}")?;
     }
     remaining.extend(outcome.remaining);
     if outcome.remains_on_hub {
