@@ -14,7 +14,7 @@ const CONTEXT_LINES: usize = 3;
 const MAX_LINES: usize = 2_000;
 const MAX_OBJECTS: usize = 200;
 
-fn without_bookkeeping(object: Option<&Value>) -> Option<Value> {
+pub(crate) fn without_bookkeeping(object: Option<&Value>) -> Option<Value> {
     let mut object = object?.clone();
     meta::ensure_annotations(&mut object)
         .retain(|key, _| ![LAST_APPLIED, KUBECTL_LAST_APPLIED].contains(&&**key));

@@ -6,6 +6,7 @@
 
 mod actions;
 mod diff;
+mod drift;
 mod oidc;
 mod origin;
 mod pages;

@@ -78,6 +78,16 @@ impl<T: Clone + Send + Sync + 'static> RefreshCache<T> {
         fresh.ok()?.ok()?.as_ref().map(|(value, _)| value.clone())
     }
 
+    /// Waits for the running load, or else for a new one.
+    pub(crate) async fn reload<F>(&self, key: String, load: impl FnOnce(Option<T>) -> F) -> Option<T>
+    where
+        F: Future<Output = T> + Send + 'static,
+    {
+        let mut value = self.refresh(key, Duration::ZERO, load);
+        value.changed().await.ok()?;
+        value.borrow().as_ref().map(|(value, _)| value.clone())
+    }
+
     /// Keeps a value however long it is unused.
     pub(crate) fn pin(&self, key: &str) {
         self.entries.locked().entry(key.to_owned()).or_default().is_pinned = true;

@@ -70,7 +70,10 @@ fn rbac() -> Vec<Value> {
         (
             "Role",
             Some(RESERVED_NAMESPACE),
-            json!([rule("", &["secrets"], &["list"])]),
+            json!([
+                rule("", &["secrets"], &["list"]),
+                rule(fleet_api::payloads::GROUP, &["payloads"], &["get"])
+            ]),
         ),
     ];
     let with_binding = |(kind, namespace, rules): (&str, Option<&str>, Value)| {

@@ -62,6 +62,9 @@ rules:
   - apiGroups: [""]
     resources: ["secrets"]
     verbs: ["list"]
+  - apiGroups: ["apps.tombolo.io"]
+    resources: ["payloads"]
+    verbs: ["get"]
 ---
 apiVersion: "rbac.authorization.k8s.io/v1"
 kind: "RoleBinding"

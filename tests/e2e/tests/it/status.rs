@@ -1,5 +1,6 @@
 //! `status`, `rollout undo` without a Rollout, `clusters` and `completion`, as a new user meets them on `tombolo up`.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 
@@ -147,6 +148,7 @@ fn a_broken_version_is_explained_and_rolled_back() {
 
     other_edits_are_revisions(&up);
     overrides_without_effect_are_shown(&up);
+    logs_span_clusters(&up);
 
     expect(&up, "delete -f app.yaml --subscription web", 0, &[]);
     wait_for("the history is deleted", PATIENCE, || {
@@ -161,6 +163,52 @@ fn a_broken_version_is_explained_and_rolled_back() {
     await_member(&up, "get namespace shop --ignore-not-found -o name", "");
     let log = up.process.output();
     assert!(!log.contains("WARN members"), "{log}");
+}
+
+fn logs_span_clusters(up: &Up) {
+    eventually(
+        up,
+        "logs --subscription web",
+        0,
+        &["[member-1/web-", "[member-2/web-"],
+    );
+    let one = eventually(
+        up,
+        "logs --tail -1 --subscription web deployment/web --cluster member-2",
+        0,
+        &["simulated"],
+    );
+    assert!(!one.contains("member-1"), "{one}");
+    expect(up, "logs --subscription web other", 1, &["no pod matches"]);
+    expect(up, "logs --subscription web --tail x", 2, &["--tail"]);
+    expect(up, "logs web", 2, &["--cluster"]);
+    expect(up, "find deployment/web", 0, &["member-1", "member-2"]);
+
+    let mut command = tombolo(&up.bench, &["logs", "--subscription=web", "--data-dir"]);
+    let follower = Process::start("logs", command.arg(up.data()).arg("-f"), up.folder.path());
+    let await_pods = |count| {
+        wait_for("a line of each pod", PATIENCE, || {
+            let output = follower.output();
+            (output.matches("simulated by").count() >= count)
+                .then(|| output.clone())
+                .ok_or(output)
+        })
+    };
+    await_pods(6);
+    expect(up, "scale deployment web -n shop --replicas 11", 0, &[]);
+    let output = await_pods(20);
+    let banners = Vec::from_iter(output.lines().filter(|it| it.contains("simulated by")));
+    assert_eq!(BTreeSet::from_iter(&banners).len(), banners.len(), "{output}");
+    let limited = eventually(
+        up,
+        "logs --subscription web",
+        0,
+        &["only 20 of the 22 containers"],
+    );
+    assert_eq!(
+        limited.matches("[member-1/").count(),
+        limited.matches("[member-2/").count()
+    );
 }
 
 fn overrides_without_effect_are_shown(up: &Up) {

@@ -65,7 +65,7 @@ pub(super) fn print(
     if let Some(search) = report.search {
         let lag = search
             .stale_since
-            .map(|it| format!(", up to {} behind", human_duration(now.duration_since(it))));
+            .map(|it| format!(", up to {} behind", age(it, now)));
         writeln!(
             out,
             "Search:        {}/{} in sync{}",
@@ -118,6 +118,11 @@ pub(super) fn print(
     Ok(())
 }
 
+/// The hub's clock may be ahead, and a condition may change while the report is read.
+fn age(since: Timestamp, now: Timestamp) -> String {
+    human_duration(now.duration_since(since.min(now)))
+}
+
 fn table(
     header: &[&str],
     rows: Vec<Vec<String>>,
@@ -140,7 +145,12 @@ fn row(it: &SubscriptionStatus) -> Vec<String> {
     let rollout = it.rollout.as_ref().map_or("-".to_owned(), |it| match &*it.phase {
         "" => "Pending".to_owned(),
         "Complete" | "RolledBack" => it.phase.clone(),
-        phase => format!("{phase}, wave {}, {} updated", it.wave, it.updated),
+        phase => format!(
+            "{}, wave {}, {} updated",
+            it.waiting.unwrap_or(phase),
+            it.wave,
+            it.updated
+        ),
     });
     let clusters = format!("{}/{}", it.available_clusters, it.clusters);
     vec![
@@ -157,12 +167,11 @@ fn row(it: &SubscriptionStatus) -> Vec<String> {
 
 fn problem(problem: &Problem, detail: Detail, now: Timestamp, out: &mut dyn Write) -> Result<(), Error> {
     let severity = match problem.severity {
+        _ if problem.in_progress => "IN PROGRESS",
         Severity::Error => "ERROR",
         Severity::Warning => "WARNING",
     };
-    let age = problem
-        .since
-        .map(|it| format!(" (for {})", human_duration(now.duration_since(it))));
+    let age = problem.since.map(|it| format!(" (for {})", age(it, now)));
     writeln!(
         out,
         "{severity}: {}{}",
@@ -170,15 +179,23 @@ fn problem(problem: &Problem, detail: Detail, now: Timestamp, out: &mut dyn Writ
         age.unwrap_or_default()
     )?;
     let pods: Vec<String> = problem.pods.iter().map(pod).collect();
-    for lines in [&problem.causes, &pods] {
-        let (shown, more) = detail.split(lines, MAX_CAUSES, "causes");
+    let hints = Vec::from_iter(
+        problem
+            .hints
+            .iter()
+            .map(|it| format!("{}: {}", it.purpose, it.command)),
+    );
+    for (lines, noun) in [
+        (&problem.causes, "causes"),
+        (&pods, "causes"),
+        (&hints, "commands"),
+    ] {
+        let (shown, more) = detail.split(lines, MAX_CAUSES, noun);
         for line in shown.iter().chain(&more) {
             writeln!(out, "  {}", sanitize(line))?;
         }
     }
-    for hint in &problem.hints {
-        writeln!(out, "  {}: {}", hint.purpose, sanitize(&hint.command))?;
-    }
+
     Ok(writeln!(out)?)
 }
 
@@ -229,7 +246,7 @@ mod tests {
                 "kind": "Subscription", "metadata": {"namespace": "default", "name": format!("app-{index}")},
                 "spec": {"feeds": [{"kind": "Namespace", "name": "shop"}]},
                 "status": {"bindingClusters": bound, "completedReleases": if index == 30 { 0 } else { 4_000 },
-                    "conditions": [{"type": "Available", "status": "False", "message": "why"}]},
+                    "conditions": [{"type": "Available", "status": "False", "message": "why", "lastTransitionTime": "1969-12-31T00:00:00Z"}]},
             }))
         };
         let snapshot = Snapshot {
@@ -259,6 +276,11 @@ mod tests {
             },
         );
         assert_eq!(wide.matches("\ndefault ").count(), 40);
+    }
+
+    #[test]
+    fn a_time_in_the_future_has_no_age() {
+        assert_eq!(age(Timestamp::MAX, Timestamp::UNIX_EPOCH), "0s");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod application;
 mod cluster;
 mod rollout;
+mod workload;
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use machinery::{ApiError, ApiResource, Reason};
 
 pub(crate) use self::application::buttons as application_buttons;
 pub(crate) use self::cluster::buttons as cluster_buttons;
+pub(crate) use self::workload::buttons as workload_buttons;
 use crate::pages::{Location, is_name};
 use crate::sessions::digest;
 use crate::source::{Source, command_error};
@@ -26,6 +28,10 @@ struct Plan<'a> {
     changes: Vec<Block>,
     /// A verb on a resource in a namespace, which decides whether the button is offered. The hub decides the write.
     permission: (&'static str, ApiResource, String),
+    /// The member that is asked for the permission in place of the hub.
+    member: Option<k8s_client::Client>,
+    /// The pages after cancelling and after confirming, unless both are [`page_of`] the action.
+    pages: Option<[String; 2]>,
     button: &'static str,
     /// `None` while input is missing or invalid. A preview drops it without polling it.
     write: Option<Write<'a>>,
@@ -44,6 +50,8 @@ impl<'a> Plan<'a> {
             permission: (verb, resource, namespace.to_owned()),
             button,
             write: None,
+            member: None,
+            pages: None,
         }
     }
 
@@ -97,6 +105,9 @@ async fn plan<'a>(source: &'a Arc<Source>, location: &'a Location) -> Result<Pla
             if is_name(namespace) && is_name(name) =>
         {
             match kind {
+                "clusters" if matches!(verb, "restart" | "delete-pod") => {
+                    workload::plan(source, (namespace, name), verb, location.object()).await
+                }
                 "clusters" => cluster::plan(source, (namespace, name), verb, location).await,
                 _ => application::plan(source, (namespace, name), verb, location).await,
             }
@@ -109,9 +120,14 @@ pub(crate) async fn preview(source: &Arc<Source>, uri: &Uri) -> Result<Page, Api
     let (location, back) = (Location::from_uri(uri), page_of(uri));
     let plan = plan(source, &location).await?;
     let (verb, resource, namespace) = &plan.permission;
-    let mut buttons = vec![Action::link("Cancel", back.to_owned())];
+    let cancel = plan.pages.as_ref().map_or(back, |it| &it[0]);
+    let mut buttons = vec![Action::link("Cancel", cancel.to_owned())];
+    let is_allowed = match &plan.member {
+        Some(member) => workload::can(member, &plan.permission).await?,
+        None => source.can(verb, resource, Some(namespace)).await?,
+    };
     let mut refusal = None;
-    if !source.can(verb, resource, Some(namespace)).await? {
+    if !is_allowed {
         let missing = format!(
             "It needs the verb {verb} on {} in the namespace {namespace}.",
             resource.plural
@@ -135,7 +151,8 @@ pub(crate) async fn preview(source: &Arc<Source>, uri: &Uri) -> Result<Page, Api
     })
 }
 
-pub(crate) async fn perform(source: &Arc<Source>, uri: &Uri) -> Result<(), ApiError> {
+/// Returns the page to show next.
+pub(crate) async fn perform(source: &Arc<Source>, uri: &Uri) -> Result<String, ApiError> {
     let location = Location::from_uri(uri);
     let plan = plan(source, &location).await?;
     if !["", &plan.digest()].contains(&location.get("seen")) {
@@ -146,5 +163,8 @@ pub(crate) async fn perform(source: &Arc<Source>, uri: &Uri) -> Result<(), ApiEr
     let write = plan
         .write
         .ok_or_else(|| ApiError::bad_request("the input is missing or not valid"))?;
-    write.await.map_err(command_error)
+    write.await.map_err(command_error)?;
+    Ok(plan
+        .pages
+        .map_or_else(|| page_of(uri).to_owned(), |[_, next]| next))
 }

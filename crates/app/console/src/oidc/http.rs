@@ -67,8 +67,11 @@ impl Http {
         }
     }
 
-    pub(super) async fn json(&self, url: &str) -> Result<Value, ApiError> {
-        let request = Request::get(url).body(Vec::new());
+    pub(super) async fn json(&self, url: &str, bearer: Option<&str>) -> Result<Value, ApiError> {
+        let request = bearer.iter().fold(Request::get(url), |request, it| {
+            request.header("authorization", format!("Bearer {it}"))
+        });
+        let request = request.body(Vec::new());
         let request = request.map_err(|error| unavailable(format!("{url:?}: {error}")))?;
         let response = self.send(request).await?;
         let document = serde_json::from_slice(response.body()).ok();
@@ -82,6 +85,22 @@ impl<'c> AsyncHttpClient<'c> for Http {
     type Future = BoxFuture<'c, Result<HttpResponse, ApiError>>;
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
-        Box::pin(self.send(request))
+        Box::pin(async { token_response(self.send(request).await?) })
     }
+}
+
+/// A failing provider has not judged the token, whatever its body says. `expires_in` is dropped: it is about the access
+/// token, and some providers send it as a string.
+fn token_response(mut response: HttpResponse) -> Result<HttpResponse, ApiError> {
+    if response.status().is_server_error() || response.status() == 429 {
+        return Err(unavailable(format!(
+            "the provider answered {}",
+            response.status()
+        )));
+    }
+    if let Ok(Value::Object(mut fields)) = serde_json::from_slice(response.body()) {
+        fields.remove("expires_in");
+        *response.body_mut() = Value::Object(fields).to_string().into();
+    }
+    Ok(response)
 }

@@ -2,14 +2,17 @@
 //! group. `oauth2` speaks the protocol, and ID tokens are verified and mapped to users as by the API server.
 
 mod http;
+#[cfg(test)]
+mod provider_tests;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use apiserver::authn::{Oidc, OidcConfig};
-use clock::Env;
+use clock::{Env, MutexExt as _};
 use jiff::{SignedDuration, Timestamp};
 use kube_http::UserInfo;
 use machinery::json::{strings, text};
@@ -38,6 +41,11 @@ const REFRESH: RefreshPolicy = RefreshPolicy {
     interval: Duration::from_secs(30),
     max_wait: Duration::from_secs(30),
 };
+/// After a refresh that failed.
+const RETRY: RefreshPolicy = RefreshPolicy {
+    interval: Duration::from_secs(3),
+    ..REFRESH
+};
 /// Each is a header of every request to the hub.
 const MAX_GROUPS: usize = 200;
 /// How long a refresh without a new ID token vouches for a user.
@@ -60,6 +68,8 @@ pub struct OidcSettings {
 pub(crate) struct Identity {
     pub(crate) name: String,
     pub(crate) groups: Vec<String>,
+    /// Whether the provider left the groups out and referred to another source, as Entra ID does above 200.
+    pub(crate) has_group_overage: bool,
 }
 
 impl Identity {
@@ -81,7 +91,18 @@ impl Identity {
         (is_usable(&user.name) && user.name != "clusternet").then_some(Self {
             name: user.name,
             groups,
+            has_group_overage: false,
         })
+    }
+
+    /// Explains a refusal by what the provider has sent.
+    pub(crate) fn describe(&self) -> String {
+        let groups = match &self.groups[..] {
+[] if self.has_group_overage => "no groups, because you are in too many for the provider's token (a group overage). Ask its administrator to send only the groups that are assigned to this application".to_owned(),
+[] => "no groups. If you expected some, ask the console's administrator to check the scopes, --oidc-groups-claim and --oidc-groups".to_owned(),
+groups => format!("the groups {}", groups.join(", ")),
+};
+        format!("You are signed in as {} with {groups}.", self.name)
     }
 }
 
@@ -115,6 +136,16 @@ struct Grant {
     expires: Timestamp,
     refresh_token: Option<RefreshToken>,
     auth_type: AuthType,
+    last_refresh: Refresh,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Refresh {
+    Succeeded,
+    /// The provider gave no verdict.
+    Failed,
+    /// Dex keeps one refresh token for each user, and has given it to a later sign-in.
+    Replaced,
 }
 
 /// The start of a sign-in. The browser keeps `state` and `verifier` until it returns.
@@ -132,6 +163,8 @@ pub(crate) struct Provider {
     /// Set once a sign-in got no refresh token. The standard ties `offline_access` to `prompt=consent` (Core 1.0,
     /// section 11), but most providers do not need it, and would then ask at every sign-in.
     needs_consent: AtomicBool,
+    /// The latest sign-in of each subject.
+    sign_ins: Mutex<BTreeMap<String, Weak<SignIn>>>,
     metadata: RefreshCache<Result<Arc<Value>, ApiError>>,
     env: Env,
 }
@@ -141,7 +174,7 @@ async fn discover(http: &Http, issuer: &str) -> Result<Value, ApiError> {
         "{}/.well-known/openid-configuration",
         issuer.trim_end_matches('/')
     );
-    let metadata = http.json(&url).await?;
+    let metadata = http.json(&url, None).await?;
     if metadata["issuer"] != issuer {
         return Err(unavailable(format!(
             "{url} names the issuer {}, not {issuer:?}",
@@ -185,7 +218,7 @@ impl Provider {
             let (http, issuer) = (key_client.clone(), issuer.clone());
             Box::pin(async move {
                 let keys = async {
-                    http.json(text(&discover(&http, &issuer).await?["jwks_uri"]))
+                    http.json(text(&discover(&http, &issuer).await?["jwks_uri"]), None)
                         .await
                 };
                 let log = |error: &ApiError| {
@@ -199,6 +232,7 @@ impl Provider {
             redirect_url: redirect_url.map_err(|error| unavailable(format!("{console}: {error}")))?,
             metadata: RefreshCache::default(),
             needs_consent: false.into(),
+            sign_ins: Mutex::default(),
             settings,
             http,
             verifier,
@@ -258,7 +292,13 @@ impl Provider {
         scopes.insert(0, "openid".to_owned());
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let mut request = client.authorize_url(CsrfToken::new_random);
-        if self.needs_consent.load(Ordering::Relaxed) && scopes.iter().any(|it| it == "offline_access") {
+        let has_offline_scope = scopes.iter().any(|it| it == "offline_access");
+        // Google has this parameter in place of that scope. Others ignore it (RFC 6749, section 3.1).
+        let has_access_type = !has_offline_scope && !is_offered(&"offline_access");
+        if has_access_type {
+            request = request.add_extra_param("access_type", "offline");
+        }
+        if self.needs_consent.load(Ordering::Relaxed) && (has_offline_scope || has_access_type) {
             request = request.add_extra_param("prompt", "consent");
         }
         let (url, state) = request
@@ -278,7 +318,7 @@ impl Provider {
         self: &Arc<Self>,
         code: &str,
         verifier: &str,
-    ) -> Result<Option<SignIn>, ApiError> {
+    ) -> Result<Option<Arc<SignIn>>, ApiError> {
         let (client, _) = self.client().await?;
         let mut auth_type = AuthType::BasicAuth;
         let tokens = loop {
@@ -298,7 +338,7 @@ impl Provider {
         };
         let id_token = tokens.extra_fields().id_token.as_deref();
         let id_token = id_token.ok_or_else(|| refused("the provider returned no ID token".to_owned()))?;
-        let (identity, claims) = self.verify(id_token).await?;
+        let (identity, claims) = self.verify(id_token, &tokens, &[]).await?;
         if claims["nonce"] != nonce(verifier) {
             return Err(refused("the ID token belongs to another sign-in".to_owned()));
         }
@@ -318,20 +358,76 @@ impl Provider {
             expires: expiry(&claims),
             refresh_token: tokens.refresh_token().cloned(),
             auth_type,
+            last_refresh: Refresh::Succeeded,
         };
-        Ok(Some(SignIn {
+        let sign_in = Arc::new(SignIn {
             provider: self.clone(),
             first,
             latest: RefreshCache::default(),
-        }))
+            successor: OnceLock::new(),
+        });
+        let mut sign_ins = self.sign_ins.locked();
+        sign_ins.retain(|_, it| it.strong_count() > 0);
+        let earlier = sign_ins.insert(sign_in.first.subject.clone(), Arc::downgrade(&sign_in));
+        if let Some(earlier) = earlier.and_then(|it| it.upgrade()) {
+            earlier.successor.get_or_init(|| sign_in.clone());
+        }
+        Ok(Some(sign_in))
     }
 
-    async fn verify(&self, id_token: &str) -> Result<(Identity, Value), ApiError> {
+    /// Reads a claim of groups from the UserInfo endpoint, if the provider has one.
+    async fn userinfo_groups(
+        &self,
+        tokens: &Tokens,
+        subject: &Value,
+        claim: &str,
+    ) -> Result<Vec<String>, ApiError> {
+        let (_, metadata) = self.client().await?;
+        let Some(url) = metadata["userinfo_endpoint"].as_str() else {
+            return Ok(Vec::new());
+        };
+        let info = self.http.json(url, Some(tokens.access_token().secret())).await?;
+        if info["sub"] != *subject {
+            return Err(refused(format!("{url} describes another user")));
+        }
+        let groups = strings(&info[claim]).chain(info[claim].as_str());
+        Ok(groups
+            .map(|it| format!("{}{it}", self.settings.tokens.groups_prefix))
+            .collect())
+    }
+
+    /// A failing UserInfo endpoint is an error only if it would take `known_groups` away.
+    async fn verify(
+        &self,
+        id_token: &str,
+        tokens: &Tokens,
+        known_groups: &[String],
+    ) -> Result<(Identity, Value), ApiError> {
         let verified = self.verifier.verify(id_token, self.env.now()).await;
-        let (user, claims) =
+        let (mut user, claims) =
             verified.map_err(|error| refused(format!("the ID token is refused: {}", Chain(&error))))?;
+        let missing = self
+            .settings
+            .tokens
+            .groups_claim
+            .as_ref()
+            .filter(|it| claims[it].is_null());
+        if let Some(claim) = missing {
+            match self.userinfo_groups(tokens, &claims["sub"], claim).await {
+                Ok(groups) => user.groups = groups,
+                Err(error) if known_groups.is_empty() => tracing::warn!(
+                    user = user.name,
+                    error = error.message,
+                    "cannot read a user's groups"
+                ),
+                Err(error) => return Err(error),
+            }
+        }
         let reserved = refused(format!("the user name {:?} is reserved or not valid", user.name));
-        let identity = Identity::new(user, &self.settings.groups).ok_or(reserved)?;
+        let identity = Identity {
+            has_group_overage: missing.is_some_and(|it| !claims["_claim_names"][it].is_null()),
+            ..Identity::new(user, &self.settings.groups).ok_or(reserved)?
+        };
         if identity.groups.len() > MAX_GROUPS {
             return Err(refused(format!(
                 "{} is in {} groups (limit {MAX_GROUPS}): select those that matter with the console's --oidc-groups",
@@ -365,22 +461,27 @@ impl Provider {
                     error = describe(&error),
                     "cannot refresh a session"
                 );
-                // Dex reports a revoked token as an invalid request.
-                let revoked = [
-                    BasicErrorResponseType::InvalidGrant,
-                    BasicErrorResponseType::InvalidRequest,
-                ];
-                let is_revoked =
-                    matches!(&error, RequestTokenError::ServerResponse(it) if revoked.contains(it.error()));
-                return (!is_revoked).then_some(grant);
+                let verdict = if let RequestTokenError::ServerResponse(it) = &error {
+                    Some(it.error())
+                } else {
+                    None
+                };
+                grant.last_refresh = match verdict {
+                    Some(BasicErrorResponseType::InvalidGrant) => return None,
+                    // Dex says this of a revoked token too.
+                    Some(BasicErrorResponseType::InvalidRequest) => Refresh::Replaced,
+                    Some(_) | None => Refresh::Failed,
+                };
+                return Some(grant);
             }
         };
+        grant.last_refresh = Refresh::Succeeded;
         grant.refresh_token = Some(tokens.refresh_token().cloned().unwrap_or(refresh_token));
         let Some(id_token) = &tokens.extra_fields().id_token else {
             grant.expires = self.env.now() + CONFIRMATION_LIFETIME;
             return Some(grant);
         };
-        match self.verify(id_token).await {
+        match self.verify(id_token, &tokens, &grant.identity.groups).await {
             Ok((_, claims)) if claims["sub"] != grant.subject => return None,
             Ok((identity, claims)) => (grant.identity, grant.expires) = (identity, expiry(&claims)),
             Err(error) => tracing::warn!(
@@ -410,21 +511,51 @@ pub(crate) struct SignIn {
     first: Grant,
     /// One refresh runs at a time and is never cancelled, because a refresh token may work only once.
     latest: RefreshCache<Option<Grant>>,
+    /// The next sign-in of the same user.
+    successor: OnceLock<Arc<Self>>,
 }
 
 impl SignIn {
     /// Returns the user with their current groups; `None` if the provider no longer vouches for them.
     pub(crate) async fn identity(self: &Arc<Self>) -> Option<Identity> {
-        let this = self.clone();
-        let load = |last: Option<Option<Grant>>| async move {
-            match last {
-                None => Some(this.first.clone()),
-                Some(grant) => this.provider.refresh(grant?).await,
+        let mut sign_in = self;
+        loop {
+            let grant = sign_in.grant().await?;
+            if grant.last_refresh != Refresh::Replaced {
+                return self.is_current(&grant).then_some(grant.identity);
             }
-        };
+            sign_in = sign_in.successor.get()?;
+        }
+    }
+
+    fn is_current(&self, grant: &Grant) -> bool {
+        grant.expires > self.provider.env.now()
+    }
+
+    async fn grant(self: &Arc<Self>) -> Option<Grant> {
+        let load = |last| self.clone().load(last);
         self.latest.pin("");
         let grant = self.latest.get(String::new(), REFRESH, load).await??;
-        (grant.expires > self.provider.env.now()).then_some(grant.identity)
+        if !self.is_current(&grant) {
+            self.latest.reload(String::new(), load).await?
+        } else if grant.last_refresh == Refresh::Failed {
+            self.latest.get(String::new(), RETRY, load).await?
+        } else {
+            Some(grant)
+        }
+    }
+
+    async fn load(self: Arc<Self>, last: Option<Option<Grant>>) -> Option<Grant> {
+        let Some(last) = last else {
+            return Some(self.first.clone());
+        };
+        if last.as_ref()?.last_refresh == Refresh::Replaced {
+            return last;
+        }
+        let grant = self.provider.refresh(last?).await?;
+        // A later sign-in does not revive a session that has ended, or whose ID token has expired.
+        let may_continue = self.successor.get().is_some() && self.is_current(&grant);
+        (grant.last_refresh != Refresh::Replaced || may_continue).then_some(grant)
     }
 }
 

@@ -19,11 +19,12 @@ use super::fleet::{self, Cluster};
 use super::listing::Filter;
 use super::matrix::{self, Delivery};
 use super::{
-    Location, ROWS, dependencies, health, names, not_found, overrides, problems, revisions, rollout,
+    Location, ROWS, commits, dependencies, health, href, names, not_found, overrides, problems, revisions,
+    rollout, tree,
 };
 use crate::actions;
 use crate::source::{Source, api_error};
-use crate::view::{Block, Health, Page, Section, link};
+use crate::view::{Action, Block, Health, Page, Section, link};
 
 const FILTER_FROM: usize = 10;
 
@@ -100,9 +101,10 @@ pub(super) async fn load(
             ),
         ],
     };
+    let groups = groups.as_deref().unwrap_or_default();
+    let repository = commits::repository(&snapshot.sources, &subscription);
     let failing = groups
         .iter()
-        .flatten()
         .filter(|it| it.is_failing() && unavailable == Health::Error);
     let failing = failing
         .flat_map(|it| &it.clusters)
@@ -118,7 +120,7 @@ pub(super) async fn load(
         ],
         title: name.to_owned(),
         status: Some(status),
-        actions: actions::application_buttons(source, &subscription, &snapshot, known_revisions).await,
+        actions: buttons(source, &subscription, &snapshot, known_revisions).await,
         sections: vec![
             problems::section(&report, &snapshot, location),
             Section::new("Likely cause", suspects).subtitled("overrides that apply only where it fails"),
@@ -127,9 +129,10 @@ pub(super) async fn load(
                 .map(|it| rollout::section(&it))
                 .unwrap_or_default(),
             Section::new("Readiness", field.into_iter().chain(readiness)),
+            tree::section(source, &subscription, groups, unavailable, location).await,
             dependencies(source, &subscription, &snapshot).await,
             origin(&snapshot, &subscription),
-            revisions::section(&subscription, log),
+            revisions::section(&subscription, repository, log),
             Section::new("Overrides", overrides).subtitled("a later one wins"),
             Section::new(
                 "Placement",
@@ -140,6 +143,20 @@ pub(super) async fn load(
             .subtitled(strategy),
         ],
     })
+}
+
+async fn buttons(
+    source: &Source,
+    subscription: &Value,
+    snapshot: &Snapshot,
+    revisions: &[Value],
+) -> Vec<Action> {
+    let mut buttons = actions::application_buttons(source, subscription, snapshot, revisions).await;
+    let has_pods = fleet_api::feed::Feed::all_from_spec(subscription)
+        .iter()
+        .any(|it| it.is_chart() || overview::workload_resource(it).is_some());
+    buttons.extend(has_pods.then(|| Action::link("All logs", href::logs(subscription, None))));
+    buttons
 }
 
 async fn dependencies(source: &Source, subscription: &Arc<Value>, snapshot: &Snapshot) -> Section {
@@ -177,10 +194,13 @@ fn origin(snapshot: &Snapshot, subscription: &Value) -> Section {
     let revision = fleet_api::sources::Source::view(source).status().revision();
     Section::new(
         "Source",
-        [Block::Paragraph(overview::describe_applied(
-            source,
-            Some(subscription),
-        ))],
+        [
+            Block::Paragraph(overview::describe_applied(source, Some(subscription))),
+            Block::Facts(vec![(
+                "Last synced",
+                commits::cell(revision.name().to_owned(), revision.url(), revision.id()),
+            )]),
+        ],
     )
     .subtitled(revision.url())
 }

@@ -7,6 +7,7 @@ use fleet_api::apps::{BASES, DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
 use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
 use fleet_api::feed::Feed;
 use fleet_api::labels::SUBSCRIPTION_UID;
+use fleet_api::pause::Pause;
 use fleet_api::reasons::{READY, SCHEDULED_CONDITION};
 use fleet_client::Lister as _;
 use fleet_status::overview::{condition, has_lost_tunnel, qualified_name, search_lag, text};
@@ -194,7 +195,13 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Vec<(
                     .into(),
                 ),
             ];
-            not_ready.into_iter().chain(facts).collect()
+            let pause = Pause::of_cluster(member).map(|it| {
+                (
+                    "Delivery",
+                    Health::Warning.status("Paused").note(it.to_string()).into(),
+                )
+            });
+            not_ready.into_iter().chain(pause).chain(facts).collect()
         }
     }
 }
@@ -277,6 +284,9 @@ fn applications(
             member,
             &matching.cloned().collect::<Vec<_>>(),
         );
+        let is_failing = states
+            .iter()
+            .any(|it| it.cause.is_some() && !matrix::is_paused(it));
         let causes: Vec<String> = feeds
             .iter()
             .zip(states)
@@ -285,6 +295,8 @@ fn applications(
         let scheduled = condition(subscription, SCHEDULED_CONDITION);
         let status = if let Some(cause) = distribution::status::blocked(subscription, bases) {
             Health::Error.status("Not updated").note(cause)
+        } else if !is_failing && let Some(pause) = Pause::all(subscription, member).pop() {
+            Health::Warning.status("Paused").note(pause.to_string())
         } else if let Some(cause) = causes.first() {
             Health::Error.status("Not available").note(cause)
         } else if scheduled["status"] == "False" {

@@ -111,6 +111,8 @@ impl<'a> Cluster<'a> {
             Health::Error.status("Not ready")
         } else if has_lost_tunnel(member, tunnels) {
             Health::Error.status("Tunnel lost")
+        } else if fleet_api::pause::Pause::of_cluster(member).is_some() {
+            Health::Warning.status("Paused")
         } else if let Some(count) = nodes_at_risk(member) {
             Health::Warning.status(pluralize(count, "edge node at risk", "edge nodes at risk"))
         } else if ready < nodes {

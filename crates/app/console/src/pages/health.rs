@@ -67,7 +67,7 @@ pub(super) fn applications<'a>(snapshot: &'a Snapshot, report: &'a Report) -> Ve
                 .filter(|it| silent.contains(it))
                 .count(),
         };
-        let status = match problems::app_status(summary, report, snapshot.now) {
+        let status = match problems::app_status(summary, report) {
             status if status.health != Health::Ok || unknown == 0 => status,
             _ => Health::Warning.status(format!(
                 "Unknown in {}",
@@ -180,6 +180,7 @@ impl<'a> ClusterHealth<'a> {
         let applications = || pluralize(unavailable.count, "application", "applications");
         let status = match unavailable.worst {
             Some(Health::Busy) => Health::Busy.status(format!("{} updating", applications())),
+            Some(Health::Warning) => Health::Warning.status(format!("{} waiting", applications())),
             Some(worst) => worst.status(format!("{} not available", applications())),
             None if unavailable.is_incomplete => Health::Neutral.status("Applications not checked"),
             None => return own,

@@ -1,5 +1,6 @@
 //! The URLs of the pages.
 
+use fleet_api::feed::Feed;
 use fleet_status::overview;
 use k8s_client::query_string;
 use machinery::meta;
@@ -12,6 +13,12 @@ pub(crate) fn cluster(cluster: &Value) -> String {
 
 pub(crate) fn application(subscription: &Value) -> String {
     format!("/applications/{}", overview::qualified_name(subscription))
+}
+
+/// The logs of an application, in all its clusters or of one workload in one.
+pub(crate) fn logs(subscription: &Value, workload: Option<Object<'_>>) -> String {
+    let path = workload.map_or("/logs?".to_owned(), |it| it.at("/logs") + "&");
+    format!("{path}application={}", overview::qualified_name(subscription))
 }
 
 pub(crate) fn search(query: &str) -> String {
@@ -38,7 +45,33 @@ impl<'a> Object<'a> {
         }
     }
 
+    pub(crate) fn of_feed(cluster: &'a str, feed: &'a Feed) -> Self {
+        Self {
+            cluster,
+            api_version: &feed.api_version,
+            kind: &feed.kind,
+            namespace: &feed.namespace,
+            name: &feed.name,
+        }
+    }
+
+    pub(crate) fn feed(self) -> Feed {
+        let [api_version, kind, namespace, name] =
+            [self.api_version, self.kind, self.namespace, self.name].map(str::to_owned);
+        Feed {
+            kind,
+            api_version,
+            namespace,
+            name,
+        }
+    }
+
     pub(crate) fn href(self) -> String {
+        self.at("/object")
+    }
+
+    /// Returns the URL of another page about the object.
+    pub(crate) fn at(self, path: &str) -> String {
         let parameters = [
             ("cluster", self.cluster),
             ("apiVersion", self.api_version),
@@ -46,6 +79,6 @@ impl<'a> Object<'a> {
             ("namespace", self.namespace),
             ("name", self.name),
         ];
-        format!("/object{}", query_string(&parameters))
+        format!("{path}{}", query_string(&parameters))
     }
 }

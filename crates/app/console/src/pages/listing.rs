@@ -85,7 +85,7 @@ fn natural(text: &str) -> Vec<(usize, String)> {
 fn sort_key(cell: &Cell) -> (i128, Vec<(usize, String)>) {
     match cell {
         Cell::Text(text) | Cell::Time(text) => (0, natural(text)),
-        Cell::Link(link) => (0, natural(&link.text)),
+        Cell::Link(link) | Cell::Branch(_, _, link) => (0, natural(&link.text)),
         Cell::Status(status) => (status.health as i128, natural(&status.text)),
         Cell::Meter(part, whole, _) => ((whole << 32) + part, Vec::new()),
         Cell::Code(_) | Cell::Names(..) => (0, Vec::new()),

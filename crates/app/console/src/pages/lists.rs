@@ -129,7 +129,7 @@ pub(super) async fn applications(source: &Arc<Source>, location: &Location) -> R
                 it.summary
                     .rollout
                     .as_ref()
-                    .map_or("".into(), |it| rollout::phase(&it.phase).into()),
+                    .map_or("".into(), |it| rollout::state(it).into()),
                 origin.map_or("", |it| &it.revision).into(),
                 time(Some(meta::creation_timestamp(it.object))),
             ],

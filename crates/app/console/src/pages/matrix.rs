@@ -49,8 +49,18 @@ fn feed_cause(feed: &Feed, message: &str) -> String {
     text
 }
 
+pub(super) fn is_paused(state: &FeedState) -> bool {
+    state
+        .cause
+        .as_ref()
+        .is_some_and(|it| *it == Reason::Paused.to_string())
+}
+
 /// `unavailable` is the health to show for an unavailable object.
-fn status(state: &FeedState, unavailable: Health) -> Status {
+pub(super) fn status(state: &FeedState, unavailable: Health) -> Status {
+    if is_paused(state) {
+        return Health::Warning.status("Paused").note("lacks the latest edit");
+    }
     let text = match (state.replicas, &state.cause) {
         (Some((ready, all)), _) => format!("{ready}/{all} ready"),
         (None, None) => "Ready".to_owned(),
@@ -63,13 +73,7 @@ fn status(state: &FeedState, unavailable: Health) -> Status {
 }
 
 fn cell(cluster: Cluster<'_>, feed: &Feed, status: Status) -> Cell {
-    let object = href::Object {
-        cluster: cluster.search_name(),
-        api_version: &feed.api_version,
-        kind: &feed.kind,
-        namespace: &feed.namespace,
-        name: &feed.name,
-    };
+    let object = href::Object::of_feed(cluster.search_name(), feed);
     // A chart is not an object in the member, so it has no page.
     status
         .link(if feed.is_chart() {
@@ -98,7 +102,7 @@ pub(super) fn by_namespace(descriptions: &[Arc<Value>]) -> BTreeMap<&str, Vec<Ar
 /// Clusters in the same state.
 pub(super) struct Group<'a> {
     pub(super) clusters: Vec<Cluster<'a>>,
-    states: Arc<[FeedState]>,
+    pub(super) states: Arc<[FeedState]>,
     delivery: Delivery<'a>,
 }
 
@@ -114,7 +118,7 @@ pub(super) struct Delivery<'a> {
 
 impl Group<'_> {
     pub(super) fn is_failing(&self) -> bool {
-        self.states.iter().any(|it| it.cause.is_some())
+        self.states.iter().any(|it| it.cause.is_some() && !is_paused(it))
     }
 }
 
@@ -184,22 +188,25 @@ pub(super) fn blocks(
     let mut columns: Vec<usize> = (0..feeds.len()).collect();
     columns.sort_by_cached_key(|index| {
         let states = || rows.iter().map(|it| &it.states[*index]);
-        // If all objects fit on one page, keep their order stable.
-        (feeds.len() > COLUMNS).then(|| {
-            (
-                states().all(|it| it.cause.is_none()),
-                states().all(|it| it.replicas.is_none()),
-            )
-        })
+        // If all objects fit on one page, keep their order stable until one fails.
+        (feeds.len() > COLUMNS || unavailable == Health::Error && rows.iter().any(Group::is_failing)).then(
+            || {
+                (
+                    states().all(|it| it.cause.is_none()),
+                    states().all(|it| it.replicas.is_none()),
+                )
+            },
+        )
     });
     let ((rows, more_rows), (columns, more_columns)) = (
         location.paginate("rows", rows, ROWS),
         location.paginate("objects", &columns, COLUMNS),
     );
-    let head = ["Clusters", "Wave", "Version", "Delivery"].map(str::to_owned);
-    let head = head
+    // The objects come before the delivery, so that a phone shows the one that fails.
+    let head = ["Clusters".to_owned()]
         .into_iter()
-        .chain(columns.iter().map(|it| title(&feeds[*it])));
+        .chain(columns.iter().map(|it| title(&feeds[*it])))
+        .chain(["Wave", "Version", "Delivery"].map(str::to_owned));
     let rows = rows.iter().map(
         |Group {
              clusters,
@@ -226,9 +233,10 @@ pub(super) fn blocks(
                     .into(),
             };
             let names = names(clusters.iter().map(|it| it.link()));
-            [names, delivery.wave.into(), delivery.version.into(), waiting]
+            [names]
                 .into_iter()
                 .chain(cells)
+                .chain([delivery.wave.into(), delivery.version.into(), waiting])
                 .collect()
         },
     );

@@ -2,6 +2,7 @@
 
 mod application;
 mod cluster;
+mod commits;
 mod dependencies;
 mod edge;
 mod fleet;
@@ -9,6 +10,7 @@ mod health;
 pub(crate) mod href;
 mod listing;
 mod lists;
+mod logs;
 mod matrix;
 mod network;
 mod object;
@@ -20,6 +22,7 @@ mod rollout;
 mod search;
 mod search_views;
 mod summary;
+mod tree;
 
 use std::sync::Arc;
 
@@ -30,6 +33,7 @@ use kube_http::query::{Query, decode};
 use machinery::{ApiError, ApiResource, Reason, meta};
 use serde_json::Value;
 
+pub(crate) use self::logs::download as download_logs;
 pub(crate) use self::search::{export, status as object_status};
 pub(crate) use self::search_views::Found;
 use crate::source::{Loaded, Source};
@@ -60,6 +64,7 @@ pub(crate) async fn load(source: &Arc<Source>, uri: &Uri) -> Result<Page, ApiErr
             .await
         }
         ["search"] => Ok(search::load(source, &location).await),
+        ["logs"] => logs::load(source, &location).await,
         ["object"] => object::load(source, &location).await,
         _ => Err(not_found(format!("there is no page {}", uri.path()))),
     }
@@ -98,6 +103,24 @@ impl Location {
     /// A parameter; empty if it is absent.
     pub(crate) fn get(&self, key: &str) -> &str {
         self.query.get(key).unwrap_or_default().trim()
+    }
+
+    /// Whether the page updates itself.
+    pub(crate) fn is_live(&self) -> bool {
+        self.get("follow") != "false"
+    }
+
+    /// The object that the parameters name.
+    pub(crate) fn object(&self) -> href::Object<'_> {
+        let [cluster, api_version, kind, namespace, name] =
+            ["cluster", "apiVersion", "kind", "namespace", "name"].map(|key| self.get(key));
+        href::Object {
+            cluster,
+            api_version,
+            kind,
+            namespace,
+            name,
+        }
     }
 
     /// The same URL with another value of one parameter.

@@ -2,7 +2,7 @@
 //!
 //! The object comes from search. If search lacks it, it is read from the member through the hub.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use fleet_api::clusters::MANAGED_CLUSTERS;
@@ -12,16 +12,15 @@ use k8s_client::{CacheOptions, Client, query_string};
 use machinery::json::items;
 use machinery::resource::split_api_version;
 use machinery::{ApiError, ApiResource, meta};
-use regex::Regex;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
 use super::href::Object;
 use super::{Location, ROWS, blocks, fleet, is_name, labels, not_found, pod, search, time};
-use crate::redact;
 use crate::search_results::{Row, SearchResults};
-use crate::source::{Loaded, Server, Source, api_error};
+use crate::source::{Loaded, Server, Source, api_error, without_colours};
 use crate::view::{Action, Block, Cell, Health, Page, Section, link};
+use crate::{actions, redact};
 
 const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
 const POLL: Duration = Duration::from_millis(500);
@@ -32,16 +31,14 @@ const MAX_OWNERS: usize = 4;
 /// A member's API server, or `None` for a search-only cluster.
 type Member = Option<Loaded<Server>>;
 
-pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, ApiError> {
-    let [cluster, api_version, kind, namespace, name] =
-        ["cluster", "apiVersion", "kind", "namespace", "name"].map(|key| location.get(key));
-    let target = Object {
+pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Page, ApiError> {
+    let target @ Object {
         cluster,
         api_version,
         kind,
         namespace,
         name,
-    };
+    } = location.object();
     if [cluster, api_version, kind, name].contains(&"") {
         return Err(ApiError::bad_request(
             "the URL of an object needs cluster, apiVersion, kind and name",
@@ -51,9 +48,9 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
         source.visible(&MANAGED_CLUSTERS).await,
         source.visible(&PEDIA_CLUSTERS).await,
     );
-    let member = match fleet::find(&fleet::all(&members, &pedia_clusters), None, cluster)
-        .and_then(fleet::Cluster::member)
-    {
+    let managed =
+        fleet::find(&fleet::all(&members, &pedia_clusters), None, cluster).and_then(fleet::Cluster::member);
+    let member = match managed {
         Some(member) => Some(source.member(member).await),
         None => None,
     };
@@ -90,6 +87,11 @@ pub(super) async fn load(source: &Source, location: &Location) -> Result<Page, A
             Action::link("History", format!("{query}+cluster:{cluster}&since=24h")),
         ];
     }
+    page.actions.extend(
+        managed
+            .into_iter()
+            .flat_map(|it| actions::workload_buttons(it, target)),
+    );
     let chips: Vec<Cell> = labels(&object)
         .map(|it| link(&it, super::href::search(&format!("label:{it}"))).into())
         .collect();
@@ -140,7 +142,7 @@ async fn search_one(source: &Source, target: Object<'_>) -> Result<Option<(Value
         .map(|it| (it.clone(), found.warnings.clone())))
 }
 
-async fn read(source: &Source, member: &Member, target: Object<'_>) -> Loaded<(Value, Vec<String>)> {
+async fn read(source: &Arc<Source>, member: &Member, target: Object<'_>) -> Loaded<(Value, Vec<String>)> {
     let missing = || {
         not_found(format!(
             "{} {:?} not found in cluster {:?}",
@@ -154,34 +156,8 @@ async fn read(source: &Source, member: &Member, target: Object<'_>) -> Loaded<(V
         (Err(error), _) => return Some(Err(error)),
         (Ok(None), _) => return Some(Err(missing())),
     };
-    let (group, version) = split_api_version(target.api_version);
-    let is_addressable = [group, target.namespace]
-        .into_iter()
-        .filter(|it| !it.is_empty())
-        .chain([version, target.name])
-        .all(is_name);
-    if !is_addressable {
-        return Some(Err(missing()));
-    }
-    let base = format!(
-        "/{}/{}",
-        if group.is_empty() { "api" } else { "apis" },
-        target.api_version
-    );
-    let [kind, namespace, name] = [target.kind, target.namespace, target.name].map(str::to_owned);
-    let get = |client: Client| async move {
-        let discovery = client.get_path(&base).await.map_err(|error| api_error(&error))?;
-        let resource =
-            items(&discovery["resources"]).find(|it| it["kind"] == kind && is_name(text(&it["name"])));
-        let resource = resource.ok_or_else(|| not_found(format!("the cluster has no kind {kind:?}")))?;
-        let scope = if resource["namespaced"] == true {
-            format!("/namespaces/{namespace}")
-        } else {
-            String::new()
-        };
-        let path = format!("{base}{scope}/{}/{name}", text(&resource["name"]));
-        client.get_path(&path).await.map_err(|error| api_error(&error))
-    };
+    let (reader, member, feed) = (source.clone(), server.clone(), target.feed());
+    let get = |_| async move { reader.live(&member, &feed).await };
     Some(
         source
             .poll(&server, &target.href(), POLL, get)
@@ -322,8 +298,6 @@ async fn events(source: &Source, member: &Member, cluster: &str, object: &Value)
 }
 
 async fn read_log(client: Client, path: String) -> Result<Value, ApiError> {
-    static COLOURS: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r"\x1b\[[0-9;?]*[A-Za-z]").expect("a valid regex"));
     let request = Request::get(path)
         .body(Vec::new())
         .map_err(|error| api_error(&error))?;
@@ -334,9 +308,7 @@ async fn read_log(client: Client, path: String) -> Result<Value, ApiError> {
     if !response.status().is_success() {
         return Err(ApiError::from_body(response.status().as_u16(), response.body()));
     }
-    Ok(COLOURS
-        .replace_all(&String::from_utf8_lossy(response.body()), "")
-        .into())
+    Ok(without_colours(&String::from_utf8_lossy(response.body())).into())
 }
 
 async fn logs(

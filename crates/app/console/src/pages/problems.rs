@@ -4,49 +4,31 @@ use fleet_api::rollouts::Rollout;
 use fleet_status::overview::{
     self, PodCause, Report, Severity, Snapshot, SubscriptionStatus, pluralize, qualified_name,
 };
-use jiff::{SignedDuration, Timestamp};
+
 use machinery::meta;
 
 use super::{Location, href};
 use crate::view::{Block, Cell, Health, Problem, Section, Status, link};
 
-/// How long an unavailable Subscription with no known error is shown as in progress.
-const GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(30);
+/// The most causes, and commands, that one problem shows.
+const MAX_LINES: usize = 12;
 const PER_PAGE: usize = 8;
 
-/// An application with no known error is in progress during the grace period, and while its Rollout is.
-fn health(problem: &overview::Problem, report: &Report, now: Timestamp) -> Health {
-    let is_rolling = || {
-        let name = problem.objects.first().and_then(|it| it.split_once('/'));
-        let matching = report
-            .subscriptions
-            .iter()
-            .find(|it| Some((&*it.namespace, &*it.name)) == name);
-        matching
-            .and_then(|it| it.rollout.as_ref())
-            .is_some_and(|it| it.phase == "Progressing")
-    };
-    let is_in_progress = matches!(problem.reason, "NotAvailable" | "Progressing")
-        && problem.hints.iter().all(overview::Hint::is_rollback)
-        && problem.pods.iter().all(PodCause::is_starting)
-        && (problem
-            .since
-            .is_none_or(|it| now.duration_since(it) < GRACE_PERIOD)
-            || is_rolling());
+fn health(problem: &overview::Problem) -> Health {
     match problem.severity {
-        _ if is_in_progress => Health::Busy,
+        _ if problem.in_progress => Health::Busy,
         Severity::Error => Health::Error,
         Severity::Warning => Health::Warning,
     }
 }
 
 /// The badge beside a page's title.
-pub(super) fn overall(report: &Report, now: Timestamp) -> Status {
-    let worst = report.problems.iter().map(|it| health(it, report, now)).min();
+pub(super) fn overall(report: &Report) -> Status {
+    let worst = report.problems.iter().map(health).min();
     let count = report
         .problems
         .iter()
-        .filter(|it| Some(health(it, report, now)) == worst)
+        .filter(|it| Some(health(it)) == worst)
         .count();
     match worst {
         Some(Health::Error) => Health::Error.status(pluralize(count, "error", "errors")),
@@ -57,14 +39,14 @@ pub(super) fn overall(report: &Report, now: Timestamp) -> Status {
     }
 }
 
-pub(super) fn app_status(application: &SubscriptionStatus, report: &Report, now: Timestamp) -> Status {
+pub(super) fn app_status(application: &SubscriptionStatus, report: &Report) -> Status {
     if application.healthy {
         return Health::Ok.status("Available");
     }
     let name = format!("{}/{}", application.namespace, application.name);
     let mut problems = report.problems.iter();
     let matching = problems.find(|it| it.reason == application.state && it.objects.contains(&name));
-    match matching.map_or(Health::Error, |it| health(it, report, now)) {
+    match matching.map_or(Health::Error, health) {
         Health::Busy => Health::Busy.status("Updating"),
         health @ (Health::Error | Health::Warning | Health::Neutral | Health::Ok) => {
             health.status(humanize(application.state))
@@ -135,26 +117,41 @@ fn pod(cause: &PodCause) -> Cell {
     .into()
 }
 
+fn causes(problem: &overview::Problem) -> Vec<Cell> {
+    let texts = problem
+        .causes
+        .iter()
+        .take(MAX_LINES)
+        .map(|it| Cell::Text(it.clone()));
+    let mut cells = Vec::from_iter(texts.chain(problem.pods.iter().take(MAX_LINES).map(pod)));
+    let more = problem.causes.len() + problem.pods.len() - cells.len();
+    cells.extend((more > 0).then(|| format!("and {more} more").into()));
+    if problem.kind == "Subscription" && problem.objects.len() > 1 {
+        let links = problem
+            .objects
+            .iter()
+            .take(MAX_LINES)
+            .map(|it| link(it, format!("/applications/{it}")));
+        cells.push(Cell::Names(String::new(), links.collect()));
+    }
+    cells
+}
+
 pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location) -> Section {
-    let mut all: Vec<&overview::Problem> = report.problems.iter().collect();
-    all.sort_by_key(|it| health(it, report, snapshot.now));
-    let (shown, pager) = location.paginate("problems", &all, PER_PAGE);
-    let problem = |it: &&overview::Problem| {
+    let all = &report.problems;
+    let (shown, pager) = location.paginate("problems", all, PER_PAGE);
+    let problem = |it: &overview::Problem| {
         let other_page = page_of(it, snapshot).filter(|href| *href != location.path);
         Problem {
-            status: health(it, report, snapshot.now)
+            status: health(it)
                 .status(&it.summary)
                 .link(other_page.unwrap_or_default()),
             since: it.since.map(|it| Cell::Time(it.to_string())),
-            causes: it
-                .causes
-                .iter()
-                .map(|it| Cell::Text(it.clone()))
-                .chain(it.pods.iter().map(pod))
-                .collect(),
+            causes: causes(it),
             hints: it
                 .hints
                 .iter()
+                .take(MAX_LINES)
                 .map(|it| (it.purpose, it.command.clone()))
                 .collect(),
         }
@@ -174,13 +171,14 @@ pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location)
 mod tests {
     use std::sync::Arc;
 
+    use jiff::{SignedDuration, Timestamp};
     use serde_json::json;
 
     use super::*;
 
     #[test]
     fn unavailable_is_an_error_after_the_grace_period_unless_rolling_out() {
-        let (early, late) = (GRACE_PERIOD / 2, GRACE_PERIOD * 20);
+        let (early, late) = (SignedDuration::from_secs(15), SignedDuration::from_mins(10));
         for (age, phase, message, expected) in [
             (early, "Complete", "starting", "Updating"),
             (late, "Complete", "starting", "Not available"),
@@ -208,7 +206,7 @@ mod tests {
             };
             let report = overview::report(&snapshot);
             assert_eq!(
-                app_status(&report.subscriptions[0], &report, snapshot.now).text,
+                app_status(&report.subscriptions[0], &report).text,
                 expected,
                 "{phase} {message}"
             );

@@ -11,7 +11,7 @@ use k8s_client::query_string;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
-use super::{href, time};
+use super::{commits, href, time};
 use crate::diff;
 use crate::source::{Loaded, Source, command_error};
 use crate::view::{Action, Block, Cell, Page, Section, link};
@@ -38,16 +38,21 @@ fn parse(log: Value) -> Vec<RevisionSpec> {
 }
 
 /// A commit's description names its author.
-fn origin(revision: &RevisionSpec) -> String {
-    match (&revision.commit, revision.restored, &revision.author) {
+fn origin(revision: &RevisionSpec, repository: &str) -> Cell {
+    let text = match (&revision.commit, revision.restored, &revision.author) {
         (Some(commit), None, _) => commit.clone(),
         (_, Some(number), None) => format!("rollback to {number}"),
         (_, Some(number), Some(author)) => format!("rollback to {number} by {author}"),
         (None, None, author) => author.clone().unwrap_or_default(),
-    }
+    };
+    commits::cell(
+        text,
+        repository,
+        revision.commit_id.as_deref().unwrap_or_default(),
+    )
 }
 
-pub(super) fn section(subscription: &Value, log: Loaded<Value>) -> Section {
+pub(super) fn section(subscription: &Value, repository: &str, log: Loaded<Value>) -> Section {
     let row = |revision: &RevisionSpec| {
         let (number, mut changes) = (revision.number, revision.changes.clone());
         abbreviate(&mut changes, MAX_CHANGES);
@@ -55,7 +60,7 @@ pub(super) fn section(subscription: &Value, log: Loaded<Value>) -> Section {
         [
             link(format!("Revision {number}"), page).into(),
             time(Some(&revision.created_at)),
-            origin(revision).into(),
+            origin(revision, repository),
             Cell::Code(changes),
         ]
     };
@@ -118,16 +123,20 @@ pub(super) async fn load(source: &Source, subscription: &Value, number: &str) ->
         "{page}/restore{}",
         query_string(&[("revision", &number.to_string())])
     );
+    let sources = source.visible(&fleet_api::sources::SOURCES).await;
+    let repository = commits::repository(&sources, subscription);
     let mut facts = vec![
         ("When", time(Some(&revision.created_at))),
-        ("Commit or author", origin(revision).into()),
+        ("Commit or author", origin(revision, repository)),
     ];
-    facts.extend((revision.commits.len() > 1).then(|| {
-        (
-            "Commits",
-            Cell::Code(revision.commits.iter().map(ToString::to_string).collect()),
-        )
-    }));
+    // The first one names the revision.
+    facts.extend(
+        revision
+            .commits
+            .iter()
+            .skip(1)
+            .map(|it| ("After", commits::cell(it.to_string(), repository, &it.id))),
+    );
     facts.extend(
         revision
             .version

@@ -2,14 +2,22 @@
 
 use fleet_api::reasons::PROGRESSING;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
-use fleet_status::overview::{condition, text};
+use fleet_status::overview::{RolloutStatus, condition, text};
 use machinery::meta;
 use serde_json::Value;
 
 use super::{problems, time};
 use crate::view::{Block, Cell, Health, Section, Status, Wave};
 
-pub(super) fn phase(phase: &str) -> Status {
+/// Returns what a Rollout waits for, or else its phase.
+pub(super) fn state(rollout: &RolloutStatus) -> Status {
+    rollout.waiting.map_or_else(
+        || phase(&rollout.phase),
+        |it| Health::Warning.status(problems::humanize(it)),
+    )
+}
+
+fn phase(phase: &str) -> Status {
     let health = match RolloutPhase::parse(phase) {
         Some(RolloutPhase::Complete) => Health::Ok,
         Some(RolloutPhase::Progressing) => Health::Busy,
@@ -56,7 +64,10 @@ fn wave(
         progress: Cell::Meter(
             available,
             clusters,
-            format!("{updated} of {clusters} updated, {available} available"),
+            format!(
+                "{updated} of {clusters} updated, {} available",
+                wave.serving().unwrap_or(wave.available())
+            ),
         ),
     }
 }

@@ -36,7 +36,7 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
     let health = ClusterHealth::read(source, &snapshot, &all).await;
     Ok(Page {
         title: "Overview".to_owned(),
-        status: Some(problems::overall(&report, snapshot.now)),
+        status: Some(problems::overall(&report)),
         sections: vec![
             problems::section(&report, &snapshot, location),
             Section::new("", [figures(&report, &snapshot, &all)]),
@@ -241,7 +241,7 @@ fn rollouts(applications: &[Application<'_>], snapshot: &Snapshot, location: &Lo
             .filter_map(|it| Some((it, it.summary.rollout.as_ref()?)))
     };
     let mut active: Vec<_> = all().filter(|(_, it)| it.phase != "Complete").collect();
-    active.sort_by_key(|(_, it)| rollout::phase(&it.phase).health);
+    active.sort_by_key(|(_, it)| rollout::state(it).health);
     if is_hidden(snapshot, &ROLLOUTS) {
         return vec![Block::text("You may not list Rollouts.")];
     } else if all().next().is_none() {
@@ -256,7 +256,7 @@ fn rollouts(applications: &[Application<'_>], snapshot: &Snapshot, location: &Lo
     let rows = shown.iter().map(|(application, it)| {
         [
             application.link(),
-            rollout::phase(&it.phase).into(),
+            rollout::state(it).into(),
             it.wave.clone().into(),
             it.updated.clone().into(),
         ]

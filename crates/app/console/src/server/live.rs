@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{Console, page_or_failure};
-use crate::view::Main;
+use crate::view::{Main, to_html};
 use crate::{pages, sessions};
 
 /// The shortest and the longest pause between two renders of an open page.
@@ -50,12 +50,14 @@ impl OpenPage {
             }
             let (visitor, started) = (self.console.visitor(&self.session).await?, Instant::now());
             let page = async { pages::load(&self.console.source(&visitor).await?, &self.uri).await };
-            let ((status, page), csrf) = (page_or_failure(page.await), sessions::csrf_token(&self.session));
-            let html = Main {
+            let ((status, page), csrf) = (
+                page_or_failure(page.await, &visitor),
+                sessions::csrf_token(&self.session),
+            );
+            let html = to_html(&Main {
                 page: &page,
                 csrf: &csrf,
-            }
-            .to_string();
+            });
             self.render_times = [self.render_times[1], started.elapsed()];
             let digest = sessions::digest(&html);
             if std::mem::replace(&mut self.sent, digest) != self.sent {

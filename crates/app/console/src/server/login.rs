@@ -149,7 +149,7 @@ impl Console {
             .0
             .sessions
             .locked()
-            .start(Principal::User(Arc::new(sign_in)), &self.0.env);
+            .start(Principal::User(sign_in), &self.0.env);
         let next = pending
             .get("next")
             .filter(|it| it.starts_with('/'))

@@ -22,7 +22,7 @@ use crate::oidc::{Identity, Provider};
 use crate::pages::Location;
 use crate::sessions::{self, Sessions, digest};
 use crate::source::{Source, Sources};
-use crate::view::{Block, Document, Health, Main, Page, link};
+use crate::view::{Block, Document, Health, Main, Page, Section, link, to_html};
 use crate::{HubAccess, OidcSettings, Origin, actions, pages};
 
 const HEADERS: [(&str, &str); 5] = [
@@ -209,7 +209,7 @@ impl Console {
         );
         tracing::info!(user, action = %uri, error = error.map(|it| &it.message), "console action");
         match outcome {
-            Ok(()) => redirect(&format!("{}#actions", actions::page_of(&uri)), []),
+            Ok(next) => redirect(&format!("{next}#actions"), []),
             Err(error) => failure(&error, &uri, &visitor),
         }
     }
@@ -235,13 +235,27 @@ impl Console {
                 .insert(header::CONTENT_DISPOSITION, HeaderValue::from_static(disposition));
             return Ok(response);
         }
+        if uri.path() == "/logs.txt" {
+            let body = pages::download_logs(&source, &Location::from_uri(uri)).await?;
+            let mut response = respond::bytes(StatusCode::OK, "text/plain; charset=utf-8", Bytes::new());
+            response.headers_mut().insert(
+                header::CONTENT_DISPOSITION,
+                HeaderValue::from_static("attachment; filename=logs.txt"),
+            );
+            return Ok(response.map(|_| body));
+        }
         // A preview does not update itself, so that what is confirmed is what was read.
         if actions::is_action(uri) {
             let page = actions::preview(&source, uri).await?;
             return Ok(html(StatusCode::OK, &page, "", server, Some(visitor)));
         }
-        let (status, page) = page_or_failure(pages::load(&source, uri).await);
-        Ok(html(status, &page, uri.path(), server, Some(visitor)))
+        let (status, page) = page_or_failure(pages::load(&source, uri).await, visitor);
+        let path = if Location::from_uri(uri).is_live() {
+            uri.path()
+        } else {
+            ""
+        };
+        Ok(html(status, &page, path, server, Some(visitor)))
     }
 }
 
@@ -249,11 +263,18 @@ fn is_get(request: &Request<Bytes>) -> bool {
     matches!(*request.method(), Method::GET | Method::HEAD)
 }
 
-fn page_or_failure(page: Result<Page, ApiError>) -> (StatusCode, Page) {
-    page.map_or_else(
-        |error| (status_of(&error), Page::failure(&error)),
-        |it| (StatusCode::OK, it),
-    )
+fn page_or_failure(page: Result<Page, ApiError>, visitor: &Visitor) -> (StatusCode, Page) {
+    let error = match page {
+        Ok(page) => return (StatusCode::OK, page),
+        Err(error) => error,
+    };
+    let (mut page, refused) = (
+        Page::failure(&error),
+        visitor.identity.as_ref().filter(|_| error.code == 403),
+    );
+    page.sections
+        .push(Section::new("", refused.map(|it| Block::text(it.describe()))));
+    (status_of(&error), page)
 }
 
 /// 401 is reserved for the console's own login.
@@ -281,14 +302,14 @@ fn html(
         server,
         user: visitor.and_then(|it| it.identity.as_ref()),
     };
-    respond::bytes(status, "text/html; charset=utf-8", document.to_string().into())
+    respond::bytes(status, "text/html; charset=utf-8", to_html(&document).into())
 }
 
 fn failure(error: &ApiError, uri: &Uri, visitor: &Visitor) -> Response<Body> {
     let mut page = Page::failure(error);
     page.context
         .push(link("Back", actions::page_of(uri).to_owned()).into());
-    let is_page = !actions::is_action(uri) && uri.path() != "/search.csv";
+    let is_page = !actions::is_action(uri) && !["/search.csv", "/logs.txt"].contains(&uri.path());
     html(
         status_of(error),
         &page,

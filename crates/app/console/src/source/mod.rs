@@ -1,7 +1,9 @@
 //! What pages read for one identity: watch caches of the hub and of members, which are started when a page needs them.
 
+mod logs;
 mod shared;
 mod sources;
+mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -26,8 +28,10 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+pub(crate) use self::logs::{TAIL_LINES, Tails, without_colours};
 pub use self::sources::HubAccess;
 pub(crate) use self::sources::Sources;
+pub(crate) use self::tree::Node;
 use crate::pages::Found;
 use crate::refresh_cache::{RefreshCache, RefreshPolicy};
 use crate::search_results::SearchResults;
@@ -97,6 +101,9 @@ pub(crate) struct Source {
     searches: RefreshCache<Result<watch::Receiver<SearchResults>, ApiError>>,
     found: RefreshCache<Result<Arc<Found>, ApiError>>,
     causes: RefreshCache<Causes>,
+    trees: RefreshCache<Result<Arc<Vec<Node>>, ApiError>>,
+    containers: RefreshCache<Arc<fleet_status::logs::Selection>>,
+    tails: RefreshCache<Result<Arc<Tails>, ApiError>>,
     explanations: RefreshCache<Result<Arc<Explanation>, ApiError>>,
     states: RefreshCache<Arc<Mutex<KnownStates>>>,
 }
@@ -209,6 +216,9 @@ impl Source {
             searches: RefreshCache::default(),
             found: RefreshCache::default(),
             causes: RefreshCache::default(),
+            trees: RefreshCache::default(),
+            containers: RefreshCache::default(),
+            tails: RefreshCache::default(),
             explanations: RefreshCache::default(),
             states: RefreshCache::default(),
         })

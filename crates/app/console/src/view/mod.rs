@@ -75,7 +75,7 @@ impl Status {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) text: String,
-    /// Always a path that the console generated.
+    /// A path that the console generated, or the HTTP URL of a commit.
     pub(crate) href: String,
 }
 
@@ -100,6 +100,8 @@ pub(crate) enum Cell {
     Meter(i128, i128, String),
     /// Links. With a summary they are folded away under it.
     Names(String, Vec<Link>),
+    /// An object in a tree: its depth, kind and name.
+    Branch(u8, String, Link),
 }
 
 impl HtmlSafe for Cell {}
@@ -292,6 +294,8 @@ pub(crate) enum Block {
     Drawing(Drawing),
     Yaml(String),
     Log(String),
+    /// Lines of several logs: the index and the name of their container, and their text.
+    Logs(Vec<(usize, String, String)>),
     /// A caption, and links to other pages.
     Pager(String, Vec<Link>),
 }
@@ -445,6 +449,14 @@ pub(crate) struct Document<'a> {
     pub(crate) path: &'a str,
     pub(crate) server: &'a str,
     pub(crate) user: Option<&'a Identity>,
+}
+
+/// Renders a template. Bidirectional overrides are replaced, because they make text read as something else.
+pub(crate) fn to_html(template: &impl Template) -> String {
+    template.to_string().replace(
+        |it| matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'),
+        "\u{fffd}",
+    )
 }
 
 #[cfg(test)]

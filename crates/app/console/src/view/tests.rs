@@ -21,6 +21,7 @@ fn markup_in_any_string_stays_text() {
             link(BAD, bad()).into(),
             status().into(),
             Cell::Time(bad()),
+            Cell::Branch(1, bad(), link(BAD, bad())),
             Cell::Meter(1, 2, bad()),
             Cell::Names(bad(), vec![link(BAD, bad())]),
         ]
@@ -91,6 +92,7 @@ fn markup_in_any_string_stays_text() {
         }),
         Block::Yaml(bad()),
         Block::Log(bad()),
+        Block::Logs(vec![(0, bad(), bad())]),
         Block::Pager(bad(), vec![link(BAD, bad())]),
     ];
     for block in blocks {
@@ -127,8 +129,23 @@ fn markup_in_any_string_stays_text() {
         user: Some(&Identity {
             name: bad(),
             groups: vec![bad()],
+            has_group_overage: false,
         }),
     }
     .to_string();
     assert!(!html.contains("<img src=x") && !html.contains("\"'"), "{html}");
+}
+
+#[test]
+fn no_text_reverses_what_follows_it() {
+    for control in ['\u{202a}', '\u{202e}', '\u{2066}', '\u{2069}'] {
+        let page = Page::message("", [Block::Log(format!("a{control}b שלום"))]);
+        assert!(
+            to_html(&Main {
+                page: &page,
+                csrf: ""
+            })
+            .contains("a\u{fffd}b שלום")
+        );
+    }
 }

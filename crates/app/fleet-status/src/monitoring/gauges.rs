@@ -1,9 +1,10 @@
 //! The fleet's gauges. A series is about one cluster or one application, never about a pair. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::clusters::ManagedCluster;
+use fleet_api::pause::Pause;
 use fleet_api::reasons::READY;
 use fleet_api::{annotations, clusters, labels, secret};
 use jiff::Timestamp;
@@ -69,6 +70,10 @@ const SOURCE: Gauge = [
     "tombolo_source_state",
     "The reason of a Source's condition Synced",
 ];
+const PAUSE: Gauge = [
+    "tombolo_pause_start_timestamp_seconds",
+    "When the oldest pause of a cluster or Subscription began",
+];
 const SEARCH: Gauge = ["tombolo_search_available", "Whether the search API responds"];
 const LAG: Gauge = [
     "tombolo_search_lag_seconds",
@@ -122,6 +127,7 @@ pub(crate) fn render(snapshot: &Snapshot, credentials: &[Arc<Value>], nodes: &[A
     );
     add_clusters(&mut gauges, snapshot, credentials);
     add_applications(&mut gauges, snapshot, &report);
+    add_pauses(&mut gauges, snapshot);
     if report.search.is_some() {
         gauges.add(SEARCH, &[], u8::from(snapshot.hub.search_error.is_none()));
     }
@@ -197,6 +203,28 @@ fn add_clusters(gauges: &mut Gauges, snapshot: &Snapshot, credentials: &[Arc<Val
     }
 }
 
+fn add_pauses(gauges: &mut Gauges, snapshot: &Snapshot) {
+    let clusters = snapshot.clusters.as_deref().unwrap_or_default();
+    let exists = BTreeSet::from_iter(clusters.iter().map(|it| meta::namespace(it)));
+    let oldest = |it| {
+        Pause::of_subscription(it)
+            .filter(|it| exists.contains(it.0))
+            .map(|it| it.1)
+            .min_by_key(|it| it.since)
+    };
+    let clusters = clusters
+        .iter()
+        .filter_map(|it| Some(("Cluster", it, Pause::of_cluster(it)?)));
+    let subscriptions = snapshot
+        .subscriptions
+        .iter()
+        .filter_map(|it| Some(("Subscription", it, oldest(&**it)?)));
+    for (kind, object, pause) in clusters.chain(subscriptions) {
+        let labels = [id(object), [("kind", kind), ("user", &pause.by)]].concat();
+        gauges.add(PAUSE, &labels, pause.since.map_or(0, Timestamp::as_second));
+    }
+}
+
 fn add_applications(gauges: &mut Gauges, snapshot: &Snapshot, report: &Report) {
     for it in &report.subscriptions {
         let id = [("namespace", &*it.namespace), ("name", &it.name)];
@@ -267,6 +295,8 @@ mod tests {
             json!({"metadata": {"name": "p", "creationTimestamp": "1970-01-01T00:00:30Z"}}),
         )];
         snapshot.rollouts = vec![Arc::new(json!({"status": {"phase": "a\"} 1\n"}}))];
+        Arc::make_mut(&mut snapshot.clusters.as_mut().unwrap()[0])["metadata"]["annotations"] =
+            json!({fleet_api::pause::CLUSTER: r#"{"by":"admin","since":"1970-01-01T00:00:07Z"}"#});
         let secret = expiries(
             json!({"metadata": {"namespace": "n0"}, "data": {"token": secret::encode("x.eyJleHAiOjQyfQ.y")}}),
         );
@@ -276,6 +306,7 @@ mod tests {
             r#"reason="EdgeNodesAtRisk"} 1"#,
             r#"lag_seconds{name="p"} 60"#,
             r#"deployer-token"} 42"#,
+            r#"kind="Cluster",user="admin"} 7"#,
             r#"phase="a\"} 1\n""#,
         ] {
             assert!(text.contains(part), "{part} in {text}");

@@ -22,7 +22,7 @@ const EXAMPLES: usize = 3;
 
 /// Objects that have the same problem.
 #[derive(Default)]
-struct Group {
+pub(super) struct Group {
     objects: Vec<String>,
     /// Names by message.
     messages: BTreeMap<String, Vec<String>>,
@@ -30,7 +30,7 @@ struct Group {
 }
 
 impl Group {
-    fn add(&mut self, object: &Value, name: &str, message: &str, since: Option<Timestamp>) {
+    pub(super) fn add(&mut self, object: &Value, name: &str, message: &str, since: Option<Timestamp>) {
         self.objects.push(qualified_name(object));
         let names = self.messages.entry(message.to_owned()).or_default();
         names.push(name.to_owned());
@@ -38,7 +38,7 @@ impl Group {
     }
 
     /// Converts the group to a problem. `summary` holds the singular and plural text that follows the count.
-    fn into_problem(
+    pub(super) fn into_problem(
         self,
         severity: Severity,
         reason: &'static str,
@@ -145,6 +145,10 @@ pub(super) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
         }
         if let Some(reason) = meta::annotation(cluster, HOLD_ORPHANS).filter(|_| !meta::is_deleting(cluster))
         {
+            let reason = match reason {
+                "" | "true" => &format!("the annotation {HOLD_ORPHANS} is set"),
+                reason => reason,
+            };
             holding.add(cluster, name, reason, None);
         }
     }

@@ -61,8 +61,23 @@ fn narrow_subscription(
     let group = |cause: Cause| Group::new(cause, (1, 1), vec![meta::name(cluster).to_owned()]);
     let blocked = distribution::status::blocked(subscription, bases);
     let mut causes = Vec::from_iter(blocked.map(|it| group(Reason::Other(it.to_owned()).into())));
+    // What the cluster says about all its objects is the cause of each of them, and is listed once.
+    let mut unapplied = Vec::from_iter(
+        own_descriptions
+            .iter()
+            .filter_map(|it| distribution::status::unapplied(it)),
+    );
+    unapplied.dedup();
     let mut statuses = Vec::new();
-    for (feed, state) in feeds.iter().zip(states).filter(|it| !it.1.is_absent) {
+    // Without the cluster's conditions, these are what it last reported.
+    let reported =
+        distribution::status::feed_states(subscription, &feeds, &Arc::default(), &own_descriptions);
+    for ((feed, last), state) in feeds
+        .iter()
+        .zip(reported)
+        .zip(states)
+        .filter(|it| !it.1.is_absent)
+    {
         let (mut status, available) = (feed.to_value(), state.cause.is_none());
         let replicas = state
             .replicas
@@ -70,11 +85,20 @@ fn narrow_subscription(
         status["feedStatusSummary"] = json!({"available": available, "replicaStatus": replicas});
         status["feedStatusDetails"] = json!([{"clusterId": fleet_api::clusters::ManagedCluster::view(cluster).spec().cluster_id(), "available": available}]);
         statuses.push(status);
-        causes.extend(
-            state
-                .cause
-                .map(|it| group(Cause::about(feed.clone(), Reason::Other(it)))),
-        );
+        for text in state.cause.into_iter().chain(last.cause) {
+            let mut parsed = cause::parse(&text, &feeds);
+            let is_predicate = parsed
+                .first()
+                .is_some_and(|it| matches!(it.reason, Reason::Other(_)));
+            if is_predicate && !unapplied.iter().any(|it| text.starts_with(it)) {
+                parsed = vec![Cause::about(feed.clone(), Reason::Other(text))];
+            }
+            for new in parsed.into_iter().map(group) {
+                if !causes.contains(&new) {
+                    causes.push(new);
+                }
+            }
+        }
     }
     let mut available = condition(subscription, reasons::AVAILABLE).clone();
     if !meta::is_deleting(subscription) {
@@ -82,11 +106,12 @@ fn narrow_subscription(
         available["status"] = json!(if causes.is_empty() { "True" } else { "False" });
         available["message"] = json!(cause::join(&causes));
     }
+    let applied = json!({"type": reasons::APPLIED, "message": cause::join(&unapplied)});
     let mut narrowed = subscription.clone();
     narrowed["status"] = json!({
         "bindingClusters": [qualified_name(cluster)], "completedReleases": u8::from(causes.is_empty()),
         "aggregatedStatuses": statuses,
-        "conditions": [condition(subscription, reasons::SCHEDULED_CONDITION), available],
+        "conditions": [condition(subscription, reasons::SCHEDULED_CONDITION), applied, available],
     });
     narrowed
 }

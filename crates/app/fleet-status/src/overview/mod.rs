@@ -8,12 +8,14 @@ mod focus;
 mod hub;
 mod model;
 mod overrides;
+mod pauses;
 mod permissions;
 mod pods;
 mod replicas;
 mod sources;
 mod subscriptions;
 mod teams;
+mod triage;
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +38,8 @@ pub use model::{
     ClusterCounts, FeedStatus, Hint, PodCause, Problem, Report, RolloutStatus, SearchStatus, Severity,
     SourceStatus, SubscriptionStatus,
 };
-pub use pods::{FailingPod, Probe, failing_pod, probes, workloads};
+pub use pods::{FailingPod, Probe, failing_pod, probes, workload_resource, workloads};
+pub(crate) use pods::{is_failing, unavailable_feeds};
 pub use sources::describe_applied;
 
 /// Marks the Team that `up --demo` creates.
@@ -127,6 +130,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
     problems.extend(snapshot.is_hub_missing.then(hub::not_installed));
     hub::check(&snapshot.hub, snapshot.now, &mut problems);
     let counts = clusters::check_members(&covered, snapshot.tunnels.as_ref(), &mut problems);
+    pauses::check(snapshot, &covered, &mut problems);
     clusters::check_warnings(&covered, &mut problems);
     teams::check(snapshot, &mut problems);
     let sources = sources::check(snapshot, &mut problems);
@@ -145,7 +149,8 @@ pub fn report(snapshot: &Snapshot) -> Report {
         // The conditions are stale: they date from when search last ran.
         search.synced = 0;
     }
-    problems.sort_by_key(|problem| problem.severity);
+    let mut problems = triage::merge(problems);
+    problems.sort_by_key(|it| (it.in_progress, it.severity));
     Report {
         healthy: problems.iter().all(|it| it.severity != Severity::Error),
         problems,

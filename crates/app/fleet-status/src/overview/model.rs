@@ -13,7 +13,7 @@ fn time<S: Serializer>(time: &Option<Timestamp>, serializer: S) -> Result<S::Ok,
 pub struct Report {
     /// Whether no problem is an error.
     pub healthy: bool,
-    /// Errors first.
+    /// Errors, then warnings, then deliveries in progress.
     pub problems: Vec<Problem>,
     /// `None` if the clusters could not be listed.
     pub clusters: Option<ClusterCounts>,
@@ -40,6 +40,9 @@ pub enum Severity {
 #[serde(rename_all = "camelCase")]
 pub struct Problem {
     pub severity: Severity,
+    /// Whether it is a delivery under way, with no sign of a failure.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub in_progress: bool,
     /// A machine-readable CamelCase reason.
     pub reason: &'static str,
     /// The kind of the objects.
@@ -73,6 +76,7 @@ impl Problem {
             kind: kind.to_owned(),
             objects,
             summary,
+            in_progress: false,
             since: None,
             causes: Vec::new(),
             pods: Vec::new(),
@@ -117,7 +121,7 @@ pub(super) const ROLL_BACK: &str = "Roll back";
 
 impl Hint {
     /// Returns whether the command undoes the latest change.
-    pub fn is_rollback(&self) -> bool {
+    pub(super) fn is_rollback(&self) -> bool {
         self.purpose == ROLL_BACK
     }
 }
@@ -140,6 +144,9 @@ pub struct SubscriptionStatus {
     pub healthy: bool,
     /// `Available`, or the reason of its problem.
     pub state: &'static str,
+    /// See [`Problem::in_progress`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub in_progress: bool,
     /// The number of clusters that it is bound to.
     pub clusters: usize,
     /// The number of clusters in which all its feeds are available.
@@ -184,6 +191,9 @@ pub struct RolloutStatus {
     pub name: String,
     /// `status.phase`.
     pub phase: String,
+    /// Why it stands still in the phase `Progressing`, such as `WaitingForApproval`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<&'static str>,
     /// The current wave and the number of waves, such as `2/3`.
     pub wave: String,
     /// The number of updated clusters and of all clusters, such as `40/300`.

@@ -1,6 +1,6 @@
 //! Diagnoses the pods of an unavailable feed: picks the members to query and interprets their responses.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use fleet_api::apps::Subscription;
 use fleet_api::clusters::ManagedCluster;
@@ -47,9 +47,12 @@ pub struct FailingPod {
 pub fn probes(snapshot: &Snapshot) -> Vec<Probe> {
     let members = snapshot.members();
     let mut ranked = Vec::new();
-    for subscription in snapshot.subscriptions.iter().filter(|it| !meta::is_deleting(it)) {
+    for subscription in &snapshot.subscriptions {
+        if meta::is_deleting(subscription) || super::triage::awaits_only_delivery(subscription) {
+            continue;
+        }
         for (feed, clusters) in unavailable_feeds(subscription, &members) {
-            if !feed.is_chart() && resource_of(&feed).is_none() {
+            if !feed.is_chart() && workload_resource(&feed).is_none() {
                 continue;
             }
             let reachable = clusters
@@ -81,7 +84,10 @@ pub fn probes(snapshot: &Snapshot) -> Vec<Probe> {
 }
 
 /// Returns the feeds that are not available everywhere, each with the ready clusters that its status lists as examples.
-fn unavailable_feeds<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Feed, Vec<&'a Value>)> {
+pub(crate) fn unavailable_feeds<'a>(
+    subscription: &Value,
+    members: &Members<'a>,
+) -> Vec<(Feed, Vec<&'a Value>)> {
     let statuses = Subscription::view(subscription)
         .status()
         .aggregated_statuses()
@@ -92,21 +98,31 @@ fn unavailable_feeds<'a>(subscription: &Value, members: &Members<'a>) -> Vec<(Fe
             .feed_status_details()
             .iter()
             .filter(|it| it.available() != Some(true));
-        let ids: BTreeSet<&str> = details.filter_map(|it| it.cluster_id()).collect();
+        let replicas = BTreeMap::from_iter(
+            details.filter_map(|it| Some((it.cluster_id()?, it.replica_status().replicas()))),
+        );
         let mut clusters: Vec<&Value> = bound_clusters(subscription, members)
             .into_iter()
             .map(|it| &**it)
             .collect();
         clusters.retain(|it| {
-            ids.contains(ManagedCluster::view(it).spec().cluster_id()) && fleet_api::clusters::is_ready(it)
+            replicas.contains_key(ManagedCluster::view(it).spec().cluster_id())
+                && fleet_api::clusters::is_ready(it)
         });
-        clusters.sort_by_key(|it| meta::name(it));
+        // A cluster that has not received the workload has no pod to explain it.
+        clusters.sort_by_key(|it| {
+            (
+                replicas[ManagedCluster::view(it).spec().cluster_id()].is_none(),
+                meta::name(it),
+            )
+        });
         (status.feed(), clusters)
     };
     broken.map(with_clusters).collect()
 }
 
-fn resource_of(feed: &Feed) -> Option<ApiResource> {
+/// Returns the resource of a pod, or of a workload that selects pods.
+pub fn workload_resource(feed: &Feed) -> Option<ApiResource> {
     const WORKLOADS: [ApiResource; 6] = [
         ApiResource::namespaced("apps", "v1", "deployments", "Deployment"),
         ApiResource::namespaced("apps", "v1", "statefulsets", "StatefulSet"),
@@ -135,7 +151,7 @@ pub fn workloads(feed: &Feed, descriptions: &[Value]) -> Vec<(ApiResource, Feed)
     };
     feeds
         .into_iter()
-        .filter_map(|it| Some((resource_of(&it)?, it)))
+        .filter_map(|it| Some((workload_resource(&it)?, it)))
         .collect()
 }
 
@@ -147,6 +163,11 @@ pub fn failing_pod(pods: Vec<Value>) -> Option<Value> {
         Some(((is_failing, meta::creation_timestamp(&pod).to_owned()), pod))
     });
     ranked.max_by(|a, b| a.0.cmp(&b.0)).map(|(_, pod)| pod)
+}
+
+/// Returns whether a pod is unready for another reason than that it starts or ends.
+pub(crate) fn is_failing(pod: &Value) -> bool {
+    diagnose(pod).is_some_and(|it| !STARTING_REASONS.contains(&&*it.reason))
 }
 
 struct Diagnosis {
@@ -248,7 +269,7 @@ pub(super) fn cause(probe: &Probe, failing: &FailingPod) -> Option<PodCause> {
 
 impl PodCause {
     /// Whether the pod appears to be merely starting.
-    pub fn is_starting(&self) -> bool {
+    pub(super) fn is_starting(&self) -> bool {
         STARTING_REASONS.contains(&&*self.reason)
     }
 

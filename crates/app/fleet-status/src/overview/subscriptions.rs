@@ -16,7 +16,7 @@ use super::clusters::examples;
 use super::model::{FeedStatus, Problem, ROLL_BACK, RolloutStatus, Severity, SubscriptionStatus};
 use super::{
     Members, Scope, Snapshot, bound_clusters, cli_args, condition, key, permissions, pluralize, pods,
-    qualified_name, subscription_of, text, transition_time,
+    qualified_name, subscription_of, text, transition_time, triage,
 };
 
 const KIND: &str = "Subscription";
@@ -43,7 +43,10 @@ pub(super) fn check_all(
         let rollout = own
             .and_then(|it| distribution::rollout::active(it))
             .map(|it| &**it);
-        let problem = problem(snapshot, subscription, rollout, members);
+        let problem = problem(snapshot, subscription, rollout, members).map(|it| Problem {
+            in_progress: triage::is_in_progress(&it, subscription, rollout, snapshot.now),
+            ..it
+        });
         statuses.push(status(subscription, rollout, problem.as_ref()));
         match problem {
             // One cluster that is down must not fill the screen with every Subscription that is bound to it.
@@ -63,7 +66,7 @@ pub(super) fn check_all(
         });
     }
     statuses.sort_by(|a, b| {
-        let rank = |it: &SubscriptionStatus| (it.healthy, it.state == CLUSTERS_NOT_READY);
+        let rank = |it: &SubscriptionStatus| (it.healthy, it.in_progress, it.state == CLUSTERS_NOT_READY);
         (rank(a), &a.namespace, &a.name).cmp(&(rank(b), &b.namespace, &b.name))
     });
     statuses
@@ -106,6 +109,7 @@ fn status(subscription: &Value, rollout: Option<&Value>, problem: Option<&Proble
         namespace: meta::namespace(subscription).to_owned(),
         name: meta::name(subscription).to_owned(),
         healthy: problem.is_none(),
+        in_progress: problem.is_some_and(|it| it.in_progress),
         state: problem.map_or("Available", |it| it.reason),
         clusters,
         available_clusters,
@@ -120,6 +124,14 @@ fn status(subscription: &Value, rollout: Option<&Value>, problem: Option<&Proble
         rollout: rollout.map(|rollout| RolloutStatus {
             name: meta::name(rollout).to_owned(),
             phase: Rollout::view(rollout).status().phase().as_str().to_owned(),
+            waiting: [
+                reasons::WAITING_FOR_TIME_ZONE,
+                reasons::WAITING_FOR_APPROVAL,
+                reasons::WAITING_FOR_WINDOW,
+                reasons::WAITING_FOR_DEPENDENCY,
+            ]
+            .into_iter()
+            .find(|it| condition(rollout, reasons::PROGRESSING)["reason"] == *it),
             wave: Rollout::view(rollout)
                 .status()
                 .wave()
@@ -145,17 +157,31 @@ fn condition_problem(
     let summary = format!("{kind} {name} {phrase}");
     Problem {
         since: transition_time(condition),
-        causes: groups(object, condition)
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
+        causes: groups(object, condition).iter().flat_map(lines).collect(),
         ..Problem::new(severity, reason, kind, vec![name], summary)
     }
 }
 
 /// Returns the causes in an object's condition, with their clusters.
-fn groups(object: &Value, condition: &Value) -> Vec<cause::Group> {
+pub(super) fn groups(object: &Value, condition: &Value) -> Vec<cause::Group> {
     cause::parse_groups(text(&condition["message"]), &Feed::all_from_spec(object))
+}
+
+/// Gives each object's error a line of its own.
+fn lines(group: &cause::Group) -> Vec<String> {
+    if group.causes.iter().any(|it| it.object.is_none()) {
+        return vec![group.to_string()];
+    }
+    let line = |it: &cause::Cause| cause::Group {
+        causes: vec![it.clone()],
+        clusters: group.clusters.clone(),
+        omitted: if Some(it) == group.causes.last() {
+            group.omitted
+        } else {
+            0
+        },
+    };
+    group.causes.iter().map(|it| line(it).to_string()).collect()
 }
 
 fn is_at_a_gate(rollout: &Value) -> bool {
@@ -253,30 +279,60 @@ fn problem(
             available,
         ));
     }
+    Some(unavailable(snapshot, subscription, rollout, members))
+}
+
+/// Blames the clusters if all that lack the application are paused or not ready, and it is not known to fail there.
+fn unavailable(
+    snapshot: &Snapshot,
+    subscription: &Value,
+    rollout: Option<&Value>,
+    members: &Members<'_>,
+) -> Problem {
+    use cause::Reason::{ClusterNotReady, NothingDelivered, Outdated, Paused};
+    let (available, (total, completed)) = (
+        condition(subscription, reasons::AVAILABLE),
+        cluster_counts(subscription),
+    );
+    let error = |reason, phrase| condition_problem(Severity::Error, reason, subscription, phrase, available);
+    let groups = groups(subscription, available);
+    let causes = Vec::from_iter(groups.iter().flat_map(|it| &it.causes).map(|it| &it.reason));
+    let is_away = |it: &&cause::Reason| matches!(it, ClusterNotReady(_) | Paused);
+    if causes.contains(&&Paused) && causes.iter().all(is_away) {
+        return Problem {
+            severity: Severity::Warning,
+            ..error(reasons::PAUSED, "waits for paused clusters")
+        };
+    }
+    let has_failed = causes.iter().any(is_away)
+        && causes
+            .iter()
+            .any(|it| !is_away(it) && !matches!(it, NothingDelivered | Outdated));
     let bound = bound_clusters(subscription, members);
     let unready = bound
         .iter()
         .filter(|it| !fleet_api::clusters::is_ready(it))
         .count();
-    if unready > 0 && completed + unready >= total {
-        return Some(error(CLUSTERS_NOT_READY, "", available));
+    if unready > 0 && completed + unready >= total && !has_failed {
+        return error(CLUSTERS_NOT_READY, "");
     }
     let phrase = format!(
         "is not available in {} of {}",
         total.saturating_sub(completed),
         pluralize(total, "cluster", "clusters")
     );
-    let mut problem = error("NotAvailable", &phrase, available);
-    permissions::add_hints(&mut problem, &groups(subscription, available), &bound);
+    let mut problem = error("NotAvailable", &phrase);
+    permissions::add_hints(&mut problem, &groups, &bound);
     add_pod_causes(snapshot, subscription, &mut problem);
     let is_overdue = problem
         .since
-        .is_some_and(|it| snapshot.now.duration_since(it) > ROLLBACK_HINT_DELAY);
+        .is_some_and(|it| snapshot.now.duration_since(it) > ROLLBACK_HINT_DELAY)
+        && !triage::awaits_only_delivery(subscription);
     let is_frozen = meta::annotation(subscription, annotations::FROZEN_BY).is_some_and(|it| !it.is_empty());
     if !is_frozen && (is_overdue || problem.pods.iter().any(|it| !it.is_starting())) {
         add_rollback_hint(snapshot, subscription, rollout, &mut problem);
     }
-    Some(problem)
+    problem
 }
 
 /// Reports the clusters that an unschedulable Subscription stays in. It keeps them so that a wrong label deletes
@@ -432,6 +488,11 @@ fn rollout_problem(rollout: &Value) -> Option<Problem> {
             (Warning, reasons::WAITING_FOR_APPROVAL, "is waiting for approval")
         }
         (reasons::WAITING_FOR_WINDOW, _) => (Warning, reasons::WAITING_FOR_WINDOW, "is waiting for a window"),
+        (reasons::WAITING_FOR_TIME_ZONE, _) => (
+            Warning,
+            reasons::WAITING_FOR_TIME_ZONE,
+            "is waiting for a cluster's time zone",
+        ),
         (reasons::WAITING_FOR_DEPENDENCY, _) => (
             Warning,
             reasons::WAITING_FOR_DEPENDENCY,

@@ -576,3 +576,113 @@ fn reports_retained_clusters_and_successors_when_unschedulable() {
         ]
     );
 }
+
+fn unavailable_because(message: &str) -> Value {
+    json!({"status": {"conditions": [cond("Available", "False", message)]}})
+}
+
+#[test]
+fn failures_come_before_deliveries_and_equal_causes_are_one_entry() {
+    let mut snapshot = fleet(&["a"]);
+    let template = snapshot.subscriptions.remove(0);
+    for index in (0..40).rev() {
+        let cause = match index {
+            37 => "Deployment shop/web has 0 of 2 replicas ready",
+            38.. => "the webhook is down",
+            _ => "nothing is delivered yet",
+        };
+        snapshot.subscriptions.insert(0, template.clone());
+        edit(
+            &mut snapshot,
+            json!({"metadata": {"name": format!("app-{index}")}}),
+        );
+        edit(
+            &mut snapshot,
+            unavailable_because(&format!("1 of 2 cluster(s): {cause} (c{index})")),
+        );
+    }
+    let entries = |snapshot: &Snapshot| {
+        Vec::from_iter(
+            report(snapshot)
+                .problems
+                .iter()
+                .map(|it| (it.objects.len(), it.in_progress)),
+        )
+    };
+    assert_eq!(
+        (entries(&snapshot), report(&snapshot).healthy),
+        (vec![(40, true)], false)
+    );
+    snapshot.now = at(120);
+    assert_eq!(entries(&snapshot), [(1, false), (2, false), (37, true)]);
+    assert_eq!(
+        (&*report(&snapshot).subscriptions[0].name, probes(&snapshot).len()),
+        ("app-37", 3)
+    );
+    snapshot.now = at(600);
+    assert_eq!(entries(&snapshot), [(37, false), (1, false), (2, false)]);
+}
+
+#[test]
+fn an_outage_or_a_pause_does_not_hide_a_known_failure() {
+    let failure = "; 1 of 2 cluster(s): Deployment shop/web has 0 of 2 replicas ready (b)";
+    for (ready, cause, state) in [
+        ("Unknown", "not ready (Ready is Unknown)", "ClustersNotReady"),
+        ("True", "paused", "Paused"),
+    ] {
+        for (more, state) in [("", state), (failure, "NotAvailable")] {
+            let mut snapshot = fleet(&["b"]);
+            snapshot.clusters = Some(vec![cluster("a", "True"), cluster("b", ready)]);
+            edit(
+                &mut snapshot,
+                unavailable_because(&format!("1 of 2 cluster(s): the cluster is {cause} (b){more}")),
+            );
+            let report = report(&snapshot);
+            assert_eq!(
+                (report.subscriptions[0].state, report.healthy),
+                (state, state == "Paused")
+            );
+        }
+    }
+}
+
+#[test]
+fn a_pause_names_its_user_and_its_start() {
+    use fleet_api::pause::{CLUSTER, subscription_key};
+    let (mut snapshot, pause) = (fleet(&[]), json!({"by": "admin", "since": START}).to_string());
+    edit(
+        &mut snapshot,
+        json!({"metadata": {"annotations": {subscription_key("ns-b"): pause}}}),
+    );
+    Arc::make_mut(&mut snapshot.clusters.as_mut().unwrap()[0])["metadata"]["annotations"] =
+        json!({CLUSTER: pause});
+    let causes = Vec::from_iter(report(&snapshot).problems.into_iter().flat_map(|it| it.causes));
+    assert_eq!(
+        causes,
+        ["a", "b"].map(|it| format!("{it}: paused by admin since {START}"))
+    );
+    assert_eq!(
+        commands(&snapshot),
+        ["ns-a/a", "ns-b/b --subscription default/web"].map(|it| format!("tombolo clusters resume {it}"))
+    );
+}
+
+#[test]
+fn each_error_of_a_cluster_is_listed_once_and_whole() {
+    let names = ["x", "y", "z"];
+    let errors = names.map(|it| format!("Role {it}: {}", it.repeat(400)));
+    let feeds = names.map(|it| json!({"apiVersion": "v1", "kind": "Role", "name": it}));
+    let (mut snapshot, mut causes) = (fleet(&["a"]), distribution::status::Causes::default());
+    causes.add(&errors.join("; "), "a");
+    edit(&mut snapshot, json!({"spec": {"feeds": feeds}}));
+    edit(&mut snapshot, unavailable_because(&causes.to_text(1)));
+    let expected = errors.each_ref().map(|it| format!("1 of 1 cluster(s): {it} (a)"));
+    assert_eq!(report(&snapshot).problems[0].causes, expected);
+    let description = json!({
+        "metadata": {"namespace": "ns-a", "labels": {fleet_api::labels::SUBSCRIPTION_UID: "u"}},
+        "status": {"phase": "Failure", "reason": errors.join("; "), "conditions": []},
+    });
+    focus(&mut snapshot, cluster("a", "True"), &[], &[Arc::new(description)]);
+    let problem = report(&snapshot).problems.remove(0);
+    assert_eq!((problem.causes, problem.in_progress), (expected.into(), false));
+}

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use fleet_api::apps::DESCRIPTIONS;
+use fleet_api::feed::Feed;
 use fleet_api::kubernetes::SECRETS;
 use fleet_api::labels::SUBSCRIPTION_UID;
 use fleet_api::names::CHILD_DEPLOYER_SECRET;
@@ -12,7 +13,7 @@ use k8s_client::{Bounds, Client, ListOptions};
 use machinery::selector::LabelSelector;
 use machinery::{ApiResource, meta};
 use runtime::Chain;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::overview::{self, FailingPod, Probe};
 
@@ -75,34 +76,73 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
     Ok(client.with_prefix(&proxy, headers).with_bounds(bounds))
 }
 
-async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Error> {
+/// Lists the first 500 pods or ReplicaSets that a workload selects.
+///
+/// # Errors
+/// Returns an [`Error`] if the member cannot be read.
+pub async fn selected_by(
+    member: &Client,
+    workload: &Value,
+    resource: &ApiResource,
+) -> Result<Vec<Value>, Error> {
+    let Some(Ok(selector)) = workload["spec"].get("selector").map(LabelSelector::from_value) else {
+        return Ok(Vec::new());
+    };
+    let options = ListOptions {
+        limit: MAX_OBJECTS,
+        ..ListOptions::labels(selector.to_string())
+    };
+    let listed = member
+        .list(resource, Some(meta::namespace(workload)), &options)
+        .await;
+    Ok(listed
+        .map_err(Error::hub(format!("cannot list {}", resource.plural)))?
+        .items)
+}
+
+pub(crate) async fn pods_of(
+    member: &Client,
+    resource: &ApiResource,
+    workload: &Feed,
+) -> Result<Vec<Value>, Error> {
+    let object = member
+        .get_opt(resource, Some(&workload.namespace), &workload.name)
+        .await;
+    match object.map_err(Error::hub(format!("cannot get {workload}")))? {
+        Some(object) if *resource != PODS => selected_by(member, &object, &PODS).await,
+        pod => Ok(Vec::from_iter(pod)),
+    }
+}
+
+/// Returns the workloads that feeds of the Subscription with this UID have in one cluster.
+pub(crate) async fn workloads_in(
+    hub: &Hub,
+    cluster_namespace: &str,
+    subscription: &str,
+    feeds: &[Feed],
+) -> Result<Vec<(ApiResource, Feed)>, Error> {
     let mut descriptions = Vec::new();
-    if probe.feed.is_chart() {
-        let selector = ListOptions::labels(format!("{SUBSCRIPTION_UID}={}", probe.subscription));
+    if feeds.iter().any(Feed::is_chart) {
+        let selector = ListOptions::labels(format!("{SUBSCRIPTION_UID}={subscription}"));
         let listed = hub
             .client
-            .list(&DESCRIPTIONS, Some(&probe.cluster_namespace), &selector)
+            .list(&DESCRIPTIONS, Some(cluster_namespace), &selector)
             .await;
         descriptions = listed.map_err(Error::hub("cannot list its Descriptions"))?.items;
     }
+    Ok(feeds
+        .iter()
+        .flat_map(|it| overview::workloads(it, &descriptions))
+        .collect())
+}
+
+async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Error> {
+    let feeds = std::slice::from_ref(&probe.feed);
+    let workloads = workloads_in(hub, &probe.cluster_namespace, &probe.subscription, feeds).await?;
     let member = member_client(hub, &probe.cluster_namespace, &probe.cluster_id).await?;
     let mut pods = Vec::new();
-    for (resource, workload) in overview::workloads(&probe.feed, &descriptions) {
-        let namespace = Some(&*workload.namespace);
-        let object = member.get_opt(&resource, namespace, &workload.name).await;
-        let Some(object) = object.map_err(Error::hub(format!("cannot get {workload}")))? else {
-            continue;
-        };
-        if resource == PODS {
-            pods.push(object);
-        } else if let Ok(selector) = LabelSelector::from_value(&object["spec"]["selector"]) {
-            let options = ListOptions {
-                limit: MAX_OBJECTS,
-                ..ListOptions::labels(selector.to_string())
-            };
-            let listed = member.list(&PODS, namespace, &options).await;
-            pods.extend(listed.map_err(Error::hub("cannot list pods"))?.items);
-        }
+    for (resource, workload) in workloads {
+        pods.extend(pods_of(&member, &resource, &workload).await?);
         // A chart may have many workloads: keep one pod, not all.
         pods = overview::failing_pod(pods).into_iter().collect();
     }

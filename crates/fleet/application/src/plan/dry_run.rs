@@ -122,29 +122,38 @@ impl LiveState {
         let references = self.descriptions.iter().flat_map(|it| entry::references(it));
         let unknown = references.filter(|it| !self.payloads.contains_key(&it.digest));
         for (digest, size) in BTreeMap::from_iter(unknown.map(|it| (it.digest, it.size))) {
-            let mut bytes = Vec::new();
-            for index in 0..payloads::count(size) {
-                match client
-                    .get(
-                        &payloads::PAYLOADS,
-                        Some(payloads::NAMESPACE),
-                        &payloads::name(&digest, index),
-                    )
-                    .await
-                {
-                    Ok(chunk) => bytes.extend(payloads::data(&chunk).unwrap_or_default()),
-                    Err(error) if error.is_forbidden() => return Ok(()),
-                    Err(error) if error.is_not_found() => break,
-                    Err(error) => return Err(error),
-                }
+            match read_payload(client, &digest, size).await {
+                Err(error) if error.is_forbidden() => break,
+                object => self.payloads.extend(object?.map(|it| (digest, it))),
             }
-            let object = serde_json::from_slice(&bytes)
-                .ok()
-                .filter(|_| Digest::from_bytes(&bytes) == digest);
-            self.payloads.extend(object.map(|it| (digest, it)));
         }
         Ok(())
     }
+}
+
+/// Reads the object that a Description refers to; `None` if its payload is missing or damaged.
+///
+/// # Errors
+/// Fails if the hub cannot be read.
+pub async fn read_payload(
+    client: &k8s_client::Client,
+    digest: &Digest,
+    size: u64,
+) -> Result<Option<Value>, k8s_client::Error> {
+    let mut bytes = Vec::new();
+    for index in 0..payloads::count(size) {
+        let name = payloads::name(digest, index);
+        let Some(chunk) = client
+            .get_opt(&payloads::PAYLOADS, Some(payloads::NAMESPACE), &name)
+            .await?
+        else {
+            return Ok(None);
+        };
+        bytes.extend(payloads::data(&chunk).unwrap_or_default());
+    }
+    Ok(serde_json::from_slice(&bytes)
+        .ok()
+        .filter(|_| Digest::from_bytes(&bytes) == *digest))
 }
 
 /// How the hub's scheduler and controllers are configured.

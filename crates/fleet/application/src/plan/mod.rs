@@ -12,7 +12,7 @@ mod note;
 mod render;
 
 pub use self::compare::{ChangeKind, ClusterChange, ObjectChange, PlannedReplicas, Replicas, Transition};
-pub use self::dry_run::SubscriptionPlan;
+pub use self::dry_run::{SubscriptionPlan, read_payload};
 pub use self::error::PlanError;
 pub use self::fields::changed_fields;
 pub use self::note::Note;

@@ -63,6 +63,7 @@ fn a_user_undoes_a_broken_rollout_searches_and_sees_markup_as_text() {
     visit.browser.open(&login);
     visit.browser.await_text("#clusters .ok", "member-3");
 
+    on_call(&visit);
     broken_rollout(&visit);
     search(&visit);
     search_views(&visit);
@@ -127,6 +128,71 @@ fn broken_rollout(visit: &Visit) {
     browser.await_text("#heading .ok", "Available");
     let image = "-n shop get deployment web -o jsonpath={.spec.template.spec.containers[0].image}";
     assert_eq!(visit.up.member("member-1").run(image), "nginx:1.28");
+}
+
+/// From the overview to a failing pod's log, and what can be done from there.
+fn on_call(visit: &Visit) {
+    let (browser, member) = (&visit.browser, visit.up.member("member-1"));
+    let crashing = "nginx:1.28\n          command: [echo, no database]";
+    let app = TEMPLATES.replace("shop", "till").replace("nginx:1.28", crashing);
+    apply(&visit.up, &app, &["--subscription", "till", "--to-all"]);
+    visit.open("/");
+    browser.await_text("#problems li.error:first-child", "CrashLoopBackOff");
+    browser.follow("default/till");
+    browser.press("#objects tr:has(.depth-2):has(.error) a[href^='/logs']", ENTER);
+    browser.await_text(".merged", "no database");
+    browser.await_text("#logs", "from 1 container.");
+
+    let pod = browser.evaluate("document.querySelector('h1').innerText");
+    browser.follow("Pod");
+    visit.confirm("Delete", "", "replaces it");
+    browser.await_text(".context", "ReplicaSet");
+    visit.open("/applications/default/till");
+    browser.follow("All logs");
+    wait_for("the pod's replacement", LIMIT, || {
+        let text = browser.evaluate("document.body.innerText").to_string();
+        (text.contains("from 6 containers") && !text.contains(pod.as_str().unwrap()))
+            .then_some(())
+            .ok_or(text)
+    });
+    visit.check_page("logs");
+    browser.press("#filter input", "MEMBER-2 simulated");
+    browser.await_text("#download[href*=simulated]", "");
+    assert_eq!(
+        browser.evaluate("document.querySelectorAll('.merged span').length"),
+        2
+    );
+    let file = browser.evaluate("fetch(document.querySelector('#download').href).then(it => it.text())");
+    let lines = file.as_str().unwrap().lines();
+    assert_eq!(
+        Vec::from_iter(lines.map(|it| it.contains("[member-2/web-"))),
+        [true; 2],
+        "{file}"
+    );
+    browser.follow("Stop following");
+    browser.await_text("html:not(:has(script)) .merged", "member-2/web-");
+
+    visit.open("/object?cluster=member-1&apiVersion=apps/v1&kind=Deployment&namespace=till&name=web");
+    visit.confirm("Restart", "", "rolling update");
+    visit.open("/applications/default/till?cluster=member-1");
+    browser.await_text("#objects tr:has([href*=Deployment])", "As delivered");
+    visit
+        .up
+        .ours(&["clusters", "pause", "member-1", "--reason", MARKUP]);
+    member.run("-n till set image deployment/web web=nginx:fixed");
+    browser.await_text("#objects .diff .added", "image: nginx:fixed");
+    browser.await_text("#problems .warning", "paused by kubernetes-admin since");
+    visit.check_page("objects");
+    visit.open("/clusters/member-1");
+    browser.await_text("#connection", MARKUP);
+    visit.check_page("paused");
+    visit.up.ours(&["clusters", "resume", "member-1", "--yes"]);
+    member.run("-n till wait deployment web --timeout=2m --for=jsonpath={..containers[0].image}=nginx:1.28");
+    contains(
+        &member.run("-n till get deployment web -o yaml"),
+        &["restartedAt"],
+    );
+    e2e::cli::expect(&visit.up, "delete -f app.yaml --subscription till", 0, &[]);
 }
 
 fn search(visit: &Visit) {
@@ -453,4 +519,6 @@ fn markup(visit: &Visit) {
     visit.open("/object?cluster=member-1&apiVersion=v1&kind=Pod&namespace=default&name=talker");
     browser.await_text("#logs", MARKUP);
     visit.check_page("hostile-log");
+    browser.follow("All logs");
+    browser.await_text(".merged", MARKUP);
 }

@@ -245,6 +245,7 @@ fn strangers_learn_nothing(up: &Up, provider: &Provider, origin: &str) {
         &revision,
         "/logout",
         "/metrics",
+        "/logs.txt?application=store/web",
         "/search?q=kind:pod",
         "/search.csv?q=kind:pod",
         "/object?cluster=member-1&apiVersion=v1&kind=Namespace&name=store",
@@ -365,6 +366,9 @@ fn each_role_sees_only_its_own_and_follows_the_provider() {
         (&format!("{WEB}/revisions/2"), "nginx:1.29"),
         (&approve, "nginx:1.29"),
         (&pod, "simulated by tombolo"),
+        (WEB, "As delivered"),
+        ("/logs?application=store/web&follow=false", "simulated by tombolo"),
+        (&pod.replace("/object", "/logs.txt"), "simulated by tombolo"),
     ] {
         admin.await_text(path, text);
         assert_lacks(
@@ -380,6 +384,7 @@ fn each_role_sees_only_its_own_and_follows_the_provider() {
         ("/search?q=kind:pod&count=namespace", "<dt>store<"),
         ("/search.csv?q=kind:pod", ",store,"),
     ] {
+        admin.await_text(path, text);
         store.await_text(path, text);
         assert_lacks(&billing.await_text(path, "billing"), &[text]);
     }
@@ -392,6 +397,9 @@ fn each_role_sees_only_its_own_and_follows_the_provider() {
     assert_lacks(&viewer.await_text(WEB, "approval"), &["Approve…", "Undo…"]);
     assert_eq!(viewer.status(&approve, &["-d", &viewer.csrf()]), 403);
 
+    nobody.await_text("/", "with the groups guests");
+    only_members_delete_a_pod(&pod, &store, [&viewer, &billing]);
+
     provider.post(&format!("/groups?user={STORE_USER}&group=billing-developers"));
     provider.post(&format!("/revoke?user={BILLING_USER}"));
     let changed = Instant::now();
@@ -400,4 +408,22 @@ fn each_role_sees_only_its_own_and_follows_the_provider() {
     assert!(changed.elapsed() < Duration::from_secs(60));
     drop(provider._process);
     admin.await_text("/", "store/web");
+}
+
+fn only_members_delete_a_pod(pod: &str, member: &Visitor, others: [&Visitor; 2]) {
+    let page = member.await_text(pod, "Delete…");
+    let path = page
+        .split(['"', '?'])
+        .find(|it| it.ends_with("/delete-pod"))
+        .unwrap();
+    let action = pod.replace("/object", path);
+    for other in others {
+        let status = other.status(&action, &["-d", &other.csrf()]);
+        assert!([403, 404].contains(&status), "{status}");
+    }
+    assert_lacks(
+        &member.await_text(&action, "replaces it"),
+        &["deployer", "may not"],
+    );
+    assert_eq!(member.status(&action, &["-d", &member.csrf()]), 303);
 }

@@ -1,0 +1,64 @@
+//! Warns about paused clusters, so that a fix by hand is not forgotten.
+
+use std::collections::BTreeMap;
+
+use fleet_api::pause::Pause;
+use machinery::meta;
+
+use super::clusters::Group;
+use super::{Members, Problem, Severity, Snapshot, qualified_name};
+
+pub(super) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut Vec<Problem>) {
+    let mut group = Group::default();
+    for cluster in members.values() {
+        if let Some(pause) = Pause::of_cluster(cluster) {
+            group.add(cluster, meta::name(cluster), &pause.to_string(), pause.since);
+        }
+    }
+    let summary = ("cluster is paused", "clusters are paused");
+    if let Some(mut problem) =
+        group.into_problem(Severity::Warning, "ClusterPaused", "ManagedCluster", summary)
+    {
+        problem.hint(
+            "Resume",
+            format!("tombolo clusters resume {}", problem.objects[0]),
+        );
+        problems.push(problem);
+    }
+    let by_namespace = BTreeMap::from_iter(members.values().map(|it| (meta::namespace(it), *it)));
+    for subscription in &snapshot.subscriptions {
+        let (mut group, mut first) = (Group::default(), None);
+        for (namespace, pause) in Pause::of_subscription(subscription) {
+            let cluster = by_namespace.get(namespace);
+            if cluster.is_some() || snapshot.clusters.is_none() {
+                group.add(
+                    subscription,
+                    cluster.map_or(namespace, |it| meta::name(it)),
+                    &pause.to_string(),
+                    pause.since,
+                );
+                first = first.or(cluster);
+            }
+        }
+        if let Some(mut problem) = group.into_problem(
+            Severity::Warning,
+            "SubscriptionPaused",
+            "Subscription",
+            ("cluster", "clusters"),
+        ) {
+            let name = qualified_name(subscription);
+            problem.objects.truncate(1);
+            problem.summary = format!("Subscription {name} is paused in {}", problem.summary);
+            if let Some(cluster) = first {
+                problem.hint(
+                    "Resume",
+                    format!(
+                        "tombolo clusters resume {} --subscription {name}",
+                        qualified_name(cluster)
+                    ),
+                );
+            }
+            problems.push(problem);
+        }
+    }
+}
