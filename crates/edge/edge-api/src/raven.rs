@@ -22,6 +22,8 @@ pub const PUBLIC_KEY: &str = "publicKey";
 pub const TUNNEL_ELECTED_CONDITION: &str = "TunnelElected";
 /// Of a Gateway: it has an active proxy endpoint.
 pub const PROXY_ELECTED_CONDITION: &str = "ProxyElected";
+/// The reason of either condition when the elected agents' Leases have expired. Standbys then renew theirs at once.
+pub const AGENT_DOWN_REASON: &str = "AgentDown";
 /// Of a Gateway: its subnets, addresses and keys are well formed, and no subnet overlaps another Gateway's.
 pub const VALID_CONDITION: &str = "Valid";
 
@@ -56,6 +58,8 @@ pub const DAEMON_SET: &str = "raven-agent-ds";
 pub const SERVICE_ACCOUNT: &str = "raven-agent-account";
 /// The namespace of the Leases in which the agents report their paths.
 pub const REPORT_NAMESPACE: &str = "raven-system";
+/// Follows a node's name in the name of the Lease that holds its report.
+pub const REPORT_SUFFIX: &str = ".raven-report";
 /// The Secret with the optional pre-shared key.
 pub const SECRET: &str = "raven-agent-secret";
 /// Its key.

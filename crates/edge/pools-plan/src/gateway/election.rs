@@ -11,9 +11,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use edge_api::gateway::{AgentReport, Endpoint, Gateway, NodeInfo, SpecView};
 use edge_api::raven::{
-    ENABLE_PROXY, ENABLE_TUNNEL, EXPOSE_LOAD_BALANCER, EXTRA_CIDRS_ANNOTATION, GATEWAY_LABEL, GATEWAYS,
-    PROXY, PROXY_ELECTED_CONDITION, PUBLIC_KEY, SWITCHES_CONFIG_MAP, TUNNEL, TUNNEL_ELECTED_CONDITION,
-    VALID_CONDITION, is_enabled,
+    AGENT_DOWN_REASON, ENABLE_PROXY, ENABLE_TUNNEL, EXPOSE_LOAD_BALANCER, EXTRA_CIDRS_ANNOTATION,
+    GATEWAY_LABEL, GATEWAYS, PROXY, PROXY_ELECTED_CONDITION, PUBLIC_KEY, SWITCHES_CONFIG_MAP, TUNNEL,
+    TUNNEL_ELECTED_CONDITION, VALID_CONDITION, is_enabled,
 };
 use edge_api::view::unsigned;
 use ipnet::IpNet;
@@ -24,11 +24,12 @@ use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use super::liveness::{Agents, Liveness};
-use super::services::load_balancer_address;
+use super::services::{assign, load_balancer_address};
 use super::subnets::{Subnets, blocks_by_node};
 
 /// How many problems the condition `Valid` names.
 const SHOWN_PROBLEMS: usize = 10;
+const DISABLED_REASON: &str = "Disabled";
 
 /// What the status of a Gateway follows from.
 #[derive(Debug, Clone, Copy)]
@@ -103,9 +104,11 @@ pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
         let replicas = unsigned((layer.replicas)(spec)).unwrap_or(0);
         let (elected, verdict) = elect(&gateway, layer, replicas, snapshot);
         set_condition(layer.condition, verdict);
+        let (services, _) = assign(snapshot.services, layer.r#type, &elected);
         for mut endpoint in elected {
             if spec.expose_type() == EXPOSE_LOAD_BALANCER && endpoint.public_ip.is_empty() {
-                endpoint.public_ip = load_balancer_address(snapshot.services, &endpoint).unwrap_or_default();
+                let service = services.get(&endpoint.node_name).copied();
+                endpoint.public_ip = service.and_then(load_balancer_address).unwrap_or_default();
             }
             if let Some(report) = stored.agents.get(&endpoint.node_name) {
                 fill_in(&mut endpoint, report);
@@ -139,6 +142,22 @@ pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
     plan
 }
 
+/// Returns how many endpoints of a type are elected when all candidates are ready.
+pub(super) fn desired_endpoints(gateway: &Gateway, r#type: &str) -> usize {
+    let Some(layer) = LAYERS.iter().find(|it| it.r#type == r#type) else {
+        return 0;
+    };
+    let mut conditions = gateway.status.iter().flat_map(|status| &status.conditions);
+    if conditions.any(|it| it.r#type == layer.condition && it.reason == DISABLED_REASON) {
+        return 0;
+    }
+    let replicas = (layer.replicas)(Gateway::view(&json!(gateway)).spec());
+    gateway
+        .candidates(r#type)
+        .take(unsigned(replicas).unwrap_or(0))
+        .count()
+}
+
 fn elect(
     gateway: &Gateway,
     layer: &Layer,
@@ -152,10 +171,10 @@ fn elect(
             "{} is not \"true\" in ConfigMap {SWITCHES_CONFIG_MAP}",
             layer.switch
         );
-        return nobody("Disabled", message);
+        return nobody(DISABLED_REASON, message);
     }
     if replicas == 0 {
-        return nobody("Disabled", format!("spec.{}.Replicas is 0", layer.config));
+        return nobody(DISABLED_REASON, format!("spec.{}.Replicas is 0", layer.config));
     }
     let (mut eligible, mut obstacles, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     for candidate in gateway
@@ -200,7 +219,7 @@ fn elect(
         let message = format!(
             "{message}, where the agent has stopped renewing its Lease; no other candidate's agent runs"
         );
-        return (eligible, Err(("AgentDown", message)));
+        return (eligible, Err((AGENT_DOWN_REASON, message)));
     }
     (eligible, Ok(("Elected", message)))
 }

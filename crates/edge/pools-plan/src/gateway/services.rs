@@ -19,6 +19,8 @@ use machinery::reconcile::{Action, Plan};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::election::desired_endpoints;
+
 /// What the Services follow from, besides Gateways.
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot<'a> {
@@ -90,6 +92,7 @@ pub fn internal(gateways: &[Arc<Gateway>], switches: Option<&Value>, snapshot: &
 }
 
 /// One load balancer for each active endpoint of a Gateway that asks for them; none for one that is gone.
+/// A Service outlives its endpoint and passes to the successor, so that its address stays.
 pub fn public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
     let asks = |it: &&Gateway| {
         it.spec
@@ -104,10 +107,17 @@ pub fn public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
         (PROXY, "TCP", "proxy-external-addr", PROXY_PORT),
         (TUNNEL, "UDP", "tunnel-bind-addr", TUNNEL_PORT),
     ] {
-        for endpoint in gateway.active(r#type) {
-            // A Service keeps its name, and so its load balancer.
-            let name = service_of(snapshot.services, endpoint).map_or_else(
-                || public_name(gateway.name(), endpoint),
+        let active = Vec::from_iter(gateway.active(r#type).cloned());
+        let (assigned, spare) = assign(snapshot.services, r#type, &active);
+        let vacancies = desired_endpoints(gateway, r#type).saturating_sub(active.len());
+        wanted.extend(spare.into_iter().take(vacancies).map(|service| Wanted {
+            service: json!({"metadata": {"name": meta::name(service), "labels": service["metadata"]["labels"]}}),
+            ports: items(&service["spec"]["ports"]).cloned().collect(),
+            addresses: BTreeMap::new(),
+        }));
+        for endpoint in &active {
+            let name = assigned.get(&endpoint.node_name).map_or_else(
+                || public_name(gateway.name(), endpoint, snapshot.services),
                 |it| meta::name(it).to_owned(),
             );
             let labels = json!({GATEWAY_LABEL: gateway.name(), GATEWAY_TYPE_LABEL: r#type, ENDPOINT_NODE_LABEL: endpoint.node_name});
@@ -132,27 +142,47 @@ pub fn is_public(object: &Value) -> bool {
     meta::label(object, GATEWAY_TYPE_LABEL).is_some() && meta::label(object, ENDPOINT_NODE_LABEL).is_some()
 }
 
-/// The address of an endpoint's load balancer, among the Services of its Gateway.
-pub(super) fn load_balancer_address(services: &[Arc<Value>], endpoint: &Endpoint) -> Option<String> {
-    let service = service_of(services, endpoint)?;
+pub(super) fn load_balancer_address(service: &Value) -> Option<String> {
     let ingress = || items(&service["status"]["loadBalancer"]["ingress"]).find_map(|it| it["ip"].as_str());
     let address = meta::annotation(service, EXTERNAL_IP_ANNOTATION).or_else(ingress)?;
     Some(address.trim().to_owned())
 }
 
-fn service_of<'a>(services: &'a [Arc<Value>], endpoint: &Endpoint) -> Option<&'a Value> {
-    services.iter().map(|it| &**it).find(|service| {
-        meta::label(service, GATEWAY_TYPE_LABEL) == Some(&endpoint.r#type)
-            && meta::label(service, ENDPOINT_NODE_LABEL) == Some(&endpoint.node_name)
-    })
+/// Returns the Services of a type by the node of their endpoint, and the spare ones. An endpoint keeps its Service, or
+/// else takes over a former endpoint's.
+pub(super) fn assign<'a>(
+    services: &'a [Arc<Value>],
+    r#type: &str,
+    endpoints: &[Endpoint],
+) -> (BTreeMap<String, &'a Value>, Vec<&'a Value>) {
+    let mut unserved = BTreeSet::from_iter(endpoints.iter().map(|it| it.node_name.clone()));
+    let (mut assigned, mut spare) = (BTreeMap::new(), Vec::new());
+    let public = services.iter().map(|it| &**it).filter(|it| is_public(it));
+    for service in public.filter(|it| meta::label(it, GATEWAY_TYPE_LABEL) == Some(r#type)) {
+        if let Some(node) = meta::label(service, ENDPOINT_NODE_LABEL).and_then(|node| unserved.take(node)) {
+            assigned.insert(node, service);
+        } else if !meta::is_deleting(service) {
+            spare.push(service);
+        }
+    }
+    let mut spare = spare.into_iter();
+    assigned.extend(unserved.into_iter().zip(&mut spare));
+    (assigned, spare.collect())
 }
 
 /// A DNS label that follows from the endpoint, so that a retry creates no second load balancer.
-fn public_name(gateway: &str, endpoint: &Endpoint) -> String {
-    let digest = Sha256::digest(format!("{gateway}/{}", endpoint.node_name));
-    let suffix = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
+fn public_name(gateway: &str, endpoint: &Endpoint, services: &[Arc<Value>]) -> String {
+    let mut digest = Sha256::digest(format!("{gateway}/{}", endpoint.node_name));
     let prefix = format!("x-raven-{}-svc-{}", endpoint.r#type, gateway.replace('.', "-"));
-    format!("{prefix:.54}-{suffix:08x}")
+    loop {
+        let suffix = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
+        let name = format!("{prefix:.54}-{suffix:08x}");
+        // The endpoint's earlier Service may have passed to another one.
+        if services.iter().all(|it| meta::name(it) != name) {
+            return name;
+        }
+        digest = Sha256::digest(digest);
+    }
 }
 
 fn address<'a>(gateway: &'a Gateway, endpoint: &Endpoint) -> Option<(&'a str, &'a str)> {
@@ -238,6 +268,12 @@ fn sync_endpoints(wanted: &Wanted<'_>, stored: Option<&Value>) -> Option<Action>
         all.map(|it| json!(fields.map(|field| &it[field])).to_string())
             .collect()
     };
-    (entries(&stored["subsets"]) != entries(&subsets))
-        .then(|| Action::patch(&ENDPOINTS, stored, json!({"subsets": subsets})))
+    let metadata = json!({"labels": wanted.service["metadata"]["labels"]});
+    (entries(&stored["subsets"]) != entries(&subsets)).then(|| {
+        Action::patch(
+            &ENDPOINTS,
+            stored,
+            json!({"metadata": metadata, "subsets": subsets}),
+        )
+    })
 }

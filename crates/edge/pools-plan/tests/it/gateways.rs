@@ -472,6 +472,45 @@ fn a_public_service_keeps_its_name_and_what_the_api_server_assigned() {
     assert_eq!(objects, Objects::default());
 }
 
+#[test]
+fn load_balancers_outlive_failovers_until_fewer_are_wanted() {
+    let (mut objects, mut names) = (Objects::default(), std::collections::BTreeSet::new());
+    for (active, replicas, reason, stored, ever) in [
+        ("1p", 1, "Elected", 1, 1),
+        ("2p", 1, "Elected", 1, 1),
+        ("", 1, "NoCandidate", 1, 1),
+        ("3p", 1, "Elected", 1, 1),
+        ("1p 3p", 2, "Elected", 2, 2),
+        ("1p", 2, "Elected", 2, 2),
+        ("1p 2p", 2, "Elected", 2, 2),
+        ("2p", 1, "Elected", 1, 2),
+        ("", 1, "Disabled", 0, 2),
+    ] {
+        let mut gateway = exposed("LoadBalancer", "1p 2p 3p");
+        gateway["status"]["activeEndpoints"] = endpoints(active);
+        gateway["spec"]["proxyConfig"]["Replicas"] = json!(replicas);
+        gateway["status"]["conditions"] =
+            json!([{"type": "ProxyElected", "status": "", "reason": reason, "message": ""}]);
+        let gateway = read(&gateway).unwrap();
+        sync(&mut objects, &json!({}), |it| {
+            services::public(Some(&gateway), it)
+        });
+        let (services, backends) = (objects.list(&SERVICES), objects.list(&ENDPOINTS));
+        names.extend(services.iter().map(|it| meta::name(it).to_owned()));
+        assert_eq!((services.len(), names.len()), (stored, ever), "{active}");
+        let mut nodes = Vec::from_iter(
+            backends
+                .iter()
+                .filter_map(|it| it["subsets"][0]["addresses"][0]["nodeName"].as_str()),
+        );
+        nodes.sort_unstable();
+        assert_eq!(
+            nodes,
+            Vec::from_iter(gateway.active("proxy").map(|it| it.node_name.as_str()))
+        );
+    }
+}
+
 fn admit(spec: Value, old_object: Value) -> Result<Value, String> {
     let mut request = Request {
         operation: if old_object.is_null() {
