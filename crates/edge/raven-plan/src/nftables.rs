@@ -11,11 +11,13 @@ use crate::network::{TUNNEL_LINK, VXLAN_LINK};
 
 /// The mark by which kube-proxy asks for masquerading.
 const MASQUERADE_MARK: &str = "0x4000";
+/// The kernel refuses a NAT chain at an earlier priority.
+const FIRST_NAT_PRIORITY: i32 = -199;
 
 /// The body of the table. `source` is an address of this node that other regions can answer.
 ///
 /// `accept` would not stop the CNI's masquerading, which is in another table. But only the first source NAT of a
-/// connection counts, so this chain runs earlier and translates the source to itself.
+/// connection counts, so this chain runs first and translates the source to itself.
 pub(crate) fn table(local: &[Ipv4Net], remote: &[Ipv4Net], source: Option<Ipv4Addr>) -> String {
     let keep = format!("meta mark & {MASQUERADE_MARK} == 0 snat to ip saddr");
     let mut rules = Vec::new();
@@ -30,7 +32,7 @@ pub(crate) fn table(local: &[Ipv4Net], remote: &[Ipv4Net], source: Option<Ipv4Ad
     let rules = rules.join("\n  ");
     format!(
         "chain keep_source {{
-  type nat hook postrouting priority 90; policy accept;
+  type nat hook postrouting priority {FIRST_NAT_PRIORITY}; policy accept;
   {rules}
 }}
 chain clamp_mss {{
