@@ -117,15 +117,24 @@ pub async fn run(args: RavenArgs, shutdown: CancellationToken) -> Result<(), Fai
     let config = args.agent.config().map_err(Failure::Usage)?;
     let proxy = args.proxy.config(&config.settings.node, config.node_ip.into());
     let (proxy, client) = (proxy.map_err(Failure::Usage)?, client(&args.cluster).await?);
+    let client = client.with_long_watches();
+    let gateways = ::raven::watch_gateways(client.clone());
     // Separate tasks, so that a panic in one layer does not stop the other.
     let (layer3, layer7) = tokio::join!(
         tokio::spawn(::raven::run(
             config,
             client.clone(),
+            gateways.clone(),
             Env::system(),
             shutdown.clone()
         )),
-        tokio::spawn(::raven_proxy::run(proxy, client, Env::system(), shutdown)),
+        tokio::spawn(::raven_proxy::run(
+            proxy,
+            client,
+            gateways,
+            Env::system(),
+            shutdown
+        )),
     );
     Ok(layer3.and(layer7).context("a layer of the agent failed")?)
 }

@@ -11,6 +11,7 @@ use edge_api::gateway::Gateway;
 use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, TUNNEL, TUNNEL_ELECTED_CONDITION};
 use k8s_client::{Client, Connection, ListOptions, Trust};
 use raven_plan::diagnosis::{Endpoints, elected_agent};
+use raven_plan::lease::report_name;
 use raven_plan::report::{NAMESPACE, Path, Report};
 use serde_json::json;
 
@@ -73,8 +74,8 @@ async fn local_report(args: &DiagnoseArgs) -> anyhow::Result<Report> {
     let report = client.get_path("/report").await;
     let report = report.with_context(|| format!("cannot ask the agent at {address}"))?;
     let mut report: Report = serde_json::from_value(report)?;
-    if report.paths.iter().any(|path| path.relay.is_some()) {
-        let warning = "with --local, a relayed path is checked only as far as the relay";
+    if report.paths.iter().any(|path| path.relay.is_some() || path.idle) {
+        let warning = "with --local, a relayed or idle path is checked only as far as the relay";
         report.warnings.push(warning.to_owned());
     }
     Ok(report)
@@ -152,9 +153,13 @@ fn election_message(gateway: &Gateway) -> String {
 }
 
 async fn report(client: &Client, node: &str) -> anyhow::Result<Option<Report>> {
-    let lease = client.get_opt(&LEASES, Some(NAMESPACE), node).await;
-    let lease = lease.with_context(|| format!("cannot read the Lease {NAMESPACE}/{node}"))?;
-    Ok(lease.as_ref().and_then(Report::from_lease))
+    let mut leases = BTreeMap::new();
+    for name in [node.to_owned(), report_name(node)] {
+        let lease = client.get_opt(&LEASES, Some(NAMESPACE), &name).await;
+        let lease = lease.with_context(|| format!("cannot read the Lease {NAMESPACE}/{name}"))?;
+        leases.extend(lease.map(|lease| (name, lease)));
+    }
+    Ok(Report::from_leases(node, |name| leases.get(name)))
 }
 
 fn describe(report: &Report, now: i64) -> String {
@@ -205,6 +210,7 @@ fn describe(report: &Report, now: i64) -> String {
         let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
         let row = |path: &Path| {
             let relay = path.relay.as_ref().map(|relay| format!(" by {relay}"));
+            let idle = path.idle.then(|| "idle; the next packet opens it".to_owned());
             [
                 path.gateway.clone(),
                 or_dash(path.node.clone()),
@@ -213,7 +219,7 @@ fn describe(report: &Report, now: i64) -> String {
                 or_dash(path.handshake.map(since)),
                 or_dash(path.nat_type.clone()),
                 path.mtu.to_string(),
-                or_dash(path.cause.clone()),
+                or_dash(path.cause.clone().or(idle)),
             ]
         };
         text += &columns([header].into_iter().chain(report.paths.iter().map(row)).collect());

@@ -53,7 +53,7 @@ impl Endpoints {
                 self.confirm(&report, path)
             };
             if let Err((kind, cause)) = verdict {
-                (path.kind, path.cause) = (kind, Some(cause));
+                (path.kind, path.idle, path.cause) = (kind, false, Some(cause));
                 (path.relay, path.address, path.handshake) = (None, None, None);
             }
         }
@@ -70,7 +70,7 @@ impl Endpoints {
     }
 
     fn is_stale(&self, report: &Report) -> bool {
-        self.now.saturating_sub(report.time).unsigned_abs() > 3 * report.interval().as_secs()
+        self.now.saturating_sub(report.time).unsigned_abs() > report.max_age().as_secs()
     }
 
     fn fresh(&self, gateway: &str) -> Result<&Report, Objection> {
@@ -83,7 +83,7 @@ impl Endpoints {
     }
 
     fn confirm(&self, report: &Report, path: &Path) -> Result<(), Objection> {
-        if let Some(relay) = &path.relay {
+        if let Some(relay) = if path.idle { &report.relay } else { &path.relay } {
             self.relays_to(relay, &path.gateway, path.node.as_deref())?;
         }
         if !self.reports.contains_key(&path.gateway) {
@@ -95,7 +95,8 @@ impl Endpoints {
         let Some(back) = back.filter(|_| far.time >= report.time) else {
             return Ok(());
         };
-        match &back.relay {
+        let relay = if back.idle { &far.relay } else { &back.relay };
+        match relay {
             Some(relay) => self.relays_to(relay, &back.gateway, Some(&report.node)),
             None if back.kind.is_up() => Ok(()),
             None => Err((

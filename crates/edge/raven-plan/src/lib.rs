@@ -3,6 +3,7 @@
 
 pub mod diagnosis;
 mod key;
+pub mod lease;
 mod nat;
 pub mod network;
 mod nftables;

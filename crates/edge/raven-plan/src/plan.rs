@@ -31,7 +31,7 @@ pub struct Settings {
     pub tunnel_mtu: Option<u32>,
 }
 
-/// What the kernel says about this node.
+/// What the kernel and the tunnel say about this node.
 #[derive(Debug, Clone)]
 pub struct Host {
     /// The addresses of all links, with their prefix lengths.
@@ -40,6 +40,8 @@ pub struct Host {
     pub lan_mtu: u32,
     /// The MTU of the link with the default route.
     pub uplink_mtu: u32,
+    /// The probed tunnel MTUs of the peers whose paths drop packets of [`Peer::mtu`].
+    pub path_mtus: BTreeMap<PublicKey, u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +81,8 @@ pub struct Candidate {
     pub lacks_public_ip: bool,
     /// The endpoints of public regions, whose agents answer STUN requests.
     pub reflectors: Vec<SocketAddrV4>,
+    /// The tunnel MTU that its link and its path to the relay allow. All routes to its region obey it.
+    pub mtu: u32,
 }
 
 /// The configuration of WireGuard.
@@ -102,6 +106,10 @@ pub struct Peer {
     pub lan: Option<SocketAddrV4>,
     /// The public addresses to try. Without any address, we wait for the peer.
     pub public: Vec<SocketAddrV4>,
+    /// The tunnel MTU to probe for; none without an agent that would answer.
+    pub mtu: Option<u32>,
+    /// Whether the direct path may close without traffic. A public peer without an agent accepts no relayed packet.
+    pub on_demand: bool,
 }
 
 /// How another region is reached, for people.
@@ -163,7 +171,9 @@ pub fn plan(gateways: &[&Gateway], host: &Host, settings: &Settings) -> Plan {
         .tunnel_mtu
         .unwrap_or(mtu)
         .clamp(*MTU_RANGE.start(), *MTU_RANGE.end());
-    plan.candidate = candidate(own, &regions, node);
+    let central = central(&regions);
+    let to_relay = central.and_then(|it| host.path_mtus.get(&it.key?));
+    plan.candidate = candidate(own, &regions, node, to_relay.map_or(mtu, |it| mtu.min(*it)));
     plan.network.tunnel_mtu = plan.candidate.as_ref().map(|_| mtu);
     let planner = Planner {
         host,
@@ -174,7 +184,7 @@ pub fn plan(gateways: &[&Gateway], host: &Host, settings: &Settings) -> Plan {
             .iter()
             .filter(|it| it.has_tunnel && it.name != local.name)
             .collect(),
-        central: central(&regions),
+        central,
         mtu: elected.mtu.filter(|_| elected.node != node).unwrap_or(mtu),
     };
     if elected.node == node {
@@ -192,7 +202,7 @@ fn not_elected(region: &Region<'_>) -> String {
     format!("Gateway {name:?} has no active tunnel endpoint; see its condition TunnelElected")
 }
 
-fn candidate(own: &Gateway, regions: &[Region<'_>], node: &str) -> Option<Candidate> {
+fn candidate(own: &Gateway, regions: &[Region<'_>], node: &str, mtu: u32) -> Option<Candidate> {
     let listed = own.spec.iter().flat_map(|spec| &spec.endpoints);
     let mut listed = listed.chain(own.active(TUNNEL));
     let endpoint = listed.find(|it| it.node_name == node && it.r#type == TUNNEL)?;
@@ -208,6 +218,7 @@ fn candidate(own: &Gateway, regions: &[Region<'_>], node: &str) -> Option<Candid
             .filter_map(|it| it.public.first().copied().or(it.private))
             .take(3)
             .collect(),
+        mtu,
     })
 }
 
@@ -320,6 +331,12 @@ impl Planner<'_> {
                      there, set publicIP or underNAT on its endpoint, else check its agent and the firewalls"
                 );
             }
+            if remote.under_nat {
+                return format!(
+                    "no answer from UDP {tried}; either NAT may be symmetric, which only two stun-servers \
+                     can detect; else check its agent, the firewalls and the pre-shared key"
+                );
+            }
             format!("no answer from UDP {tried}; check its agent, the firewalls and the pre-shared key")
         });
         let subnets = region.subnets.clone();
@@ -329,6 +346,8 @@ impl Planner<'_> {
                 subnets,
                 lan,
                 public,
+                mtu: remote.mtu.map(|mtu| mtu.min(self.mtu)),
+                on_demand: remote.mtu.is_some() || remote.under_nat,
             },
             cause,
         )
@@ -339,7 +358,14 @@ impl Planner<'_> {
         let others = [Some(remote), self.central.filter(|it| it.key != self.elected.key)];
         others
             .into_iter()
-            .filter_map(|it| it?.mtu)
+            .flatten()
+            .flat_map(|it| {
+                [
+                    it.mtu,
+                    it.key.and_then(|key| self.host.path_mtus.get(&key).copied()),
+                ]
+            })
+            .flatten()
             .fold(self.mtu, u32::min)
     }
 

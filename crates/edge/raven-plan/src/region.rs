@@ -40,7 +40,7 @@ pub fn read_gateway(mut object: Value) -> Result<Gateway, Problem> {
     })
 }
 
-fn remove_nulls(value: &mut Value) {
+pub(crate) fn remove_nulls(value: &mut Value) {
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
         fields.values_mut().for_each(remove_nulls);

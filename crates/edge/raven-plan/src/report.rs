@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NatType, Plan, Problem, PublicKey, Role};
+use crate::{NatType, Plan, Problem, PublicKey, Remote, Role};
 
-/// The namespace of the Leases, one for each node, that carry the reports.
+/// The namespace of the [Leases](crate::lease) that carry the reports.
 pub const NAMESPACE: &str = "raven-system";
 /// The annotation of such a Lease: a [`Report`] as JSON.
 pub const ANNOTATION: &str = "raven.openyurt.io/report";
@@ -20,6 +19,10 @@ const HANDSHAKE_RETRY_SECONDS: u64 = 10;
 pub struct PeerState {
     /// Whether the peer was heard recently.
     pub alive: bool,
+    /// Whether the direct path worked, and was closed for lack of traffic.
+    pub idle: bool,
+    /// The probed tunnel MTU, if the path drops packets of the planned size.
+    pub mtu: Option<u32>,
     /// Where it was last heard from.
     pub address: Option<SocketAddrV4>,
     /// The seconds since the handshake of the current session.
@@ -42,6 +45,11 @@ pub struct Report {
     pub endpoint: Option<String>,
     /// Whether the node is one of several candidates, so that an election depends on its Lease.
     pub is_contested: bool,
+    /// Whether it is a standby whose Lease no election needs at present.
+    #[serde(skip)]
+    pub is_waiting: bool,
+    /// The central Gateway, unless that is the node's own.
+    pub relay: Option<String>,
     /// Why the node takes no part in the network.
     pub idle: Option<String>,
     /// The NAT that the node has detected in front of itself.
@@ -105,9 +113,11 @@ pub struct Path {
     pub node: Option<String>,
     /// How it is reached.
     pub kind: PathKind,
+    /// Whether this direct path is closed until the next packet, which the central Gateway relays.
+    pub idle: bool,
     /// The Gateway that relays.
     pub relay: Option<String>,
-    /// The address of the first hop.
+    /// The address of its endpoint, or of the relay.
     pub address: Option<SocketAddrV4>,
     /// The last handshake with the first hop, in seconds since the Unix epoch.
     pub handshake: Option<i64>,
@@ -136,34 +146,19 @@ impl Report {
             gateway: plan.gateway.clone(),
             endpoint,
             is_contested: false,
+            is_waiting: false,
+            relay: relay(plan).map(|it| it.gateway.clone()),
             idle,
             nat_type: None,
             public_address: None,
             paths: paths(plan, peers, now),
             errors: Vec::new(),
             // A report must fit into an annotation.
-            warnings: unexpected_addresses(plan, peers).take(50).collect(),
+            warnings: unexpected_addresses(plan, peers)
+                .chain(lowered_mtus(plan, peers))
+                .take(50)
+                .collect(),
             problems: plan.problems.iter().take(50).cloned().collect(),
-        }
-    }
-
-    pub fn from_lease(lease: &serde_json::Value) -> Option<Self> {
-        serde_json::from_str(lease["metadata"]["annotations"][ANNOTATION].as_str()?).ok()
-    }
-
-    /// How often the node at least writes its report while nothing but its counters change.
-    pub fn interval(&self) -> Duration {
-        let is_endpoint = self.endpoint.as_ref() == Some(&self.node);
-        Duration::from_secs(if is_endpoint { 30 } else { 600 })
-    }
-
-    /// The time between two renewals of the node's Lease, and its duration. Short ones cost traffic, and gain something
-    /// only where another candidate can take over.
-    pub fn lease(&self) -> (Duration, Duration) {
-        if self.is_contested {
-            (Duration::from_secs(8), Duration::from_secs(20))
-        } else {
-            (self.interval(), 3 * self.interval())
         }
     }
 
@@ -183,7 +178,7 @@ impl Report {
         }
     }
 
-    /// The same without what changes all the time: clocks and counters.
+    /// The same without what changes all the time: clocks, counters, and which paths are idle.
     #[must_use]
     pub fn without_counters(&self) -> Self {
         let mut report = Self {
@@ -192,6 +187,7 @@ impl Report {
         };
         for path in &mut report.paths {
             (path.handshake, path.sent_bytes, path.received_bytes) = (None, 0, 0);
+            path.idle = false;
         }
         report
     }
@@ -215,6 +211,20 @@ fn unexpected_addresses(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>) -> 
     })
 }
 
+fn lowered_mtus(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>) -> impl Iterator<Item = String> {
+    plan.remotes.iter().filter_map(|remote| {
+        let (gateway, mtu) = (&remote.gateway, peers.get(&remote.key?)?.mtu?);
+        Some(format!(
+            "the path to Gateway {gateway} drops large packets; its MTU is lowered to {mtu}"
+        ))
+    })
+}
+
+fn relay(plan: &Plan) -> Option<&Remote> {
+    let key = plan.tunnel.relay?;
+    plan.remotes.iter().find(|it| it.key == Some(key))
+}
+
 fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<Path> {
     let state = |key: Option<PublicKey>| key.and_then(|key| peers.get(&key)).copied().unwrap_or_default();
     let lan: BTreeMap<_, _> = plan
@@ -223,10 +233,7 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
         .iter()
         .map(|peer| (Some(peer.key), peer))
         .collect();
-    let relay = plan
-        .remotes
-        .iter()
-        .find(|it| it.key.is_some() && it.key == plan.tunnel.relay);
+    let relay = relay(plan);
     let dead_relay = relay.filter(|relay| !state(relay.key).alive);
     let relay = relay.filter(|_| dead_relay.is_none());
     let under_nat = plan.candidate.as_ref().is_some_and(|it| it.under_nat);
@@ -244,10 +251,12 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
         };
         let has_no_subnet = lan.get(&remote.key).is_some_and(|peer| peer.subnets.is_empty());
         let is_unrouted = has_no_subnet && !remote.left_out.is_empty();
-        let relay = relay.filter(|_| !is_unrouted);
+        let idle = direct.idle && relay.is_some() && !is_unrouted;
+        let works = direct.alive || idle;
+        let relay = relay.filter(|_| !is_unrouted && !idle);
         let kind = if relay.is_some() {
             PathKind::Relayed
-        } else if !direct.alive || is_unrouted {
+        } else if !works || is_unrouted {
             PathKind::Down
         } else if lan.get(&remote.key).is_some_and(is_lan) {
             PathKind::Lan
@@ -260,7 +269,7 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
             .handshake_age_seconds
             .is_some_and(|age| age < HANDSHAKE_RETRY_SECONDS);
         let mut causes = Vec::new();
-        if !direct.alive {
+        if !works {
             let dead_relay = dead_relay.filter(|it| remote.key.is_some() && it.key != remote.key);
             causes.extend(dead_relay.map(|it| format!("the relay {} is down", it.gateway)));
             causes.push(if is_retrying && relay.is_none() {
@@ -284,8 +293,9 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
             gateway: remote.gateway.clone(),
             node: remote.node.clone(),
             kind,
+            idle,
             relay: relay.map(|relay| relay.gateway.clone()),
-            address: hop.address,
+            address: if idle { direct.address } else { hop.address },
             handshake: hop
                 .handshake_age_seconds
                 .map(|age| now.saturating_sub_unsigned(age)),

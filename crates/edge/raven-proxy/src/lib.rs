@@ -16,7 +16,7 @@ use clock::Env;
 use edge_api::NAMESPACE;
 use edge_api::builtin::CONFIG_MAPS;
 use edge_api::gateway::Gateway;
-use edge_api::raven::{GATEWAYS, INTERNAL_SERVICE};
+use edge_api::raven::INTERNAL_SERVICE;
 use futures::future::BoxFuture;
 use k8s_client::{Cache, CacheOptions, CancellationToken, Client};
 use machinery::ApiResource;
@@ -72,18 +72,17 @@ impl Agent {
     }
 
     /// While the API server is unreachable, the roles stay as they are.
-    async fn follow_gateways(&self) {
-        let cache = Cache::start_with_transform(
-            self.client.clone(),
-            GATEWAYS,
-            CacheOptions::default(),
-            roles::read,
-        );
+    async fn follow_gateways<E: PartialEq + Send + Sync + 'static>(&self, cache: Cache<Result<Gateway, E>>) {
         cache.ready().await;
         let mut changes = cache.subscribe();
         loop {
             while changes.try_next().is_some() {}
-            let gateways: Arc<[Gateway]> = cache.list().iter().map(|it| Gateway::clone(it)).collect();
+            let gateways: Arc<[Gateway]> = cache
+                .list()
+                .iter()
+                .filter_map(|it| it.as_ref().as_ref().ok())
+                .map(roles::project)
+                .collect();
             let roles = Roles::of(&self.config.node_name, self.config.node_ip, &gateways);
             self.gateways.send_replace(gateways);
             if *self.roles.borrow() != roles {
@@ -96,7 +95,14 @@ impl Agent {
 }
 
 /// Runs the roles that the Gateways give this node, until `shutdown`. Failures are logged and retried.
-pub fn run(config: Config, client: Client, env: Env, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+/// The cache is shared with layer 3, which reports the Gateways that cannot be decoded.
+pub fn run<E: PartialEq + Send + Sync + 'static>(
+    config: Config,
+    client: Client,
+    gateways: Cache<Result<Gateway, E>>,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let agent = Arc::new(Agent {
             root_ca: watch_one(&client, CONFIG_MAPS, "kube-root-ca.crt"),
@@ -109,7 +115,7 @@ pub fn run(config: Config, client: Client, env: Env, shutdown: CancellationToken
         tokio::select! {
             biased;
             () = shutdown.cancelled() => {}
-            () = agent.follow_gateways() => {}
+            () = agent.follow_gateways(gateways) => {}
             () = client::run(&agent) => {}
             () = server::run(&agent) => {}
         }

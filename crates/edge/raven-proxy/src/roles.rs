@@ -5,8 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use edge_api::gateway::{Endpoint, Gateway, ProxiedPorts};
 use edge_api::raven::{PROXY, PROXY_PORT};
-use serde::Deserialize as _;
-use serde_json::Value;
 
 /// The part that a node plays in layer 7.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,21 +18,9 @@ pub(crate) struct Roles {
     pub(crate) ports: ProxiedPorts,
 }
 
-/// A Gateway without what only layer 3 needs. One that does not fit the schema counts as empty.
-pub(crate) fn read(gateway: Value) -> Gateway {
-    let mut gateway = Gateway::deserialize(gateway).unwrap_or_else(|error| {
-        tracing::warn!(%error, "a Gateway cannot be read");
-        Gateway {
-            api_version: None,
-            kind: None,
-            metadata: None,
-            spec: None,
-            status: None,
-        }
-    });
-    if let Some(metadata) = &mut gateway.metadata {
-        (metadata.managed_fields, metadata.annotations) = (None, None);
-    }
+/// A Gateway without what only layer 3 needs.
+pub(crate) fn project(gateway: &Gateway) -> Gateway {
+    let mut gateway = gateway.clone();
     if let Some(status) = &mut gateway.status {
         status.agents.clear();
         status.conditions = Vec::new();
@@ -104,7 +90,7 @@ fn server_address(gateway: &Gateway, endpoint: &Endpoint) -> Option<SocketAddr> 
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -114,11 +100,12 @@ pub(crate) mod tests {
             let nodes = nodes
                 .iter()
                 .map(|(name, ip)| json!({"nodeName": name, "privateIP": ip, "subnets": null}));
-            read(json!({
+            let object = json!({
                 "metadata": {"name": name},
                 "spec": {"exposeType": expose_type, "proxyConfig": {"Replicas": 1, "proxyHTTPPort": "9100", "proxyHTTPSPort": "10250,9445"}},
                 "status": {"nodes": Value::from_iter(nodes), "activeEndpoints": active},
-            }))
+            });
+            project(&serde_json::from_value(object).unwrap())
         };
         let proxy = |node: &str, ip: &str| json!({"nodeName": node, "type": "proxy", "publicIP": ip});
         let tunnel = json!({"nodeName": "t1", "type": "tunnel", "publicIP": "192.0.2.9"});

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use clock::Env;
 use edge_api::gateway::{AgentReport, Gateway};
-use edge_api::raven::{GATEWAYS, PROXY, TUNNEL};
 use gotatun::x25519;
-use k8s_client::{Cache, CacheOptions, Client};
+use k8s_client::Client;
 use raven_plan::report::Report;
 use raven_plan::{NatType, Plan, Problem, PublicKey, Role};
 use runtime::Chain;
@@ -20,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::kernel::{self, Kernel};
 use crate::state::{self, Snapshot};
 use crate::wireguard::{Device, Engine};
-use crate::{Config, Error, publish, status, stun};
+use crate::{Config, Error, GatewayCache, publish, status, stun};
 
 /// How often the kernel is compared with the plan, to repair what others have disturbed.
 const RESYNC: Duration = Duration::from_secs(10);
@@ -33,13 +32,8 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 
 type Gateways = Vec<Arc<Result<Gateway, Problem>>>;
 
-pub(crate) async fn run(config: Config, client: Client, env: Env) {
-    let cache = Cache::start_with_transform(
-        client.clone(),
-        GATEWAYS,
-        CacheOptions::default(),
-        raven_plan::read_gateway,
-    );
+pub(crate) async fn run(config: Config, client: Client, cache: GatewayCache, env: Env) {
+    let client = client.with_metadata_responses();
     let mut changes = cache.subscribe();
     let (pending, reports) = (watch::Sender::new(None), watch::Sender::new(Default::default()));
     let mut tasks = JoinSet::new();
@@ -125,6 +119,7 @@ struct Agent {
     kernel: Kernel,
     tunnel: Option<Tunnel>,
     peer_addresses: BTreeMap<PublicKey, SocketAddrV4>,
+    path_mtus: BTreeMap<PublicKey, u32>,
     leftovers_removed: bool,
     unsaved: bool,
     next_resync: Instant,
@@ -144,6 +139,7 @@ impl Agent {
             plan: None,
             kernel: Kernel::default(),
             tunnel: None,
+            path_mtus: BTreeMap::new(),
             leftovers_removed: false,
             unsaved: false,
             next_resync: Instant::now(),
@@ -171,6 +167,10 @@ impl Agent {
         {
             self.next_resync = Instant::now();
         }
+        let peers = self.tunnel.iter().flat_map(|tunnel| tunnel.device.peers());
+        let path_mtus = BTreeMap::from_iter(peers.filter_map(|(key, peer)| Some((key, peer.mtu?))));
+        let has_changed = has_changed || path_mtus != self.path_mtus;
+        self.path_mtus = path_mtus;
         let is_due = Instant::now() >= self.next_resync;
         if self.gateways.is_some() && (has_changed || is_due) {
             let errors = self
@@ -187,7 +187,8 @@ impl Agent {
 
     /// Plans and applies. Returns the steps that failed, or none if the plan is the same and no resync is due.
     async fn reconcile(&mut self, is_due: bool) -> Result<Option<Vec<Error>>, Error> {
-        let host = kernel::host(self.config.node_ip).await?;
+        let mut host = kernel::host(self.config.node_ip).await?;
+        host.path_mtus.clone_from(&self.path_mtus);
         let gateways: Vec<&Gateway> = self.valid_gateways().collect();
         let mut plan = raven_plan::plan(&gateways, &host, &self.config.settings);
         let undecodable = self
@@ -316,12 +317,9 @@ impl Agent {
                 ..Report::default()
             },
         };
-        report.is_contested = self.own_gateway().is_some_and(|own| {
-            [TUNNEL, PROXY].into_iter().any(|layer| {
-                let nodes = || own.candidates(layer).map(|it| &it.node_name);
-                nodes().any(|it| it == node) && nodes().any(|it| it != node)
-            })
-        });
+        if let Some(own) = self.own_gateway() {
+            report.set_candidacy(own);
+        }
         report.errors.extend(self.errors.iter().cloned());
         if let Some(tunnel) = &self.tunnel {
             let stun::Outcome { detected, error } = tunnel.stun.borrow().clone();
@@ -351,7 +349,7 @@ impl Agent {
             entry = published.cloned().unwrap_or_default();
         }
         entry.public_key = tunnel.key.to_string();
-        entry.mtu = plan.network.tunnel_mtu.map(Into::into);
+        entry.mtu = Some(plan.candidate.as_ref()?.mtu.into());
         (published != Some(&entry)).then(|| (own.name().to_owned(), entry))
     }
 }

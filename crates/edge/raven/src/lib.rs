@@ -14,8 +14,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clock::Env;
+use edge_api::gateway::Gateway;
+use edge_api::raven::GATEWAYS;
 use futures::future::BoxFuture;
-use k8s_client::Client;
+use k8s_client::{Cache, CacheOptions, Client};
 use runtime::CancellationToken;
 use sha2::{Digest as _, Sha256};
 
@@ -87,12 +89,31 @@ impl Error {
     }
 }
 
+/// All Gateways, decoded.
+pub type GatewayCache = Cache<Result<Gateway, raven_plan::Problem>>;
+
+/// Starts the node's one watch of the Gateways.
+pub fn watch_gateways(client: Client) -> GatewayCache {
+    Cache::start_with_transform(
+        client,
+        GATEWAYS,
+        CacheOptions::default(),
+        raven_plan::read_gateway,
+    )
+}
+
 /// Runs until `shutdown`. Whatever fails is reported and retried. Links, routes and rules outlive it, so that during a
 /// restart traffic is dropped instead of taking the default route unencrypted; [`cleanup`] removes them.
-pub fn run(config: Config, client: Client, env: Env, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+pub fn run(
+    config: Config,
+    client: Client,
+    gateways: GatewayCache,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         shutdown
-            .run_until_cancelled(agent::run(config, client, env))
+            .run_until_cancelled(agent::run(config, client, gateways, env))
             .await;
     })
 }

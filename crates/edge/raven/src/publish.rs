@@ -1,4 +1,4 @@
-//! The agent's two writes to the API server. They run beside the agent's loop, which therefore never waits for one.
+//! The agent's writes to the API server. They run beside the agent's loop, which therefore never waits for one.
 
 use std::time::Duration;
 
@@ -6,12 +6,13 @@ use edge_api::builtin::LEASES;
 use edge_api::gateway::AgentReport;
 use edge_api::raven::GATEWAYS;
 use jiff::Timestamp;
-use k8s_client::{Client, Patch};
+use k8s_client::{Client, Error, Patch};
+use raven_plan::lease::{COUNTERS_ANNOTATION, report_name};
 use raven_plan::report::{ANNOTATION, NAMESPACE, Report};
 use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// The least time between two writes of one kind.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -42,10 +43,11 @@ pub(crate) async fn agent_status(
     }
 }
 
-/// Keeps this node's report in its Lease, which the Gateway of the given UID owns. The election takes an
+/// Keeps this node's report and heartbeat in its Leases, which the Gateway of the given UID owns. The election takes an
 /// agent whose Lease has expired to be down.
 pub(crate) async fn report(client: Client, mut reports: watch::Receiver<(Report, Option<String>)>) {
     let mut log = FailureLog::default();
+    let mut leases = Leases { client, stored: None };
     loop {
         let Ok((report, uid)) = reports
             .wait_for(|(_, uid)| uid.is_some())
@@ -57,32 +59,82 @@ pub(crate) async fn report(client: Client, mut reports: watch::Receiver<(Report,
         let owner = json!({
             "apiVersion": GATEWAYS.api_version(), "kind": "Gateway", "name": report.gateway, "uid": uid,
         });
-        let (renewal, duration) = report.lease();
-        let renewed = format!("{:.6}", Timestamp::from_second(report.time).unwrap_or_default());
-        let lease = json!({
-            "apiVersion": "coordination.k8s.io/v1",
-            "kind": "Lease",
-            "metadata": {
-                "name": report.node,
-                "annotations": {ANNOTATION: json!(report).to_string()},
-                "ownerReferences": [owner],
-            },
-            "spec": {"holderIdentity": report.node, "renewTime": renewed, "leaseDurationSeconds": duration.as_secs()},
-        });
-        let apply = Patch::Apply {
-            manager: "tombolo-raven".into(),
-            force: true,
-        };
-        let written = client
-            .patch(&LEASES, Some(NAMESPACE), &report.node, None, apply, &lease)
-            .await;
+        let due = Instant::now() + report.lease().0;
+        let written = leases.write(&report, owner).await;
         let is_written = written.is_ok();
         sleep(log.pause_after("the node's report", written)).await;
         if is_written {
             let essence = report.without_counters();
-            let changed = reports.wait_for(|(new, _)| new.without_counters() != essence);
-            let _due = timeout(renewal.saturating_sub(PAUSE), changed).await.is_ok();
+            let changed =
+                reports.wait_for(|(new, new_uid)| new.without_counters() != essence || *new_uid != uid);
+            let _due = timeout_at(due, changed).await.is_ok();
         }
+    }
+}
+
+/// Writes the [two Leases](raven_plan::lease) of this node.
+struct Leases {
+    client: Client,
+    /// The report without counters, and its owner, as they were last stored.
+    stored: Option<(Report, Value)>,
+}
+
+impl Leases {
+    async fn write(&mut self, report: &Report, gateway: Value) -> Result<(), Error> {
+        let renewed = format!("{:.6}", Timestamp::from_second(report.time).unwrap_or_default());
+        let mut heartbeat = json!({
+            "metadata": {"annotations": {COUNTERS_ANNOTATION: report.counters()}},
+            "spec": {"renewTime": renewed},
+        });
+        let current = Some((report.without_counters(), gateway.clone()));
+        if self.stored == current {
+            match self.patch(&report.node, heartbeat.clone()).await {
+                Err(error) if error.is_not_found() => {}
+                outcome => return outcome.map(drop),
+            }
+        }
+        self.stored = None;
+        let name = report_name(&report.node);
+        let metadata =
+            json!({"annotations": {ANNOTATION: report.to_annotation()}, "ownerReferences": [gateway]});
+        let stored = self.upsert(&name, json!({"metadata": metadata})).await;
+        match &stored {
+            Ok(lease) => {
+                // The heartbeat is deleted with the report, so that the next renewal restores both.
+                heartbeat["metadata"]["ownerReferences"] = json!([{
+                    "apiVersion": LEASES.api_version(), "kind": "Lease", "name": name, "uid": lease["metadata"]["uid"],
+                }]);
+                heartbeat["metadata"]["annotations"][ANNOTATION] = Value::Null;
+            }
+            // The admission policy of an older release allows only the heartbeat Lease.
+            Err(error) => {
+                tracing::debug!(name, error = %Chain(error), "cannot write the report's Lease; using the heartbeat's");
+                heartbeat["metadata"] = metadata;
+            }
+        }
+        heartbeat["spec"]["holderIdentity"] = json!(report.node);
+        heartbeat["spec"]["leaseDurationSeconds"] = json!(report.lease().1.as_secs());
+        self.upsert(&report.node, heartbeat).await?;
+        self.stored = current.filter(|_| stored.is_ok());
+        Ok(())
+    }
+
+    async fn patch(&self, name: &str, mut patch: Value) -> Result<Value, Error> {
+        // This turns field tracking off, which would double the size of each response.
+        patch["metadata"]["managedFields"] = json!([{}]);
+        self.client
+            .patch(&LEASES, Some(NAMESPACE), name, None, Patch::Merge, &patch)
+            .await
+    }
+
+    async fn upsert(&self, name: &str, patch: Value) -> Result<Value, Error> {
+        match self.patch(name, patch.clone()).await {
+            Err(error) if error.is_not_found() => {}
+            outcome => return outcome,
+        }
+        let empty = json!({"apiVersion": LEASES.api_version(), "kind": "Lease", "metadata": {"name": name}});
+        self.client.create(&LEASES, Some(NAMESPACE), &empty).await?;
+        self.patch(name, patch).await
     }
 }
 
@@ -93,7 +145,7 @@ struct FailureLog {
 }
 
 impl FailureLog {
-    fn pause_after(&mut self, what: &str, written: Result<Value, k8s_client::Error>) -> Duration {
+    fn pause_after<T>(&mut self, what: &str, written: Result<T, Error>) -> Duration {
         let was_failing = std::mem::replace(&mut self.failing, written.is_err());
         let Err(error) = written else { return PAUSE };
         if !was_failing {

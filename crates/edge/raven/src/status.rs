@@ -67,5 +67,5 @@ fn metrics(report: &Report) -> String {
         received,
     );
     registry.register("errors", "The number of errors in this node's report", errors);
-    kube_http::metrics::to_text(&registry)
+    kube_http::metrics::to_text(&registry) + &k8s_client::traffic_metrics()
 }

@@ -717,7 +717,7 @@ spec:
         operations: ["CREATE","UPDATE"]
         resources: ["leases"]
   validations:
-    - expression: "request.resource.resource == 'leases' ? variables.nodes.all(node, node == object.metadata.name) : (object.?status.?nodes.orValue([]) == oldObject.?status.?nodes.orValue([]) && object.?status.?activeEndpoints.orValue([]) == oldObject.?status.?activeEndpoints.orValue([]) && object.?status.?conditions.orValue([]) == oldObject.?status.?conditions.orValue([]) && object.?status.?agents.orValue({}).all(k, variables.nodes.all(node, node == k) || (k in oldObject.?status.?agents.orValue({}) && oldObject.?status.?agents.orValue({})[k] == object.?status.?agents.orValue({})[k])) && oldObject.?status.?agents.orValue({}).all(k, variables.nodes.all(node, node == k) || k in object.?status.?agents.orValue({})))"
+    - expression: "request.resource.resource == 'leases' ? variables.nodes.all(node, node == object.metadata.name || node + '.raven-report' == object.metadata.name) : (object.?status.?nodes.orValue([]) == oldObject.?status.?nodes.orValue([]) && object.?status.?activeEndpoints.orValue([]) == oldObject.?status.?activeEndpoints.orValue([]) && object.?status.?conditions.orValue([]) == oldObject.?status.?conditions.orValue([]) && object.?status.?agents.orValue({}).all(k, variables.nodes.all(node, node == k) || (k in oldObject.?status.?agents.orValue({}) && oldObject.?status.?agents.orValue({})[k] == object.?status.?agents.orValue({})[k])) && oldObject.?status.?agents.orValue({}).all(k, variables.nodes.all(node, node == k) || k in object.?status.?agents.orValue({})))"
       message: "a Raven agent may write only the Lease and the entry in status.agents of its own node"
       reason: "Forbidden"
   variables:

@@ -45,9 +45,7 @@ fn tunnels(gateways: &[Gateway], leases: &[Arc<Value>], now: i64) -> Tunnels {
     let report = |it: &Gateway| {
         Some((
             it.name().to_owned(),
-            leases
-                .get(elected_agent(it)?)
-                .and_then(|it| Report::from_lease(it)),
+            Report::from_leases(elected_agent(it)?, |name| leases.get(name).copied()),
         ))
     };
     let endpoints = Endpoints {

@@ -2,7 +2,8 @@
 
 use edge_api::raven::{
     AGENT_CONFIG_MAP, DAEMON_SET, GROUP, HEALTH_PORT, HOSTS_CONFIG_MAP, INTERNAL_SERVICE, NODE_NAME_EXTRA,
-    PROXY_USER, REPORT_NAMESPACE, SECRET, SECRET_PSK_KEY, SERVICE_ACCOUNT, SWITCHES_CONFIG_MAP,
+    PROXY_USER, REPORT_NAMESPACE, REPORT_SUFFIX, SECRET, SECRET_PSK_KEY, SERVICE_ACCOUNT,
+    SWITCHES_CONFIG_MAP,
 };
 use edge_api::{NAMESPACE, Rule};
 use serde_json::{Value, json};
@@ -106,8 +107,10 @@ fn policy() -> [Value; 2] {
         "oldObject.?status.?agents.orValue({})",
     );
     // A token that is bound to no Pod, which only an administrator can issue, speaks for any node.
-    let is_own = |name: &str| format!("variables.nodes.all(node, node == {name})");
-    let own = is_own("k");
+    let own = "variables.nodes.all(node, node == k)";
+    let own_lease = format!(
+        "variables.nodes.all(node, node == object.metadata.name || node + '{REPORT_SUFFIX}' == object.metadata.name)"
+    );
     let others_stay = format!(
         "{now}.all(k, {own} || (k in {was} && {was}[k] == {now}[k])) && {was}.all(k, {own} || k in {now})"
     );
@@ -122,7 +125,7 @@ fn policy() -> [Value; 2] {
         }],
         "variables": [{"name": "nodes", "expression": format!("request.userInfo.?extra[?'{NODE_NAME_EXTRA}'].orValue([])")}],
         "validations": [{
-            "expression": format!("request.resource.resource == 'leases' ? {} : ({rest_stays} && {others_stay})", is_own("object.metadata.name")),
+            "expression": format!("request.resource.resource == 'leases' ? {own_lease} : ({rest_stays} && {others_stay})"),
             "message": "a Raven agent may write only the Lease and the entry in status.agents of its own node",
             "reason": "Forbidden",
         }],

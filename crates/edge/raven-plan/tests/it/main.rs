@@ -1,6 +1,7 @@
 //! Plans for small fleets, as tables.
 
 mod diagnosis;
+mod lease;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -65,6 +66,7 @@ fn plan_with(gateways: &[Value], (n, i): (u8, u8), adjust: impl FnOnce(&mut Sett
         addresses: addresses.iter().map(|it| it.parse().expect("a CIDR")).collect(),
         lan_mtu: 1500,
         uplink_mtu: 1500,
+        path_mtus: BTreeMap::new(),
     };
     let mut settings = Settings {
         node: format!("n{n}-{i}"),
@@ -246,6 +248,35 @@ fn a_route_has_the_smallest_mtu_on_its_path() {
         let mtu = |subnet: &str| routes[&(REMOTE_TABLE, subnet.parse().unwrap())].mtu;
         assert_eq!([mtu("10.2.1.0/24"), mtu("10.3.1.0/24")], expected, "{mtus:?}");
     }
+}
+
+#[test]
+fn a_probed_mtu_lowers_routes_and_is_published_if_it_is_the_relays() {
+    let gateways = [gateway(1, CONE, 1), gateway(2, None, 1), gateway(3, CONE, 1)];
+    for (peer, expected, published) in [(2, [1216, 1216], 1216), (3, [1420, 1216], 1420)] {
+        let plan = plan_with(&gateways, (1, 1), |_, host| {
+            host.path_mtus = [(PublicKey([peer; 32]), 1216)].into()
+        });
+        assert_eq!(
+            Vec::from_iter(plan.network.routes.values().map(|it| it.mtu)),
+            expected
+        );
+        assert_eq!(plan.candidate.unwrap().mtu, published);
+        // Otherwise the MTU could never rise again.
+        assert!(plan.tunnel.peers.iter().all(|it| it.mtu == Some(1420)));
+    }
+}
+
+#[test]
+fn a_failed_punch_suggests_a_symmetric_nat() {
+    let plan = plan(
+        &[gateway(1, CONE, 1), gateway(2, None, 1), gateway(3, CONE, 1)],
+        (1, 1),
+    );
+    assert_eq!(
+        [0, 1].map(|at| plan.remotes[at].cause.contains("may be symmetric")),
+        [false, true]
+    );
 }
 
 #[test]

@@ -94,6 +94,7 @@ impl Netlink {
             addresses,
             lan_mtu,
             uplink_mtu,
+            path_mtus: BTreeMap::new(),
         })
     }
 

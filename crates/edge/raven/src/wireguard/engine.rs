@@ -20,6 +20,9 @@ use crate::{Keepalive, PresharedKey};
 
 /// Handshakes a second from one address before it must prove that address with a cookie.
 const HANDSHAKE_RATE: u64 = 100;
+/// Handshakes in one tick to silent peers without traffic. Dialing hundreds at once would stall a slow machine until
+/// its live peers time out.
+const DIALS_PER_TICK: usize = 4;
 /// WireGuard's `Rekey-After-Time`. The end with the greater key waits a little longer, so that only one end rekeys.
 const REKEY_AFTER: [Duration; 2] = [Duration::from_secs(120), Duration::from_secs(135)];
 
@@ -53,6 +56,8 @@ pub(crate) struct Engine {
     sessions: BTreeMap<u32, usize>,
     owners: SubnetMap<Owner>,
     relay: Option<usize>,
+    /// The position after the last peer that counted towards [`DIALS_PER_TICK`].
+    next_dial: usize,
     /// Packets are split off this buffer and dropped before the next one, so it is reused.
     scratch: BytesMut,
 }
@@ -77,6 +82,7 @@ impl Engine {
             sessions: BTreeMap::new(),
             owners: SubnetMap::default(),
             relay: None,
+            next_dial: 0,
             scratch: BytesMut::new(),
         }
     }
@@ -136,9 +142,24 @@ impl Engine {
     pub(super) fn tick(&mut self, now: Instant, out: &mut impl Output) {
         self.limiter.try_reset_count();
         self.sessions.retain(|index, _| self.indices.in_use(*index));
-        for position in 0..self.peers.len() {
-            if let Some((message, targets)) = self.peers[position].tick(self.keepalive, now) {
+        let relay = self.relay.map(|position| &self.peers[position]);
+        let relay = relay.filter(|it| it.is_alive()).map(|it| it.config.key);
+        let (first, count, mut dials) = (self.next_dial, self.peers.len(), 0);
+        for position in (0..count).map(|offset| (first + offset) % count) {
+            let peer = &mut self.peers[position];
+            peer.follow_demand(relay, self.keepalive, now);
+            let can_wait = !peer.is_alive() && !peer.demand.has_traffic(now) && self.relay != Some(position);
+            if can_wait && dials >= DIALS_PER_TICK {
+                peer.defer_handshake(now);
+            }
+            if let Some((message, targets)) = peer.tick(self.keepalive, now) {
+                if can_wait {
+                    (dials, self.next_dial) = (dials + 1, position + 1);
+                }
                 self.transmit(position, message, &targets, out);
+            }
+            for probe in self.peers[position].probes(now).into_iter().flatten() {
+                self.encrypt(position, Packet::from_bytes(probe[..].into()), out);
             }
         }
     }
@@ -154,8 +175,14 @@ impl Engine {
             // The protocol pads, to hide exact lengths.
             self.scratch.resize(packet.len().next_multiple_of(16), 0);
             let packet = Packet::from_bytes(self.scratch.split());
-            self.encrypt(relay.unwrap_or(owner), packet, out);
+            self.peers[owner].demand.mark_used();
+            self.forward(relay.unwrap_or(owner), packet, out);
         }
+    }
+
+    fn forward(&mut self, position: usize, packet: Packet, out: &mut impl Output) {
+        self.peers[position].prober.note_packet(packet.len());
+        self.encrypt(position, packet, out);
     }
 
     fn encrypt(&mut self, position: usize, packet: Packet, out: &mut impl Output) {
@@ -190,7 +217,10 @@ impl Engine {
         match peer.tunn.handle_incoming_packet(message) {
             TunnResult::WriteToTunnel(packet) => {
                 peer.heard_from(from, now);
-                self.deliver(position, packet, out);
+                match peer.prober.receive(&packet, now) {
+                    Some(echo) => self.encrypt(position, Packet::from_bytes(echo[..].into()), out),
+                    None => self.deliver(position, packet, out),
+                }
             }
             TunnResult::WriteToNetwork(answer) => {
                 if is_initiation {
@@ -239,9 +269,10 @@ impl Engine {
         };
         match self.owners.get(header.destination) {
             Some(Owner::Local) if source == sender || self.relay == Some(sender) => {
+                self.peers[source].demand.mark_used();
                 out.packet(&packet[..header.length]);
             }
-            Some(&Owner::Peer(next)) if source == sender && next != sender => self.encrypt(next, packet, out),
+            Some(&Owner::Peer(next)) if source == sender && next != sender => self.forward(next, packet, out),
             Some(Owner::Local | Owner::Peer(_)) | None => {}
         }
     }

@@ -3,7 +3,9 @@
 //! One thread serves both directions without locks. The kernel hands over and takes up to 64 KiB in one system call on
 //! both sides: TSO and GRO on the TUN device, GSO and GRO on the socket.
 
+mod demand;
 mod engine;
+mod mtu;
 mod peer;
 #[cfg(test)]
 mod tests;

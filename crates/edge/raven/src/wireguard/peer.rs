@@ -1,23 +1,30 @@
 //! One peer: its WireGuard sessions, whether it is alive, and when and where to send a handshake.
 //!
-//! Handshakes do not wait for traffic: sending them from both sides is what punches holes. Keepalives go only to a peer
+//! While a path is in demand, both sides send handshakes, which is what punches holes. Keepalives go only to a peer
 //! that is heard, so a path that works in one direction goes down at both ends.
 
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
-use gotatun::noise::Tunn;
+use gotatun::noise::{TimerParams, Tunn};
 use gotatun::packet::{Packet, WgKind};
+use raven_plan::PublicKey;
 use raven_plan::report::PeerState;
 
+use super::demand::Demand;
+use super::mtu::Prober;
 use crate::Keepalive;
 
 /// The waits after the first handshakes of a series, in milliseconds; the last one repeats.
 const RETRY_MS: [u64; 8] = [500, 500, 1000, 1000, 1000, 2000, 2000, 5000];
+/// How long NAT mappings are trusted without keepalives.
+const MAPPING_LIFETIME: Duration = Duration::from_secs(20);
 
 pub(super) struct Peer {
     pub(super) config: raven_plan::Peer,
     pub(super) tunn: Tunn,
+    pub(super) demand: Demand,
+    pub(super) prober: Prober,
     /// Where it was last heard from.
     pub(super) address: Option<SocketAddrV4>,
     /// When it last proved that it hears us; none once that is too long ago.
@@ -39,6 +46,8 @@ impl Peer {
         Self {
             config,
             tunn,
+            demand: Demand::new(now),
+            prober: Prober::default(),
             address,
             heard: None,
             rekey_after,
@@ -51,6 +60,7 @@ impl Peer {
     pub(super) fn reconfigure(&mut self, config: raven_plan::Peer, now: Instant) {
         if (config.lan, &config.public) != (self.config.lan, &self.config.public) {
             (self.attempts, self.next_handshake) = (0, now);
+            self.demand.mark_used();
         }
         self.config = config;
     }
@@ -72,8 +82,43 @@ impl Peer {
         }
     }
 
+    /// Closes a path without traffic while a live `relay` can stand in for it, and else opens it.
+    pub(super) fn follow_demand(&mut self, relay: Option<PublicKey>, keepalive: Keepalive, now: Instant) {
+        if self.demand.has_lapsed(now)
+            && self.config.on_demand
+            && relay.is_some_and(|it| it != self.config.key)
+        {
+            self.demand.close(self.heard);
+            self.heard = self.heard.filter(|heard| now - *heard < MAPPING_LIFETIME);
+            (self.attempts, self.next_handshake) = (0, now);
+        } else {
+            self.demand.open(self.heard, keepalive.timeout, now);
+        }
+    }
+
+    /// Returns the MTU probes that are due.
+    pub(super) fn probes(&mut self, now: Instant) -> Option<[Vec<u8>; 2]> {
+        if !self.is_alive() || self.demand.is_closed() {
+            return None;
+        }
+        self.prober.tick(self.config.mtu, now)
+    }
+
+    /// Keeps this tick from beginning a handshake.
+    pub(super) fn defer_handshake(&mut self, now: Instant) {
+        self.next_handshake = self.next_handshake.max(now + Duration::from_millis(1));
+    }
+
     /// Runs the timers. Returns a message and the addresses that it goes to.
     pub(super) fn tick(&mut self, keepalive: Keepalive, now: Instant) -> Option<(WgKind, Vec<SocketAddrV4>)> {
+        let mut timers = TimerParams::default();
+        if !self.is_alive() {
+            // Only the retries below dial a silent peer, because they can be deferred.
+            timers.rekey_timeout = Duration::MAX..=Duration::MAX;
+        }
+        if *self.tunn.timer_params() != timers {
+            self.tunn.dangerously_set_timer_params(timers);
+        }
         // An expired connection has no session, which is seen below.
         let mut message = self.tunn.update_timers().ok().flatten();
         let age = self.tunn.time_since_last_handshake();
@@ -85,7 +130,7 @@ impl Peer {
             .heard
             .is_none_or(|heard| now - heard >= keepalive.timeout * 2 / 3);
         let targets = self.targets(is_quiet);
-        if targets.is_empty() {
+        if targets.is_empty() || self.demand.is_closed() {
             return None;
         }
         if !is_quiet && age.is_some_and(|age| age < self.rekey_after) {
@@ -125,6 +170,8 @@ impl Peer {
         let (age, sent, received, ..) = self.tunn.stats();
         PeerState {
             alive: self.is_alive(),
+            idle: self.demand.is_idle(),
+            mtu: self.prober.limit(),
             address: self.address,
             handshake_age_seconds: age.map(|age| age.as_secs()),
             sent_bytes: sent as u64,

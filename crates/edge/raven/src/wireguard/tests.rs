@@ -38,6 +38,10 @@ struct Net {
     engines: Vec<Engine>,
     /// From, to.
     blocked: BTreeSet<(u8, u8)>,
+    /// When each direction last had a datagram. The NATs of 1 and 2 admit answers for 30 s after it.
+    sent: BTreeMap<(u8, u8), Instant>,
+    /// The MTU of the link of gateway 2, which drops fragments.
+    mtu: usize,
     now: Instant,
 }
 
@@ -60,6 +64,8 @@ fn tunnel(own: u8, others: &[u8]) -> Tunnel {
         subnets: subnets(*other),
         lan: None,
         public: Vec::from_iter((own != 0).then(|| address(*other))),
+        mtu: Some(1420),
+        on_demand: true,
     };
     Tunnel {
         local_subnets: subnets(own),
@@ -112,6 +118,8 @@ impl Net {
         let mut net = Self {
             engines: engines.collect(),
             blocked: BTreeSet::new(),
+            sent: BTreeMap::new(),
+            mtu: 1500,
             now,
         };
         net.run(1);
@@ -136,7 +144,14 @@ impl Net {
         let mut queue: VecDeque<_> = out.datagrams.into_iter().map(|it| (from, it)).collect();
         while let Some((from, (to, datagram))) = queue.pop_front() {
             let (to, mut out) = (to.ip().octets()[3], Collected::default());
-            if !self.blocked.contains(&(from, to)) {
+            self.sent.insert((from, to), self.now);
+            let is_mapped = to == 0
+                || self
+                    .sent
+                    .get(&(to, from))
+                    .is_some_and(|at| (self.now - *at).as_secs() < 30);
+            let fits = datagram.len() + 28 <= self.mtu || (from != 2 && to != 2);
+            if is_mapped && fits && !self.blocked.contains(&(from, to)) {
                 hops.push(to);
                 self.engines[usize::from(to)].receive(address(from), &datagram, self.now, &mut out);
                 packets.extend(out.packets);
@@ -232,4 +247,89 @@ fn damaged_and_replayed_datagrams_change_nothing() {
     net.engines[0].receive(address(9), datagram, net.now, &mut out);
     assert_eq!((out.packets, out.datagrams), (vec![packet(1, 0)], Vec::new()));
     assert_eq!(net.engines[0].peers()[&key(1)].address, Some(address(1)));
+}
+
+#[test]
+fn an_idle_path_is_silent_and_opens_without_losing_the_first_packet() {
+    for (from, to) in [(1, 2), (2, 1)] {
+        let mut net = Net::new([""; 3]);
+        net.run(300);
+        assert!(
+            [(1, 2), (2, 1)]
+                .iter()
+                .all(|it| (net.now - net.sent[it]).as_secs() > 170)
+        );
+        assert!(net.engines[1].peers()[&key(2)].idle);
+        assert_eq!(net.trace(from, &packet(from, to)), Some(vec![0, to]));
+        net.run(1);
+        // Traffic in one direction keeps it open.
+        for _ in 0..3 {
+            assert_eq!(net.trace(from, &packet(from, to)), Some(vec![to]));
+            net.run(100);
+        }
+    }
+}
+
+#[test]
+fn no_packet_is_lost_while_a_path_closes() {
+    let mut net = Net::new([""; 3]);
+    for pause in (115..160).step_by(3) {
+        net.run(pause);
+        assert!(net.trace(1, &packet(1, 2)).is_some(), "{pause}");
+    }
+}
+
+#[test]
+fn idle_paths_open_when_the_relay_fails() {
+    let mut net = Net::new([""; 3]);
+    net.run(200);
+    net.blocked.extend([(0, 1), (0, 2)]);
+    net.run(17);
+    assert_eq!(net.trace(1, &packet(1, 2)), Some(vec![2]));
+}
+
+#[test]
+fn a_path_that_does_not_open_again_is_no_longer_idle() {
+    let mut net = Net::new([""; 3]);
+    net.run(200);
+    net.blocked.extend([(1, 2), (2, 1)]);
+    assert_eq!(net.trace(1, &packet(1, 2)), Some(vec![0, 2]));
+    for seconds in [16, 200] {
+        net.run(seconds);
+        assert!(!net.engines[1].peers()[&key(2)].idle);
+    }
+}
+
+#[test]
+fn a_lost_large_packet_makes_both_ends_find_the_mtu() {
+    let mut net = Net::new([""; 3]);
+    let sized = |length: u16| {
+        let mut packet = packet(0, 2);
+        packet.resize(length.into(), 0);
+        packet[2..4].copy_from_slice(&length.to_be_bytes());
+        packet
+    };
+    net.mtu = 1280;
+    assert_eq!(net.trace(0, &sized(1217)), None);
+    net.run(15);
+    let mtus = [(0, 2), (2, 0), (0, 1)].map(|(own, peer)| net.engines[own].peers()[&key(peer)].mtu);
+    assert_eq!(mtus, [Some(1216), Some(1216), None]);
+    assert_eq!(net.trace(0, &sized(1216)), Some(vec![2]));
+}
+
+#[test]
+fn many_silent_peers_are_dialed_in_turn_but_the_relay_and_those_with_traffic_at_once() {
+    let (mut engine, now) = (
+        Engine::new(secret(1), None, KEEPALIVE, BTreeMap::new()),
+        Instant::now(),
+    );
+    engine.configure(tunnel(1, &Vec::from_iter(0..23)), now);
+    let mut out = Collected::default();
+    engine.send(&packet(1, 9), &mut out);
+    for tick in 0..5 {
+        engine.tick(now + TICK * tick, &mut out);
+        let dialed = BTreeSet::from_iter(out.datagrams.iter().map(|it| it.0));
+        assert!(dialed.contains(&address(0)) && dialed.contains(&address(9)));
+        assert_eq!(dialed.len(), 6 + 4 * tick as usize);
+    }
 }

@@ -6,7 +6,7 @@ mod node_pools;
 mod nodes;
 mod raven_proxy;
 mod real_nodes;
-mod regions;
+pub(crate) mod regions;
 mod traffic;
 mod workloads;
 

@@ -363,7 +363,9 @@ fn agents_speak_only_for_their_own_node(site: &Site) {
     }
     let path = "coordination.k8s.io/v1/namespaces/raven-system/leases";
     let create = |node: &str| request("POST", "json", path, json!({"metadata": {"name": node}}));
-    contains(&create("cloud"), &[refused]);
-    let own = create("edge");
-    assert!(own.ends_with(" 201") || own.ends_with(" 409"), "{own}");
+    for suffix in ["", ".raven-report"] {
+        contains(&create(&format!("cloud{suffix}")), &[refused]);
+        let own = create(&format!("edge{suffix}"));
+        assert!(own.ends_with(" 201") || own.ends_with(" 409"), "{own}");
+    }
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use e2e::{ControlPlane, Process, contains, tombolo, wait_for};
+use e2e::{Bench, ControlPlane, Process, contains, tombolo, wait_for};
 use serde_json::{Value, json};
 
-use super::{LIMIT, Site};
+use super::{LIMIT, Replica, Site};
 
 const PSK: &str = "correct horse";
 
@@ -39,8 +39,9 @@ const LEFTOVERS: &str = "
 const STATE: &str = "ip -br link | cut -d' ' -f1; ip rule; ip -4 route show table all
     { iptables-nft-save; iptables-legacy-save; } 2>/dev/null | grep -e ^-A -e RAVEN; nft list table ip tombolo-raven 2>/dev/null || true";
 
-struct World {
+pub(crate) struct World {
     agents: BTreeMap<&'static str, Process>,
+    _pools: Replica,
     site: Site,
 }
 
@@ -48,7 +49,7 @@ fn index(node: &str) -> usize {
     NODES.iter().position(|it| it.0 == node).unwrap()
 }
 
-fn pod(node: &str) -> String {
+pub(crate) fn pod(node: &str) -> String {
     format!("10.244.{}.2", index(node))
 }
 
@@ -68,7 +69,7 @@ fn text(output: std::io::Result<Output>) -> Result<String, String> {
     }
 }
 
-fn shell(namespace: &str, line: &str) -> Result<String, String> {
+pub(crate) fn shell(namespace: &str, line: &str) -> Result<String, String> {
     text(
         inside(namespace, "timeout")
             .args(["100", "bash", "-ec", line])
@@ -87,7 +88,7 @@ fn regions(line: &str) {
     .unwrap();
 }
 
-fn await_ping(namespace: &str, address: &str) {
+pub(crate) fn await_ping(namespace: &str, address: &str) {
     let ping = format!("busybox ping -c 1 -W 1 {address}");
     wait_for(&format!("{namespace} reaches {address}"), LIMIT, || {
         shell(namespace, &ping)
@@ -105,11 +106,37 @@ fn await_all_pairs(nodes: &[&str]) {
 }
 
 impl World {
-    fn file(&self, name: &str) -> PathBuf {
+    /// Installs the controllers, and creates the routers and nodes.
+    pub(crate) fn new(bench: Bench, plane: ControlPlane) -> Self {
+        let site = Site::install(bench, plane);
+        // The nodes have no kubelets, and must stay ready.
+        let pools = site.start("pools", &["--controllers=-nodelifecycle,*"]);
+        let switch = json!({"data": {"enable-l3-tunnel": "true", "enable-l7-proxy": "false"}});
+        site.kubectl
+            .run(&format!("-n kube-system patch configmap raven-cfg -p {switch}"));
+        for line in [
+            "router r-plant 21",
+            "router r-shop 22",
+            "nat r-plant cone",
+            "nat r-shop cone",
+        ] {
+            regions(line);
+        }
+        for (index, (node, _, address, router)) in NODES.iter().enumerate() {
+            regions(&format!("node {node} {address} {index} {router}"));
+        }
+        Self {
+            agents: BTreeMap::new(),
+            _pools: pools,
+            site,
+        }
+    }
+
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
         self.site.folder.path().join(name)
     }
 
-    fn add_gateway(&self, name: &str, endpoint: &Value) {
+    pub(crate) fn add_gateway(&self, name: &str, endpoint: &Value) {
         let members = NODES.iter().filter(|it| it.1 == name);
         let mut endpoints = Vec::new();
         for (node, _, address, _) in members {
@@ -130,9 +157,8 @@ impl World {
         }));
     }
 
-    /// Kills the node's agent if it runs, and starts it with a token that is bound to the node, as a pod's is.
-    fn start(&mut self, node: &'static str, flags: &[&str]) {
-        self.agents.remove(node);
+    /// Returns the command of a node's agent, with a token that is bound to the node, as a pod's is.
+    pub(crate) fn agent(&self, node: &str) -> Command {
         let bound = format!("raven-agent-account --bound-object-kind=Node --bound-object-name={node}");
         let token = self
             .site
@@ -146,9 +172,7 @@ impl World {
         let file = self.file(&format!("{node}.kubeconfig"));
         std::fs::write(&file, kubeconfig.to_string()).unwrap();
         let mut command = inside(node, &self.site.bench.binary);
-        command
-            .args(["raven", "-v=2", "--nat-traversal", "--keep-alive-interval=2"])
-            .args(flags);
+        command.args(["raven", "-v=2", "--nat-traversal"]);
         command
             .arg("--state-dir")
             .arg(self.file(node))
@@ -159,6 +183,14 @@ impl World {
             ("NODE_IP", NODES[index(node)].2),
             ("VPN_CONNECTION_PSK", PSK),
         ]);
+        command
+    }
+
+    /// Kills the node's agent if it runs, and starts it.
+    fn start(&mut self, node: &'static str, flags: &[&str]) {
+        self.agents.remove(node);
+        let mut command = self.agent(node);
+        command.arg("--keep-alive-interval=2").args(flags);
         command.args(match node {
             "c1" => None,
             // The annex shares the plant's NAT, and asks the cloud's agent for its address.
@@ -180,7 +212,7 @@ impl World {
     }
 
     /// Waits until the row of `gateway` in the diagnosis of `node` has these words.
-    fn await_path(&self, node: &str, gateway: &str, words: &[&str]) {
+    pub(crate) fn await_path(&self, node: &str, gateway: &str, words: &[&str]) {
         wait_for(
             &format!("the path from {node} to {gateway}: {words:?}"),
             LIMIT,
@@ -220,16 +252,7 @@ fn pods_reach_each_other_across_regions() {
         return;
     };
     let plane = ControlPlane::start(&namespaces.bench, "regions", "api");
-    let site = Site::install(namespaces.bench, plane);
-    // The nodes have no kubelets, and must stay ready.
-    let _pools = site.start("pools", &["--controllers=-nodelifecycle,*"]);
-    let switch = json!({"data": {"enable-l3-tunnel": "true", "enable-l7-proxy": "false"}});
-    site.kubectl
-        .run(&format!("-n kube-system patch configmap raven-cfg -p {switch}"));
-    let mut world = World {
-        agents: BTreeMap::new(),
-        site,
-    };
+    let mut world = World::new(namespaces.bench, plane);
 
     text(
         Command::new("ip")
@@ -241,17 +264,6 @@ fn pods_reach_each_other_across_regions() {
     stun.args("-n --stun-only --no-cli --no-tls --no-dtls -L 10.77.0.1 -L 10.77.0.2 -l stdout".split(' '));
     stun.arg("--userdb").arg(world.file("turndb"));
     let _stun = Process::start("coturn", &mut stun, world.site.folder.path());
-    for line in [
-        "router r-plant 21",
-        "router r-shop 22",
-        "nat r-plant cone",
-        "nat r-shop cone",
-    ] {
-        regions(line);
-    }
-    for (index, (node, _, address, router)) in NODES.iter().enumerate() {
-        regions(&format!("node {node} {address} {index} {router}"));
-    }
     let foreign =
         "ip rule add priority 90 from 198.51.100.0/24 lookup 77; ip route add blackhole default table 77";
     let before = shell("p1", &format!("{foreign}; {STATE}")).unwrap();
@@ -278,6 +290,9 @@ fn pods_reach_each_other_across_regions() {
     stock_peer_and_malformed_key(&world);
     election_and_node_addresses(&mut world);
     layer_7_fails_alone(&mut world);
+    early_masquerading(&world);
+    small_path_mtu(&mut world);
+    heartbeats_carry_no_report(&world);
     restart_without_the_api_server(&mut world);
 
     for (node, agent) in &world.agents {
@@ -318,7 +333,10 @@ fn nat_types(world: &mut World) {
     let metrics = shell("p1", "curl -sf --noproxy '*' 127.0.0.1:10265/metrics").unwrap();
     contains(
         &metrics,
-        &["raven_tunnel_up{gateway=\"shop\",path=\"punched\"} 1"],
+        &[
+            "raven_tunnel_up{gateway=\"shop\",path=\"punched\"} 1",
+            "tombolo_client_bytes_total{server=",
+        ],
     );
 
     regions("nat r-shop symmetric");
@@ -358,6 +376,41 @@ fn layer_7_fails_alone(world: &mut World) {
     await_ping("s1-pod", &pod("c1"));
     shell("c1", "curl -sk --noproxy '*' https://10.77.0.10:10262/").unwrap_err();
     kubectl.run(r#"-n kube-system patch configmap raven-cfg -p {"data":{"enable-l7-proxy":"false"}}"#);
+}
+
+fn early_masquerading(world: &World) {
+    for priority in [90, -198] {
+        let chain = format!("chain out {{ type nat hook postrouting priority {priority}; masquerade; }}");
+        shell("s1", &format!("nft 'table ip early {{ {chain}; }}'")).unwrap();
+        await_all_pairs(&["s1", "c1"]);
+        shell("s1", "nft delete table ip early").unwrap();
+    }
+    world.await_path("s1", "cloud", &["direct"]);
+}
+
+/// The shop's router fragments at 1,280 bytes, and fragments are dropped.
+fn small_path_mtu(world: &mut World) {
+    let narrow = "ip route replace default via 10.77.0.1 mtu 1280
+        ip route replace 10.77.0.0/24 dev eth0 mtu 1280; ip route replace 192.168.22.0/24 dev lan mtu 1280";
+    shell("r-shop", narrow).unwrap();
+    let chain = "chain in { type filter hook prerouting priority -450; ip frag-off & 0x3fff != 0 drop; }";
+    for namespace in ["s1", "c1", "r-plant"] {
+        shell(namespace, &format!("nft 'table ip fragments {{ {chain}; }}'")).unwrap();
+    }
+    // A running agent may wait a minute for its next check.
+    world.start("s1", &["--forward-node-ip"]);
+    world.await_path("s1", "cloud", &["direct", "1216"]);
+    world.await_path("p2", "shop", &["1216"]);
+    world.await_path("p2", "cloud", &["1420"]);
+    world.transfer("p1", "s1");
+}
+
+fn heartbeats_carry_no_report(world: &World) {
+    world
+        .site
+        .await_object("-n raven-system lease p2 --show-managed-fields", |lease| {
+            lease["metadata"].to_string().len() < 700
+        });
 }
 
 fn repair(world: &World) {

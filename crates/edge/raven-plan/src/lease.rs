@@ -1,0 +1,130 @@
+//! A node's two Leases: what they hold, and how often they are written.
+//!
+//! The API server answers each write with the object's annotations, and a report has a row for every region. So the
+//! report has its own Lease, which is written when it changes. The heartbeat Lease has the node's name. Its renewals
+//! confirm the report, and carry the counters of the open paths.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use edge_api::gateway::Gateway;
+use edge_api::raven::{AGENT_DOWN_REASON, PROXY, REPORT_SUFFIX, TUNNEL};
+use serde_json::{Value, json};
+
+use crate::region::remove_nulls;
+use crate::report::{ANNOTATION, Path, Report};
+
+/// The annotation of a heartbeat Lease with [`Report::counters`].
+pub const COUNTERS_ANNOTATION: &str = "raven.openyurt.io/counters";
+
+/// The time; and by Gateway the last handshake, the bytes sent and the bytes received.
+type Counters = (i64, BTreeMap<String, (Option<i64>, u64, u64)>);
+
+/// Returns the name of the Lease that holds a node's report.
+pub fn report_name(node: &str) -> String {
+    format!("{node}{REPORT_SUFFIX}")
+}
+
+fn annotation<T: serde::de::DeserializeOwned>(lease: Option<&Value>, key: &str) -> Option<T> {
+    serde_json::from_str(lease?["metadata"]["annotations"][key].as_str()?).ok()
+}
+
+fn is_direct(path: &Path) -> bool {
+    path.kind.is_up() && path.relay.is_none()
+}
+
+impl Report {
+    /// Reads a node's report from the Leases that `get` finds by name. Older agents keep it in the heartbeat Lease.
+    pub fn from_leases<'a>(node: &str, get: impl Fn(&str) -> Option<&'a Value>) -> Option<Self> {
+        if let Some(report) = annotation(get(node), ANNOTATION) {
+            return Some(report);
+        }
+        let mut report: Self = annotation(get(&report_name(node)), ANNOTATION)?;
+        let counters: Option<Counters> = annotation(get(node), COUNTERS_ANNOTATION);
+        let Some((time, open)) = counters.filter(|(time, _)| *time > report.time) else {
+            return Some(report);
+        };
+        report.time = time;
+        let relay_handshake = report.relay.as_ref().and_then(|relay| open.get(relay)?.0);
+        for path in report.paths.iter_mut().filter(|path| path.kind.is_up()) {
+            let counters = open.get(&path.gateway);
+            path.idle = is_direct(path) && counters.is_none();
+            match counters {
+                Some(counters) => (path.handshake, path.sent_bytes, path.received_bytes) = *counters,
+                None => path.handshake = relay_handshake,
+            }
+        }
+        Some(report)
+    }
+
+    /// Returns the value of [`ANNOTATION`].
+    pub fn to_annotation(&self) -> String {
+        let mut report = json!(self);
+        remove_nulls(&mut report);
+        report.to_string()
+    }
+
+    /// Returns the value of [`COUNTERS_ANNOTATION`].
+    pub fn counters(&self) -> String {
+        let open = self.paths.iter().filter(|path| is_direct(path) && !path.idle);
+        let open = open.map(|it| {
+            (
+                it.gateway.clone(),
+                (it.handshake, it.sent_bytes, it.received_bytes),
+            )
+        });
+        let counters: Counters = (self.time, open.collect());
+        json!(counters).to_string()
+    }
+
+    /// Records what the elections in the node's Gateway need of its Lease.
+    ///
+    /// A standby lets its Lease expire, and renews it when the Gateway reports `AgentDown`. That proves that it runs and
+    /// reaches the API server now, which a long Lease could not.
+    pub fn set_candidacy(&mut self, gateway: &Gateway) {
+        let Some(status) = &gateway.status else { return };
+        let mut must_renew = status.active_endpoints.iter().any(|it| it.node_name == self.node)
+            || status.conditions.iter().any(|it| it.reason == AGENT_DOWN_REASON);
+        for layer in [TUNNEL, PROXY] {
+            let nodes = gateway.candidates(layer).map(|it| &it.node_name);
+            let (own, others): (Vec<_>, Vec<_>) = nodes.partition(|it| **it == self.node);
+            if own.is_empty() || others.is_empty() {
+                continue;
+            }
+            self.is_contested = true;
+            // `AgentDown` is not reported while another replica runs, or if a candidate without a Lease takes over.
+            must_renew |= gateway.active(layer).count() > 1
+                || (others.len() > 1 && others.iter().any(|it| !status.agents.contains_key(*it)));
+        }
+        self.is_waiting = self.is_contested && !must_renew;
+    }
+
+    fn is_endpoint(&self) -> bool {
+        self.endpoint.as_ref() == Some(&self.node)
+    }
+
+    /// Returns the age after which the report is stale.
+    pub fn max_age(&self) -> Duration {
+        Duration::from_secs(if self.is_endpoint() { 90 } else { 1800 })
+    }
+
+    /// Returns the time between two renewals of the heartbeat Lease, and its duration.
+    ///
+    /// A contested Lease is renewed before half of it has passed. So when a whole region loses the API server, its
+    /// standbys are late before its endpoint is down, and the endpoint stays elected.
+    pub fn lease(&self) -> (Duration, Duration) {
+        let renewal = if self.is_contested && !self.is_waiting {
+            10
+        } else if self.is_endpoint() {
+            55
+        } else {
+            600
+        };
+        let duration = if self.is_contested {
+            Duration::from_secs(22)
+        } else {
+            self.max_age()
+        };
+        (Duration::from_secs(renewal), duration)
+    }
+}

@@ -1,0 +1,78 @@
+//! Whether the direct path to a peer is worth its keepalives and handshakes.
+//!
+//! A path without traffic closes. The next packet goes through the relay, so both ends see it and punch at the same time.
+
+use std::time::{Duration, Instant};
+
+/// How long a path stays open after its last packet. A new peer or address is tried for as long.
+const IDLE_AFTER: Duration = Duration::from_secs(120);
+
+pub(super) struct Demand {
+    /// Whether the path was needed since the last tick.
+    is_used: bool,
+    created: Instant,
+    last_used: Option<Instant>,
+    state: State,
+}
+
+#[derive(Clone, Copy)]
+enum State {
+    /// The peer is dialed and kept alive.
+    Open,
+    /// The peer only gets answers. `worked` says whether it was alive until then.
+    Closed { worked: bool },
+    /// A path that worked is dialed again, and counts as failed at this time.
+    Reopening(Instant),
+}
+
+impl Demand {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            is_used: false,
+            created: now,
+            last_used: None,
+            state: State::Open,
+        }
+    }
+
+    pub(super) fn mark_used(&mut self) {
+        self.is_used = true;
+    }
+
+    /// Returns whether the path has carried nothing for [`IDLE_AFTER`].
+    pub(super) fn has_lapsed(&mut self, now: Instant) -> bool {
+        if std::mem::take(&mut self.is_used) {
+            self.last_used = Some(now);
+        }
+        now - self.last_used.unwrap_or(self.created) >= IDLE_AFTER
+    }
+
+    pub(super) fn has_traffic(&self, now: Instant) -> bool {
+        self.last_used.is_some_and(|used| now - used < IDLE_AFTER)
+    }
+
+    /// Closes the path, or keeps it closed. `heard` is set while the peer is alive.
+    pub(super) fn close(&mut self, heard: Option<Instant>) {
+        self.state = State::Closed {
+            worked: heard.is_some() || self.is_idle(),
+        };
+    }
+
+    /// Opens the path, or keeps it open.
+    pub(super) fn open(&mut self, heard: Option<Instant>, timeout: Duration, now: Instant) {
+        self.state = match self.state {
+            State::Closed { worked: true } => State::Reopening(now + timeout),
+            State::Reopening(deadline) if heard.is_none() && now < deadline => self.state,
+            State::Open | State::Closed { worked: false } | State::Reopening(_) => State::Open,
+        };
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.state, State::Closed { .. })
+    }
+
+    /// Returns whether only the lack of traffic explains the peer's silence.
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.state, State::Closed { worked: true } | State::Reopening(_))
+    }
+}

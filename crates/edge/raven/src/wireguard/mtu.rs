@@ -1,0 +1,214 @@
+//! Finds the largest packet that reaches a peer and comes back, without relying on ICMP (after RFC 8899).
+//!
+//! Probes travel inside the session. They are not IP packets, so older agents drop them. Each is followed by a tiny one,
+//! and counts as too large only if that one returns: an outage lowers nothing. Sizes are in blocks of WireGuard's padding.
+
+use std::time::{Duration, Instant};
+
+use raven_plan::network::MTU_RANGE;
+
+const BLOCK: usize = 16;
+/// The first bytes of a probe, which is padded with zeros.
+const REQUEST: [u8; 4] = *b"\0mt?";
+/// A request from an end whose MTU has stopped working. The other end then checks its own.
+const ALERT: [u8; 4] = *b"\0mt!";
+const ECHO: [u8; 4] = *b"\0mt=";
+
+/// How often a larger MTU is tried, and an unused one is checked.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often the MTU is checked while large packets are sent.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a probe may lag behind the tiny one.
+const REORDERING: Duration = Duration::from_millis(300);
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The losses that rule a size out. The size in use gets twice as many.
+const TRIES: u8 = 3;
+
+#[derive(Default)]
+pub(super) struct Prober {
+    /// The planned size; zero turns probing off.
+    ceiling: usize,
+    /// The size in use.
+    current: usize,
+    is_suspect: bool,
+    searched: Option<Instant>,
+    checked: Option<Instant>,
+    search: Option<Search>,
+}
+
+/// A bisection: `low` passes, and nothing above `high` does.
+struct Search {
+    low: usize,
+    high: usize,
+    /// When the outstanding probe is given up.
+    deadline: Option<Instant>,
+    has_tiny_echo: bool,
+    losses: u8,
+    timeouts: u8,
+}
+
+impl Search {
+    /// The size in use comes first and then the next larger one, which settles an unchanged path.
+    fn size(&self, current: usize) -> usize {
+        if (self.low..=self.high).contains(&current) {
+            current.max(self.low + 1)
+        } else {
+            (self.low + self.high).div_ceil(2)
+        }
+    }
+}
+
+fn probe(kind: [u8; 4], bytes: usize) -> Vec<u8> {
+    let mut probe = kind.to_vec();
+    probe.resize(bytes, 0);
+    probe
+}
+
+impl Prober {
+    /// Returns the MTU in bytes, if it is less than planned.
+    pub(super) fn limit(&self) -> Option<u32> {
+        u32::try_from(self.current * BLOCK)
+            .ok()
+            .filter(|_| self.current < self.ceiling)
+    }
+
+    /// Notes a packet for the peer. A large one may be lost, and asks for a check.
+    pub(super) fn note_packet(&mut self, bytes: usize) {
+        self.is_suspect |= bytes > self.current * BLOCK * 3 / 4;
+    }
+
+    /// Looks at a decrypted message, and returns its echo if it is a probe.
+    pub(super) fn receive(&mut self, message: &[u8], now: Instant) -> Option<Vec<u8>> {
+        let kind = *message.first_chunk::<4>()?;
+        if kind == REQUEST || kind == ALERT {
+            self.is_suspect |= kind == ALERT;
+            return Some(probe(ECHO, message.len()));
+        }
+        let search = self.search.as_mut().filter(|_| kind == ECHO)?;
+        let size = message.len() / BLOCK;
+        if size > search.low {
+            (search.low, search.deadline, search.losses) = (size.min(self.ceiling), None, 0);
+        } else if size == 1 && search.deadline.is_some() {
+            (search.has_tiny_echo, search.deadline) = (true, Some(now + REORDERING));
+        }
+        search.timeouts = 0;
+        None
+    }
+
+    /// Runs the timers of a live path with this planned MTU. Returns the probes to send.
+    pub(super) fn tick(&mut self, mtu: Option<u32>, now: Instant) -> Option<[Vec<u8>; 2]> {
+        let ceiling = (mtu.unwrap_or(0) as usize).div_ceil(BLOCK);
+        if ceiling != self.ceiling {
+            let current = self.limit().map_or(ceiling, |_| self.current.min(ceiling));
+            *self = Self {
+                ceiling,
+                current,
+                ..Self::default()
+            };
+        }
+        if self.search.is_none() && mtu.is_some() {
+            self.search = self.start(now);
+        }
+        let search = self
+            .search
+            .as_mut()
+            .filter(|it| it.deadline.is_none_or(|deadline| now >= deadline))?;
+        if search.deadline.is_some() {
+            search.losses += u8::from(search.has_tiny_echo);
+            search.timeouts += u8::from(!search.has_tiny_echo);
+        }
+        let size = search.size(self.current);
+        if search.losses >= if size == self.current { 2 * TRIES } else { TRIES } {
+            (search.high, search.losses) = (size - 1, 0);
+        }
+        if search.low >= search.high {
+            self.current = search.low;
+        } else if search.timeouts < TRIES {
+            (search.has_tiny_echo, search.deadline) = (false, Some(now + TIMEOUT));
+            let kind = if search.high < self.current {
+                ALERT
+            } else {
+                REQUEST
+            };
+            return Some([search.size(self.current), 1].map(|size| probe(kind, size * BLOCK)));
+        }
+        (self.search, self.is_suspect) = (None, false);
+        None
+    }
+
+    fn start(&mut self, now: Instant) -> Option<Search> {
+        let is_due = |last: Option<Instant>, interval| last.is_none_or(|last| now - last >= interval);
+        let high = if is_due(self.searched, SEARCH_INTERVAL) {
+            self.searched = Some(now);
+            self.ceiling
+        } else if self.is_suspect && is_due(self.checked, CHECK_INTERVAL) {
+            self.checked = Some(now);
+            self.current
+        } else {
+            return None;
+        };
+        let low = *MTU_RANGE.start() as usize / BLOCK;
+        Some(Search {
+            low,
+            high,
+            deadline: None,
+            has_tiny_echo: false,
+            losses: 0,
+            timeouts: 0,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::TICK;
+    use super::*;
+
+    /// Probes for 20 s over a path that returns the messages whose length `passes`.
+    fn run(prober: &mut Prober, start: Instant, mut passes: impl FnMut(usize) -> bool) -> Option<u32> {
+        for now in (0..100).map(|tick| start + TICK * tick) {
+            for probe in prober
+                .tick(Some(1420), now)
+                .into_iter()
+                .flatten()
+                .filter(|it| passes(it.len()))
+            {
+                let echo = Prober::default().receive(&probe, now).unwrap();
+                assert_eq!(prober.receive(&echo, now), None);
+            }
+        }
+        prober.limit()
+    }
+
+    #[test]
+    fn every_limit_is_found_kept_and_lifted() {
+        for limit in (500..1424).step_by(7) {
+            let (mut prober, now) = (Prober::default(), Instant::now());
+            for hour in 0..2 {
+                let found = run(&mut prober, now + SEARCH_INTERVAL * hour, |size| {
+                    size <= limit as usize
+                });
+                assert_eq!(found, Some((limit / 16 * 16).max(576)));
+            }
+            assert_eq!(run(&mut prober, now + SEARCH_INTERVAL * 2, |_| true), None);
+        }
+    }
+
+    #[test]
+    fn outages_losses_and_peers_that_never_answer_lower_nothing() {
+        for lost in (0..=10).chain([usize::MAX]) {
+            for spared in [0, BLOCK].into_iter().filter(|it| *it == 0 || lost <= 10) {
+                let mut count = 0;
+                let passes = |size| {
+                    count += 1;
+                    count > lost || size == spared
+                };
+                assert_eq!(
+                    run(&mut Prober::default(), Instant::now(), passes),
+                    None,
+                    "{lost}"
+                );
+            }
+        }
+    }
+}
