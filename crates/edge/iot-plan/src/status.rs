@@ -69,7 +69,9 @@ pub fn has_property_problem(object: &Value) -> bool {
 pub fn has_only_readings(patch: &Value) -> bool {
     let has_only = |value: &Value, field: &str| entries(value).map(|(key, _)| key).eq([field]);
     has_only(patch, "deviceProperties")
-        && entries(&patch["deviceProperties"]).all(|(_, property)| has_only(property, "actualValue"))
+        && entries(patch)
+            .flat_map(|(_, properties)| entries(properties))
+            .all(|(_, property)| has_only(property, "actualValue"))
 }
 
 /// What one reconcile found.

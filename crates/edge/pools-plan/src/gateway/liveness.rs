@@ -8,8 +8,8 @@ use std::time::Duration;
 use machinery::meta;
 use serde_json::{Value, json};
 
-/// How often [`Agents::observe`] is called.
-pub const PERIOD: Duration = Duration::from_secs(2);
+/// How often [`Agents::observe`] is called. A fail-over waits for it three times.
+pub const PERIOD: Duration = Duration::from_millis(500);
 
 /// The state of one node's agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

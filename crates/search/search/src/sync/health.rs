@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use http::{HeaderValue, Request, StatusCode, header};
 use k8s_client::Client;
-use machinery::json::items;
-use serde_json::Value;
 
 use super::describe;
 use super::stream::fetch;
@@ -29,19 +27,6 @@ pub(super) enum Link {
 }
 
 impl Link {
-    /// Reads the features that a ManagedCluster's agent announces.
-    pub(super) fn of(cluster: &Value) -> Self {
-        let has = |feature: &str| items(&cluster["status"]["features"]).any(|it| it == feature);
-        match (
-            cluster["status"]["useSocket"] == true && has("keepalive"),
-            has("metered"),
-        ) {
-            (false, _) => Self::Unmonitored,
-            (true, false) => Self::Monitored,
-            (true, true) => Self::Metered,
-        }
-    }
-
     /// Returns how much longer than usual the intervals of discoveries and retries are.
     pub(super) fn slowdown(self) -> u32 {
         if self == Self::Metered { 12 } else { 1 }

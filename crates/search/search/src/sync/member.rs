@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use k8s_client::Client;
 use machinery::{ApiResource, meta};
 use search_api::{MANAGED_CLUSTERS, ManagedClusterRef, PediaClusterSpec};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::cluster::Connection;
 use super::health::Link;
@@ -76,7 +76,7 @@ pub(crate) async fn connect(
         fallback,
         cluster_id: id.to_owned(),
         renew_after,
-        link: Link::of(&cluster),
+        link: link_of(&cluster),
         published_version: meta::resource_version(&secret).to_owned(),
     };
     if let Some(token) = token {
@@ -117,6 +117,19 @@ pub(crate) async fn connect(
     Ok(connection(client, fallback, Some(renew_after)))
 }
 
+/// Reads the features that a ManagedCluster's agent announces.
+fn link_of(cluster: &Value) -> Link {
+    let has = |feature: &str| machinery::json::items(&cluster["status"]["features"]).any(|it| it == feature);
+    match (
+        cluster["status"]["useSocket"] == true && has("keepalive"),
+        has("metered"),
+    ) {
+        (false, _) => Link::Unmonitored,
+        (true, false) => Link::Monitored,
+        (true, true) => Link::Metered,
+    }
+}
+
 /// What the hub knows of a connected member.
 #[derive(Default)]
 pub(super) struct Reported {
@@ -140,7 +153,7 @@ pub(super) async fn reported(
         && meta::resource_version(&host.get(&SECRETS, namespace, PUBLISHED_SECRET).await?)
             != connection.published_version;
     Ok(Reported {
-        is_outdated: is_replaced || Link::of(&cluster) != connection.link,
+        is_outdated: is_replaced || link_of(&cluster) != connection.link,
         is_ready: connection.link != Link::Unmonitored && cluster["status"]["readyz"] == true,
         version: machinery::json::text(&cluster["status"]["k8sVersion"]).to_owned(),
     })

@@ -104,15 +104,20 @@ impl Link {
         if is_silent {
             std::future::pending::<()>().await;
         }
+        let version = if self.state().is_http2 {
+            http::Version::HTTP_2
+        } else {
+            http::Version::HTTP_11
+        };
         if is_compacted {
             let event =
                 json!({"type": "ERROR", "object": ApiError::new(Reason::Expired, "too old").to_value()});
-            return Ok(Response::new(format!("{event}\n").into()));
+            return Ok(Response::builder()
+                .version(version)
+                .body(format!("{event}\n").into())?);
         }
         let (mut head, body) = server(request.map(Body::from)).await.into_parts();
-        if self.state().is_http2 {
-            head.version = http::Version::HTTP_2;
-        }
+        head.version = version;
         if self.state().hides_heartbeat {
             head.headers.remove("x-tombolo-heartbeat");
         }
