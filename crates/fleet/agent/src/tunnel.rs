@@ -121,7 +121,6 @@ pub(crate) async fn run(
     env: Env,
     mut metered: Metered,
 ) -> Result<(), Error> {
-    let sockets = connector.tunnel(credential).map_err(Error::Tunnel)?;
     let client = ClientConfig {
         headers: bearer(&credential.token),
         ..ClientConfig::new(url(&config.hub_url, cluster_id), cluster_id)
@@ -132,9 +131,10 @@ pub(crate) async fn run(
         if *metered.borrow_and_update() {
             client.limits.ping_every = metered::PING_INTERVAL;
         }
+        let sockets = connector.tunnel(credential).map_err(Error::Tunnel)?;
         let running = run_client(
             client,
-            sockets.clone(),
+            sockets,
             dialer.clone(),
             env.clone(),
             CancellationToken::new(),
