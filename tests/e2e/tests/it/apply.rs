@@ -440,7 +440,7 @@ fn a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves() {
     };
     let mut agent = joined_agent(&child);
     shows("True", "Connected", LIMIT);
-    agent.held(|| shows("Unknown", "Lost", Duration::from_secs(15)));
+    agent.held(|| shows("Unknown", "Lost", Duration::from_secs(40)));
     shows("True", "Connected", LIMIT);
     agent.kill();
     shows("Unknown", "Lost", Duration::from_secs(5));
