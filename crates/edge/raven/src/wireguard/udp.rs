@@ -15,6 +15,9 @@ use rustix::net::sockopt;
 /// The kernel's `UDP_MAX_SEGMENTS` before Linux 6.9.
 const MAX_SEGMENTS: usize = 64;
 const MAX_PAYLOAD: usize = 65_507;
+/// A datagram up to this size never ends a batch of larger ones. A virtual link can drop a batch as a whole, and the tiny
+/// [MTU probe](super::mtu) must not be lost with the large one.
+const TINY_BYTES: usize = 48;
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 pub(super) fn bind(address: SocketAddrV4) -> io::Result<UdpSocket> {
@@ -86,7 +89,7 @@ impl<'a> Writer<'a> {
         // Only the last segment may be shorter.
         let fits = self.batch.is_some_and(|(address, size)| {
             address == to
-                && datagram.len() <= size
+                && (size.min(TINY_BYTES + 1)..=size).contains(&datagram.len())
                 && used.is_multiple_of(size)
                 && used + datagram.len() <= MAX_PAYLOAD.min(size * MAX_SEGMENTS)
         });
@@ -130,6 +133,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn a_tiny_datagram_does_not_share_a_batch_with_a_large_one() {
+        let socket = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let SocketAddr::V4(to) = socket.local_addr().unwrap() else {
+            unreachable!()
+        };
+        for (second, batch) in [(TINY_BYTES, TINY_BYTES), (64, 1456)] {
+            let mut writer = Writer::new(&socket);
+            writer.push(to, &[0; 1456]);
+            writer.push(to, &vec![0; second]);
+            assert_eq!(writer.batch, Some((to, batch)));
+        }
+    }
 
     #[test]
     fn batches_keep_the_boundaries_and_the_order_of_datagrams() {
