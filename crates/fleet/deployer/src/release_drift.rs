@@ -2,7 +2,7 @@
 //!
 //! Nothing records how the member stored Helm's writes. So a difference is drift only if a dry run of the repair would
 //! undo it, which excludes defaulting, normalization and mutating webhooks. Repairs are client-side patches, like
-//! Helm's own.
+//! Helm's own. A field that is still missing after that dry run was dropped by the member, which is a warning.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::desired::Desired;
 use crate::drift::{self, Record};
 use crate::plan::{self, ObjectId};
-use crate::{Deployer, fields, finished, step};
+use crate::{Deployer, dropped_field, fields, finished, step};
 
 /// The annotation by which Helm recognizes the objects of a release.
 const RELEASE_NAME: &str = "meta.helm.sh/release-name";
@@ -64,6 +64,8 @@ pub struct ReleaseDrift {
     pub remaining: Vec<String>,
     /// The drift that was repaired.
     pub repaired: Vec<String>,
+    /// Warnings about fields of the manifest that the member does not store.
+    pub warnings: Vec<String>,
     /// Whether a missing object was created again.
     pub has_recreated: bool,
     /// The earlier repairs, for their backoff.
@@ -140,6 +142,8 @@ struct Check<'a> {
     release: &'a Value,
     /// The patch whose dry run has passed.
     patch: Option<(Patch, Value)>,
+    /// The path of a field that this dry run did not store.
+    dropped: Option<String>,
 }
 
 impl Check<'_> {
@@ -187,6 +191,7 @@ impl Check<'_> {
             }
             repaired => repaired?,
         };
+        self.dropped = dropped_field(&self.desired.object, &repaired);
         let after = drift::differences(&self.desired, &repaired);
         let paths = Vec::from_iter(
             before
@@ -258,6 +263,7 @@ impl Deployer {
                     desired,
                     release,
                     patch: None,
+                    dropped: None,
                 };
                 match self.check_object(&mut check, policy, &mut state).await {
                     Err(error) if error.api().is_some() => {
@@ -269,6 +275,12 @@ impl Deployer {
                     }
                     result => result?,
                 }
+                state.warnings.extend(check.dropped.map(|field| {
+                    format!(
+                        "{}: the cluster dropped {field}: the field is unknown, its feature gate is off, or admission removes it",
+                        check.desired.id
+                    )
+                }));
             }
             Ok(state)
         })

@@ -129,6 +129,8 @@ pub struct Entry {
     pub workloads: Vec<Value>,
     /// How its objects differ from its manifest.
     pub drift: Vec<String>,
+    /// Warnings about fields of its manifest that the member does not store.
+    pub warnings: Vec<String>,
 }
 
 /// Returns the merge patch for a Description's status, or `None` if it is up to date. The worst release decides the
@@ -185,25 +187,21 @@ pub fn description(
     }
     status["observedGeneration"] = json!(generation);
     let mut all = conditions::merge(list(&old["conditions"]), condition);
-    let drift = quote(
-        entries
-            .iter()
-            .flat_map(|entry| {
-                entry
-                    .drift
-                    .iter()
-                    .map(|it| format!("{}: {}", entry.title, truncate(it)))
-            })
-            .collect(),
-    );
-    if drift.is_empty() {
-        all.retain(|it| it["type"] != reasons::DRIFTED);
-    } else {
-        let drifted = json!({
-            "type": reasons::DRIFTED, "status": "True", "reason": "ReleaseChanged", "message": drift,
-            "observedGeneration": generation, "lastTransitionTime": conditions::time(now),
-        });
-        all = conditions::merge(&all, drifted);
+    let drift = quote_each(entries, |it| &it.drift);
+    let warnings = quote_each(entries, |it| &it.warnings);
+    for (kind, reason, message) in [
+        (reasons::DRIFTED, "ReleaseChanged", drift),
+        (reasons::WARNINGS, "MemberWarnings", warnings),
+    ] {
+        if message.is_empty() {
+            all.retain(|it| it["type"] != kind);
+        } else {
+            let condition = json!({
+                "type": kind, "status": "True", "reason": reason, "message": message,
+                "observedGeneration": generation, "lastTransitionTime": conditions::time(now),
+            });
+            all = conditions::merge(&all, condition);
+        }
     }
     match pause {
         Some(pause) => all = conditions::merge(&all, pause.to_condition(now)),
@@ -211,6 +209,15 @@ pub fn description(
     }
     status["conditions"] = json!(all);
     changes(old, status)
+}
+
+/// Joins the messages of all releases, each after its release's title.
+fn quote_each(entries: &[Entry], messages: impl Fn(&Entry) -> &Vec<String>) -> String {
+    let titled = entries.iter().flat_map(|entry| {
+        let messages = messages(entry).iter();
+        messages.map(|it| format!("{}: {}", entry.title, truncate(it)))
+    });
+    quote(titled.collect())
 }
 
 fn quote(mut texts: Vec<String>) -> String {
@@ -320,6 +327,7 @@ mod tests {
                 state: state.clone(),
                 workloads: Vec::new(),
                 drift: Vec::new(),
+                warnings: Vec::new(),
             };
             let entries: Vec<Entry> = states.iter().enumerate().map(entry).collect();
             let patch = description(&object, &entries, None, Timestamp::UNIX_EPOCH).unwrap();

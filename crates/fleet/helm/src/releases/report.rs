@@ -215,6 +215,7 @@ impl Controller<'_> {
                 ),
                 workloads: Vec::new(),
                 drift: record.map(|it| it.drift.remaining.clone()).unwrap_or_default(),
+                warnings: record.map(|it| it.drift.warnings.clone()).unwrap_or_default(),
             };
             entries.push((entry, record.map(|it| it.workloads.clone()).unwrap_or_default()));
         }
@@ -234,6 +235,7 @@ impl Controller<'_> {
                 state: state.unwrap_or(State::Running(helm_plan::command::Operation::Uninstall)),
                 workloads: Vec::new(),
                 drift: Vec::new(),
+                warnings: Vec::new(),
             };
             entries.push((entry, Vec::new()));
         }

@@ -14,8 +14,9 @@ use super::{Pass, PassError};
 const RESYNC: Duration = Duration::from_mins(10);
 /// The same if drift is repaired, or has been found.
 pub(super) const SHORT_RESYNC: Duration = Duration::from_mins(1);
-/// When an upgrade is checked, because Helm may have left a field that the chart dropped.
-const AFTER_UPGRADE: Duration = Duration::from_secs(5);
+/// The delay of the check after Helm has run. The member may have dropped a field, and an upgrade may have left one that
+/// the chart removed.
+const AFTER_RUN: Duration = Duration::from_secs(5);
 
 impl Pass<'_> {
     /// Returns the last `tombolo sync` as the annotation that marks it as done on Helm's Secret, so that a restart does
@@ -69,14 +70,15 @@ impl Pass<'_> {
             );
             drift = Box::pin(check).await.map_err(PassError::Member)?;
         }
-        for message in drift.remaining.iter_mut().chain(&mut drift.repaired) {
+        let messages = [&mut drift.remaining, &mut drift.repaired, &mut drift.warnings];
+        for message in messages.into_iter().flatten() {
             *message = self.redactor.apply(message);
         }
         for message in &drift.repaired {
             self.event(EventType::Normal, "DriftRepaired", message);
         }
-        if self.has_run && stored.revision > 1 && policy != DriftPolicy::Ignore {
-            return Ok((drift, AFTER_UPGRADE));
+        if self.has_run && policy != DriftPolicy::Ignore {
+            return Ok((drift, AFTER_RUN));
         }
         let is_watched = policy == DriftPolicy::Repair || !drift.remaining.is_empty();
         Ok((drift, if is_watched { SHORT_RESYNC } else { RESYNC }))

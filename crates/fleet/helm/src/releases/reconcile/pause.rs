@@ -121,8 +121,9 @@ impl Pass<'_> {
                 DriftPolicy::Report,
                 ReleaseDrift::default(),
             );
-            let found = check.await.map_err(PassError::Member)?.remaining;
-            record.drift.remaining = found.iter().map(|it| redactor.apply(it)).collect();
+            let drift = check.await.map_err(PassError::Member)?;
+            record.drift.remaining = drift.remaining.iter().map(|it| redactor.apply(it)).collect();
+            record.drift.warnings = drift.warnings.iter().map(|it| redactor.apply(it)).collect();
         }
         let reverted = record.drift.remaining.iter().filter(|_| repairs);
         Ok(reverted.map(|it| format!("revert {it}")).collect())

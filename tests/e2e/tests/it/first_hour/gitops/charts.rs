@@ -71,6 +71,43 @@ fn charts_come_from_git() {
     a_version_differs_between_clusters(terminal);
     a_directory_is_applied(terminal);
     a_takeover_can_be_undone(terminal);
+    a_dropped_field_is_a_warning(terminal);
+}
+
+/// The feature gate of `hostnameOverride` is off in the members. They only normalize `paused` and the quantity.
+fn a_dropped_field_is_a_warning(terminal: &mut Terminal) {
+    let deployment = |field: &str| {
+        format!(
+            "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: gated}}\n\
+             spec: {{paused: false, selector: {{matchLabels: {{a: b}}}}, template: {{metadata: {{labels: {{a: b}}}},\n  \
+             spec: {{{field} containers: [{{name: main, image: shop, resources: {{requests: {{cpu: 1000m}}}}}}]}}}}}}"
+        )
+    };
+    write(
+        terminal,
+        &[
+            ("gated/Chart.yaml", "apiVersion: v2\nname: gated\nversion: 1.0.0"),
+            ("gated/templates/a.yaml", &deployment("hostnameOverride: till,")),
+        ],
+    );
+    let apply = "tombolo apply --chart ./gated --subscription gated --to env=staging";
+    terminal.run(apply);
+    terminal.until(
+        "tombolo status gated",
+        &["Deployment default/gated: the cluster dropped spec.template.spec.hostnameOverride"],
+    );
+    terminal.run("! kubectl get subscription gated -o yaml | grep Drifted");
+
+    write(terminal, &[("gated/templates/a.yaml", &deployment(""))]);
+    terminal.run(apply);
+    terminal.until(
+        "member 1 get secret -l name=gated,status=deployed",
+        &["sh.helm.release.v1.gated.v2"],
+    );
+    terminal.until(
+        "kubectl get subscription gated -o yaml | grep dropped || echo cleared",
+        &["cleared"],
+    );
 }
 
 fn a_chart_has_values_for_each_cluster(terminal: &mut Terminal) {
