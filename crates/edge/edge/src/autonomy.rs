@@ -17,8 +17,8 @@ use crate::node::Node;
 
 /// The number of probe intervals between checks.
 const INTERVALS_PER_CHECK: u32 = 6;
-/// How often an unchanged `OfflineReady` is rewritten, so that a stale one can be detected.
-const RENEWAL_PERIOD: SignedDuration = SignedDuration::from_mins(10);
+/// How often an unchanged `OfflineReady` is rewritten, so that a stale condition can be detected.
+const HEARTBEAT_PERIOD: SignedDuration = SignedDuration::from_mins(10);
 /// The maximum number of findings listed in the condition.
 const SHOWN_FINDINGS: usize = 5;
 
@@ -34,8 +34,8 @@ impl Node {
             if let Some(node) = &node {
                 self.autonomy.send_replace(Autonomy::of(node));
             }
-            let is_back = !std::mem::replace(&mut was_online, self.cloud.is_online()) && was_online;
-            if is_back || Instant::now() >= next_check {
+            let has_reconnected = !std::mem::replace(&mut was_online, self.cloud.is_online()) && was_online;
+            if has_reconnected || Instant::now() >= next_check {
                 self.check().await;
                 next_check = Instant::now() + period * INTERVALS_PER_CHECK;
             }
@@ -79,14 +79,19 @@ fn offline_ready_condition(node: &Value, report: &Report, queued_writes: usize, 
         "tombolo-edge {}, {queued_writes} queued writes",
         env!("CARGO_PKG_VERSION")
     )];
-    let mut faults: Vec<_> = report
+    let mut failures: Vec<_> = report
         .findings
         .iter()
-        .filter(|it| it.verdict != Verdict::Ok)
+        .filter(|finding| finding.verdict != Verdict::Ok)
         .collect();
-    faults.sort_by_key(|it| std::cmp::Reverse(it.verdict));
-    parts.extend(faults.iter().take(SHOWN_FINDINGS).map(|it| it.message.clone()));
-    if let more @ 1.. = faults.len().saturating_sub(SHOWN_FINDINGS) {
+    failures.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
+    parts.extend(
+        failures
+            .iter()
+            .take(SHOWN_FINDINGS)
+            .map(|finding| finding.message.clone()),
+    );
+    if let more @ 1.. = failures.len().saturating_sub(SHOWN_FINDINGS) {
         parts.push(format!("{more} more in `tombolo edge check`"));
     }
     condition_if_changed(node, CONDITION, [status, reason, &parts.join("; ")], now)
@@ -117,12 +122,18 @@ fn condition_if_changed(
     [status, reason, message]: [&str; 3],
     now: &str,
 ) -> Option<Value> {
-    let old = items(&node["status"]["conditions"]).find(|it| it["type"] == kind && it["status"] == status);
+    let old = items(&node["status"]["conditions"])
+        .find(|condition| condition["type"] == kind && condition["status"] == status);
     let age = |old: &Value| {
-        let then: Timestamp = old["lastHeartbeatTime"].as_str()?.parse().ok()?;
-        Some(now.parse::<Timestamp>().ok()?.duration_since(then).abs())
+        let last_heartbeat: Timestamp = old["lastHeartbeatTime"].as_str()?.parse().ok()?;
+        Some(
+            now.parse::<Timestamp>()
+                .ok()?
+                .duration_since(last_heartbeat)
+                .abs(),
+        )
     };
-    let is_fresh = |old: &Value| kind != CONDITION || age(old) < Some(RENEWAL_PERIOD);
+    let is_fresh = |old: &Value| kind != CONDITION || age(old) < Some(HEARTBEAT_PERIOD);
     if old.is_some_and(|old| old["reason"] == reason && old["message"] == message && is_fresh(old)) {
         return None;
     }
@@ -167,7 +178,7 @@ mod tests {
                 env!("CARGO_PKG_VERSION")
             );
             assert_eq!(
-                ["status", "reason", "message"].map(|it| &condition[it]),
+                ["status", "reason", "message"].map(|field| &condition[field]),
                 [status, reason, &message]
             );
             let node = json!({"status": {"conditions": [condition]}});
@@ -194,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_condition_follows_the_annotations_and_the_disk_and_is_written_once() {
+    fn the_autonomy_condition_reflects_annotations_and_storage_errors_and_is_written_once() {
         let old = json!({"node.beta.openyurt.io/autonomy": "true"});
         let new = json!({"node.openyurt.io/autonomy-duration": "0"});
         for (annotations, edge_worker, error, expected) in [

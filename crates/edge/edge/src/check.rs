@@ -105,8 +105,10 @@ impl Node {
         let slice = self
             .proxy
             .node_object("discovery.k8s.io", "endpointslices", "default", "kubernetes");
-        servers
-            .extend(items(&slice["endpoints"]).filter_map(|it| socket(&it["addresses"][0], &slice["ports"])));
+        servers.extend(
+            items(&slice["endpoints"])
+                .filter_map(|endpoint| socket(&endpoint["addresses"][0], &slice["ports"])),
+        );
         let spec = &self.proxy.node_object("", "services", "default", "kubernetes")["spec"];
         let service = socket(&spec["clusterIP"], &spec["ports"]);
         let scan =
@@ -116,13 +118,15 @@ impl Node {
             .map_err(|error| error.to_string())?
     }
 
-    /// The last verdict, the queue and the certificates, in Prometheus' text format.
+    /// Renders the last verdict, the write queue length and the certificate expiry times in Prometheus' text format.
     pub(crate) fn check_metrics(&self) -> String {
         let report = self.checks.last();
-        let is_ready = report.as_ref().is_some_and(|it| it.verdict == Verdict::Ok);
-        let mut faults = std::collections::BTreeMap::new();
-        for finding in report.iter().flat_map(|it| &it.findings) {
-            *faults
+        let is_ready = report
+            .as_ref()
+            .is_some_and(|report| report.verdict == Verdict::Ok);
+        let mut failures = std::collections::BTreeMap::new();
+        for finding in report.iter().flat_map(|report| &report.findings) {
+            *failures
                 .entry(format!("{{check={:?}}}", finding.check))
                 .or_default() += i64::from(finding.verdict != Verdict::Ok);
         }
@@ -142,7 +146,7 @@ impl Node {
         let mut text = String::new();
         for (name, samples) in [
             ("offline_ready", single(is_ready.into())),
-            ("offline_check_findings", faults.into_iter().collect()),
+            ("offline_check_findings", failures.into_iter().collect()),
             (
                 "queued_writes",
                 single(self.proxy.status().queued_writes.try_into().unwrap_or(i64::MAX)),

@@ -222,7 +222,7 @@ impl Config {
             }
         }
         if self.servers.is_empty() && !matches!(self.bootstrap, Bootstrap::Kubeconfig(_)) {
-            problems.push("--server-addr: name an API server, or use --kubeconfig".to_owned());
+            problems.push("--server-addr: specify an API server, or use --kubeconfig".to_owned());
         }
         if let Bootstrap::Token(token) = &self.bootstrap {
             problems.extend(token.problems());
@@ -295,8 +295,8 @@ impl TokenBootstrap {
 impl Dummy {
     fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        let is_odd = |letter: char| !letter.is_ascii_graphic() || "/:".contains(letter);
-        if !(1..=15).contains(&self.name.len()) || self.name.contains(is_odd) {
+        let is_invalid = |letter: char| !letter.is_ascii_graphic() || "/:".contains(letter);
+        if !(1..=15).contains(&self.name.len()) || self.name.contains(is_invalid) {
             problems.push(format!(
                 "--dummy-if-name {:?} is not an interface name of 1 to 15 characters",
                 self.name
@@ -314,13 +314,13 @@ impl Dummy {
     }
 }
 
-/// Whether a text has the form of a Kubernetes bootstrap token.
+/// Whether a string has the form of a Kubernetes bootstrap token.
 pub(crate) fn is_bootstrap_token(text: &str) -> bool {
-    let fits = |part: &str, length| {
+    let is_valid_part = |part: &str, length| {
         part.len() == length && part.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'))
     };
     text.split_once('.')
-        .is_some_and(|(id, secret)| fits(id, 6) && fits(secret, 16))
+        .is_some_and(|(id, secret)| is_valid_part(id, 6) && is_valid_part(secret, 16))
 }
 
 /// An API server's URL without a final slash. A missing scheme is `https`.

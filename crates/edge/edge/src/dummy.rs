@@ -1,4 +1,5 @@
-//! The interface that gives pods a fixed address of the proxy. It speaks rtnetlink(7), so the node needs no `ip`.
+//! The interface that gives pods a fixed address of the proxy. It is managed through rtnetlink(7), so the node does
+//! not need the `ip` command.
 
 use std::io;
 use std::net::IpAddr;
@@ -31,7 +32,7 @@ pub(crate) struct Interface {
 }
 
 impl Interface {
-    /// Uses the interface of that name, of whatever type, or creates it.
+    /// Uses the existing interface with the configured name, whatever its type, or creates it.
     pub(crate) fn open(dummy: &Dummy) -> io::Result<Self> {
         let mut interface = Self {
             dummy: dummy.clone(),

@@ -35,7 +35,8 @@ fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Res
     let temporary = directory.join(name).with_added_extension("new");
     let steps = || {
         clock::disk::create_private_dir(directory)?;
-        let _left_by_a_crash = std::fs::remove_file(&temporary);
+        // A crash may have left the temporary file behind.
+        let _best_effort = std::fs::remove_file(&temporary);
         create(&temporary)?;
         std::fs::rename(&temporary, path)?;
         File::open(directory)?.sync_all()

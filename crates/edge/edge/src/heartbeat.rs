@@ -1,7 +1,7 @@
-//! The node's Lease: the kubelet writes it to the proxy, which renews it in the cloud for as long as the kubelet does
-//! so.
+//! The node's Lease: the kubelet writes it to the proxy, which renews it in the cloud for as long as the kubelet keeps
+//! writing it.
 //!
-//! The kubelet is identified by what it writes, not by its User-Agent.
+//! The kubelet is recognized by its writes to this Lease, not by its User-Agent.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ impl Heartbeat {
         self.written
             .borrow()
             .as_ref()
-            .is_some_and(|it| it.at.elapsed() <= self.grace)
+            .is_some_and(|write| write.at.elapsed() <= self.grace)
     }
 
     /// Whether a request with the node's identity is served by [`Heartbeat::handle`].
@@ -125,14 +125,15 @@ impl Heartbeat {
     /// Renews the Lease in the cloud. Never returns.
     pub(crate) async fn run(&self, env: &Env) {
         let (client, mut written) = (self.cloud.client(), self.written.subscribe());
-        let (complaint, mut node_uid) = (kube_http::throttled_log::ThrottledLog::default(), None);
-        // The last Lease that was written in full. It is forgotten after a failure or an outage, in which others may
-        // have written.
+        let (throttled_log, mut node_uid) = (kube_http::throttled_log::ThrottledLog::default(), None);
+        // The last Lease that was written in full. It is reset after a failure or an outage, during which another
+        // client may have changed the Lease.
         let mut stored = None;
         loop {
             self.cloud.wait_until_online().await;
             let latest = written.borrow_and_update().clone();
-            let Some(KubeletWrite { lease, .. }) = latest.filter(|it| it.at.elapsed() <= self.grace) else {
+            let Some(KubeletWrite { lease, .. }) = latest.filter(|write| write.at.elapsed() <= self.grace)
+            else {
                 // The sender lives as long as `self`.
                 drop(written.changed().await);
                 continue;
@@ -149,7 +150,7 @@ impl Heartbeat {
                 lease["metadata"]["ownerReferences"].clone(),
                 link.borrow().clone(),
             );
-            let is_stored = stored.take().is_some_and(|it| it == fields);
+            let is_stored = stored.take().is_some_and(|stored_fields| stored_fields == fields);
             let renewal = async {
                 if is_stored && self.renew_time(&client, env).await? {
                     return Ok(());
@@ -162,7 +163,7 @@ impl Heartbeat {
                     started + period
                 }
                 Ok(Err(error)) => {
-                    complaint.warn("cannot renew the node's Lease", &runtime::Chain(&error));
+                    throttled_log.warn("cannot renew the node's Lease", &runtime::Chain(&error));
                     started + RETRY_PERIOD
                 }
                 Err(_) => started,
@@ -171,7 +172,7 @@ impl Heartbeat {
         }
     }
 
-    /// Writes only the time, and returns whether the server accepted that.
+    /// Patches only `renewTime`, and returns whether the server accepted the patch.
     ///
     /// It also resets `managedFields`, which would be half of each response.
     async fn renew_time(&self, client: &Client, env: &Env) -> Result<bool, k8s_client::Error> {
@@ -208,7 +209,7 @@ impl Heartbeat {
         });
         let owner = lease["metadata"]["ownerReferences"]
             .get(0)
-            .filter(|it| it["kind"] == "Node");
+            .filter(|owner| owner["kind"] == "Node");
         let owners = |uid: &Option<Value>| {
             let mut owner = owner?.clone();
             if let Some(uid) = uid {
@@ -246,8 +247,8 @@ mod tests {
 
     /// Starts a heartbeat against a cloud that has no Lease yet, and records the method and body of each request.
     fn start() -> (Arc<Heartbeat>, RecordedRequests) {
-        let seen = Arc::new(Mutex::new(Vec::new()));
-        let log = Arc::clone(&seen);
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&requests);
         let cloud = Cloud::from_fn(Env::system(), String::new(), move |_, request| {
             let mut log = log.lock().unwrap();
             let status = if log.is_empty() { 404 } else { 200 };
@@ -264,7 +265,7 @@ mod tests {
         let heartbeat = Arc::new(Heartbeat::new(&Config::for_node("n1", "a"), cloud));
         let running = Arc::clone(&heartbeat);
         tokio::spawn(async move { running.run(&Env::system()).await });
-        (heartbeat, seen)
+        (heartbeat, requests)
     }
 
     fn request(method: Method, path: &str, name: &str) -> Request<Body> {
@@ -275,25 +276,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_lease_is_renewed_only_while_the_kubelet_writes_it() {
-        let (heartbeat, seen) = start();
+        let (heartbeat, requests) = start();
         sleep(Duration::from_secs(60)).await;
-        assert!(seen.lock().unwrap().is_empty());
+        assert!(requests.lock().unwrap().is_empty());
 
         let reply = heartbeat
             .handle(request(Method::PUT, &lease_path("n1"), "n1"))
             .await;
         assert_eq!(reply.status(), 200);
         sleep(Duration::from_secs(300)).await;
-        let seen = seen.lock().unwrap();
-        let methods: Vec<&str> = seen.iter().map(|(method, _)| method.as_str()).collect();
+        let requests = requests.lock().unwrap();
+        let methods: Vec<&str> = requests.iter().map(|(method, _)| method.as_str()).collect();
         assert_eq!(methods, ["PATCH", "POST", "PATCH", "PATCH", "PATCH", "PATCH"]);
-        assert_eq!(seen[1].1["spec"]["holderIdentity"], "n1");
+        assert_eq!(requests[1].1["spec"]["holderIdentity"], "n1");
         assert!(heartbeat.cloud.is_online());
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_lease_of_a_recreated_node_gets_its_new_owner() {
-        let (heartbeat, seen) = start();
+        let (heartbeat, requests) = start();
         let lease = json!({"metadata": {"name": "n1", "ownerReferences": [{"kind": "Node", "uid": "old"}]}});
         let request = Request::put(lease_path("n1")).body(lease.to_string().into());
         heartbeat.handle(request.unwrap()).await;
@@ -305,7 +306,7 @@ mod tests {
         let owner = |(method, body): &(Method, Value)| {
             format!("{method} {}", body["metadata"]["ownerReferences"][0]["uid"])
         };
-        let owners: Vec<String> = seen.lock().unwrap().iter().map(owner).collect();
+        let owners: Vec<String> = requests.lock().unwrap().iter().map(owner).collect();
         assert_eq!(
             owners,
             [
@@ -320,7 +321,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lease_writes_succeed_offline_and_are_renewed_on_reconnect() {
-        let (heartbeat, seen) = start();
+        let (heartbeat, requests) = start();
         heartbeat.cloud.set_online(false);
         let path = lease_path("n1");
         for (method, path, name, status) in [
@@ -340,9 +341,9 @@ mod tests {
             }
         }
         sleep(Duration::from_secs(3)).await;
-        assert!(seen.lock().unwrap().is_empty());
+        assert!(requests.lock().unwrap().is_empty());
         heartbeat.cloud.set_online(true);
         sleep(Duration::from_millis(1)).await;
-        assert_eq!(seen.lock().unwrap().len(), 2);
+        assert_eq!(requests.lock().unwrap().len(), 2);
     }
 }

@@ -69,29 +69,29 @@ impl Metrics {
         storage_error: Option<&str>,
     ) -> String {
         let all = self.0.locked().clone();
-        let each = |value: fn(&Series) -> &AtomicU64| -> Vec<(String, u64)> {
+        let samples_of = |value: fn(&Series) -> &AtomicU64| -> Vec<(String, u64)> {
             let sample = |(labels, series): (&String, &Arc<Series>)| {
                 (labels.clone(), value(series).load(Ordering::Relaxed))
             };
             all.iter().map(sample).collect()
         };
-        let in_flight = each(|series| &series.in_flight);
+        let in_flight = samples_of(|series| &series.in_flight);
         let is_shared = |labels: &str| {
-            let ends = |name: &String, verb| {
+            let has_resource_and_verb = |name: &String, verb| {
                 labels.ends_with(&format!("\"{name}\",subresources=\"\",verb=\"{verb}\"}}"))
             };
             pool_scope
                 .iter()
-                .any(|name| ends(name, "list") || ends(name, "watch"))
+                .any(|name| has_resource_and_verb(name, "list") || has_resource_and_verb(name, "watch"))
         };
         let shared = Vec::from_iter(in_flight.iter().filter(|(labels, _)| is_shared(labels)).cloned());
         let single = |value: u64| vec![(String::new(), value)];
         let [total, shared_total] =
             [&in_flight, &shared].map(|all| single(all.iter().map(|(_, count)| count).sum()));
-        let health = |it: &ServerStatus| {
+        let health = |server: &ServerStatus| {
             (
-                format!("{{server={:?}}}", it.url),
-                u64::from(it.problem.is_none()),
+                format!("{{server={:?}}}", server.url),
+                u64::from(server.problem.is_none()),
             )
         };
         let mut text = format!(
@@ -119,7 +119,11 @@ impl Metrics {
                 "gauge",
                 single(storage_error.is_none().into()),
             ),
-            ("proxy_traffic_collector", "counter", each(|series| &series.bytes)),
+            (
+                "proxy_traffic_collector",
+                "counter",
+                samples_of(|series| &series.bytes),
+            ),
         ] {
             let _infallible = writeln!(text, "# TYPE node_yurthub_{name} {kind}");
             for (labels, value) in samples {

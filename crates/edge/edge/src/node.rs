@@ -44,7 +44,7 @@ pub enum Error {
     Credential(#[source] BoxError),
     /// The dummy interface cannot be set up.
     #[error(
-        "cannot set up the interface {0}, which needs CAP_NET_ADMIN; --enable-dummy-if=false does without"
+        "cannot set up the interface {0}, which needs CAP_NET_ADMIN; disable it with --enable-dummy-if=false"
     )]
     Interface(String, #[source] io::Error),
     /// An address cannot be bound.
@@ -90,7 +90,7 @@ async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<
     let (credentials, cloud) = tokio::select! {
         biased;
         connected = Credentials::connect(Arc::clone(&config), &env) => connected.map_err(Error::Credential)?,
-        () = serve_plain(&admin, Arc::new(Bootstrapping), shared_limits()) => unreachable!("it serves until it is dropped"),
+        () = serve_plain(&admin, Arc::new(Bootstrapping), shared_limits()) => unreachable!("serve_plain never returns"),
     };
     let kubelet = bind("--bind-proxy-address, --proxy-port", config.proxy_address).await?;
     let mut pods = None;
@@ -264,7 +264,7 @@ impl Node {
     /// kubelet must be served meanwhile.
     async fn serve_pool(self: Arc<Self>, shutdown: CancellationToken) -> Result<(), BoxError> {
         let binding = async {
-            let (address, complaint) = (self.wait_for_address().await, ThrottledLog::default());
+            let (address, throttled_log) = (self.wait_for_address().await, ThrottledLog::default());
             loop {
                 match bind(
                     "--node-ip, --multiplexer-port",
@@ -273,7 +273,9 @@ impl Node {
                 .await
                 {
                     Ok(socket) => return socket,
-                    Err(error) => complaint.warn("cannot serve the pool", &runtime::Chain(&error)),
+                    Err(error) => {
+                        throttled_log.warn("cannot bind the pool listener", &runtime::Chain(&error))
+                    }
                 }
                 tokio::time::sleep(ADDRESS_PERIOD).await;
             }

@@ -11,7 +11,7 @@ use edge_policy::check::Connection;
 /// `ESTABLISHED` and `SYN_SENT` in `/proc/net/tcp`.
 const OPEN_STATES: [&str; 2] = ["01", "02"];
 
-/// The connections to `servers` or `service` that are not those of the process `own`.
+/// The connections to `servers` or `service` of all processes except the one with the PID `own`.
 pub(crate) fn connections(
     proc: &Path,
     own: u32,
@@ -28,29 +28,36 @@ pub(crate) fn connections(
             .and_then(|name| name.to_str())
             .is_some_and(|name| name.parse::<u32>().is_ok())
     };
-    let processes: Vec<PathBuf> = entries.flatten().map(|it| it.path()).filter(is_process).collect();
-    // Read before and after the tables, because the proxy opens and closes connections meanwhile.
+    let processes: Vec<PathBuf> = entries
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(is_process)
+        .collect();
+    // Read the proxy's own sockets both before and after the TCP tables, because the proxy opens and closes
+    // connections meanwhile.
     let own = proc.join(own.to_string());
     let mut own_sockets = sockets_of(&own);
-    let (mut read, mut found, mut remotes) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+    let (mut visited_tables, mut direct_connections, mut remotes) =
+        (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
     for table in processes
         .iter()
-        .flat_map(|it| [it.join("net/tcp"), it.join("net/tcp6")])
+        .flat_map(|process| [process.join("net/tcp"), process.join("net/tcp6")])
     {
         // Processes in one network namespace share the inode. A process that has exited has no inode.
         let inode = fs::metadata(&table)
-            .map(|it| it.ino())
+            .map(|metadata| metadata.ino())
             .ok()
-            .filter(|it| !read.contains(it));
-        let Some((inode, text)) = inode.and_then(|it| Some((it, fs::read_to_string(&table).ok()?))) else {
+            .filter(|inode| !visited_tables.contains(inode));
+        let Some((inode, text)) = inode.and_then(|inode| Some((inode, fs::read_to_string(&table).ok()?)))
+        else {
             continue;
         };
-        read.insert(inode);
+        visited_tables.insert(inode);
         for (socket, local, remote) in text.lines().filter_map(parse_open_socket) {
             let is_to_service = Some(remote) == service;
             if is_to_service || servers.contains(&remote) {
                 let (source, process) = (local.ip(), None);
-                found.insert(
+                direct_connections.insert(
                     socket,
                     (
                         local,
@@ -65,7 +72,7 @@ pub(crate) fn connections(
             remotes.insert(socket, remote);
         }
     }
-    if read.is_empty() {
+    if visited_tables.is_empty() {
         return Err(format!("{} has no readable TCP table", proc.display()));
     }
     own_sockets.extend(sockets_of(&own));
@@ -74,11 +81,11 @@ pub(crate) fn connections(
         .iter()
         .filter_map(|socket| remotes.get(socket))
         .collect();
-    found.retain(|socket, (local, _)| !own_sockets.contains(socket) && !clients.contains(local));
-    if !found.is_empty() {
+    direct_connections.retain(|socket, (local, _)| !own_sockets.contains(socket) && !clients.contains(local));
+    if !direct_connections.is_empty() {
         for process in &processes {
             for socket in sockets_of(process) {
-                if let Some((_, connection)) = found.get_mut(&socket) {
+                if let Some((_, connection)) = direct_connections.get_mut(&socket) {
                     let name = fs::read_to_string(process.join("comm")).ok();
                     connection.process = name.map(|name| name.trim().to_owned());
                 }
@@ -86,7 +93,7 @@ pub(crate) fn connections(
         }
     }
     Ok(Vec::from_iter(BTreeSet::from_iter(
-        found.into_values().map(|(_, it)| it),
+        direct_connections.into_values().map(|(_, connection)| connection),
     )))
 }
 
@@ -180,12 +187,12 @@ mod tests {
                 "10.96.0.1:443".parse().ok(),
             )
         };
-        let describe = |it: &Connection| {
+        let describe = |connection: &Connection| {
             format!(
                 "{} {} {}",
-                it.source,
-                it.process.as_ref().unwrap(),
-                it.is_to_service
+                connection.source,
+                connection.process.as_ref().unwrap(),
+                connection.is_to_service
             )
         };
         assert_eq!(

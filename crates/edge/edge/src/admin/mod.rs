@@ -1,6 +1,6 @@
 //! The proxy's own server (port 10267): health, metrics, status, the node's pods, upgrades and the bootstrap token.
 //!
-//! It has no authentication, so all but health and metrics is for loopback only.
+//! It has no authentication, so every endpoint except health and metrics is served only on loopback.
 
 mod upgrade;
 
@@ -81,7 +81,7 @@ impl Admin {
                 return Ok(respond::bytes(StatusCode::OK, content_type, text.into()));
             }
             _ if parts.extensions.get::<OverLoopback>().is_none() => {
-                let why = "only health and metrics are served to other addresses than loopback";
+                let why = "only health and metrics are served to non-loopback addresses";
                 return Err((StatusCode::FORBIDDEN, why.to_owned()));
             }
             ("GET", ["v1", "status"]) => return Ok(respond::json(StatusCode::OK, &json!(self.status()))),
@@ -139,8 +139,8 @@ impl Admin {
         self.node.proxy.ready()?;
         let client = client_validity(&self.node.cloud.access());
         let client = client
-            .filter(|it| it.not_after <= now)
-            .and_then(|it| it.check(now).err());
+            .filter(|validity| validity.not_after <= now)
+            .and_then(|validity| validity.check(now).err());
         let client = client.map(|problem| format!("the client certificate {problem}: {RECOVERY}"));
         let problems = Vec::from_iter(client.into_iter().chain(self.node.serving.ready(now).err()));
         if problems.is_empty() {
@@ -171,7 +171,7 @@ impl Admin {
         let proxy = Arc::clone(&self.node.proxy);
         let task = tokio::spawn(async move {
             let result = proxy.resync().await;
-            tracing::info!(error = result.as_ref().err(), "a resync has ended");
+            tracing::info!(error = result.as_ref().err(), "resync finished");
             result
         });
         let result = task.await.unwrap_or_else(|error| Err(error.to_string()));

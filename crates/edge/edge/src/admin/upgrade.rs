@@ -1,4 +1,4 @@
-//! Upgrades of pods that are started on the node itself (OTA), and pulling their next image beforehand.
+//! Over-the-air (OTA) pod upgrades, which are triggered on the node itself, and pre-pulling of the new image.
 
 use http::StatusCode;
 use k8s_client::{Client, DeleteOptions, Patch};
@@ -20,7 +20,7 @@ const REVISION_PREFIX: &str = "controllerrevision: ";
 enum Upgrade<'a> {
     /// Delete the pod, so that its DaemonSet creates the new one.
     Delete,
-    /// Replace the manifest with that of the named YurtStaticSet.
+    /// Replace the manifest with the manifest of the named YurtStaticSet.
     ReplaceManifest(&'a str),
 }
 
@@ -47,13 +47,13 @@ pub(super) async fn upgrade(
         }
         Upgrade::ReplaceManifest(set) => {
             let source = format!("yurt-static-set-{set}");
-            let found = client
+            let config_map = client
                 .get_opt(&CONFIG_MAPS, Some(namespace), &source)
                 .await
                 .map_err(internal_error)?;
-            let found =
-                found.ok_or_else(|| forbidden(format!("ConfigMap {namespace}/{source} does not exist")))?;
-            replace_manifest(config, &found)?;
+            let config_map = config_map
+                .ok_or_else(|| forbidden(format!("ConfigMap {namespace}/{source} does not exist")))?;
+            replace_manifest(config, &config_map)?;
         }
     }
     // Scripts match YurtHub's text, here and in `pull_image`.
@@ -101,7 +101,7 @@ fn plan<'a>(pod: &'a Value, node: &str) -> Result<Upgrade<'a>, HttpError> {
             .ok_or_else(|| forbidden(format!("the name of a static pod must end in -{node}"))),
         _ => Err((
             StatusCode::BAD_REQUEST,
-            "the pod is neither a DaemonSet's nor a static pod".to_owned(),
+            "the pod is neither a DaemonSet pod nor a static pod".to_owned(),
         )),
     }
 }
@@ -113,7 +113,7 @@ fn next_revision<'a>(pod: &'a Value, node: &str) -> Result<&'a str, HttpError> {
     if pod["spec"]["nodeName"] != node {
         return Err(forbidden(format!("the pod does not run on node {node}")));
     }
-    let pending_upgrade = condition(pod, "PodNeedUpgrade").filter(|it| it["status"] == "True");
+    let pending_upgrade = condition(pod, "PodNeedUpgrade").filter(|condition| condition["status"] == "True");
     pending_upgrade
         .map(revision)
         .ok_or_else(|| forbidden("the pod needs no upgrade"))

@@ -86,10 +86,10 @@ impl CsrSpec {
             IpAddr::V4(ip) => der(0x87, &[&ip.octets()]),
             IpAddr::V6(ip) => der(0x87, &[&ip.octets()]),
         });
-        let alternatives: Vec<u8> = names.chain(addresses).collect();
+        let alt_names: Vec<u8> = names.chain(addresses).collect();
         let mut attributes = Vec::new();
-        if !alternatives.is_empty() {
-            let value = der(0x04, &[&der(SEQUENCE, &[&alternatives])]);
+        if !alt_names.is_empty() {
+            let value = der(0x04, &[&der(SEQUENCE, &[&alt_names])]);
             let extensions = der(SEQUENCE, &[&der(SEQUENCE, &[SUBJECT_ALT_NAME, &value])]);
             attributes = der(SEQUENCE, &[EXTENSION_REQUEST, &der(SET, &[&extensions])]);
         }
@@ -112,12 +112,12 @@ impl PendingCsr {
     /// If it is denied, fails or is deleted, or if the client's credential expires.
     pub async fn issued(&self, client: &Client, env: &Env) -> Result<kube_http::pki::Identity, BoxError> {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
-        let mut seen = Instant::now();
+        let mut last_success = Instant::now();
         loop {
             tokio::time::sleep(backoff.next_delay(env.random_u64())).await;
             match client.get(&CSRS, None, &self.name).await {
                 Ok(request) => {
-                    seen = Instant::now();
+                    last_success = Instant::now();
                     if let Some(certificate_pem) = certificate_of(&request)? {
                         let key_pem = self.key.clone();
                         return Ok(kube_http::pki::Identity {
@@ -129,7 +129,7 @@ impl PendingCsr {
                 Err(error)
                     if error.is_not_found()
                         || error.is_unauthorized()
-                        || seen.elapsed() > READ_RETRY_TIMEOUT =>
+                        || last_success.elapsed() > READ_RETRY_TIMEOUT =>
                 {
                     return Err(error.into());
                 }
@@ -141,7 +141,9 @@ impl PendingCsr {
 
 fn certificate_of(request: &Value) -> Result<Option<String>, BoxError> {
     let mut conditions = request["status"]["conditions"].as_array().into_iter().flatten();
-    if let Some(denial) = conditions.find(|it| it["type"] == "Denied" || it["type"] == "Failed") {
+    if let Some(denial) =
+        conditions.find(|condition| condition["type"] == "Denied" || condition["type"] == "Failed")
+    {
         let text = |field: &str| denial[field].as_str().unwrap_or_default();
         let name = meta::name(request);
         return Err(format!(
@@ -205,7 +207,7 @@ mod tests {
             let subject = &request.certification_request_info.subject;
             let groups: Vec<_> = subject
                 .iter_organization()
-                .map(|it| it.as_str().unwrap())
+                .map(|organization| organization.as_str().unwrap())
                 .collect();
             assert_eq!(groups, csr_spec.organizations);
             assert_eq!(
@@ -213,11 +215,11 @@ mod tests {
                 "system:node:n1"
             );
             let extension = request.requested_extensions().and_then(|mut all| all.next());
-            let alternatives = match extension {
+            let alt_name_count = match extension {
                 Some(ParsedExtension::SubjectAlternativeName(names)) => names.general_names.len(),
                 _ => 0,
             };
-            assert_eq!(alternatives, csr_spec.names.len() + csr_spec.addresses.len());
+            assert_eq!(alt_name_count, csr_spec.names.len() + csr_spec.addresses.len());
         }
     }
 }

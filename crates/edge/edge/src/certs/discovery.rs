@@ -16,12 +16,12 @@ pub(super) async fn discover(server: &str, token: &str) -> Result<String, BoxErr
     // from a client task, so a dedicated thread without logging is the only way to suppress just that warning.
     let (server, (sender, info)) = (server.to_owned(), tokio::sync::oneshot::channel());
     std::thread::Builder::new().spawn(move || {
-        let _silent = runtime::trace_thread(NoSubscriber::default());
-        let tasks = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let read = tasks
+        let _logging_disabled = runtime::trace_thread(NoSubscriber::default());
+        let built_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let result = built_runtime
             .map_err(BoxError::from)
-            .and_then(|it| it.block_on(cluster_info(server)));
-        drop(sender.send(read));
+            .and_then(|tokio_runtime| tokio_runtime.block_on(cluster_info(server)));
+        drop(sender.send(result));
     })?;
     verified_ca(&info.await??, token)
 }
@@ -58,13 +58,13 @@ fn verified_ca(info: &Value, token: &str) -> Result<String, BoxError> {
     let kubeconfig = codec::yaml::parse_one(kubeconfig)?;
     let ca = kubeconfig["clusters"][0]["cluster"]["certificate-authority-data"].as_str();
     Ok(String::from_utf8(
-        STANDARD.decode(ca.ok_or("cluster-info names no CA")?)?,
+        STANDARD.decode(ca.ok_or("cluster-info contains no CA")?)?,
     )?)
 }
 
 /// The CAs of a bundle whose public key has one of the hashes; all of them if there are no hashes.
 pub(super) fn filter_pinned_cas(bundle: &str, hashes: &[String]) -> Result<String, BoxError> {
-    let (mut kept, mut found) = (String::new(), Vec::new());
+    let (mut pinned_pem, mut bundle_hashes) = (String::new(), Vec::new());
     for der in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
         let der = der?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&der)?;
@@ -72,16 +72,17 @@ pub(super) fn filter_pinned_cas(bundle: &str, hashes: &[String]) -> Result<Strin
         let digits: Vec<String> = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         let hash = format!("sha256:{}", digits.concat());
         if hashes.is_empty() || hashes.iter().any(|pin| pin.eq_ignore_ascii_case(&hash)) {
-            kept.push_str(&super::csr::pem("CERTIFICATE", &der));
+            pinned_pem.push_str(&super::csr::pem("CERTIFICATE", &der));
         }
-        found.push(hash);
+        bundle_hashes.push(hash);
     }
-    if kept.is_empty() {
-        return Err(
-            format!("no CA matches --discovery-token-ca-cert-hash: the cluster has {found:?}").into(),
-        );
+    if pinned_pem.is_empty() {
+        return Err(format!(
+            "no CA matches --discovery-token-ca-cert-hash: the cluster has {bundle_hashes:?}"
+        )
+        .into());
     }
-    Ok(kept)
+    Ok(pinned_pem)
 }
 
 #[cfg(test)]
@@ -124,15 +125,15 @@ mod tests {
     #[test]
     fn unpinned_cas_in_the_bundle_are_not_trusted() {
         let env = Env::system();
-        let [ours, other] =
-            ["ours", "other"].map(|name| CertificateAuthority::create(name, env.now(), &env).unwrap());
-        let (ours, other) = (ours.certificate_pem(), other.certificate_pem());
-        let error_message = filter_pinned_cas(ours, &["sha256:00".to_owned()])
+        let [pinned, other] =
+            ["pinned", "other"].map(|name| CertificateAuthority::create(name, env.now(), &env).unwrap());
+        let (pinned, other) = (pinned.certificate_pem(), other.certificate_pem());
+        let error_message = filter_pinned_cas(pinned, &["sha256:00".to_owned()])
             .unwrap_err()
             .to_string();
         let hash = error_message.split('"').nth(1).unwrap().to_uppercase();
-        let bundle = format!("{other}{ours}");
-        assert_eq!(filter_pinned_cas(&bundle, &[hash]).unwrap(), ours);
+        let bundle = format!("{other}{pinned}");
+        assert_eq!(filter_pinned_cas(&bundle, &[hash]).unwrap(), pinned);
         assert_eq!(filter_pinned_cas(&bundle, &[]).unwrap(), bundle);
     }
 }

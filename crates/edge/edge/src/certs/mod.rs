@@ -40,9 +40,9 @@ pub(crate) fn client_validity(access: &Access) -> Option<Validity> {
     store::validities(&access.certificate_pem()).next()
 }
 
-/// The validity of the CA that lasts longest.
+/// The validity of the CA that expires last.
 pub(crate) fn ca_validity(access: &Access) -> Option<Validity> {
-    store::validities(access.ca_pem.as_bytes()).max_by_key(|it| it.not_after)
+    store::validities(access.ca_pem.as_bytes()).max_by_key(|validity| validity.not_after)
 }
 
 /// The source of the node's credential.
@@ -56,7 +56,7 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Gets the credential, and makes a [`Cloud`] with it. Only a first start with a token needs the network.
+    /// Loads the credential, and creates a [`Cloud`] that uses it. Only a first start with a token needs the network.
     pub(crate) async fn connect(config: Arc<Config>, env: &Env) -> Result<(Self, Cloud), BoxError> {
         let (mut servers, mut external) = (config.servers.clone(), None);
         if !matches!(config.bootstrap, Bootstrap::Token(_)) {
@@ -133,17 +133,17 @@ impl Credentials {
     async fn run_fallback(&self, external: &Access, cloud: &Cloud, autonomy: &watch::Receiver<Autonomy>) {
         let validity = client_validity(external);
         let expired = async {
-            while validity.is_none_or(|it| it.not_after > self.env.now()) {
+            while validity.is_none_or(|validity| validity.not_after > self.env.now()) {
                 tokio::time::sleep(RELOAD_PERIOD).await;
             }
         };
         let stored = tokio::select! {
             biased;
-            () = expired => self.own.stored().filter(|it| it.validity.not_after > self.env.now()),
+            () = expired => self.own.stored().filter(|certificate| certificate.validity.not_after > self.env.now()),
             () = self.own.wait_for_recovery_token(cloud) => None,
         };
-        let stored = stored.filter(|it| {
-            let user = Access::with_certificate("", it.pem.expose());
+        let stored = stored.filter(|certificate| {
+            let user = Access::with_certificate("", certificate.pem.expose());
             cloud.set_access(external.with_user_of(user)).is_ok()
         });
         self.own.rotate(stored, cloud, autonomy).await;
@@ -155,7 +155,7 @@ impl Credentials {
     }
 }
 
-/// Reads an externally managed credential, and the server that its files name.
+/// Reads an externally managed credential, and the server URL from its kubeconfig, if any.
 fn read(bootstrap: &Bootstrap) -> Result<(Access, String), BoxError> {
     match bootstrap {
         Bootstrap::Kubeconfig(path) => Access::from_kubeconfig(path)

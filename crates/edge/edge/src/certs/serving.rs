@@ -35,7 +35,7 @@ struct State {
     is_foreign: bool,
 }
 
-const WAITS_FOR_CLOUD: &str = "a new one is requested when an API server is reachable";
+const WAITING_FOR_CLOUD: &str = "a new one is requested when an API server is reachable";
 
 #[derive(Debug)]
 pub(crate) struct Serving {
@@ -50,10 +50,13 @@ impl Serving {
     pub(crate) fn open(config: Arc<Config>) -> Self {
         let store = Store::new(&config.root_dir, "yurthub-server");
         let stored = store.load(&config.node_name);
-        let served = stored
-            .as_ref()
-            .and_then(|it| Some((ServingCertificate::new(&it.identity()).ok()?, it.validity)));
-        let renewal = WAITS_FOR_CLOUD.to_owned();
+        let served = stored.as_ref().and_then(|certificate| {
+            Some((
+                ServingCertificate::new(&certificate.identity()).ok()?,
+                certificate.validity,
+            ))
+        });
+        let renewal = WAITING_FOR_CLOUD.to_owned();
         Self {
             state: watch::Sender::new(State {
                 served,
@@ -74,8 +77,8 @@ impl Serving {
         self.state.borrow().is_foreign
     }
 
-    /// Waits until the cluster CAs change to ones that did not sign a certificate. `issued_under` is the CA bundle at
-    /// the time of issue, which need not include the signer.
+    /// Waits until the cluster's CA bundle changes to a bundle without the signer of `current`. `issued_under` is the
+    /// CA bundle at the time of issue, which need not include the signer.
     pub(super) async fn wait_for_ca_change(
         &self,
         current: &Certificate,
@@ -196,7 +199,7 @@ impl Serving {
         };
         let pending = csr_spec.submit(&client).await?;
         self.set_renewal_status(format!(
-            "CertificateSigningRequest {} waits to be approved and signed",
+            "CertificateSigningRequest {} is waiting to be approved and signed",
             pending.name
         ));
         let certificate = Certificate::of(&pending.issued(&client, env).await?)?;
@@ -207,7 +210,7 @@ impl Serving {
         };
         self.state.send_replace(State {
             served: Some((served, certificate.validity)),
-            renewal: WAITS_FOR_CLOUD.to_owned(),
+            renewal: WAITING_FOR_CLOUD.to_owned(),
             is_foreign: false,
         });
         Ok(certificate)

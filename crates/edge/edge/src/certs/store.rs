@@ -55,7 +55,7 @@ impl Certificate {
         let names = parsed.subject_alternative_name()?;
         let addresses = names
             .iter()
-            .flat_map(|it| &it.value.general_names)
+            .flat_map(|extension| &extension.value.general_names)
             .filter_map(|name| {
                 let GeneralName::IPAddress(bytes) = name else {
                     return None;
@@ -93,10 +93,12 @@ impl Certificate {
 
     /// Whether a bundle has CAs, and none of them has signed this certificate or its chain.
     pub(super) fn is_foreign_to(&self, ca_pem: &str) -> bool {
-        let all = |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-        let (cas, chain) = (all(ca_pem), all(self.pem.expose()));
+        let parse_all = |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+        let (cas, chain) = (parse_all(ca_pem), parse_all(self.pem.expose()));
         let signs = |ca: &[u8], der: &[u8]| match (parse_x509_certificate(ca), parse_x509_certificate(der)) {
-            (Ok((_, ca)), Ok((_, it))) => it.verify_signature(Some(ca.public_key())).is_ok(),
+            (Ok((_, ca)), Ok((_, certificate))) => {
+                certificate.verify_signature(Some(ca.public_key())).is_ok()
+            }
             _ => false,
         };
         !cas.is_empty() && !cas.iter().any(|ca| chain.iter().any(|der| signs(ca, der)))
@@ -114,8 +116,8 @@ impl Certificate {
             tokio::time::sleep_until(received + (lifetime.unsigned_abs() / 20).min(MAX_PAUSE)).await;
         }
         // Sleep in steps, because the wall clock of a node may jump and its autonomy may change.
-        while let Ok(left @ 1..) = u64::try_from(due() - env.now().as_second()) {
-            tokio::time::sleep(Duration::from_secs(left.min(60))).await;
+        while let Ok(remaining_seconds @ 1..) = u64::try_from(due() - env.now().as_second()) {
+            tokio::time::sleep(Duration::from_secs(remaining_seconds.min(60))).await;
         }
     }
 }
@@ -158,7 +160,7 @@ impl Store {
         let loaded = loaded.inspect_err(|error| tracing::warn!(?path, %error, "the certificate is damaged"));
         loaded
             .ok()
-            .filter(|it| it.common_name.strip_prefix("system:node:") == Some(node))
+            .filter(|certificate| certificate.common_name.strip_prefix("system:node:") == Some(node))
     }
 
     /// Saves the certificate. A failure is only logged, because the in-memory certificate remains usable.
@@ -182,7 +184,7 @@ impl Store {
             .and_then(Path::file_name)
             .filter(|old| *old != name)
         {
-            let _gone_already = std::fs::remove_file(self.directory.join(previous));
+            let _best_effort = std::fs::remove_file(self.directory.join(previous));
         }
         Ok(())
     }

@@ -27,8 +27,8 @@ impl Cluster {
     }
 
     fn issue(&self, node: &str, seconds: i64) -> Certificate {
-        let (user, life) = (format!("system:node:{node}"), SignedDuration::from_secs(seconds));
-        Certificate::of(&self.ca.issue_client(&user, &[], life, &self.env).unwrap()).unwrap()
+        let (user, lifetime) = (format!("system:node:{node}"), SignedDuration::from_secs(seconds));
+        Certificate::of(&self.ca.issue_client(&user, &[], lifetime, &self.env).unwrap()).unwrap()
     }
 
     /// Creates the credentials and the client, without contacting the server.
@@ -91,7 +91,7 @@ async fn the_proxy_starts_with_an_expired_certificate_and_saves_a_posted_token()
 }
 
 #[test]
-fn the_store_keeps_the_newest_certificate_and_ignores_truncated_or_foreign_files() {
+fn the_store_keeps_the_newest_certificate_and_ignores_truncated_files_or_another_nodes_certificate() {
     let cluster = Cluster::new();
     let store = Store::new(cluster.root(), "yurthub");
     for second in [0, 0, 1] {

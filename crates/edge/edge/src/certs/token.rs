@@ -25,7 +25,7 @@ pub(crate) struct OwnCertificate {
     config: Arc<Config>,
     bootstrap: TokenBootstrap,
     servers: Vec<String>,
-    /// The expired credential that this one replaces. It supplies the CA and the connection settings.
+    /// The expired external credential that this certificate replaces. It supplies the CA and the connection settings.
     replaced: Option<Access>,
     store: Store,
     new_token: Notify,
@@ -152,16 +152,18 @@ impl OwnCertificate {
     /// Returns the credentials that can submit a CSR, in order of preference. The CA of each may be empty.
     fn credentials(&self, current: Option<&Certificate>) -> Vec<Result<Access, BoxError>> {
         let valid = current.filter(|current| current.validity.not_after > self.env.now());
-        let own = valid.map(|valid| Access::with_certificate("", valid.pem.expose()));
-        let joining = self.bootstrap.join_token.as_ref();
-        let joining = joining.map(|token| Access::with_token("", token.expose()));
+        let from_certificate = valid.map(|valid| Access::with_certificate("", valid.pem.expose()));
+        let from_join_token = self.bootstrap.join_token.as_ref();
+        let from_join_token = from_join_token.map(|token| Access::with_token("", token.expose()));
         let file = self.bootstrap_file();
-        let file = if file.exists() || (self.bootstrap.file.is_some() && own.is_none() && joining.is_none()) {
+        let file = if file.exists()
+            || (self.bootstrap.file.is_some() && from_certificate.is_none() && from_join_token.is_none())
+        {
             Some(Access::from_kubeconfig(&file).map(|(access, _)| access))
         } else {
-            (own.is_none() && joining.is_none()).then(|| Err(super::RECOVERY.into()))
+            (from_certificate.is_none() && from_join_token.is_none()).then(|| Err(super::RECOVERY.into()))
         };
-        [own.map(Ok), file, joining.map(Ok)]
+        [from_certificate.map(Ok), file, from_join_token.map(Ok)]
             .into_iter()
             .flatten()
             .collect()
@@ -218,7 +220,7 @@ impl OwnCertificate {
         let mut ca = access.ca_pem.clone();
         if ca.is_empty() {
             if self.bootstrap.ca_hashes.is_empty() && !self.bootstrap.skip_ca_verification {
-                return Err("the bootstrap file names no CA: give --discovery-token-ca-cert-hash".into());
+                return Err("the bootstrap file contains no CA: pass --discovery-token-ca-cert-hash".into());
             }
             ca = discovery::discover(server, access.user["token"].as_str().unwrap_or_default()).await?;
         }

@@ -50,7 +50,7 @@ impl Access {
         }
     }
 
-    /// Reads a kubeconfig's current context, and also returns its server. The CA is empty if it names none.
+    /// Reads a kubeconfig's current context, and also returns its server. The CA is empty if the context has none.
     pub(crate) fn from_kubeconfig(path: &Path) -> Result<(Self, String), BoxError> {
         let mut config = Kubeconfig::read(&[path.to_owned()])?.with_server_path(
             &ConfigOverrides::default(),
@@ -87,7 +87,7 @@ impl Access {
             .filter(|cas| !cas.is_empty());
         config.root_cert = Some(cas.ok_or("the cluster CA is missing or not a PEM certificate")?);
         if !self.user.is_null() {
-            // The error of serde may quote a secret.
+            // Drop serde's error, which may quote a secret.
             let user = serde_json::from_value(self.user.clone());
             config.auth_info = user.map_err(|_| "the kubeconfig's user cannot be read")?;
         }

@@ -18,7 +18,7 @@ const RECOVERY_PERIOD: Duration = Duration::from_secs(2);
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How much later than the interval the response to a renewal may arrive before a probe is sent.
 const RENEWAL_SLACK: Duration = Duration::from_secs(1);
-const UNAUTHORIZED: &str = "it rejects the node's credential (401)";
+const UNAUTHORIZED: &str = "the server rejects the node's credential (401)";
 
 impl Cloud {
     /// Whether any server's last probe returned 401.
@@ -102,7 +102,7 @@ async fn probe_once(server: &Arc<Server>, path: &str, limit: Duration) -> Result
     });
     match timeout(limit, async { probe_task.await? }).await {
         Ok(Ok(StatusCode::UNAUTHORIZED)) => Err(UNAUTHORIZED.to_owned()),
-        Ok(Ok(status)) if status.is_server_error() => Err(format!("it answers {status}")),
+        Ok(Ok(status)) if status.is_server_error() => Err(format!("the server returned {status}")),
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(Chain(&*error).to_string()),
         // A large list can saturate a slow link. Aborting it would only make it start again.

@@ -143,11 +143,15 @@ impl Cloud {
     ///
     /// # Errors
     /// See [`CloudError`]. Any HTTP status is a response.
-    pub async fn send(&self, who: Identity, request: Request<Bytes>) -> Result<Response<Body>, CloudError> {
-        let (counted, sent) = (self.0.traffic.begin(&request), request.body().len());
-        let response = self.send_to_any(who, request).await?;
-        counted.add(sent);
-        Ok(response.map(|body| counted.wrap(body)))
+    pub async fn send(
+        &self,
+        identity: Identity,
+        request: Request<Bytes>,
+    ) -> Result<Response<Body>, CloudError> {
+        let (in_flight, request_bytes) = (self.0.traffic.begin(&request), request.body().len());
+        let response = self.send_to_any(identity, request).await?;
+        in_flight.add(request_bytes);
+        Ok(response.map(|body| in_flight.wrap(body)))
     }
 
     /// Renders the metrics of the traffic to the cloud.
@@ -163,25 +167,25 @@ impl Cloud {
         self.0
             .servers
             .iter()
-            .all(|server| !server.is_healthy() || server.speaks_http2())
+            .all(|server| !server.is_healthy() || server.uses_http2())
     }
 
     async fn send_to_any(
         &self,
-        who: Identity,
+        identity: Identity,
         request: Request<Bytes>,
     ) -> Result<Response<Body>, CloudError> {
         let mut candidates = self.candidates();
         let mut server = candidates.next().ok_or(CloudError::Offline)?;
         if request.method() == Method::GET {
             for other in candidates {
-                match server.send(who, request.clone()).await {
+                match server.send(identity, request.clone()).await {
                     Ok(response) => return Ok(response),
                     Err(_) => server = other,
                 }
             }
         }
-        server.send(who, request).await.map_err(CloudError::Failed)
+        server.send(identity, request).await.map_err(CloudError::Failed)
     }
 
     /// Returns the healthy servers in load-balancing order.
@@ -352,12 +356,12 @@ impl PeerClient {
 /// Builds two connection pools, because a client certificate would override a caller's token.
 fn connect(access: &Access, url: &str) -> Result<Transport, BoxError> {
     let clients = Arc::new((access.client(url)?, access.anonymous().client(url)?));
-    Ok(Arc::new(move |who, mut request| {
+    Ok(Arc::new(move |identity, mut request| {
         let clients = Arc::clone(&clients);
         Box::pin(async move {
             // The caller's HTTP version says nothing about the connection to the server.
             *request.version_mut() = http::Version::HTTP_11;
-            let client = match who {
+            let client = match identity {
                 Identity::Node => {
                     request.headers_mut().remove(header::AUTHORIZATION);
                     &clients.0
@@ -366,7 +370,7 @@ fn connect(access: &Access, url: &str) -> Result<Transport, BoxError> {
             };
             // kube-apiserver closes an HTTP/2 connection after an anonymous request.
             let is_anonymous =
-                who == Identity::Caller && !request.headers().contains_key(header::AUTHORIZATION);
+                identity == Identity::Caller && !request.headers().contains_key(header::AUTHORIZATION);
             let sending = if is_anonymous || request.extensions().get::<DedicatedConnection>().is_some() {
                 client.forward(request)
             } else {

@@ -25,7 +25,7 @@ pub(super) struct Server {
     /// Notified when the server accepts a patch from the node, which counts as a successful probe. Reads do not count,
     /// because they may be served from cache.
     pub(super) written: Notify,
-    speaks_http2: AtomicBool,
+    uses_http2: AtomicBool,
     /// The number of body frames received from the server.
     received: AtomicU64,
     state: Mutex<State>,
@@ -46,7 +46,7 @@ impl Server {
             url,
             probe_now: Notify::new(),
             written: Notify::new(),
-            speaks_http2: AtomicBool::new(false),
+            uses_http2: AtomicBool::new(false),
             received: AtomicU64::new(0),
             state: Mutex::new(State {
                 transport,
@@ -84,13 +84,13 @@ impl Server {
         state.problem = problem;
     }
 
-    pub(super) fn speaks_http2(&self) -> bool {
-        self.speaks_http2.load(Ordering::Relaxed)
+    pub(super) fn uses_http2(&self) -> bool {
+        self.uses_http2.load(Ordering::Relaxed)
     }
 
     /// Records the protocol of a response on the shared connection.
     pub(super) fn set_protocol(&self, version: Version) {
-        self.speaks_http2
+        self.uses_http2
             .store(version == Version::HTTP_2, Ordering::Relaxed);
     }
 
@@ -100,17 +100,18 @@ impl Server {
 
     pub(super) async fn send(
         self: &Arc<Self>,
-        who: Identity,
+        identity: Identity,
         request: Request<Bytes>,
     ) -> Result<Response<Body>, BoxError> {
         let (transport, unhealthy) = {
             let state = self.state.locked();
             (Arc::clone(&state.transport), state.unhealthy.clone())
         };
-        let is_node_patch = who == Identity::Node && request.method() == Method::PATCH;
-        let is_shared = who == Identity::Node && request.extensions().get::<DedicatedConnection>().is_none();
+        let is_node_patch = identity == Identity::Node && request.method() == Method::PATCH;
+        let is_shared =
+            identity == Identity::Node && request.extensions().get::<DedicatedConnection>().is_none();
         let response = unhealthy
-            .run_until_cancelled(transport(who, request))
+            .run_until_cancelled(transport(identity, request))
             .await
             .ok_or(UNHEALTHY_MESSAGE)?;
         let response = response.inspect_err(|_| self.probe_now.notify_one())?;

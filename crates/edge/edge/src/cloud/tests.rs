@@ -116,7 +116,11 @@ async fn only_a_read_is_tried_on_another_server() {
 async fn the_first_probe_sets_each_servers_health() {
     let states = [200, 404, 403, 429, 401, 500, 503, REFUSES_CONNECTIONS, HANGS];
     let (cloud, _) = cloud_with_probes(&states).await;
-    let healthy: Vec<bool> = cloud.servers().iter().map(|it| it.problem.is_none()).collect();
+    let healthy: Vec<bool> = cloud
+        .servers()
+        .iter()
+        .map(|server| server.problem.is_none())
+        .collect();
     assert_eq!(
         healthy,
         [true, true, true, true, false, false, false, false, false]

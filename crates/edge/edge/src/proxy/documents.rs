@@ -45,8 +45,8 @@ impl Proxy {
             Err(Failure::TooLarge(_)) => return self.relay(call, Body::empty(), None).await,
             Err(failure) => failure,
         };
-        let accepted =
-            (0..VARIANTS.len()).filter(|it| *it == PLAIN || call.header(ACCEPT).contains(VARIANTS[*it]));
+        let accepted = (0..VARIANTS.len())
+            .filter(|variant| *variant == PLAIN || call.header(ACCEPT).contains(VARIANTS[*variant]));
         let stored = accepted
             .filter_map(|variant| self.stored_document(path, variant))
             .next();
@@ -55,7 +55,7 @@ impl Proxy {
             None if self
                 .mirror
                 .record(&record_key(path, PLAIN))
-                .is_some_and(|it| it.is_empty()) =>
+                .is_some_and(|record| record.is_empty()) =>
             {
                 Err(ApiError::new(
                     Reason::NotFound,

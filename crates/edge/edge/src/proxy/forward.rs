@@ -127,12 +127,12 @@ impl Call {
         let timeout: Duration = seconds.map(Duration::from_secs).or_else(duration)?;
         timeout
             .checked_sub(DEADLINE_MARGIN)
-            .filter(|left| !left.is_zero() && self.method == Method::GET)
+            .filter(|remaining| !remaining.is_zero() && self.method == Method::GET)
     }
 }
 
 impl Proxy {
-    /// Sends a request to the cloud with a credential. Any status is a success.
+    /// Sends a request to the cloud with a credential. Any HTTP status is returned as `Ok`.
     pub(super) async fn send(
         &self,
         credential: &Credential,
@@ -193,8 +193,8 @@ impl Proxy {
         }
         let mut response = self.send(&call.credential, request).await?;
         if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), upgrade) {
-            let carry = relay::splice(client, hyper::upgrade::on(&mut response));
-            tokio::spawn(self.stop.clone().run_until_cancelled_owned(carry));
+            let splice_task = relay::splice(client, hyper::upgrade::on(&mut response));
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(splice_task));
         }
         relay::filter_response(&mut response);
         Ok(response)
@@ -261,7 +261,7 @@ impl Proxy {
         let content_type = response
             .headers()
             .get(CONTENT_TYPE)
-            .and_then(|it| it.to_str().ok());
+            .and_then(|value| value.to_str().ok());
         let format = BodyFormat::from_content_type(content_type.unwrap_or_default());
         let Ok((decoded, _)) = format.and_then(|format| decode::decode(format, response.body())) else {
             return;
@@ -271,12 +271,12 @@ impl Proxy {
         let single_object = (!call.info.name.is_empty()).then_some((call.info.name.as_str(), &decoded));
         for (name, object) in single_object
             .into_iter()
-            .chain(items(&decoded["items"]).map(|it| (meta::name(it), it)))
+            .chain(items(&decoded["items"]).map(|item| (meta::name(item), item)))
         {
-            let is_held = [&object["metadata"], &object["spec"]]
+            let has_finalizers = [&object["metadata"], &object["spec"]]
                 .iter()
-                .any(|it| it["finalizers"][0].is_string());
-            if !is_held
+                .any(|section| section["finalizers"][0].is_string());
+            if !has_finalizers
                 && object["metadata"]["deletionGracePeriodSeconds"]
                     .as_i64()
                     .unwrap_or(0)
@@ -297,7 +297,7 @@ impl Proxy {
         let info = &call.info;
         match failure {
             Some(failure) if self.cloud.is_online() => failure.into(),
-            None if self.cloud.is_online() => wire::unavailable("the API server has not answered yet"),
+            None if self.cloud.is_online() => wire::unavailable("the API server has not responded yet"),
             Some(_) | None => wire::unavailable(&format!(
                 "the API server is unreachable, and {} is not stored on this node",
                 info.path

@@ -44,18 +44,19 @@ pub(super) struct History {
     /// The sequence number of the oldest change.
     first: u64,
     /// The lowest resourceVersion from which a watch can resume.
-    floor: u64,
+    min_resume_version: u64,
     /// The cursors before and after each relist. The resourceVersions of deletions in such a gap are unknown.
     gaps: VecDeque<(u64, u64)>,
     bytes: usize,
 }
 
 impl History {
-    /// Clears the history. Watches can resume only from `floor` on, and all reader positions become invalid.
-    pub(super) fn reset(&mut self, floor: u64) {
+    /// Clears the history. Watches can resume only from `min_resume_version` on, and all reader positions become
+    /// invalid.
+    pub(super) fn reset(&mut self, min_resume_version: u64) {
         *self = Self {
             first: self.end() + 1,
-            floor,
+            min_resume_version,
             ..Self::default()
         };
     }
@@ -79,7 +80,7 @@ impl History {
         if self.gaps.len() > MAX_GAPS
             && let Some((_, end)) = self.gaps.pop_front()
         {
-            self.floor = self.floor.max(end);
+            self.min_resume_version = self.min_resume_version.max(end);
         }
     }
 
@@ -88,7 +89,7 @@ impl History {
             && (self.bytes > MAX_BYTES || (self.bytes > RETAINED_BYTES && now - *time > RETAINED_TIME))
         {
             self.bytes -= change.object.bytes.len();
-            self.floor = self.floor.max(change.order);
+            self.min_resume_version = self.min_resume_version.max(change.order);
             self.first += 1;
             self.changes.pop_front();
         }
@@ -109,7 +110,7 @@ impl History {
             .gaps
             .iter()
             .any(|(from, to)| *from < version && version < *to);
-        (version >= self.floor && !in_gap).then_some(self.first + index as u64)
+        (version >= self.min_resume_version && !in_gap).then_some(self.first + index as u64)
     }
 
     /// The changes from a position on; `None` if some of them were dropped.

@@ -156,22 +156,22 @@ impl Proxy {
         listener: Listener,
     ) -> Result<(Credential, Option<String>), ApiError> {
         if let Some(header) = headers.get(AUTHORIZATION).filter(|header| !header.is_empty()) {
-            let found = self.authenticate_token(header).await?;
-            return match (self.config.tenant(), &found.1) {
+            let authenticated = self.authenticate_token(header).await?;
+            return match (self.config.tenant(), &authenticated.1) {
                 (Some(tenant), Some(class))
                     if tenant != "kube-system" && class.starts_with("system:serviceaccount:kube-system:") =>
                 {
-                    let missing = || {
+                    let missing_token_error = || {
                         unavailable(&format!(
                             "the tenant namespace {tenant:?} has no token Secret for its default service account"
                         ))
                     };
-                    self.authenticate_token(&self.tenant_token().await.ok_or_else(missing)?)
+                    self.authenticate_token(&self.tenant_token().await.ok_or_else(missing_token_error)?)
                         .await
                 }
                 // The token could be one that must be replaced with the tenant's.
                 (Some(_), None) => Err(unavailable("the API server has not confirmed this token")),
-                _ => Ok(found),
+                _ => Ok(authenticated),
             };
         }
         let node = (Credential::Node, Some(NODE_CLASS.to_owned()));
@@ -182,7 +182,7 @@ impl Proxy {
             return Ok((Credential::Anonymous, None));
         }
         let user = self.verifier()?.user(&peer.certificates, self.env.now());
-        let user = user.map_err(|refusal| ApiError::new(Reason::Unauthorized, refusal.to_string()))?;
+        let user = user.map_err(|error| ApiError::new(Reason::Unauthorized, error.to_string()))?;
         if user.name.strip_prefix("system:node:") == Some(&self.config.node_name)
             && user.is_in_group("system:nodes")
         {
@@ -204,10 +204,10 @@ impl Proxy {
             if !self.is_valid(&claims) {
                 return Err(unauthorized());
             }
-            if let Ok(Err(Failure::Status(gone))) =
+            if let Ok(Err(Failure::Status(rejection))) =
                 tokio::time::timeout(RENEWAL_TIMEOUT, self.exchange_local_token(&claims)).await
             {
-                return Err(gone);
+                return Err(rejection);
             }
             self.identities.locked().record_credential(&class, &credential);
             self.resume_postponed(&class);
@@ -223,10 +223,10 @@ impl Proxy {
                 Duration::from_secs(20)
             };
             match tokio::time::timeout(time_limit, self.resolve_class(&credential, header)).await {
-                Ok(Ok(found)) => {
-                    self.store_token_class(header, &found);
+                Ok(Ok(resolved_class)) => {
+                    self.store_token_class(header, &resolved_class);
                     self.identities.locked().confirm(&key);
-                    class = Some(found);
+                    class = Some(resolved_class);
                 }
                 Ok(Err(Failure::Status(error))) if error.code == 401 => {
                     self.discard_credential(class.as_deref().unwrap_or_default(), &credential);
@@ -323,7 +323,11 @@ impl Proxy {
             .clone()
             .unwrap_or_else(|| self.cloud.ca_pem());
         let mut identities = self.identities.locked();
-        if let Some((_, verifier)) = identities.verifier.as_ref().filter(|(of, _)| *of == pem) {
+        if let Some((_, verifier)) = identities
+            .verifier
+            .as_ref()
+            .filter(|(cached_pem, _)| *cached_pem == pem)
+        {
             return Ok(verifier.clone());
         }
         let verifier =

@@ -36,7 +36,7 @@ type Latch = CancellationToken;
 
 pub(super) struct Inputs {
     /// The node as filters see it. Its pool comes from the Node's label, or from `--nodepool-name` until the Node has
-    /// had one.
+    /// been labeled.
     pub node: watch::Sender<filter::Node>,
     pub leadership: watch::Sender<Leadership>,
     pub topology: watch::Sender<Arc<Topology>>,
@@ -49,7 +49,7 @@ pub(super) struct Inputs {
     tenant_token: Mutex<Option<HeaderValue>>,
     tenant_read: Latch,
     /// Set once a client needs the topology. Until then no Services are mirrored for it.
-    topology_wanted: Latch,
+    topology_needed: Latch,
     services_read: Latch,
     pool_read: Latch,
 }
@@ -82,7 +82,7 @@ impl Inputs {
             selection: Mutex::new(Selection::new(disabled)),
             tenant_token: Mutex::default(),
             tenant_read: Latch::new(),
-            topology_wanted: Latch::new(),
+            topology_needed: Latch::new(),
             services_read: Latch::new(),
             pool_read: Latch::new(),
         })
@@ -98,7 +98,7 @@ impl Proxy {
             .locked()
             .filters(user_agent, &info.verb, &info.group, &info.resource);
         if filters.contains(Filter::ServiceTopology) {
-            inputs.topology_wanted.cancel();
+            inputs.topology_needed.cancel();
             inputs.services_read.cancelled().await;
             inputs.pool_read.cancelled().await;
         }
@@ -112,9 +112,9 @@ impl Proxy {
     }
 
     pub(super) async fn watch_inputs(self: &Arc<Self>) {
-        let wanted = || self.inputs.topology_wanted.cancelled();
+        let wait_until_needed = || self.inputs.topology_needed.cancelled();
         let services = async {
-            wanted().await;
+            wait_until_needed().await;
             self.watch_services().await;
         };
         let watch_pool_inputs = async {
@@ -123,7 +123,7 @@ impl Proxy {
             loop {
                 let pool = node.borrow_and_update().pool.clone();
                 let members = async {
-                    wanted().await;
+                    wait_until_needed().await;
                     self.watch_pool(&pool).await;
                     std::future::pending::<()>().await;
                 };
@@ -155,16 +155,12 @@ impl Proxy {
         let update = |objects: Vec<Arc<Object>>| {
             let node = objects
                 .first()
-                .and_then(|it| serde_json::from_slice::<Value>(&it.bytes).ok());
+                .and_then(|object| serde_json::from_slice::<Value>(&object.bytes).ok());
             let pool = node
                 .as_ref()
                 .and_then(|node| machinery::meta::label(node, NODE_POOL_LABEL));
             if let Some(pool) = pool.filter(|pool| !pool.is_empty() && *pool != self.pool()) {
-                tracing::info!(
-                    pool,
-                    previous = self.pool(),
-                    "the Node's label names another pool"
-                );
+                tracing::info!(pool, previous = self.pool(), "the Node's pool label changed");
                 self.inputs
                     .node
                     .send_modify(|node| pool.clone_into(&mut node.pool));
@@ -247,7 +243,7 @@ impl Proxy {
             FieldSelector::everything(),
         );
         let update = |objects: Vec<Arc<Object>>| {
-            let config_map_stream = |name: &str| {
+            let config_map_json = |name: &str| {
                 objects
                     .iter()
                     .find(|object| object.name == name)
@@ -256,9 +252,9 @@ impl Proxy {
             inputs
                 .selection
                 .locked()
-                .configure(config_map_stream(FILTER_CONFIG_MAP));
+                .configure(config_map_json(FILTER_CONFIG_MAP));
             let map =
-                config_map_stream(&leader_map).and_then(|json| serde_json::from_slice::<Value>(json).ok());
+                config_map_json(&leader_map).and_then(|json| serde_json::from_slice::<Value>(json).ok());
             let leadership = match &map {
                 Some(map) => Leadership::parse(&map["data"], &config.node_name),
                 None => default_leadership(config),
@@ -276,10 +272,12 @@ impl Proxy {
 
     async fn watch_services(self: &Arc<Self>) {
         let stream = self.input_stream(["", "v1", "services"], "", "", FieldSelector::everything());
-        let mut known: Vec<Arc<Object>> = Vec::new();
+        let mut previous: Vec<Arc<Object>> = Vec::new();
         let update = |objects: Vec<Arc<Object>>| {
-            let mut deleted: BTreeMap<_, _> =
-                known.iter().map(|it| ((&it.namespace, &it.name), it)).collect();
+            let mut deleted: BTreeMap<_, _> = previous
+                .iter()
+                .map(|service| ((&service.namespace, &service.name), service))
+                .collect();
             let mut changes = Vec::new();
             for object in &objects {
                 if !deleted
@@ -292,13 +290,13 @@ impl Proxy {
             changes.extend(deleted.into_values().map(|object| (object, None)));
             if !changes.is_empty() {
                 self.change_topology(|topology| {
-                    let changed = changes
-                        .iter()
-                        .filter(|(it, json)| topology.set_service(&it.namespace, &it.name, *json));
+                    let changed = changes.iter().filter(|(service, json)| {
+                        topology.set_service(&service.namespace, &service.name, *json)
+                    });
                     changed.count() > 0
                 });
             }
-            known = objects;
+            previous = objects;
         };
         self.watch_input(stream, &self.inputs.services_read, update).await;
     }

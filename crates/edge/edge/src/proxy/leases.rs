@@ -1,4 +1,4 @@
-//! The Leases of `--offline-leases`: a leader on this node keeps its Lease through an outage.
+//! The Leases of `--offline-leases`: a leader-elected client on this node keeps its Lease through an outage.
 //!
 //! Offline, a Lease has no new resourceVersions, so `leaseTransitions` decides between the candidates on this node.
 
@@ -34,7 +34,7 @@ impl Proxy {
     pub(super) fn is_offline_lease(&self, call: &Call, name: &str) -> bool {
         let (key, mut configured) = (&call.collection, self.config.offline_leases.iter());
         (key.group == "coordination.k8s.io" && key.resource == "leases")
-            && configured.any(|it| it.split_once('/') == Some((call.namespace(), name)))
+            && configured.any(|lease| lease.split_once('/') == Some((call.namespace(), name)))
     }
 
     /// Records a write of a Lease that the cloud has confirmed.
@@ -46,7 +46,7 @@ impl Proxy {
 
     /// Accepts an update offline, if the Lease was held on this node when the cloud was last reachable.
     pub(super) async fn queue_lease(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
-        let _in_order = self.lease_updates.lock().await;
+        let _guard = self.lease_updates.lock().await;
         let (key, name) = (&call.collection, call.info.name.as_str());
         let stored = self.stored_object(key, call.namespace(), name);
         let stored = stored.ok_or_else(|| self.cache_miss_error(call, None))?.json;
@@ -55,7 +55,7 @@ impl Proxy {
         if self
             .mirror
             .record(&holder_key(call, name))
-            .is_none_or(|own| own != holder(&confirmed))
+            .is_none_or(|local_holder| local_holder != holder(&confirmed))
         {
             return Err(unavailable(&format!(
                 "the API server is unreachable, and the Lease is held by {:?}, which is not on this node",

@@ -59,11 +59,11 @@ impl Proxy {
             .cloned()
             .unwrap_or_else(|| self.stream(&call.collection, &scope));
         if call.is_follower || options.token.starts_with(TOKEN_PREFIX) {
-            return serve_page(view, &stream, &scope, &options, |it| it)
+            return serve_page(view, &stream, &scope, &options, |contents| contents)
                 .unwrap_or_else(|| Err(expired_error("the continue token has expired")));
         }
-        let at_least = options.revision.parse::<u64>().ok();
-        if at_least.is_some()
+        let min_version = options.revision.parse::<u64>().ok();
+        if min_version.is_some()
             && options.version_match != Some(Match::Exact)
             && options.token.is_empty()
             && view.can_render_locally()
@@ -75,8 +75,8 @@ impl Proxy {
                         && self.subscribe(&stream, None).wait_for_sync().await == Phase::Live
                 }
             };
-            if is_live && stream.cursor() >= at_least {
-                return serve_page(view, &stream, &scope, &options, |it| it)
+            if is_live && stream.cursor() >= min_version {
+                return serve_page(view, &stream, &scope, &options, |contents| contents)
                     .unwrap_or_else(|| Err(self.cache_miss_error(call, None)));
             }
         }
@@ -122,30 +122,30 @@ impl Proxy {
         }
         if !options.token.is_empty() {
             return Err(expired_error(
-                "the API server is unreachable, and only it can continue this list",
+                "the API server is unreachable, so this list cannot be continued",
             ));
         }
         if stream.phase() != Phase::Live {
             self.seed_from_wider_stream(&stream);
         }
         self.mirror.touch(&stream.key);
-        let newest = |contents| match shared {
+        let overlay_newer_records = |contents| match shared {
             Some(_) => contents,
             None => self.with_newer_records(&stream, contents),
         };
-        serve_page(view, &stream, &scope, &options, newest)
+        serve_page(view, &stream, &scope, &options, overlay_newer_records)
             .unwrap_or_else(|| Err(self.cached_error_or_miss(call, failure)))
     }
 
-    /// Stores a forwarded page. The contents are replaced when the last page has arrived, if `is_whole` says that the
-    /// list has the stream's scope and no watch keeps the stream current. `before` is the cursor before the request.
+    /// Stores a forwarded page. The contents are replaced when the last page has arrived, if the list has the stream's
+    /// scope and no watch keeps the stream current. `before` is the cursor before the request.
     fn store(
         &self,
         stream: &Stream,
         before: Option<u64>,
         options: &ListOptions,
         mut page: Page,
-        is_whole: bool,
+        has_stream_scope: bool,
     ) {
         let version = page.version();
         let is_consistent = options.revision.is_empty() && options.token.is_empty();
@@ -159,7 +159,7 @@ impl Proxy {
         stream.confirm(version);
         let mut state = stream.state();
         state.listed = version;
-        if !is_whole || matches!(state.phase, Phase::Live | Phase::Starting) {
+        if !has_stream_scope || matches!(state.phase, Phase::Live | Phase::Starting) {
             return;
         }
         let mut items: Vec<Object> = match state.partial.take_if(|partial| partial.next == options.token) {
@@ -228,10 +228,11 @@ fn serve_page(
         .filter(|limit| *limit > 0 && options.revision != "0");
     let start = contents
         .objects
-        .partition_point(|it| (&*it.namespace, &*it.name) <= (&*after.0, &*after.1));
-    let is_whole = *scope == stream.scope;
+        .partition_point(|object| (&*object.namespace, &*object.name) <= (&*after.0, &*after.1));
+    let has_stream_scope = *scope == stream.scope;
     let selected = contents.objects[start..].iter();
-    let mut selected = selected.filter(|it| is_whole || scope.matches(&it.namespace, &it.name, &it.bytes));
+    let mut selected = selected
+        .filter(|object| has_stream_scope || scope.matches(&object.namespace, &object.name, &object.bytes));
     let objects: Vec<_> = selected
         .by_ref()
         .take(limit.unwrap_or(usize::MAX))

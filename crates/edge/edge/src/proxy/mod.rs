@@ -70,7 +70,8 @@ pub struct Proxy {
     checks: verify::Checks,
     /// Held while a queued write is changed or replayed, so that the writes to an object stay in order.
     queue: tokio::sync::Mutex<()>,
-    /// Held while a Lease is updated offline. It is not `queue`, which a replay may hold for longer than a Lease lasts.
+    /// Held while a Lease is updated offline. It is separate from `queue`, which a replay may hold for longer than a
+    /// Lease's duration.
     lease_updates: tokio::sync::Mutex<()>,
     /// The memory left for buffered responses, in bytes.
     buffers: Arc<tokio::sync::Semaphore>,
@@ -319,9 +320,12 @@ impl Proxy {
             });
         }
         // In cloud mode nothing is kept for an outage, so most requests need no more than forwarding.
-        let passes = matches!(self.config.mode, Mode::Cloud) && !is_shared && call.filters.is_empty();
+        let is_pass_through =
+            matches!(self.config.mode, Mode::Cloud) && !is_shared && call.filters.is_empty();
         match route {
-            _ if class.is_none() || passes => self.relay(&call, body, head.extensions.remove()).await,
+            _ if class.is_none() || is_pass_through => {
+                self.relay(&call, body, head.extensions.remove()).await
+            }
             Route::Relay => self.relay(&call, body, head.extensions.remove()).await,
             Route::Document => self.serve_document(&call).await,
             Route::Get => self.get(&call).await,
@@ -351,11 +355,11 @@ fn open_mirror(config: &Config, env: &Env) -> Result<Mirror, BoxError> {
     let mirror = Mirror::open_directory(&directory, &key, env)?;
     // An online node does not need YurtHub's cache, so a failed import must not block startup.
     match mirror.import_yurthub(&config.cache_dir) {
-        Ok(Some(found)) if found != Imported::default() => {
+        Ok(Some(counts)) if counts != Imported::default() => {
             tracing::info!(
-                found.streams,
-                found.objects,
-                found.skipped,
+                found.streams = counts.streams,
+                found.objects = counts.objects,
+                found.skipped = counts.skipped,
                 "imported YurtHub's cache"
             );
         }

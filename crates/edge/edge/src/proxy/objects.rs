@@ -105,11 +105,11 @@ impl Proxy {
         }
         let shared = (key.class != NODE_CLASS && self.was_allowed_to_read(key, namespace))
             .then(|| self.lookup(&pool::node_stream_key(key), namespace, name));
-        let known = self
+        let candidates = self
             .lookup(key, namespace, name)
             .into_iter()
             .chain(shared.flatten());
-        match known.max_by_key(|stored| stored.as_of) {
+        match candidates.max_by_key(|stored| stored.as_of) {
             None => Err(self.cached_error_or_miss(call, failure)),
             Some(stored) if stored.json.is_empty() => {
                 Err(ApiError::not_found(&key.group, &key.resource, name))
@@ -161,17 +161,24 @@ impl Proxy {
     /// Stores a state of an object that the cloud has just returned.
     pub(super) fn store_object(&self, key: &StreamKey, object: &Object) {
         let mut version = wire::version(&object.resource_version);
-        let is_its = |it: &Stream| {
-            it.scope.namespace == object.namespace && it.scope.fields.exact_name() == Some(&object.name)
+        let is_object_stream = |stream: &Stream| {
+            stream.scope.namespace == object.namespace
+                && stream.scope.fields.exact_name() == Some(&object.name)
         };
-        let is_pinned = || self.streams_of(key, is_its).iter().any(|it| it.state().is_pinned);
+        let is_pinned = || {
+            self.streams_of(key, is_object_stream)
+                .iter()
+                .any(|stream| stream.state().is_pinned)
+        };
         match self.lookup(key, &object.namespace, &object.name) {
-            Some(known) if known.as_of < version => {}
-            Some(known) if known.is_live && !known.json.is_empty() => return,
+            Some(stored) if stored.as_of < version => {}
+            Some(stored) if stored.is_live && !stored.json.is_empty() => return,
             // An object that a pod references is already stored and pinned.
-            Some(known) if known.json == object.bytes && is_pinned() => return,
+            Some(stored) if stored.json == object.bytes && is_pinned() => return,
             // This is the current state even if its resourceVersion says otherwise, as after a restore.
-            Some(known) if !known.is_live => version = known.as_of + u64::from(known.json != object.bytes),
+            Some(stored) if !stored.is_live => {
+                version = stored.as_of + u64::from(stored.json != object.bytes)
+            }
             Some(_) | None => {}
         }
         let record = record_key(key, &object.namespace, &object.name);
@@ -180,9 +187,9 @@ impl Proxy {
 
     /// Records that the cloud reported an object as not found.
     pub(super) fn store_not_found(&self, key: &StreamKey, namespace: &str, name: &str) {
-        let known = self.lookup(key, namespace, name);
-        if known.as_ref().is_none_or(|known| !known.json.is_empty()) {
-            let version = known.map_or(INEXACT_CURSOR, |known| known.as_of) + 1;
+        let stored = self.lookup(key, namespace, name);
+        if stored.as_ref().is_none_or(|stored| !stored.json.is_empty()) {
+            let version = stored.map_or(INEXACT_CURSOR, |stored| stored.as_of) + 1;
             self.put_object_record(&record_key(key, namespace, name), version, b"");
         }
     }
@@ -221,7 +228,7 @@ impl Proxy {
         let records = self.mirror.records("object/").into_iter();
         records
             .filter(|(_, record)| {
-                StoredObject::from_record(record).is_some_and(|it| it.as_of == INEXACT_CURSOR)
+                StoredObject::from_record(record).is_some_and(|stored| stored.as_of == INEXACT_CURSOR)
             })
             .filter_map(|(key, _)| parse(&key))
             .collect()
@@ -231,10 +238,10 @@ impl Proxy {
     pub(super) fn with_newer_records(&self, stream: &Stream, contents: Contents) -> Contents {
         let (key, scope, version) = (&stream.key, &stream.scope, contents.version);
         let prefix = record_prefix(key);
-        let keyed_by_name = |it: Arc<Object>| ((it.namespace.clone(), it.name.clone()), it);
+        let keyed_by_name = |object: Arc<Object>| ((object.namespace.clone(), object.name.clone()), object);
         let mut objects: BTreeMap<_, _> = contents.objects.into_iter().map(keyed_by_name).collect();
         for (record_key, record) in self.mirror.records(&prefix) {
-            if let Some(stored) = StoredObject::from_record(&record).filter(|it| it.as_of > version)
+            if let Some(stored) = StoredObject::from_record(&record).filter(|stored| stored.as_of > version)
                 && let Some((namespace, name)) = record_key[prefix.len()..].split_once('/')
             {
                 let was_listed = objects.remove(&(namespace.into(), name.into())).is_some();
@@ -251,7 +258,7 @@ impl Proxy {
         Contents { version, objects }
     }
 
-    /// Reads an object from the cloud with a class's credential; `None` if it does not exist.
+    /// Reads an object from the cloud with a credential of the key's credential class; `None` if it does not exist.
     pub(super) async fn get_as_class(
         &self,
         key: &StreamKey,
@@ -273,7 +280,7 @@ impl Proxy {
         }
     }
 
-    /// The newest state of an object that a class has read, unless it is known to be gone.
+    /// Returns the newest stored state of an object for a credential class, unless the object is known not to exist.
     pub(super) fn stored_object(&self, key: &StreamKey, namespace: &str, name: &str) -> Option<StoredObject> {
         self.lookup(key, namespace, name)
             .filter(|stored| !stored.json.is_empty())
@@ -283,26 +290,29 @@ impl Proxy {
     pub(super) fn lookup(&self, key: &StreamKey, namespace: &str, name: &str) -> Option<StoredObject> {
         let record = self.mirror.record(&record_key(key, namespace, name));
         let record = record.as_ref().and_then(StoredObject::from_record);
-        let requested_version = Scope::object(namespace, name);
+        let object_scope = Scope::object(namespace, name);
         let streams = self.streams_of(key, |stream| {
             let scope = &stream.scope;
             (scope.namespace.is_empty() || scope.namespace == namespace)
-                && scope.fields.exact_name().is_none_or(|only| only == name)
+                && scope
+                    .fields
+                    .exact_name()
+                    .is_none_or(|selected_name| selected_name == name)
         });
         let from_streams = streams.iter().filter_map(|stream| {
             let state = stream.state();
             let object = self.mirror.get(&stream.key, namespace, name);
-            let own_version = object
+            let object_version = object
                 .as_ref()
                 .map(|object| wire::version(&object.resource_version));
-            let as_of = state.cursor.or(own_version)?;
-            (object.is_some() || (as_of > INEXACT_CURSOR && stream.scope.covers(&requested_version))).then(
-                || StoredObject {
+            let as_of = state.cursor.or(object_version)?;
+            (object.is_some() || (as_of > INEXACT_CURSOR && stream.scope.covers(&object_scope))).then(|| {
+                StoredObject {
                     json: object.map(|object| object.bytes.clone()).unwrap_or_default(),
                     as_of,
                     is_live: state.phase == Phase::Live && !stream.needs_authorization(&state),
-                },
-            )
+                }
+            })
         });
         record
             .into_iter()

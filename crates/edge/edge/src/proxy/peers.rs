@@ -40,14 +40,14 @@ const REPLAY_LAG: Duration = Duration::from_secs(5);
 const RESUME_TIME: Duration = Duration::from_secs(600);
 
 pub(super) struct Exchange {
-    /// The pool's nodes, this one included.
+    /// The pool's nodes, including this node.
     pub members: watch::Sender<Members>,
     peers: Mutex<Peers>,
     /// The report to send to the peers; `None` while no peer needs one.
     report: watch::Sender<Option<Bytes>>,
     wake: Notify,
     started: Instant,
-    /// When the reports that apply last changed, or the proxy started.
+    /// When the active reports last changed, or the proxy started.
     changed: Mutex<Instant>,
 }
 
@@ -81,7 +81,7 @@ struct OwnPod {
     /// The source of `state`: the resourceVersion, and the sequence number of the queued status.
     source: (String, Option<u64>),
     /// When `source` was last current.
-    seen: Instant,
+    confirmed_at: Instant,
 }
 
 /// Returns the key of the record that marks a peer as reached at least once.
@@ -216,37 +216,41 @@ impl Proxy {
         }
     }
 
-    /// This node's pods as its kubelet last reported them, if they are known. `known` saves parsing them again.
-    fn own_pods(&self, known: &mut BTreeMap<String, OwnPod>) -> Option<Pods> {
+    /// This node's pods as its kubelet last reported them, if they are known. `cache` avoids parsing them again.
+    fn own_pods(&self, cache: &mut BTreeMap<String, OwnPod>) -> Option<Pods> {
         let stream = self.pod_stream();
-        let (mut old, is_live) = (std::mem::take(known), stream.phase() == Phase::Live);
+        let (mut old, is_live) = (std::mem::take(cache), stream.phase() == Phase::Live);
         for pod in self.node_pods()? {
             let write = self.queued_pod_status(&pod.namespace, &pod.name);
             let source = (
                 pod.resource_version.to_string(),
-                write.as_ref().map(|it| it.sequence),
+                write.as_ref().map(|write| write.sequence),
             );
-            let seen = Instant::now();
+            let confirmed_at = Instant::now();
             let current = match old.remove(pod.uid.as_str()) {
-                Some(old) if old.source == source => OwnPod { seen, ..old },
+                Some(old) if old.source == source => OwnPod { confirmed_at, ..old },
                 // The status has been replayed, and the stored pod may not show it yet.
                 Some(old)
                     if old.source.1.is_some()
                         && write.is_none()
-                        && (!is_live || seen < old.seen + REPLAY_LAG) =>
+                        && (!is_live || confirmed_at < old.confirmed_at + REPLAY_LAG) =>
                 {
                     old
                 }
                 Some(_) | None => {
                     let stored = serde_json::from_slice(&pod.bytes).unwrap_or_default();
                     let state = PodState::of(&with_status(stored, write.as_ref()));
-                    OwnPod { state, source, seen }
+                    OwnPod {
+                        state,
+                        source,
+                        confirmed_at,
+                    }
                 }
             };
-            known.insert(pod.uid.to_string(), current);
+            cache.insert(pod.uid.to_string(), current);
         }
         Some(
-            known
+            cache
                 .iter()
                 .map(|(uid, pod)| (uid.clone(), pod.state.clone()))
                 .collect(),
@@ -277,7 +281,7 @@ impl Proxy {
             let address = SocketAddr::new(ip, self.config.multiplexer_port);
             match self.post_report(&mut remote, address, body).await {
                 Ok(status) => {
-                    tracing::trace!(node, %status, "a peer answered a report");
+                    tracing::trace!(node, %status, "a peer responded to a report");
                     self.exchange
                         .peers
                         .locked()
@@ -328,17 +332,17 @@ impl Proxy {
         };
         let body = timeout(REPORT_TIMEOUT, body.read(REPORT_LIMIT)).await;
         let body = body
-            .map_err(|it| unreadable(&it))?
-            .map_err(|it| unreadable(&it))?;
-        let report = serde_json::from_slice(&body).map_err(|it| unreadable(&it))?;
+            .map_err(|error| unreadable(&error))?
+            .map_err(|error| unreadable(&error))?;
+        let report = serde_json::from_slice(&body).map_err(|error| unreadable(&error))?;
         let received = self
             .exchange
             .peers
             .locked()
             .receive(node, report, self.exchange.now());
-        received.map_err(|refusal| match refusal {
-            ReportError::NotAPeer(_) => forbidden(&refusal.to_string()),
-            ReportError::Address(..) => unreadable(&refusal),
+        received.map_err(|error| match error {
+            ReportError::NotAPeer(_) => forbidden(&error.to_string()),
+            ReportError::Address(..) => unreadable(&error),
         })?;
         self.exchange.wake.notify_one();
         Ok(respond::json(StatusCode::OK, &json!({})))

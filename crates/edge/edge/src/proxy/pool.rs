@@ -67,7 +67,7 @@ impl Proxy {
         start: Option<u64>,
     ) -> Result<Option<Subscription>, ApiError> {
         let key = &call.collection;
-        let mut found = None;
+        let mut shared = None;
         if self.is_pool_scope(key)
             && scope.is_evaluable(&key.group, &key.resource)
             && self.authorize(call).await?
@@ -82,14 +82,14 @@ impl Proxy {
                     subscription.cursor().is_some()
                 }
             };
-            found = usable.then_some(subscription);
+            shared = usable.then_some(subscription);
         }
-        if found.is_none() && call.is_follower {
+        if shared.is_none() && call.is_follower {
             return Err(unavailable(
                 "this node has no current copy of the resource for this caller",
             ));
         }
-        Ok(found)
+        Ok(shared)
     }
 
     /// Whether the cloud is known to allow a list or watch.
@@ -143,20 +143,21 @@ impl Proxy {
             Some(false) => {
                 self.invalidate_decisions(&call.collection, call.namespace());
                 let user = class.split('#').next().unwrap_or_default();
-                let place = match call.namespace() {
+                let scope_text = match call.namespace() {
                     "" => "at the cluster scope".to_owned(),
                     namespace => format!("in the namespace {namespace:?}"),
                 };
                 let (verb, group, resource) = (&info.verb, &info.group, &info.resource);
                 let message = format!(
-                    "{resource} is forbidden: User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {place}"
+                    "{resource} is forbidden: User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {scope_text}"
                 );
                 Err(ApiError::new(Reason::Forbidden, message).with_details(group, resource, ""))
             }
         }
     }
 
-    /// The keys of the stored authorization decisions that let a class read all of a collection in a namespace.
+    /// The keys of the stored authorization decisions that let a credential class read all of a collection in a
+    /// namespace.
     fn allowing_decision_keys(&self, collection: &StreamKey, namespace: &str) -> Vec<String> {
         let keys = [
             ("list", ""),
@@ -166,11 +167,15 @@ impl Proxy {
         ];
         let keys = keys.map(|(verb, namespace)| decision_key(collection, verb, namespace, ""));
         keys.into_iter()
-            .filter(|key| self.mirror.record(key).is_some_and(|it| it == ALLOWED))
+            .filter(|key| {
+                self.mirror
+                    .record(key)
+                    .is_some_and(|decision| decision == ALLOWED)
+            })
             .collect()
     }
 
-    /// Whether the cloud last allowed a class to read all of a pool-scope collection in a namespace.
+    /// Whether the cloud last allowed a credential class to read all of a pool-scope collection in a namespace.
     pub(super) fn was_allowed_to_read(&self, collection: &StreamKey, namespace: &str) -> bool {
         self.is_pool_scope(collection) && !self.allowing_decision_keys(collection, namespace).is_empty()
     }

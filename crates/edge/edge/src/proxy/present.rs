@@ -84,11 +84,18 @@ impl Proxy {
         accepted.check_shape(is_list)?;
         let is_table = accepted.form == Form::Table;
         let table = is_table.then(|| self.descriptor(&call.collection)).flatten();
-        let table =
-            table.map(|it| Presenter::new(it, Subject::Objects, accepted, &call.query, self.env.clone()));
+        let table = table.map(|descriptor| {
+            Presenter::new(
+                descriptor,
+                Subject::Objects,
+                accepted,
+                &call.query,
+                self.env.clone(),
+            )
+        });
         let mut topology = self.inputs.topology.borrow().clone();
-        // Peer reports have no resourceVersion, so a watch that resumes may have missed one. It gets those endpoints
-        // again.
+        // Peer reports have no resourceVersion, so a watch that resumes may have missed a report. The affected
+        // endpoints are sent to it again.
         if call.filters.contains(Filter::ServiceTopology)
             && (!topology.reported.is_empty() || self.exchange.changed_recently())
             && call.info.verb == "watch"
@@ -128,11 +135,14 @@ impl Proxy {
             "customresourcedefinitions",
         );
         let stored = self.stored_object(&crds, "", &format!("{}.{}", key.resource, key.group));
-        let plain = json!({
+        let fallback_crd = json!({
             "spec": {"group": key.group, "names": {"plural": key.resource}, "versions": [{"name": key.version}]},
             "status": {"conditions": [{"type": "Established", "status": "True"}]},
         });
-        let crds = stored.map(|crd| parse(&crd.json)).into_iter().chain([plain]);
+        let crds = stored
+            .map(|crd| parse(&crd.json))
+            .into_iter()
+            .chain([fallback_crd]);
         let mut versions = crds.flat_map(|crd| kube_http::resource::custom::versions(&crd));
         versions
             .find(|descriptor| descriptor.version == key.version)
@@ -211,7 +221,7 @@ impl View {
     fn with_cloud_columns(&self, mut table: Value) -> Value {
         let names = |columns: &Value| {
             Some(Vec::from_iter(
-                columns.as_array()?.iter().map(|it| it["name"].clone()),
+                columns.as_array()?.iter().map(|column| column["name"].clone()),
             ))
         };
         if let Some(local_names) = names(&table["columnDefinitions"])
@@ -331,10 +341,10 @@ impl View {
             .map(|json| parse(&json));
         match (&self.table, self.accepted.encoding) {
             (Some(table), _) => {
-                let mut whole = table.list(Vec::new(), list["metadata"].take());
+                let mut table_json = table.list(Vec::new(), list["metadata"].take());
                 let rows = items.map(|item| table.object(item)["rows"][0].take());
-                whole["rows"] = rows.collect();
-                self.encode(&whole)
+                table_json["rows"] = rows.collect();
+                self.encode(&table_json)
             }
             (None, Encoding::Protobuf) => {
                 codec::protobuf::encode_list(&list, items.map(|item| self.to_requested_form(item)))

@@ -1,7 +1,7 @@
 //! Keeps the objects that the node's pods reference stored and current, whether or not a client reads them.
 //!
-//! Each such object is pinned in the node's stream for its name, which is also the one that the kubelet lists and
-//! watches. A watch costs memory at both ends, so the proxy opens only a few itself, and otherwise polls metadata.
+//! Each such object is pinned in the node's stream for its name, which also serves the kubelet's list and watch of
+//! that object. A watch costs memory at both ends, so the proxy opens only a few itself, and otherwise polls metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -74,9 +74,15 @@ impl Proxy {
     /// Returns each pod, as `NAMESPACE/NAME`, with a referenced object that could not be served offline. An object that
     /// is known not to exist is not missing.
     pub fn missing_references(&self) -> Vec<(String, Reference)> {
-        let is_missing = |it: &Reference| {
-            let stored = || self.lookup(&self.collection_of(it.kind), &it.namespace, &it.name);
-            it.kind.is_required() && stored().is_none()
+        let is_missing = |reference: &Reference| {
+            let stored = || {
+                self.lookup(
+                    &self.collection_of(reference.kind),
+                    &reference.namespace,
+                    &reference.name,
+                )
+            };
+            reference.kind.is_required() && stored().is_none()
         };
         let find_for_pod = |pod: &Arc<Object>| {
             let name = format!("{}/{}", pod.namespace, pod.name);
@@ -88,20 +94,24 @@ impl Proxy {
 
     /// `NAMESPACE/POD`, and each object or key that it needs to start and that is known not to exist.
     pub fn nonexistent_references(&self) -> Vec<(String, String)> {
-        let stored = |it: &Reference| {
-            let stored = self.lookup(&self.collection_of(it.kind), &it.namespace, &it.name)?;
+        let stored = |reference: &Reference| {
+            let stored = self.lookup(
+                &self.collection_of(reference.kind),
+                &reference.namespace,
+                &reference.name,
+            )?;
             Some(serde_json::from_slice(&stored.json).unwrap_or_default())
         };
-        let mut found = Vec::new();
+        let mut nonexistent = Vec::new();
         for pod in self.node_pods().unwrap_or_default() {
             let object: Value = serde_json::from_slice(&pod.bytes).unwrap_or_default();
             if !matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
                 let name = format!("{}/{}", pod.namespace, pod.name);
                 let absent = references::nonexistent(&object, stored).into_iter();
-                found.extend(absent.map(|what| (name.clone(), what)));
+                nonexistent.extend(absent.map(|description| (name.clone(), description)));
             }
         }
-        found
+        nonexistent
     }
 
     /// Flushes the mirror, so that the status reflects any write error.
@@ -119,8 +129,12 @@ impl Proxy {
     }
 
     fn references(&self, pod: &Object) -> BTreeSet<Reference> {
-        let stored = |it: &Reference| {
-            let stored = self.stored_object(&self.collection_of(it.kind), &it.namespace, &it.name)?;
+        let stored = |reference: &Reference| {
+            let stored = self.stored_object(
+                &self.collection_of(reference.kind),
+                &reference.namespace,
+                &reference.name,
+            )?;
             serde_json::from_slice(&stored.json).ok()
         };
         let sha256 = |text: &str| {
@@ -147,8 +161,9 @@ impl Proxy {
                 self.reconcile_pins(&mut pins, &mut uids);
             }
             let period = Duration::from_secs(POLL_SECONDS.max(pins.len() as u64));
-            let watched = |reference: &Reference| matches!(reference.kind, Kind::Secret | Kind::ConfigMap);
-            let may_watch = pins.keys().filter(|it| watched(it)).count() <= WATCH_LIMIT;
+            let is_watchable =
+                |reference: &Reference| matches!(reference.kind, Kind::Secret | Kind::ConfigMap);
+            let may_watch = pins.keys().filter(|reference| is_watchable(reference)).count() <= WATCH_LIMIT;
             let (now, is_online) = (Instant::now(), link.borrow_and_update().online);
             let next = pins
                 .iter_mut()
@@ -157,19 +172,22 @@ impl Proxy {
             if let Some((reference, pin)) = next.filter(|_| due.is_some_and(|due| due <= now)) {
                 let result = self.poll(&pin.stream).await;
                 let is_slow = matches!(reference.kind, Kind::ServiceAccount | Kind::CsiNode)
-                    && pin.stream.snapshot().is_some_and(|it| !it.objects.is_empty());
+                    && pin
+                        .stream
+                        .snapshot()
+                        .is_some_and(|contents| !contents.objects.is_empty());
                 pin.due = Instant::now() + if is_slow { period.max(SLOW_POLL) } else { period };
                 match result {
                     Ok(()) => pin.backoff.reset(),
                     Err(error) => {
-                        tracing::debug!(%reference, %error, "cannot read what a pod refers to");
+                        tracing::debug!(%reference, %error, "cannot read an object that a pod references");
                         // The node authorizer denies an object until it has seen the pod.
                         let delay = pin.backoff.next_delay(self.env.random_u64());
                         let is_urgent = reference.kind.is_required();
                         pin.due = Instant::now() + if is_urgent { delay.min(period) } else { delay };
                     }
                 }
-                if !(may_watch && watched(reference) && pin.stream.cursor().is_some()) {
+                if !(may_watch && is_watchable(reference) && pin.stream.cursor().is_some()) {
                     pin.watch = None;
                 } else if pin.watch.is_none() {
                     pin.watch = Some(self.subscribe(&pin.stream, None));
@@ -197,10 +215,10 @@ impl Proxy {
     }
 
     /// Pins the objects that the pods reference and releases the rest. While the pods are unknown, nothing is released.
-    /// `uids` are the pods of the last call.
+    /// `uids` holds the pod UIDs from the previous call.
     fn reconcile_pins(&self, pins: &mut BTreeMap<Reference, Pin>, uids: &mut BTreeSet<String>) {
         let Some(pods) = self.node_pods() else { return };
-        let mut before = std::mem::take(pins);
+        let mut old_pins = std::mem::take(pins);
         // The kubelet reads its CSINode only when it starts, and is not ready without it.
         let csi_node = Reference {
             kind: Kind::CsiNode,
@@ -211,23 +229,23 @@ impl Proxy {
             let scope = Scope::object(&reference.namespace, &reference.name);
             let stream = self.stream(&self.collection_of(reference.kind), &scope);
             pins.entry(reference).or_insert_with_key(|reference| {
-                match before.get(reference) {
-                    // The API version of a kind can change with the cloud's.
-                    Some(pin) if Arc::ptr_eq(&pin.stream, &stream) => before.remove(reference),
+                match old_pins.get(reference) {
+                    // The API version of a kind can change with the cloud's Kubernetes version.
+                    Some(pin) if Arc::ptr_eq(&pin.stream, &stream) => old_pins.remove(reference),
                     Some(_) | None => None,
                 }
                 .unwrap_or_else(|| Pin::new(stream))
             });
         }
         // The objects that a new pod references may have been recreated with it, as a StatefulSet's claim is.
-        let new = pods.iter().filter(|pod| !uids.contains(pod.uid.as_str()));
-        for reference in new.flat_map(|pod| self.references(pod)) {
+        let new_pods = pods.iter().filter(|pod| !uids.contains(pod.uid.as_str()));
+        for reference in new_pods.flat_map(|pod| self.references(pod)) {
             if let Some(pin) = pins.get_mut(&reference) {
                 pin.due = pin.due.min(Instant::now());
             }
         }
         *uids = pods.iter().map(|pod| pod.uid.to_string()).collect();
-        for Pin { stream, .. } in before.into_values() {
+        for Pin { stream, .. } in old_pins.into_values() {
             stream.state().is_pinned = false;
             self.mirror.touch(&stream.key);
         }
@@ -247,7 +265,7 @@ impl Proxy {
         let is_same = match cached.as_ref().filter(|_| is_exact) {
             Some(cached) => get(Detail::Metadata)
                 .await?
-                .is_some_and(|it| same_metadata(&it, cached)),
+                .is_some_and(|metadata| same_metadata(&metadata, cached)),
             None => false,
         };
         let object = if is_same {
@@ -258,7 +276,9 @@ impl Proxy {
         if stream.phase() == Phase::Live || stream.cursor() != before {
             return Ok(());
         }
-        let object_version = object.as_ref().map(|it| wire::version(&it.resource_version));
+        let object_version = object
+            .as_ref()
+            .map(|object| wire::version(&object.resource_version));
         let is_served = self.stored_object(key, &key.namespace, name).is_some();
         if !is_exact || object.as_ref() != cached.as_deref() || is_served != object.is_some() {
             let version = object_version.or(before).unwrap_or(0).max(pods_cursor);

@@ -33,8 +33,8 @@ fn ca_keys(pem: &str) -> Vec<String> {
 }
 
 impl Proxy {
-    /// Compares the CA bundle with the stored one, but only while the pod stream is live: a wrong CA file must not cost
-    /// an offline node its data.
+    /// Compares the CA bundle with the stored one, but only while the pod stream is live: a wrong CA file must not
+    /// make an offline node drop its data.
     pub(super) async fn detect_cluster_change(&self) {
         let pods = self.pod_stream();
         let mut changes = pods.changes();
@@ -62,7 +62,7 @@ impl Proxy {
         }
         self.revalidate_all();
         let streams: Vec<_> = self.streams.locked().values().cloned().collect();
-        for stream in streams.iter().filter(|it| it.key.class != NODE_CLASS) {
+        for stream in streams.iter().filter(|stream| stream.key.class != NODE_CLASS) {
             if stream.phase() != Phase::Live {
                 stream.clear();
             }

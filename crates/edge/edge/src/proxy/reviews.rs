@@ -56,7 +56,7 @@ fn authenticated_status(user: &str, spec: &Value) -> Option<Value> {
 }
 
 impl Proxy {
-    /// Stores whether the cloud lets the caller's class post to the request's path.
+    /// Stores whether the cloud lets the caller's credential class post to the request's path.
     pub(super) fn store_permission(&self, call: &Call, status: StatusCode) {
         if status.is_success() {
             self.mirror.put_record(&permission_key(call), b"allowed");
@@ -77,7 +77,7 @@ impl Proxy {
         let token = tokens::bearer_header(&spec["token"]).filter(|_| call.info.resource == "tokenreviews");
         let local = token
             .as_ref()
-            .and_then(|it| tokens::verify(&self.token_key, it.to_str().ok()?));
+            .and_then(|header| tokens::verify(&self.token_key, header.to_str().ok()?));
         // The cloud rejects a local token, but its response still shows whether the caller may create reviews.
         let failure = match self
             .fetch(call, call.outgoing_for_objects(body, Form::Object), BUFFER_LIMIT)
@@ -119,7 +119,7 @@ impl Proxy {
     fn stored_review(&self, call: &Call, spec: &Value, token: Option<HeaderValue>) -> Option<Value> {
         if token
             .clone()
-            .is_some_and(|it| Credential::token(it).has_expired(self.env.now()))
+            .is_some_and(|header| Credential::token(header).has_expired(self.env.now()))
         {
             return Some(json!({"authenticated": false, "error": "the token has expired"}));
         }
@@ -152,9 +152,9 @@ impl Proxy {
                 Some((day, status["allowed"] == true, status["authenticated"] == true))
             };
             if stored.len() >= STORED_REVIEWS
-                && let Some((least, _)) = stored.iter().min_by_key(|(_, bytes)| eviction_rank(bytes))
+                && let Some((evicted_key, _)) = stored.iter().min_by_key(|(_, bytes)| eviction_rank(bytes))
             {
-                self.mirror.remove_record(least);
+                self.mirror.remove_record(evicted_key);
             }
         }
         let day = self.env.now().as_second() / 86_400;

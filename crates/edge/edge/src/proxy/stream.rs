@@ -82,7 +82,8 @@ pub(super) struct State {
     pub leader: Option<String>,
     pub partial: Option<PartialList>,
     pub verification: Verification,
-    /// Whether the contents are wrong or suspect: the next attempt lists, on the cloud if that is reachable.
+    /// Whether the contents may be wrong, so that the next sync attempt must relist, from the cloud if it is
+    /// reachable.
     pub must_list: bool,
     /// Whether a pod of the node references the stream's object.
     pub is_pinned: bool,
@@ -233,15 +234,18 @@ impl Stream {
     /// Keeps contents for the later pages of a list.
     pub(super) fn retain_for_paging(&self, contents: &Arc<Contents>) {
         let paged = &mut self.state().paged;
-        paged.retain(|(_, held)| held.version != contents.version);
+        paged.retain(|(_, retained)| retained.version != contents.version);
         paged.truncate(MAX_PAGED_LISTS - 1);
         paged.push_front((Instant::now(), contents.clone()));
     }
 
     pub(super) fn paging_snapshot(&self, version: u64) -> Option<Arc<Contents>> {
         let state = self.state();
-        let found = state.paged.iter().find(|(_, held)| held.version == version);
-        found.map(|(_, held)| held.clone())
+        let entry = state
+            .paged
+            .iter()
+            .find(|(_, retained)| retained.version == version);
+        entry.map(|(_, retained)| retained.clone())
     }
 
     /// Frees expired history and paging state.
@@ -370,8 +374,8 @@ impl Stream {
         }
     }
 
-    /// Drops contents that the cloud no longer lets the class read. Pinned objects stay: the node authorizer of an API
-    /// server that has just started denies everything for a moment.
+    /// Drops contents that the cloud no longer lets the credential class read. Pinned objects stay: the node
+    /// authorizer of an API server that has just started denies everything for a moment.
     pub(super) fn clear_unless_pinned(&self) {
         if !self.state().is_pinned {
             self.clear();

@@ -24,7 +24,8 @@ const SKIP_AUDIT_WINDOW: Duration = Duration::from_secs(10);
 const RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// The retention of a dormant stream that holds Secrets.
 const SECRET_RETENTION: SignedDuration = SignedDuration::from_hours(24);
-/// The limits on dormant streams and their objects. The least recently used are evicted first, and the node's own last.
+/// The limits on dormant streams and their objects. The least recently used are evicted first, and the streams of the
+/// node's identity last.
 const MAX_DORMANT_STREAMS: usize = 5_000;
 const MAX_DORMANT_OBJECTS: usize = 100_000;
 
@@ -74,7 +75,7 @@ impl Proxy {
     pub(super) fn streams_of(
         &self,
         collection: &StreamKey,
-        wanted: impl Fn(&Stream) -> bool,
+        predicate: impl Fn(&Stream) -> bool,
     ) -> Vec<Arc<Stream>> {
         let streams = self.streams.locked();
         let same_collection = streams.range(collection..).take_while(|(key, _)| {
@@ -88,7 +89,7 @@ impl Proxy {
         });
         same_collection
             .map(|(_, stream)| stream)
-            .filter(|stream| wanted(stream))
+            .filter(|stream| predicate(stream))
             .cloned()
             .collect()
     }
@@ -112,7 +113,7 @@ impl Proxy {
                 tokio::spawn(sync::run(self.clone(), stream.clone(), start));
             }
             Phase::Live if !stream.needs_authorization(&state) => {}
-            // Permissions change: the node authorizer, for one, grants a Secret only once it has seen the pod.
+            // Permissions change: for example, the node authorizer grants a Secret only once it has seen the pod.
             Phase::Live | Phase::Refused(_) => {
                 state.phase = Phase::Starting;
                 stream.restart.notify_one();
@@ -122,7 +123,7 @@ impl Proxy {
         Subscription::new(stream, &mut state)
     }
 
-    /// Fills a stream that cannot reach its source from a newer stream of the same class that covers it.
+    /// Fills a stream that cannot reach its source from a newer stream of the same credential class that covers it.
     pub(super) fn seed_from_wider_stream(&self, stream: &Stream) {
         let (key, scope) = (&stream.key, &stream.scope);
         let collection_key = collection(&key.class, &key.group, &key.version, &key.resource);
@@ -136,7 +137,7 @@ impl Proxy {
             let selected = contents
                 .objects
                 .iter()
-                .filter(|it| scope.matches(&it.namespace, &it.name, &it.bytes));
+                .filter(|object| scope.matches(&object.namespace, &object.name, &object.bytes));
             let objects: Vec<Object> = selected.map(|object| Object::clone(object)).collect();
             // Inexact contents may lack objects, and the kubelet kills every pod that is missing from its list.
             if !(objects.is_empty() && contents.version == INEXACT_CURSOR) {
@@ -193,7 +194,7 @@ impl Proxy {
 
     /// Frees memory every few seconds, and collects garbage every `--gc-frequency` while online.
     pub(super) async fn sweep(&self) {
-        let mut collected = Instant::now();
+        let mut last_collection = Instant::now();
         loop {
             tokio::time::sleep(SWEEP_PERIOD).await;
             let now = Instant::now();
@@ -202,9 +203,9 @@ impl Proxy {
                 let state = stream.state();
                 Arc::strong_count(stream) > 1 || state.cursor.is_some() || state.partial.is_some()
             });
-            let due = self.cloud.is_online() && now - collected >= self.config.gc_period;
+            let due = self.cloud.is_online() && now - last_collection >= self.config.gc_period;
             if due {
-                collected = now;
+                last_collection = now;
             }
             if due || self.mirror.stats().streams > MAX_DORMANT_STREAMS {
                 self.collect_garbage();

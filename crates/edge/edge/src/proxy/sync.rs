@@ -75,7 +75,7 @@ pub(super) enum Source {
 struct Task {
     proxy: Arc<Proxy>,
     stream: Arc<Stream>,
-    /// The resourceVersion to list at first.
+    /// The resourceVersion of the first list.
     start: Option<u64>,
     /// Whether the cursor has expired in the cloud.
     expired: bool,
@@ -166,7 +166,7 @@ impl Task {
                     leader = node,
                     resource = self.stream.key.resource,
                     error,
-                    "leaving a pool leader"
+                    "stopped reading from a pool leader"
                 );
                 self.back_off_leader(address);
             }
@@ -190,7 +190,7 @@ impl Task {
                 if error
                     .causes
                     .iter()
-                    .any(|it| it.reason == "ResourceVersionTooLarge") =>
+                    .any(|cause| cause.reason == "ResourceVersionTooLarge") =>
             {
                 self.expired = true
             }
@@ -247,7 +247,7 @@ impl Task {
             .entry(address)
             .or_insert((Instant::now(), backoff));
         let delay = backoff.next_delay(self.proxy.env.random_u64());
-        // While offline, retrying a leader interrupts no cloud watch.
+        // While offline, retry sooner, because there is no cloud watch that a retry would interrupt.
         *until = Instant::now()
             + if self.proxy.cloud.is_online() {
                 delay
@@ -256,7 +256,7 @@ impl Task {
             };
     }
 
-    /// Ends the stream's watches, and drops its contents if its class may no longer list them.
+    /// Ends the stream's watches, and drops its contents if its credential class may no longer list them.
     async fn handle_rejection(&self, error: ApiError) {
         let is_final = |code| matches!(code, 403 | 404);
         if is_final(error.code)
@@ -305,11 +305,17 @@ impl Task {
         Ok(())
     }
 
-    /// Whether the watch can do without bookmarks. Followers resume from a leader's cursor, and the watches of references
-    /// start at that of the pods.
+    /// Whether the watch can do without bookmarks. Followers resume from a leader's cursor, and watches of referenced
+    /// objects start at the pod stream's cursor, so both need bookmarks.
     fn omits_bookmarks(&self, source: &Source) -> bool {
         let (proxy, key) = (&self.proxy, &self.stream.key);
-        let size = |contents: Contents| contents.objects.iter().map(|it| it.bytes.len()).sum::<usize>();
+        let size = |contents: Contents| {
+            contents
+                .objects
+                .iter()
+                .map(|object| object.bytes.len())
+                .sum::<usize>()
+        };
         matches!(source, Source::Cloud)
             && proxy.cloud.is_multiplexed()
             && key.class == NODE_CLASS
@@ -319,7 +325,7 @@ impl Task {
                 .stream
                 .snapshot()
                 .map(size)
-                .is_some_and(|it| it <= SMALL_STREAM_BYTES)
+                .is_some_and(|bytes| bytes <= SMALL_STREAM_BYTES)
     }
 
     async fn watch(&self, source: &Source, resumed: bool) -> Result<(), Failure> {
@@ -350,7 +356,7 @@ impl Task {
         let heartbeat = heartbeat.and_then(|value| value.to_str().ok()?.parse::<u8>().ok());
         // YurtHub sends no heartbeats: only a new request shows whether such a leader is still there.
         let is_probed = heartbeat.is_none() && matches!(source, Source::Leader { .. });
-        let silence = match heartbeat {
+        let idle_timeout = match heartbeat {
             Some(period) => Duration::from_secs(3 * u64::from(period)),
             None if is_probed => LEADER_WATCH_TIMEOUT,
             None if !has_bookmarks => MARK_CURRENT_PERIOD,
@@ -376,7 +382,11 @@ impl Task {
                 self.stream.set_phase(Phase::Live);
             }
             let frame = match timeout(
-                if catching_up { CATCH_UP_IDLE_TIME } else { silence },
+                if catching_up {
+                    CATCH_UP_IDLE_TIME
+                } else {
+                    idle_timeout
+                },
                 body.frame(),
             )
             .await
@@ -398,7 +408,7 @@ impl Task {
                     self.stream.mark_current();
                     continue;
                 }
-                Err(_) => return Err(Failure::unreachable("the watch went silent")),
+                Err(_) => return Err(Failure::unreachable("the watch timed out without receiving data")),
             };
             let Some(chunk) = frame.data_ref() else { continue };
             self.proxy.count_received_bytes(source, chunk.len());
@@ -416,7 +426,7 @@ impl Proxy {
     pub(super) fn leader_source(&self, node: &str) -> Result<Source, Failure> {
         let leaders = self.inputs.leadership.borrow().leaders.clone();
         let leader = leaders.into_iter().find(|leader| leader.node == node);
-        let leader = leader.ok_or_else(|| Failure::unreachable("the node no longer leads"))?;
+        let leader = leader.ok_or_else(|| Failure::unreachable("the node is no longer a pool leader"))?;
         let address = SocketAddr::new(leader.ip, self.config.multiplexer_port);
         Ok(Source::Leader {
             remote: self.cloud.peer(address).map_err(Failure::unreachable)?,
@@ -433,8 +443,8 @@ impl Proxy {
         exact: Option<u64>,
         detail: Detail,
     ) -> Result<Page, Failure> {
-        let mut from = exact.map_or_else(String::new, |at| {
-            format!("&resourceVersion={at}&resourceVersionMatch=Exact")
+        let mut page_query = exact.map_or_else(String::new, |version| {
+            format!("&resourceVersion={version}&resourceVersionMatch=Exact")
         });
         let limit = match detail {
             Detail::Whole => PAGE_SIZE,
@@ -442,7 +452,7 @@ impl Proxy {
         };
         let (mut items, mut remaining_bytes) = (Vec::new(), LIST_LIMIT);
         loop {
-            let query = format!("limit={limit}{from}");
+            let query = format!("limit={limit}{page_query}");
             let read = async {
                 wire::buffer(self.request(key, source, &query, detail).await?, remaining_bytes).await
             };
@@ -455,7 +465,7 @@ impl Proxy {
             if page.next().is_empty() {
                 return Ok(Page { items, ..page });
             }
-            from = format!("&continue={}", percent_encode(page.next()));
+            page_query = format!("&continue={}", percent_encode(page.next()));
         }
     }
 
@@ -524,7 +534,8 @@ impl Proxy {
         Ok(Page::parse(&body).map_err(Failure::unreachable)?.version())
     }
 
-    /// Sends a request with the class's newest credential that the cloud accepts. An error status is a failure.
+    /// Sends a request with the newest credential of a credential class that the cloud accepts. An error status is a
+    /// failure.
     pub(super) async fn send_as_class(
         &self,
         class: &str,

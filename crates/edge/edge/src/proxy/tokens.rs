@@ -30,7 +30,7 @@ use super::{Call, Proxy, ProxyResult};
 
 /// `{"alg":"HS256","typ":"JWT"}`
 const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
-/// The issuer that YurtHub's offline tokens name.
+/// The issuer claim of YurtHub's offline tokens.
 const ISSUER: &str = "openyurt";
 /// The record of the audiences that the API server accepts.
 const API_AUDIENCES: &str = "api-audiences";
@@ -138,7 +138,7 @@ impl Proxy {
                 .pod_uid(&subject, name)
                 .filter(|uid| bound["kind"] == "Pod" && ["", uid].contains(&text(&bound["uid"])));
             let uid = uid.ok_or_else(|| unavailable(&format!(
-                "the API server is unreachable, and spec.boundObjectRef names no pod on this node that uses the service account {account:?}"
+                "the API server is unreachable, and spec.boundObjectRef matches no pod on this node that uses the service account {account:?}"
             )))?;
             (name.to_owned(), uid)
         } else {
@@ -151,7 +151,7 @@ impl Proxy {
                 .record(&projected_key(namespace, &pod, &pod_uid, &spec["audiences"]));
             let stored = stored.ok_or_else(|| {
                 unavailable(&format!(
-                    "the API server is unreachable, and only it issues tokens for spec.audiences {}",
+                    "the API server is unreachable, and no token is stored for spec.audiences {}",
                     spec["audiences"]
                 ))
             })?;
@@ -221,10 +221,11 @@ impl Proxy {
             if matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed") {
                 continue;
             }
-            let sources = items(&object["spec"]["volumes"]).flat_map(|it| items(&it["projected"]["sources"]));
+            let sources =
+                items(&object["spec"]["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
             for audience in sources
-                .map(|it| text(&it["serviceAccountToken"]["audience"]))
-                .filter(|it| !it.is_empty())
+                .map(|source| text(&source["serviceAccountToken"]["audience"]))
+                .filter(|audience| !audience.is_empty())
             {
                 let audiences = json!([audience]);
                 let key = projected_key(&pod.namespace, &pod.name, &pod.uid, &audiences);
@@ -243,7 +244,7 @@ impl Proxy {
     pub(crate) fn node_object(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Value {
         let stored = self.stored_object(&collection(NODE_CLASS, group, "v1", resource), namespace, name);
         stored
-            .and_then(|it| serde_json::from_slice(&it.json).ok())
+            .and_then(|object| serde_json::from_slice(&object.json).ok())
             .unwrap_or_default()
     }
 
@@ -251,12 +252,12 @@ impl Proxy {
     fn pod_uid(&self, user: &str, name: &str) -> Option<String> {
         let (namespace, account) = parse_service_account(user)?;
         let pod = self.node_object("", "pods", namespace, name);
-        let fits =
+        let is_match =
             pod["spec"]["nodeName"] == self.config.node_name && pod["spec"]["serviceAccountName"] == account;
-        fits.then(|| text(&pod["metadata"]["uid"]).to_owned())
+        is_match.then(|| text(&pod["metadata"]["uid"]).to_owned())
     }
 
-    /// A local token's credential for any pod on this node that runs as `user`.
+    /// Creates a local-token credential for any pod on this node that runs as `user`.
     pub(super) fn credential_of_pod(&self, user: &str) -> Option<Credential> {
         let (namespace, _) = parse_service_account(user)?;
         let pods = self.node_pods()?;

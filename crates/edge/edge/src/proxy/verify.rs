@@ -28,9 +28,9 @@ use super::wire::{self, EventDecoder, Failure, Page, WatchEvent};
 
 /// The interval between audits of a running stream.
 const AUDIT_PERIOD: Duration = Duration::from_hours(1);
-/// The pause before a check, in which the other streams resume, so that one probe serves them all.
+/// The pause before a check, in which the other streams resume, so that one probe covers all streams.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// An audit waits for a stream to catch up until its cursor has stood still this long.
+/// An audit waits for a stream to catch up until its cursor has not advanced for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of streams tried for a probe, because the cloud may have dropped an event from its watch cache.
 const PROBE_CANDIDATES: usize = 3;
@@ -66,7 +66,7 @@ pub(super) struct Checks {
     audits: Semaphore,
     /// Notified when a restore is detected.
     restored: Notify,
-    /// The classes whose stored data could not be read again, because they had presented no valid token.
+    /// The credential classes whose stored data could not be read again, because they had presented no valid token.
     postponed: std::sync::Mutex<BTreeSet<String>>,
 }
 
@@ -83,7 +83,7 @@ impl Default for Checks {
 
 /// Whether two objects are the same version. Two histories can give one resourceVersion to different states.
 pub(super) fn same_metadata(one: &Object, other: &Object) -> bool {
-    let [one, other] = [one, other].map(|it| Fields::from_json(&it.bytes).unwrap_or_default());
+    let [one, other] = [one, other].map(|object| Fields::from_json(&object.bytes).unwrap_or_default());
     one.text("metadata") == other.text("metadata")
         || one.parse::<Value>("metadata").ok() == other.parse::<Value>("metadata").ok()
 }
@@ -131,29 +131,25 @@ impl Proxy {
             Some(leader) => self.leader_source(&leader)?,
             None => Source::Cloud,
         };
-        let is_proven = match (verification.since, verification.interruption, &source) {
+        let probe_passed = match (verification.since, verification.interruption, &source) {
             (Some(_), Some((interrupted, _)), Source::Cloud) if !is_due => {
                 self.rules_out_restore(interrupted, resumed).await
             }
             _ => false,
         };
-        let is_equal = is_proven || self.audit(stream, &source).await?;
+        let is_equal = probe_passed || self.audit(stream, &source).await?;
         let mut state = stream.state();
         if state.verification.resumed != verification.resumed {
             return Ok(());
         }
-        if is_proven {
+        if probe_passed {
             state.verification.interruption = None;
         } else if is_equal {
             state.mark_listed();
         } else {
             drop(state);
             let (resource, namespace) = (&stream.key.resource, &stream.key.namespace);
-            tracing::warn!(
-                resource,
-                namespace,
-                "a stream differs from its source and lists again"
-            );
+            tracing::warn!(resource, namespace, "a stream differs from its source; relisting");
             stream.relist();
         }
         Ok(())
@@ -164,14 +160,14 @@ impl Proxy {
         let mut last_probe = self.checks.last_probe.lock().await;
         if let Some(last_probe) = last_probe
             .as_ref()
-            .filter(|it| it.from <= from && it.until >= until)
+            .filter(|probe| probe.from <= from && probe.until >= until)
         {
             return last_probe.passed;
         }
         let streams: Vec<_> = self.streams.locked().values().cloned().collect();
         let mut candidates: Vec<_> = streams
             .iter()
-            .filter_map(|it| probe_candidate(it, from))
+            .filter_map(|stream| probe_candidate(stream, from))
             .collect();
         candidates.sort_by_key(|(_, object, _)| std::cmp::Reverse(wire::version(&object.resource_version)));
         let mut outcome = ProbeResult {
@@ -197,8 +193,8 @@ impl Proxy {
             label_selector: String::new(),
             field_selector: match key.field_selector.as_str() {
                 "" => format!("metadata.name={}", object.name),
-                own if own.contains("metadata.name=") => own.to_owned(),
-                own => format!("metadata.name={},{own}", object.name),
+                selector if selector.contains("metadata.name=") => selector.to_owned(),
+                selector => format!("metadata.name={},{selector}", object.name),
             },
             ..key.clone()
         };
@@ -215,10 +211,10 @@ impl Proxy {
 
     /// Whether a stream, once it has caught up, equals a list of metadata.
     async fn audit(&self, stream: &Stream, source: &Source) -> Result<bool, Failure> {
-        let turn = self.checks.audits.acquire().await;
+        let permit = self.checks.audits.acquire().await;
         let before = stream.cursor().unwrap_or(INEXACT_CURSOR);
         let list = self.list_all(&stream.key, source, None, Detail::Metadata).await?;
-        drop(turn);
+        drop(permit);
         if list.version() <= INEXACT_CURSOR {
             return Ok(true);
         }
@@ -238,7 +234,8 @@ impl Proxy {
         }
     }
 
-    /// Stores a list of the source. `before` is the cursor before the request, if the list cannot be older than that.
+    /// Stores a list from the source. `before` is the cursor before the request, if the list cannot be older than
+    /// that.
     pub(super) fn store_list(
         &self,
         stream: &Stream,
@@ -256,7 +253,7 @@ impl Proxy {
         let resource = &detected_by.key.resource;
         tracing::warn!(
             resource,
-            "the cloud was restored from a backup; the mirror is checked against it"
+            "the cloud was restored from a backup; revalidating the mirror"
         );
         self.mark_stale(Some(&detected_by.key));
         self.checks.restored.notify_one();
@@ -271,7 +268,7 @@ impl Proxy {
     /// Marks all stored data as stale. It stays available offline until the next read replaces it.
     fn mark_stale(&self, except: Option<&StreamKey>) {
         let streams: Vec<_> = self.streams.locked().values().cloned().collect();
-        for stream in streams.iter().filter(|it| Some(&it.key) != except) {
+        for stream in streams.iter().filter(|stream| Some(&stream.key) != except) {
             stream.mark_stale();
         }
         self.mark_records_stale();
@@ -365,7 +362,7 @@ impl Proxy {
         }
         match failures.len() {
             0 => Ok(self.checks.postponed.locked().clone()),
-            count => Err(format!("{count} reads failed, the first of {}", failures[0])),
+            count => Err(format!("{count} reads failed; the first was {}", failures[0])),
         }
     }
 
@@ -404,7 +401,7 @@ fn probe_candidate(stream: &Stream, moment: Instant) -> Option<(&StreamKey, Arc<
     let version = |object: &Arc<Object>| wire::version(&object.resource_version);
     let objects = stream.contents(&state)?.objects.into_iter();
     let newest = objects
-        .filter(|it| (2..=limit).contains(&version(it)))
+        .filter(|object| (2..=limit).contains(&version(object)))
         .max_by_key(version)?;
     Some((&stream.key, newest, since))
 }
@@ -416,16 +413,16 @@ fn is_consistent_with(stream: &Stream, list: &Page, before: u64) -> bool {
         let state = stream.state();
         let position = state.history.position(list.version());
         let later = position
-            .and_then(|it| state.history.since(it))
+            .and_then(|position| state.history.since(position))
             .into_iter()
             .flatten();
         let deleted = later.filter(|change| matches!(change.kind, Kind::Deleted));
         (
             stream.contents(&state),
-            deleted.map(|it| name(&it.object)).collect(),
+            deleted.map(|change| name(&change.object)).collect(),
         )
     };
-    let mut listed: BTreeMap<_, _> = list.items.iter().map(|it| (name(it), it)).collect();
+    let mut listed: BTreeMap<_, _> = list.items.iter().map(|object| (name(object), object)).collect();
     let newest = list.version().max(before);
     cached
         .iter()
@@ -433,7 +430,7 @@ fn is_consistent_with(stream: &Stream, list: &Page, before: u64) -> bool {
         .all(|cached| {
             let listed = listed.remove(&name(cached));
             wire::version(&cached.resource_version) > newest
-                || listed.is_some_and(|it| same_metadata(it, cached))
+                || listed.is_some_and(|metadata| same_metadata(metadata, cached))
         })
         && listed.keys().all(|name| deleted.contains(name))
 }

@@ -195,23 +195,23 @@ impl Watcher {
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             self.changes.mark_unchanged();
-            let is_over = Instant::now() >= self.deadline || self.view.proxy.stop.is_cancelled();
+            let should_end = Instant::now() >= self.deadline || self.view.proxy.stop.is_cancelled();
             let frames: Vec<Bytes> = match self.step() {
                 Step::End(error) => {
                     self.position = Position::Ended;
                     return error.map(|error| self.view.error_event(&error));
                 }
                 // The client resumes after the last change that it got.
-                Step::Changes(_) if is_over => return None,
+                Step::Changes(_) if should_end => return None,
                 Step::Changes(changes) => changes
                     .iter()
-                    .filter_map(|it| self.view.change_event(&self.scope, it))
+                    .filter_map(|change| self.view.change_event(&self.scope, change))
                     .collect(),
                 Step::Initial(objects) => {
                     let visible = objects
                         .iter()
-                        .filter(|it| self.selects(it))
-                        .filter_map(|it| self.view.filter(it));
+                        .filter(|object| self.selects(object))
+                        .filter_map(|object| self.view.filter(object));
                     visible.map(|json| self.view.event("ADDED", &json)).collect()
                 }
                 Step::InitialEnd(version) if self.is_streaming_list => {
@@ -221,7 +221,7 @@ impl Watcher {
                     Vec::from_iter(self.bookmarks.map(|_| self.view.bookmark(version, false)))
                 }
                 Step::Refilter(objects, version) => self.refilter(&objects, version),
-                Step::Idle(version) if is_over => {
+                Step::Idle(version) if should_end => {
                     self.position = Position::Ended;
                     return self
                         .bookmarks

@@ -145,8 +145,8 @@ impl Page {
         for row in raw::items(list.text("rows"))? {
             items.push(Fields::from_json(row)?.text("object"));
         }
-        let own_kind = items.first().and_then(|item| kind_of(item.as_bytes()));
-        let kind = match (&own_kind, list_kind.strip_suffix("List")) {
+        let item_kind = items.first().and_then(|item| kind_of(item.as_bytes()));
+        let kind = match (&item_kind, list_kind.strip_suffix("List")) {
             (Some(kind), _) => kind.as_str(),
             (None, Some(kind)) => kind,
             (None, None) if list_kind == "Table" && items.is_empty() => "",
@@ -154,7 +154,7 @@ impl Page {
         };
         let head = format!(r#"{{"kind":{},"apiVersion":{},"#, json!(kind), json!(api_version));
         let items = items.iter().map(|item| match item.as_bytes() {
-            [b'{', rest @ ..] if own_kind.is_none() => Object::from_json(&[head.as_bytes(), rest].concat()),
+            [b'{', rest @ ..] if item_kind.is_none() => Object::from_json(&[head.as_bytes(), rest].concat()),
             whole => Object::from_json(whole),
         });
         Ok(Self {
@@ -182,7 +182,7 @@ pub(super) fn kind_of(json: &[u8]) -> Option<String> {
     serde_json::from_slice::<Typed>(json).ok().map(|typed| typed.kind)
 }
 
-/// An object with another resourceVersion.
+/// Returns an object's JSON with its resourceVersion replaced.
 pub(super) fn with_version(json: &[u8], version: u64) -> Bytes {
     let mut object: Value = serde_json::from_slice(json).unwrap_or_default();
     if let Some(field) = object.pointer_mut("/metadata/resourceVersion") {

@@ -232,7 +232,7 @@ impl Proxy {
     }
 
     async fn queue_event(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
-        let _in_order = self.queue.lock().await;
+        let _guard = self.queue.lock().await;
         let (info, key) = (&call.info, &call.collection);
         let queued = self
             .mirror
@@ -277,7 +277,7 @@ impl Proxy {
     }
 
     async fn queue_status(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
-        let _in_order = self.queue.lock().await;
+        let _guard = self.queue.lock().await;
         let (key, name) = (&call.collection, call.info.name.as_str());
         let stored = self
             .stored_object(key, call.namespace(), name)
@@ -297,7 +297,7 @@ impl Proxy {
                 &key.group,
                 &key.resource,
                 name,
-                "metadata.uid is not that of the stored object",
+                "metadata.uid does not match the stored object",
             ));
         }
         desired["status"] = written["status"].take();
@@ -408,8 +408,8 @@ impl Proxy {
     }
 
     /// Finds a credential for a queued write. Tokens are not stored, so after a restart a write needs the token of a
-    /// pod with its writer's service account, or the writer's next request. It does not wait long, because it would
-    /// overwrite newer changes.
+    /// pod with its writer's service account, or the writer's next request. The write is dropped if no token arrives
+    /// soon, because a late replay would overwrite newer changes.
     fn find_writer_credential(&self, write: &QueuedWrite, attempts: u32) {
         let Some(Entry {
             class,
@@ -437,7 +437,7 @@ impl Proxy {
 
     /// Sends one queued write and removes it, unless another attempt may succeed.
     async fn replay_one(&self, key: &str, is_last_attempt: bool) -> Result<(), Failure> {
-        let _in_order = self.queue.lock().await;
+        let _guard = self.queue.lock().await;
         let Some(write) = self.mirror.queued_write(key) else {
             return Ok(());
         };

@@ -42,7 +42,7 @@ async fn a_restore_is_detected_for_any_lost_change_and_any_resource_version() {
         ("a=1", "a=2"),
         ("+c -a b=1", "+c +d"),
     ] {
-        for (has_passed, outage) in [
+        for (passes_old_version, outage) in [
             (false, "none"),
             (true, "none"),
             (true, "cut"),
@@ -66,11 +66,13 @@ async fn a_restore_is_detected_for_any_lost_change_and_any_resource_version() {
             client.poll(&node).await;
             let (old, server) = (world.revision(), world.restore(&backup).await);
             change_services(&world, new).await;
-            world.advance_past(if has_passed { old } else { 0 }).await;
+            world.advance_past(if passes_old_version { old } else { 0 }).await;
             drop(server);
             node.set_online(true).await;
             sleep(CONVERGENCE).await;
-            let case = format!("{lost:?}, then {new:?}; passed: {has_passed}; outage: {outage}");
+            let case = format!(
+                "{lost:?}, then {new:?}; passes the old version: {passes_old_version}; outage: {outage}"
+            );
             assert!(client.is_current(&node).await, "{case}");
             change_services(&world, "+later").await;
             assert!(client.is_current(&node).await, "{case}");
@@ -109,8 +111,8 @@ async fn a_restore_that_breaks_no_connection_is_found_by_the_hourly_audit() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_drops_pre_restore_data_from_its_leader() {
-    for has_passed in [false, true] {
-        for follower_has in ["both", "only the leader", "nothing at first"] {
+    for passes_old_version in [false, true] {
+        for reachable in ["leader and cloud", "only the leader", "nothing at first"] {
             let world = World::start().await;
             world.elect_leader().await;
             change_services(&world, "+a +b").await;
@@ -119,8 +121,8 @@ async fn a_follower_drops_pre_restore_data_from_its_leader() {
             change_services(&world, "+c -a b=1 b=2").await;
             assert!(client.is_current(&follower).await);
             let _leaders_client = service_reflector(&leader).await;
-            follower.set_online(follower_has == "both").await;
-            if follower_has == "nothing at first" {
+            follower.set_online(reachable == "leader and cloud").await;
+            if reachable == "nothing at first" {
                 leader.pool_link.state().is_down = true;
                 leader.pool_link.reset();
             }
@@ -128,10 +130,10 @@ async fn a_follower_drops_pre_restore_data_from_its_leader() {
             change_services(&world, "+d").await;
             drop(server);
             sleep(CONVERGENCE).await;
-            world.advance_past(if has_passed { old } else { 0 }).await;
+            world.advance_past(if passes_old_version { old } else { 0 }).await;
             leader.pool_link.state().is_down = false;
             sleep(CONVERGENCE).await;
-            let case = format!("{follower_has}, passed: {has_passed}");
+            let case = format!("{reachable}, passes the old version: {passes_old_version}");
             assert!(client.is_current(&follower).await, "{case}");
             eventually(async || follower.proxy.status().leader.is_some()).await;
             change_services(&world, "+later").await;

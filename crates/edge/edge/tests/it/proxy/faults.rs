@@ -48,13 +48,13 @@ impl Informer {
         {
             match event {
                 Some((kind, _)) if kind == "ERROR" => (self.watch, self.version) = (None, None),
-                Some((kind, object)) => self.take(&kind, &object),
+                Some((kind, object)) => self.apply_event(&kind, &object),
                 None => self.watch = None,
             }
         }
     }
 
-    fn take(&mut self, kind: &str, object: &Value) {
+    fn apply_event(&mut self, kind: &str, object: &Value) {
         let (uid, version) = (object["metadata"]["uid"].clone(), version(object));
         assert!(
             self.version <= Some(version),
@@ -62,19 +62,19 @@ impl Informer {
             self.version
         );
         self.version = Some(version);
-        let known = match kind {
+        let previous = match kind {
             "BOOKMARK" => return,
             "DELETED" => self.objects.remove(&name(object)),
             _ => self.objects.insert(name(object), (uid.clone(), version)),
         };
         let in_order = match kind {
-            "ADDED" => known.is_none(),
-            "MODIFIED" => known
+            "ADDED" => previous.is_none(),
+            "MODIFIED" => previous
                 .as_ref()
-                .is_some_and(|known| known.0 == uid && known.1 < version),
-            _ => known.as_ref().is_some_and(|known| known.0 == uid),
+                .is_some_and(|previous| previous.0 == uid && previous.1 < version),
+            _ => previous.as_ref().is_some_and(|previous| previous.0 == uid),
         };
-        assert!(in_order, "{kind} {object} after {known:?}");
+        assert!(in_order, "{kind} {object} after {previous:?}");
     }
 }
 
@@ -359,18 +359,20 @@ async fn a_node_converted_offline_imports_the_yurthub_cache() {
         false,
     )
     .await;
-    let on = |node: &str| format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
-    let pods = node.send(format!("{}&resourceVersion=0", on("edge-1"))).await;
+    let pods_on_node = |node: &str| format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
+    let pods = node
+        .send(format!("{}&resourceVersion=0", pods_on_node("edge-1")))
+        .await;
     let mut watch = node
         .watch(format!(
             "{}&watch=true&resourceVersion={}",
-            on("edge-1"),
+            pods_on_node("edge-1"),
             version(&pods.value)
         ))
         .await;
     assert_eq!(pods.names(), ["gone", "p"]);
     assert_eq!(
-        node.send(on("edge-2")).await.code,
+        node.send(pods_on_node("edge-2")).await.code,
         503,
         "an unconfirmed empty pod list must not be served"
     );

@@ -11,7 +11,7 @@ const APP: &str = "system:serviceaccount:default:app";
 async fn only_the_loopback_listener_grants_the_nodes_identity() {
     let world = World::start().await;
     let node = world.node(1).await;
-    let stranger = World::seeded(1)
+    let other_cluster_peer = World::seeded(1)
         .await
         .certificate("system:node:edge-1", "system:nodes");
     for online in [true, false] {
@@ -22,7 +22,7 @@ async fn only_the_loopback_listener_grants_the_nodes_identity() {
             for listener in [Listener::Plain, Listener::Secure, Listener::Pool] {
                 let code = node.send(as_kubelet.clone().on(listener)).await.code;
                 assert!(matches!(code, 401 | 403), "{path} {listener:?}: {code}");
-                let peer = stranger.clone();
+                let peer = other_cluster_peer.clone();
                 assert_eq!(
                     node.send(TestRequest {
                         peer,

@@ -82,7 +82,7 @@ impl Link {
         let from = query
             .get("resourceVersion")
             .and_then(|text| text.parse::<u64>().ok());
-        let (is_silent, is_compacted, held) = {
+        let (is_silent, is_compacted, handles) = {
             let mut state = self.state();
             if state.is_down
                 || state
@@ -122,15 +122,15 @@ impl Link {
             head.headers.remove("x-tombolo-heartbeat");
         }
         let chunks = futures::stream::unfold(
-            (self, body, held, false),
-            async |(link, mut body, held, is_cut)| {
+            (self, body, handles, false),
+            async |(link, mut body, handles, is_cut)| {
                 let frame = if is_cut {
                     None
                 } else {
-                    held.1.run_until_cancelled(body.frame()).await
+                    handles.1.run_until_cancelled(body.frame()).await
                 };
                 let Some(frame) = frame else {
-                    return Some((Err("connection reset".into()), (link, body, held, true)));
+                    return Some((Err("connection reset".into()), (link, body, handles, true)));
                 };
                 let mut chunk = frame?.unwrap().into_data().unwrap();
                 if link.state().is_silent {
@@ -138,13 +138,13 @@ impl Link {
                 }
                 let is_cut = {
                     let mut state = link.state();
-                    let cut = state.cut_after.take_if(|left| *left < chunk.len());
+                    let cut = state.cut_after.take_if(|remaining| *remaining < chunk.len());
                     chunk.truncate(cut.unwrap_or(chunk.len()));
-                    state.cut_after = state.cut_after.map(|left| left - chunk.len());
+                    state.cut_after = state.cut_after.map(|remaining| remaining - chunk.len());
                     state.bytes += chunk.len();
                     cut.is_some()
                 };
-                Some((Ok(chunk), (link, body, held, is_cut)))
+                Some((Ok(chunk), (link, body, handles, is_cut)))
             },
         );
         Ok(Response::from_parts(head, Body::from_stream(chunks)))
@@ -186,7 +186,7 @@ pub(super) fn cloud(world: &Arc<World>, node: &str, link: &Arc<Link>) -> Cloud {
     })
 }
 
-/// The API server, with a table of tokens in place of an authenticator.
+/// Serves a request as the API server, with a table of tokens in place of an authenticator.
 async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>) -> Response<Body> {
     let Some(user) = user else {
         return respond::error(

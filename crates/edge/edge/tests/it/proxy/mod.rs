@@ -1,4 +1,5 @@
-//! The data path in paused time: proxies in front of an in-process API server with RBAC, over a link that tests cut.
+//! Tests the data path with tokio's paused clock. The proxies reach an in-process API server with RBAC over a
+//! simulated network link, which tests can break.
 
 mod convergence;
 mod faults;
@@ -202,7 +203,7 @@ impl World {
         world
     }
 
-    /// A request as administrator, straight to the cloud.
+    /// Sends a request directly to the cloud as administrator.
     async fn send(&self, req: impl Into<TestRequest>) -> Reply {
         let request = req.into().request.map(Body::from);
         Reply::of(

@@ -25,13 +25,13 @@ fn status(number: u8, state: &str) -> TestRequest {
 
 /// Formats a slice's endpoints in the notation of [`status`].
 fn endpoints(slice: &Value) -> String {
-    let state = |it: &Value| {
-        let mark = if it["conditions"]["ready"] == true {
+    let state = |endpoint: &Value| {
+        let mark = if endpoint["conditions"]["ready"] == true {
             ""
         } else {
             "!"
         };
-        format!("{mark}{}", it["addresses"][0].as_str().unwrap())
+        format!("{mark}{}", endpoint["addresses"][0].as_str().unwrap())
     };
     Vec::from_iter(slice["endpoints"].as_array().unwrap().iter().map(state)).join(" ")
 }
@@ -77,7 +77,7 @@ async fn publish(world: &World, ips: &str) {
         .await;
 }
 
-/// A pool without a leader. Its first two nodes run and have made contact.
+/// Starts the first two nodes of a pool without a leader, and waits until they have contacted each other.
 async fn start_pool_with(members: &str) -> (Arc<World>, Node, Node) {
     let world = World::start().await;
     let metadata =
@@ -215,9 +215,9 @@ async fn a_node_can_report_only_its_own_pods() {
     let (world, one, _two) = pool().await;
     let pods = world.send(PODS).await.ok();
     let report = |ip: &str| {
-        let pod = |it: &Value| {
+        let pod = |item: &Value| {
             (
-                it["metadata"]["uid"].as_str().unwrap().to_owned(),
+                item["metadata"]["uid"].as_str().unwrap().to_owned(),
                 json!({"ips": [ip], "ready": true}),
             )
         };
@@ -230,42 +230,50 @@ async fn a_node_can_report_only_its_own_pods() {
         peer: world.certificate(user, group),
         ..request
     };
-    let three = |request| from("system:node:edge-3", "system:nodes", request);
+    let from_edge_3 = |request| from("system:node:edge-3", "system:nodes", request);
     world.user("token", "system:node:edge-3", &[]).await;
-    let good = report("10.9.9.9");
+    let valid_report = report("10.9.9.9");
     for (request, code, text) in [
-        (good.clone(), 403, "client certificate"),
+        (valid_report.clone(), 403, "client certificate"),
         (
-            good.clone().token("token").on(Listener::Pool),
+            valid_report.clone().token("token").on(Listener::Pool),
             403,
             "client certificate",
         ),
         (
-            from("system:node:edge-3", "staff", good.clone()),
+            from("system:node:edge-3", "staff", valid_report.clone()),
             403,
             "client certificate",
         ),
         (
-            from("edge-3", "system:nodes", good.clone()),
+            from("edge-3", "system:nodes", valid_report.clone()),
             403,
             "client certificate",
         ),
         (
-            from("system:node:edge-1", "system:nodes", good.clone()),
+            from("system:node:edge-1", "system:nodes", valid_report.clone()),
             403,
             "another node",
         ),
         (
-            from("system:node:edge-4", "system:nodes", good.clone()),
+            from("system:node:edge-4", "system:nodes", valid_report.clone()),
             403,
             "edge-4",
         ),
-        (three(good.clone().on(Listener::Secure)), 403, "pool-scope"),
-        (three(report("169.254.2.1")), 400, "169.254.2.1"),
-        (three(report("::ffff:127.0.0.1")), 400, "loopback"),
-        (three(report("nonsense")), 400, "edge-3"),
         (
-            three(good.clone().json(&json!({"padding": "x".repeat(300_000)}))),
+            from_edge_3(valid_report.clone().on(Listener::Secure)),
+            403,
+            "pool-scope",
+        ),
+        (from_edge_3(report("169.254.2.1")), 400, "169.254.2.1"),
+        (from_edge_3(report("::ffff:127.0.0.1")), 400, "loopback"),
+        (from_edge_3(report("nonsense")), 400, "edge-3"),
+        (
+            from_edge_3(
+                valid_report
+                    .clone()
+                    .json(&json!({"padding": "x".repeat(300_000)})),
+            ),
             400,
             "edge-3",
         ),
@@ -278,12 +286,15 @@ async fn a_node_can_report_only_its_own_pods() {
         sleep(Duration::from_millis(10)).await;
         assert_eq!(served_endpoints(&one).await, INITIAL_ENDPOINTS);
     }
-    one.send(three(good)).await.ok();
+    one.send(from_edge_3(valid_report)).await.ok();
     expect(&[&one], 1, "10.1.1.1 10.1.2.1 10.9.9.9").await;
 
-    let leave = json!({"data": {"members": "edge-1/10.0.0.1,edge-2/10.0.0.2"}});
+    let remove_edge_3 = json!({"data": {"members": "edge-1/10.0.0.1,edge-2/10.0.0.2"}});
     world
-        .patch("/api/v1/namespaces/kube-system/configmaps/leader-hub-site", leave)
+        .patch(
+            "/api/v1/namespaces/kube-system/configmaps/leader-hub-site",
+            remove_edge_3,
+        )
         .await;
     expect(&[&one], 1, INITIAL_ENDPOINTS).await;
 }

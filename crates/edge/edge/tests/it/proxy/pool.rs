@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 use super::*;
 
-/// A world whose pool is led by the first nodes.
+/// Starts a cloud in which the nodes `edge-1` to `edge-<leaders>` are the pool's leaders.
 async fn world_with_leaders(leaders: u8) -> Arc<World> {
     let world = World::start().await;
     let leaders: Vec<_> = (1..=leaders)
@@ -119,12 +119,12 @@ async fn a_follower_prefers_another_leader_to_the_cloud() {
     let (leaders, follower) = ([world.node(1).await, world.node(2).await], world.node(3).await);
     let mut watch = watch_services(&follower).await;
     let first = follower.proxy.status().leader.unwrap();
-    let dying = leaders
+    let failing_leader = leaders
         .iter()
         .find(|leader| leader.config.node_name == first)
         .unwrap();
-    dying.pool_link.state().is_down = true;
-    dying.pool_link.reset();
+    failing_leader.pool_link.state().is_down = true;
+    failing_leader.pool_link.reset();
     world.service("second", json!({})).await;
     watch.expect("ADDED second").await;
     assert!(

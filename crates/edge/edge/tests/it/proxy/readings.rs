@@ -1,5 +1,5 @@
-//! Tests a client that writes device readings as the IoT dock does: its own readings are not downloaded again, and all
-//! other changes are mirrored.
+//! Tests a client that writes device readings as `tombolo iot` does: its own readings are not downloaded again, and
+//! all other changes are mirrored.
 
 use edge_api::device::DEVICES;
 use http_body_util::Full;
@@ -46,12 +46,12 @@ async fn write_readings(node: &Node, (client, cache): &(Client, Cache)) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_restarts_offline_with_every_change_but_its_readings() {
+async fn a_cache_restarts_offline_with_every_change_except_its_own_readings() {
     for is_selectable in [true, false] {
         let world = World::start().await;
         let mut crd = edge_api::crds()
             .into_iter()
-            .find(|it| it["spec"]["names"]["kind"] == "Device")
+            .find(|crd| crd["spec"]["names"]["kind"] == "Device")
             .unwrap();
         if !is_selectable {
             crd["spec"]["versions"][0]["selectableFields"] = json!([]);
@@ -66,7 +66,7 @@ async fn a_cache_restarts_offline_with_every_change_but_its_readings() {
                 "dock",
                 edge_api::device::DOCK_RULES
                     .iter()
-                    .map(|it| it.to_value())
+                    .map(|rule| rule.to_value())
                     .collect(),
             )
             .await;
@@ -87,7 +87,7 @@ async fn a_cache_restarts_offline_with_every_change_but_its_readings() {
             node.link.state().compacted = u64::from(is_selectable) * version(&world.send(PATH).await.ok());
             world.send(change).await.ok();
             let is_current = async |cache: &Cache| {
-                Value::from_iter(cache.list().iter().map(|it| Value::clone(it)))
+                Value::from_iter(cache.list().iter().map(|device| Value::clone(device)))
                     == world.send(PATH).await.ok()["items"]
             };
             sleep(Duration::from_secs(3)).await;
@@ -98,8 +98,14 @@ async fn a_cache_restarts_offline_with_every_change_but_its_readings() {
             dock = connect(&node).await;
             let desired = world.send(PATH).await.ok();
             assert_eq!(
-                Vec::from_iter(dock.1.list().iter().map(|it| &it["spec"])),
-                Vec::from_iter(desired["items"].as_array().unwrap().iter().map(|it| &it["spec"])),
+                Vec::from_iter(dock.1.list().iter().map(|device| &device["spec"])),
+                Vec::from_iter(
+                    desired["items"]
+                        .as_array()
+                        .unwrap()
+                        .iter()
+                        .map(|device| &device["spec"])
+                ),
             );
             node.set_online(true).await;
             eventually(async || is_current(&dock.1).await).await;

@@ -195,7 +195,7 @@ async fn clock_jumps_do_not_expire_stored_lists() {
 }
 
 impl World {
-    /// A claim that is bound to a CSI volume with a Secret. Returns the paths of all three.
+    /// Creates a PVC that is bound to a CSI volume with a Secret. Returns the paths of all three.
     pub(super) async fn bound_claim(&self, name: &str, secret: &str) -> [String; 3] {
         let (claims, volumes) = (
             "/api/v1/namespaces/default/persistentvolumeclaims",

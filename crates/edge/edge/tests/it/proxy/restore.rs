@@ -1,4 +1,4 @@
-//! The cloud's backups and restores, the nodes' clocks, and a client that survives both.
+//! Test support: backup and restore of the cloud, per-node clock skew, and a reflector client.
 
 use clock::Clock;
 use futures::StreamExt as _;
@@ -13,7 +13,7 @@ pub(super) struct ServerInstance {
     pub server: Arc<ApiServer>,
     disk: SimDisk,
     /// The resourceVersion at its start, where its watch cache begins.
-    floor: u64,
+    start_revision: u64,
     stopped: CancellationToken,
 }
 
@@ -25,7 +25,7 @@ impl ServerInstance {
         let config = apiserver::Config::new(store, env.clone(), rbac);
         let server = ApiServer::start(config).await.unwrap();
         Self {
-            floor: server.source().revision().0,
+            start_revision: server.source().revision().0,
             stopped: CancellationToken::new(),
             server,
             disk,
@@ -40,7 +40,7 @@ impl ServerInstance {
         let Some(from) = from.filter(|from| *from > 0 && query.is_on("watch")) else {
             return self.server.handle(request, Caller::User(user)).await;
         };
-        if from < self.floor {
+        if from < self.start_revision {
             let error = ApiError::new(Reason::Expired, "too old").to_value();
             return Response::new(format!("{}\n", json!({"type": "ERROR", "object": error})).into());
         }

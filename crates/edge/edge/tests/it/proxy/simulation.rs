@@ -179,10 +179,10 @@ impl Simulation {
         }
     }
 
-    /// Renews the certificate of each node that reaches the cloud. An expired one needs an operator, who may be late.
-    /// Returns whether that has brought a node back.
+    /// Renews the certificate of each node that reaches the cloud. An expired certificate needs an administrator, so
+    /// its renewal is randomly delayed. Returns whether an expired certificate was replaced.
     fn renew_certificates(&mut self) -> bool {
-        let mut is_back = false;
+        let mut replaced_expired = false;
         for member in &self.members {
             let Node {
                 link, config, cloud, ..
@@ -191,7 +191,7 @@ impl Simulation {
                 *self.faults.entry("expired certificate").or_default() += 1;
             }
             if cloud.is_online() && (!member.has_expired() || self.random.coin()) {
-                is_back |= member.has_expired();
+                replaced_expired |= member.has_expired();
                 let user = format!("system:node:{}", config.node_name);
                 let mut state = link.state();
                 state.certificate = self
@@ -202,7 +202,7 @@ impl Simulation {
                 link.reset();
             }
         }
-        is_back
+        replaced_expired
     }
 
     /// Checks a node's offline responses.
@@ -234,7 +234,9 @@ impl Simulation {
         let served = optional_object(node.send(&member.kubelet.target).await)?;
         let served = served.as_ref().map(objects);
         if served.as_ref() != Some(pods) {
-            return Err(format!("its pods are {served:?} offline instead of {pods:?}"));
+            return Err(format!(
+                "the node's pods are {served:?} offline instead of {pods:?}"
+            ));
         }
         for (path, expected) in references {
             let served = optional_object(node.send(path).await)?;
@@ -305,8 +307,8 @@ async fn the_simulation_fails_if_proxies_cannot_read_references_or_audit() {
         ("limit=2000", "differs from the cloud"),
     ] {
         let mut simulation = Simulation::start(0).await;
-        let broken = simulation.run(Some(refused)).await.unwrap_err();
-        assert!(broken.contains(symptom), "{broken}");
+        let violation = simulation.run(Some(refused)).await.unwrap_err();
+        assert!(violation.contains(symptom), "{violation}");
         for member in simulation.members {
             member.node.stop.cancel();
         }

@@ -45,21 +45,21 @@ async fn previously_authorized_token_requests_succeed_offline() {
     let install = |account: &str, caller: &str| {
         token_request(account, &json!({"audiences": [], "expirationSeconds": 86_400})).token(caller)
     };
-    let real = token(&node, projected_token_request(&pod, &[])).await;
-    let cni = token(&node, install("cni", &real)).await;
+    let cloud_token = token(&node, projected_token_request(&pod, &[])).await;
+    let cni = token(&node, install("cni", &cloud_token)).await;
     node.send(req(CONFIG_MAPS).token(&cni)).await.ok();
 
     let node = node.restart_offline().await;
-    let local = token(&node, projected_token_request(&pod, &[])).await;
+    let local_token = token(&node, projected_token_request(&pod, &[])).await;
     let mut issued = String::new();
-    for caller in [&real, &local] {
+    for caller in [&cloud_token, &local_token] {
         issued = token(&node, install("cni", caller)).await;
         assert_eq!(node.send(req(CONFIG_MAPS).token(&issued)).await.names(), ["a"]);
     }
     for refused in [
-        install("admin", &local),
+        install("admin", &local_token),
         install("cni", &issued),
-        token_request("cni", &json!({"audiences": ["vault"]})).token(&local),
+        token_request("cni", &json!({"audiences": ["vault"]})).token(&local_token),
     ] {
         assert_eq!(node.send(refused).await.code, 503);
     }
@@ -71,17 +71,17 @@ async fn previously_authorized_token_requests_succeed_offline() {
         ["a", "b"]
     );
     world.grant("User", APP, json!([])).await;
-    eventually(async || node.send(install("cni", &real)).await.code == 403).await;
+    eventually(async || node.send(install("cni", &cloud_token)).await.code == 403).await;
     sleep(Duration::from_secs(301)).await;
     assert_eq!(node.send(req(CONFIG_MAPS).token(&issued)).await.code, 401);
     node.set_online(false).await;
-    assert_eq!(node.send(install("cni", &real)).await.code, 503);
+    assert_eq!(node.send(install("cni", &cloud_token)).await.code, 503);
 }
 
 #[tokio::test(start_paused = true)]
 async fn another_audience_gets_the_clouds_last_token_and_never_a_local_one() {
-    let (world, node, plain) = start().await;
-    let mut spec = plain["spec"].clone();
+    let (world, node, plain_pod) = start().await;
+    let mut spec = plain_pod["spec"].clone();
     let source = json!({"serviceAccountToken": {"audience": "vault", "path": "t"}});
     spec["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
     spec["containers"][0]["volumeMounts"] = json!([]);
@@ -90,23 +90,23 @@ async fn another_audience_gets_the_clouds_last_token_and_never_a_local_one() {
         .await;
     eventually(async || node.proxy.missing_tokens().len() == 1).await;
     token(&node, projected_token_request(&pod, &[])).await;
-    let real = token(&node, projected_token_request(&pod, &["vault"])).await;
+    let cloud_token = token(&node, projected_token_request(&pod, &["vault"])).await;
     assert_eq!(node.proxy.missing_tokens(), []);
 
     let node = node.restart_offline().await;
     assert_eq!(
         token(&node, projected_token_request(&pod, &["vault"])).await,
-        real
+        cloud_token
     );
     assert_eq!(
-        node.send(req(PODS).token(&real)).await.code,
+        node.send(req(PODS).token(&cloud_token)).await.code,
         503,
         "the token is not for the API server"
     );
     for refused in [
         projected_token_request(&pod, &["other"]),
         projected_token_request(&pod, &["api", "vault"]),
-        projected_token_request(&plain, &["vault"]),
+        projected_token_request(&plain_pod, &["vault"]),
     ] {
         assert_eq!(node.send(refused).await.code, 503);
     }

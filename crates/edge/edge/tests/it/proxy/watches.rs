@@ -51,7 +51,7 @@ async fn a_relist_sends_watchers_only_the_diff() {
     node.set_online(false).await;
     world.delete(&format!("{CONFIG_MAPS}/deleted")).await;
     world.delete(&format!("{CONFIG_MAPS}/recreated")).await;
-    let unseen = version(&world.send(CONFIG_MAPS).await.ok());
+    let version_in_gap = version(&world.send(CONFIG_MAPS).await.ok());
     world.config_map("recreated", "web").await;
     node.link.state().compacted = version(
         &world
@@ -59,17 +59,20 @@ async fn a_relist_sends_watchers_only_the_diff() {
             .await,
     );
     node.set_online(true).await;
-    let mut seen = Vec::new();
+    let mut event_objects = Vec::new();
     for event in ["DELETED", "DELETED", "ADDED", "MODIFIED"] {
         let (kind, object) = watch.event().await.unwrap();
         assert_eq!(kind, event);
-        seen.push(object);
+        event_objects.push(object);
     }
     watch.expect_silence().await;
-    assert!(seen.is_sorted_by_key(version) && version(&seen[0]) == from);
-    node.watch(resume(version(&seen[3]))).await.expect_silence().await;
+    assert!(event_objects.is_sorted_by_key(version) && version(&event_objects[0]) == from);
+    node.watch(resume(version(&event_objects[3])))
+        .await
+        .expect_silence()
+        .await;
     assert_eq!(
-        node.watch(resume(unseen)).await.expect("ERROR").await["code"],
+        node.watch(resume(version_in_gap)).await.expect("ERROR").await["code"],
         410
     );
 }
@@ -213,7 +216,7 @@ async fn a_small_stream_has_no_idle_traffic_and_recovers_from_an_expired_cursor(
             .status()
             .streams
             .iter()
-            .all(|it| it.resource != "configmaps" || it.age_seconds <= 60)
+            .all(|stream| stream.resource != "configmaps" || stream.age_seconds <= 60)
     );
 
     node.set_online(false).await;

@@ -14,7 +14,7 @@ fn condition(kind: &str, status: &str) -> TestRequest {
 fn conditions(pod: &Value) -> Vec<String> {
     let all = pod["status"]["conditions"].as_array().into_iter().flatten();
     let mut all: Vec<_> = all
-        .map(|it| format!("{}={}", it["type"], it["status"]).replace('"', ""))
+        .map(|condition| format!("{}={}", condition["type"], condition["status"]).replace('"', ""))
         .collect();
     all.sort();
     all
@@ -98,13 +98,13 @@ async fn events_are_replayed_with_their_latest_count() {
         let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name}, "involvedObject": involved, "count": count});
         req(format!("POST {EVENTS}")).body(PROTOBUF, codec::protobuf::encode(&event).unwrap())
     };
-    let recur = |name: &str| req(format!("PATCH {EVENTS}/{name}")).body(STRATEGIC, r#"{"count":2}"#);
+    let patch_count = |name: &str| req(format!("PATCH {EVENTS}/{name}")).body(STRATEGIC, r#"{"count":2}"#);
     node.send(create("old", 1)).await.ok();
     node.set_online(false).await;
     assert_eq!(node.send(create("new", 1)).await.code, 201);
-    assert_eq!(node.send(recur("new")).await.ok()["count"], 2);
+    assert_eq!(node.send(patch_count("new")).await.ok()["count"], 2);
     assert_eq!(
-        node.send(recur("old")).await.code,
+        node.send(patch_count("old")).await.code,
         404,
         "a 404 makes the recorder recreate the Event"
     );
@@ -211,13 +211,13 @@ async fn creates_acknowledged_offline_are_replayed() {
 #[tokio::test(start_paused = true)]
 async fn offline_a_client_reads_its_own_confirmed_writes() {
     let world = World::start().await;
-    for name in ["patched", "deleted", "dry", "held", "replaced"] {
+    for name in ["patched", "deleted", "dry-run", "with-finalizer", "replaced"] {
         world.config_map(name, "old").await;
     }
     world.config_map("collected", "batch").await;
     world
         .patch(
-            &format!("{CONFIG_MAPS}/held"),
+            &format!("{CONFIG_MAPS}/with-finalizer"),
             json!({"metadata": {"finalizers": ["example.com/hold"]}}),
         )
         .await;
@@ -240,8 +240,8 @@ async fn offline_a_client_reads_its_own_confirmed_writes() {
             .header("accept", PROTOBUF),
         req(format!("POST {CONFIG_MAPS}")).json(&new("created")),
         req(format!("DELETE {CONFIG_MAPS}/deleted")).header("accept", PROTOBUF),
-        req(format!("DELETE {CONFIG_MAPS}/dry")).json(&json!({"dryRun": ["All"]})),
-        req(format!("DELETE {CONFIG_MAPS}/held")),
+        req(format!("DELETE {CONFIG_MAPS}/dry-run")).json(&json!({"dryRun": ["All"]})),
+        req(format!("DELETE {CONFIG_MAPS}/with-finalizer")),
         req(format!("DELETE {CONFIG_MAPS}?labelSelector=app%3Dbatch")),
     ] {
         node.send(request.token("ann")).await.ok();
@@ -252,8 +252,8 @@ async fn offline_a_client_reads_its_own_confirmed_writes() {
         "replaced",
         "created",
         "deleted",
-        "dry",
-        "held",
+        "dry-run",
+        "with-finalizer",
         "collected",
     ] {
         let path = format!("{CONFIG_MAPS}/{name}");
