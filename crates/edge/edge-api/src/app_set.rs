@@ -351,5 +351,5 @@ pub(crate) fn crd() -> Value {
         ],
         conversion: crate::WEBHOOK_CONVERSION,
     };
-    crd.generate().expect("it has one storage version")
+    crd.generate().expect("the CRD has one storage version")
 }

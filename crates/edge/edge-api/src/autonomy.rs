@@ -1,4 +1,4 @@
-//! Whether a Node is autonomous, and for how long. [`Autonomy::of`] is the one rule of the controllers and the proxy.
+//! Whether a Node is autonomous, and for how long. [`Autonomy::of`] is shared by the controllers and the proxy.
 
 use machinery::meta;
 use serde_json::Value;
@@ -10,11 +10,11 @@ use crate::keys::{AUTONOMY_ANNOTATION, AUTONOMY_DURATION_ANNOTATION, BINDING_ANN
 pub enum Autonomy {
     /// No autonomy: the Pods' own tolerations apply.
     Off,
-    /// As with `Off`, because the node asks for autonomy but is not an edge node.
+    /// As with `Off`, because the node has an autonomy annotation but is not an edge node.
     NotEdge,
-    /// This many seconds.
+    /// The Pods stay for this many seconds.
     Seconds(i64),
-    /// Without a limit.
+    /// The Pods stay indefinitely.
     Unlimited,
     /// As with `Unlimited`, because the duration annotation cannot be parsed: a typo must not evict a site's Pods.
     Invalid,
@@ -41,14 +41,15 @@ impl Autonomy {
         text.map_or(Self::Off, |text| Self::parse(text).unwrap_or(Self::Invalid))
     }
 
-    /// A Go duration, which may begin with days: `90m`, `7d`, `1d12h`.
+    /// Parses a Go duration, which may begin with days: `90m`, `7d`, `1d12h`.
     fn parse(text: &str) -> Option<Self> {
-        let go = machinery::duration::parse;
+        let parse_go_duration = machinery::duration::parse;
         let duration = match text.split_once('d') {
-            None => go(text)?,
+            None => parse_go_duration(text)?,
             Some((days, rest)) if days.parse::<f64>().is_ok() => {
                 // Go has no day unit: parse the days as hours along with the rest, then add 23 more hours per day.
-                go(&format!("{days}h{rest}"))?.checked_add(go(&format!("{days}h"))?.checked_mul(23)?)?
+                parse_go_duration(&format!("{days}h{rest}"))?
+                    .checked_add(parse_go_duration(&format!("{days}h"))?.checked_mul(23)?)?
             }
             Some(_) => return None,
         };

@@ -24,7 +24,7 @@ pub const DEVICE_PROFILES: ApiResource =
 
 /// The object's name in EdgeX.
 pub const NAME_LABEL: &str = "yurt-iot-dock/edgex-object.name";
-/// The object's name in EdgeX, if it is not a valid label value. It wins over the label.
+/// The object's name in EdgeX, if it is not a valid label value. It takes precedence over the label.
 pub const NAME_ANNOTATION: &str = "edge.tombolo.io/edgex-name";
 /// The ClusterRole of `tombolo iot`, and the ServiceAccount and RoleBinding that a PlatformAdmin creates for it.
 pub const DOCK_ACCOUNT: &str = "tombolo-iot";
@@ -87,7 +87,7 @@ crd::kind! {
     }
 }
 
-/// Declares types that exist for their schemas.
+/// Declares structs that are used to generate CRD schemas and views.
 macro_rules! schemas {
     ($($(#[$doc:meta])* $name:ident { $($(#[$meta:meta])* $field:ident: $type:ty,)* })*) => {$(
         $(#[$doc])*
@@ -315,7 +315,7 @@ pub fn common_status(object: &Value) -> CommonStatusView<'_> {
 }
 
 impl CommonSpecView<'_> {
-    /// Returns whether the spec overrules EdgeX.
+    /// Returns whether the spec takes precedence over the object in EdgeX.
     pub fn is_managed(self) -> bool {
         self.managed() == Some(true)
     }

@@ -220,7 +220,10 @@ pub struct StatusV1alpha1 {
 impl Gateway {
     /// Returns the Gateway's name.
     pub fn name(&self) -> &str {
-        let name = self.metadata.as_ref().and_then(|it| it.name.as_deref());
+        let name = self
+            .metadata
+            .as_ref()
+            .and_then(|metadata| metadata.name.as_deref());
         name.unwrap_or_default()
     }
 
@@ -259,19 +262,19 @@ pub struct ProxiedPorts {
 }
 
 impl ProxiedPorts {
-    /// The ports that the exposed Gateways list; the kubelet's if they list no HTTPS port.
+    /// Collects the ports of the exposed Gateways. The HTTPS ports default to the kubelet's port.
     pub fn of<'a>(gateways: impl IntoIterator<Item = &'a Gateway>) -> Self {
-        let mut all = Self::default();
+        let mut ports = Self::default();
         let exposed = gateways.into_iter().filter(|gateway| gateway.is_exposed());
         for config in exposed.filter_map(|gateway| gateway.spec.as_ref()?.proxy_config.as_ref()) {
-            all.http.extend(parse_ports(&config.http_ports).flatten());
-            all.https.extend(parse_ports(&config.https_ports).flatten());
+            ports.http.extend(parse_ports(&config.http_ports).flatten());
+            ports.https.extend(parse_ports(&config.https_ports).flatten());
         }
-        if all.https.is_empty() {
-            all.https.insert(KUBELET_PORT);
+        if ports.https.is_empty() {
+            ports.https.insert(KUBELET_PORT);
         }
-        all.http.retain(|port| !all.https.contains(port));
-        all
+        ports.http.retain(|port| !ports.https.contains(port));
+        ports
     }
 }
 
@@ -281,7 +284,7 @@ pub fn parse_ports(list: &str) -> impl Iterator<Item = Result<u16, &str>> {
     entries.map(|entry| entry.parse().ok().filter(|port| *port > 0).ok_or(entry))
 }
 
-/// Go writes an empty list as `null`.
+/// Deserializes `null` as an empty list, because Go encodes a nil slice as `null`.
 fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
     Option::deserialize(from).map(Option::unwrap_or_default)
 }

@@ -1,6 +1,6 @@
 //! Well-known labels, annotations, finalizers and condition types. OpenYurt's components depend on their spelling.
 
-/// On a Node: its pool.
+/// On a Node: the name of its NodePool.
 pub const NODE_POOL_LABEL: &str = "apps.openyurt.io/nodepool";
 /// On a Node without a pool: the pool to join.
 pub const DESIRED_NODE_POOL_LABEL: &str = "apps.openyurt.io/desired-nodepool";
@@ -28,7 +28,7 @@ pub const REVISION_HASH_LABEL: &str = "apps.openyurt.io/controller-revision-hash
 pub const POOL_NAME_LABEL: &str = "apps.openyurt.io/pool-name";
 /// On a workload: its pool.
 pub const REF_NODE_POOL_ANNOTATION: &str = "apps.openyurt.io/ref-nodepool";
-/// On a workload: digests of what its YurtAppSet last wrote, as JSON.
+/// On a workload: digests of the fields that its YurtAppSet last wrote, as JSON.
 pub const RENDERED_ANNOTATION: &str = "edge.tombolo.io/rendered";
 /// On an upgrade worker: the hash of the static Pod that has become ready.
 pub const UPGRADE_CONFIRMED_ANNOTATION: &str = "edge.tombolo.io/upgrade-confirmed";
@@ -56,7 +56,7 @@ pub const ORIGINAL_NOT_READY_TOLERATION_ANNOTATION: &str =
 /// On a Pod: its original `tolerationSeconds` for an unreachable node.
 pub const ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION: &str =
     "apps.openyurt.io/original-unreachable-toleration-duration";
-/// On a Pod: since when its tolerations are unlimited, so that Kubernetes cancels an eviction that is due too early.
+/// On a Pod: when its tolerations were made unlimited to make Kubernetes cancel an eviction scheduled too early.
 pub const EVICTION_RESET_ANNOTATION: &str = "edge.tombolo.io/eviction-reset";
 /// On a Service: `kubernetes.io/hostname`, `kubernetes.io/zone` or `openyurt.io/nodepool`.
 pub const TOPOLOGY_KEYS_ANNOTATION: &str = "openyurt.io/topologyKeys";
@@ -68,11 +68,11 @@ pub const SERVICE_NAME_LABEL: &str = "openyurt.io/service-name";
 pub const NODE_POOL_SELECTOR_ANNOTATION: &str = "service.openyurt.io/nodepool-labelselector";
 /// On a PoolService: the controller that owns it.
 pub const POOL_SERVICE_MANAGED_BY_LABEL: &str = "poolservice.openyurt.io/managed-by";
-/// On a Service with PoolServices.
+/// The finalizer of a Service that has PoolServices.
 pub const POOL_SERVICE_FINALIZER: &str = "poolservice.openyurt.io/resources";
 /// On a Job: the node that it converts.
 pub const CONVERSION_NODE_LABEL: &str = "openyurt.io/conversion-node";
-/// On a conversion Job.
+/// The finalizer of a node conversion Job.
 pub const NODE_CONVERSION_FINALIZER: &str = "openyurt.io/node-conversion";
 /// A Node condition: the state of the node's conversion.
 pub const NODE_CONVERSION_FAILED_CONDITION: &str = "YurtNodeConversionFailed";
@@ -80,7 +80,7 @@ pub const NODE_CONVERSION_FAILED_CONDITION: &str = "YurtNodeConversionFailed";
 pub const OFFLINE_READY_CONDITION: &str = "OfflineReady";
 /// The Node condition in which the edge proxy reports whether the node is autonomous.
 pub const AUTONOMY_CONDITION: &str = "Autonomy";
-/// On Endpoints and EndpointSlices: the topology of their Service when they were last written for it.
+/// On Endpoints and EndpointSlices: the topology keys of their Service at the last triggered update.
 pub const APPLIED_TOPOLOGY_ANNOTATION: &str = "edge.tombolo.io/topology-keys";
-/// On a Node during its conversion: it was cordoned before, and stays so afterwards.
+/// On a Node during its conversion: the Node was already cordoned, and stays cordoned afterwards.
 pub const WAS_CORDONED_ANNOTATION: &str = "edge.tombolo.io/cordoned-before-conversion";

@@ -1,4 +1,4 @@
-//! PlatformAdmin: an EdgeX instance and its dock in each listed pool.
+//! PlatformAdmin: an EdgeX instance and `tombolo iot` in each listed pool.
 
 use crd::{Column, Conversion, Crd, Scope, Version};
 use machinery::ApiResource;
@@ -78,7 +78,7 @@ schemas! {
 }
 
 pub(crate) fn crd() -> Value {
-    // A CRD that OpenYurt installed may list these in `status.storedVersions`, and then cannot drop them.
+    // A CRD that OpenYurt installed may list the old versions in `status.storedVersions`, so they must stay defined.
     let retired = |name| Version {
         served: false,
         ..Version::new(name, PlatformAdmin::json_schema)
@@ -107,5 +107,5 @@ pub(crate) fn crd() -> Value {
         ],
         conversion: Conversion::None,
     };
-    crd.generate().expect("it has one storage version")
+    crd.generate().expect("the CRD has one storage version")
 }

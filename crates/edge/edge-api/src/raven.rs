@@ -22,7 +22,8 @@ pub const PUBLIC_KEY: &str = "publicKey";
 pub const TUNNEL_ELECTED_CONDITION: &str = "TunnelElected";
 /// A Gateway condition: it has an active proxy endpoint.
 pub const PROXY_ELECTED_CONDITION: &str = "ProxyElected";
-/// The reason of either condition when the elected agents' Leases have expired. Standbys then renew theirs at once.
+/// The reason of either condition when the elected agents' Leases have expired. Standby agents then renew their Leases
+/// immediately.
 pub const AGENT_DOWN_REASON: &str = "AgentDown";
 /// A Gateway condition: its subnets, addresses and keys are well formed, and no subnet overlaps another Gateway's.
 pub const VALID_CONDITION: &str = "Valid";
@@ -35,7 +36,7 @@ pub const GATEWAY_TYPE_LABEL: &str = "raven.openyurt.io/gateway-type";
 pub const ENDPOINT_NODE_LABEL: &str = "raven.openyurt.io/endpoints-name";
 /// On a Gateway: more CIDRs that are routed to its tunnel endpoint, separated by commas.
 pub const EXTRA_CIDRS_ANNOTATION: &str = "raven.openyurt.io/extra-allowed-source-cidrs";
-/// On a public Service: its address, where its status does not have the one that other regions connect to.
+/// On a public Service: the address that other regions connect to, if the Service's status does not have it.
 pub const EXTERNAL_IP_ANNOTATION: &str = "raven.openyurt.io/public-service-external-ip";
 
 /// The ConfigMap that enables the tunnel and the proxy.
@@ -56,7 +57,7 @@ pub const INTERNAL_SERVICE: &str = "x-raven-proxy-internal-svc";
 pub const DAEMON_SET: &str = "raven-agent-ds";
 /// The agents' ServiceAccount.
 pub const SERVICE_ACCOUNT: &str = "raven-agent-account";
-/// The namespace of the Leases in which the agents report their paths.
+/// The namespace of the Leases in which the agents report their network paths.
 pub const REPORT_NAMESPACE: &str = "raven-system";
 /// The suffix after the node name in the name of a report Lease.
 pub const REPORT_SUFFIX: &str = ".raven-report";

@@ -1,4 +1,4 @@
-//! An RBAC rule as a constant, so that a controller or a webhook declares what it uses beside its code.
+//! An RBAC rule as a constant, so that a controller or a webhook declares its permissions next to its code.
 
 use serde_json::{Value, json};
 

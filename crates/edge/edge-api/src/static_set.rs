@@ -96,7 +96,7 @@ pub(crate) fn crd() -> Value {
         }],
         conversion: Conversion::None,
     };
-    let mut crd = crd.generate().expect("it has one storage version");
+    let mut crd = crd.generate().expect("the CRD has one storage version");
     // Set afterwards: the generator treats every int-or-string as a quantity, which a percentage is not.
     let spec = &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
     spec["properties"]["upgradeStrategy"]["properties"]["maxUnavailable"]["x-kubernetes-int-or-string"] =

@@ -1,8 +1,8 @@
-//! Checks our CRDs against the schema facts recorded from OpenYurt's.
+//! Checks the CRDs against the facts files, which list the schema properties of OpenYurt's CRDs.
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "the facts are files, and written when a variable asks for it"
+    reason = "the tests read the facts files, and rewrite them if UPDATE_FACTS is set"
 )]
 
 use std::path::{Path, PathBuf};
@@ -15,11 +15,11 @@ fn facts_file(crd: &Value) -> PathBuf {
 }
 
 #[test]
-fn crds_hold_every_fact_of_openyurts() {
+fn crds_have_every_schema_property_of_the_openyurt_crds() {
     let crds = edge_api::crds();
     for crd in &crds {
-        let theirs = std::fs::read_to_string(facts_file(crd)).unwrap();
-        let missing = crd::facts::missing(&theirs, &crd::facts::derive(crd));
+        let openyurt_facts = std::fs::read_to_string(facts_file(crd)).unwrap();
+        let missing = crd::facts::missing(&openyurt_facts, &crd::facts::derive(crd));
         assert_eq!(missing, Vec::<String>::new(), "{}", meta::name(crd));
     }
 }
@@ -32,13 +32,13 @@ fn tables_are_current() {
     for crd in edge_api::crds() {
         let (plural, group) = meta::name(&crd).split_once('.').unwrap();
         let text = std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).unwrap();
-        let mut theirs = codec::yaml::parse(&text).unwrap().remove(0);
+        let mut openyurt_crd = codec::yaml::parse(&text).unwrap().remove(0);
         if plural == "platformadmins" {
             // No client can use the unserved versions, whose schemas embed whole Deployments.
-            let versions = theirs["spec"]["versions"].as_array_mut().unwrap();
+            let versions = openyurt_crd["spec"]["versions"].as_array_mut().unwrap();
             versions.retain(|version| version["served"] == true);
         }
-        let table = crd::facts::derive(&theirs);
+        let table = crd::facts::derive(&openyurt_crd);
         let path = facts_file(&crd);
         if std::env::var_os("UPDATE_FACTS").is_some() {
             std::fs::write(&path, &table).unwrap();
