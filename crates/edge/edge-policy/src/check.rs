@@ -21,7 +21,7 @@ pub const FOREIGN_CERTIFICATE: &str = "is not signed by the cluster CA";
 pub const CONDITION: &str = edge_api::keys::OFFLINE_READY_CONDITION;
 /// How long certificates must last on a node whose autonomy is unlimited, in seconds. A kubelet renews a one-year
 /// certificate at least 36 days before it expires.
-const UNLIMITED_HORIZON: i64 = 30 * 86_400;
+const UNLIMITED_AUTONOMY_LIFETIME: i64 = 30 * 86_400;
 /// The kubelet's default `nodeStatusMaxImages`. A list of this length may be truncated.
 const MAX_IMAGES: usize = 50;
 
@@ -41,7 +41,7 @@ pub struct Snapshot<'a> {
     pub storage_error: Option<String>,
     /// The serving certificate, if there is one.
     pub serving: Option<Validity>,
-    /// Whether the serving certificate is [`FOREIGN_CERTIFICATE`].
+    /// Whether the serving certificate is not signed by the cluster CA.
     pub is_serving_foreign: bool,
     /// The client certificate; `None` for another kind of credential.
     pub client: Option<Validity>,
@@ -100,7 +100,7 @@ type Findings = Vec<(Verdict, String)>;
 #[must_use]
 pub fn check(snapshot: &Snapshot<'_>) -> Report {
     let mut findings = Vec::new();
-    for (check, mut found, passed) in [
+    for (check, mut results, success_message) in [
         (
             "mirror",
             check_mirror(snapshot),
@@ -119,9 +119,13 @@ pub fn check(snapshot: &Snapshot<'_>) -> Report {
         ),
         ("autonomy", vec![check_autonomy(snapshot)], ""),
     ] {
-        found.extend(found.is_empty().then(|| (Verdict::Ok, passed.to_owned())));
-        found.dedup();
-        findings.extend(found.into_iter().map(|(verdict, message)| Finding {
+        results.extend(
+            results
+                .is_empty()
+                .then(|| (Verdict::Ok, success_message.to_owned())),
+        );
+        results.dedup();
+        findings.extend(results.into_iter().map(|(verdict, message)| Finding {
             check: check.to_owned(),
             verdict,
             message,
@@ -129,7 +133,7 @@ pub fn check(snapshot: &Snapshot<'_>) -> Report {
     }
     let verdict = findings
         .iter()
-        .map(|it| it.verdict)
+        .map(|finding| finding.verdict)
         .max()
         .unwrap_or(Verdict::Unknown);
     Report { verdict, findings }
@@ -159,15 +163,15 @@ fn check_mirror(snapshot: &Snapshot<'_>) -> Findings {
         ("list of pods", snapshot.pods.is_none()),
     ];
     let lists = lists.iter().filter(|(_, is_missing)| *is_missing);
-    let lists = lists.map(|(what, _)| format!("the {what} is not in the mirror"));
+    let lists = lists.map(|(item, _)| format!("the {item} is not in the mirror"));
     let missing = snapshot.missing.iter();
-    let missing = missing.map(|(pod, what)| format!("pod {pod} needs {what}, which is not in the mirror"));
+    let missing = missing.map(|(pod, item)| format!("pod {pod} needs {item}, which is not in the mirror"));
     let nonexistent = snapshot.nonexistent.iter();
-    let nonexistent = nonexistent.map(|(pod, what)| format!("pod {pod} needs {what}, which does not exist"));
+    let nonexistent = nonexistent.map(|(pod, item)| format!("pod {pod} needs {item}, which does not exist"));
     disk.chain(lists)
         .chain(missing)
         .chain(nonexistent)
-        .map(|it| (Verdict::Problem, it))
+        .map(|message| (Verdict::Problem, message))
         .collect()
 }
 
@@ -199,27 +203,27 @@ fn check_images(snapshot: &Snapshot<'_>) -> Findings {
             "the images cannot be checked without the Node and its pods".to_owned(),
         )];
     };
-    let listed = || items(&node["status"]["images"]);
-    let names = listed().flat_map(|image| items(&image["names"]));
-    let local: BTreeSet<String> = names.filter_map(Value::as_str).map(canonical_image).collect();
-    let is_whole = ![0, MAX_IMAGES].contains(&listed().count());
-    let mut found = Vec::new();
+    let node_images = || items(&node["status"]["images"]);
+    let names = node_images().flat_map(|image| items(&image["names"]));
+    let local_images: BTreeSet<String> = names.filter_map(Value::as_str).map(canonical_image).collect();
+    let is_list_complete = ![0, MAX_IMAGES].contains(&node_images().count());
+    let mut findings = Vec::new();
     for pod in snapshot.pods() {
         let (name, spec) = (pod_name(&pod), &pod["spec"]);
         let containers = items(&spec["initContainers"]).chain(items(&spec["containers"]));
-        let containers = containers.map(|it| (&it["image"], &it["imagePullPolicy"]));
-        let volumes =
-            items(&spec["volumes"]).map(|it| (&it["image"]["reference"], &it["image"]["pullPolicy"]));
+        let containers = containers.map(|container| (&container["image"], &container["imagePullPolicy"]));
+        let volumes = items(&spec["volumes"])
+            .map(|volume| (&volume["image"]["reference"], &volume["image"]["pullPolicy"]));
         for (image, policy) in containers.chain(volumes) {
             let Some(image) = image.as_str() else { continue };
             if policy == "Always" {
-                found.push((
+                findings.push((
                     Verdict::Problem,
                     format!("{name} pulls {image} with imagePullPolicy: Always"),
                 ));
             }
-            if !local.contains(&canonical_image(image)) {
-                found.push(if is_whole {
+            if !local_images.contains(&canonical_image(image)) {
+                findings.push(if is_list_complete {
                     (
                         Verdict::Problem,
                         format!("{name} needs the image {image}, which is not on the node"),
@@ -234,31 +238,31 @@ fn check_images(snapshot: &Snapshot<'_>) -> Findings {
             }
         }
     }
-    found
+    findings
 }
 
 fn check_certificates(snapshot: &Snapshot<'_>) -> Findings {
-    let horizon = snapshot.node.map(|node| match Autonomy::of(node) {
+    let required_lifetime = snapshot.node.map(|node| match Autonomy::of(node) {
         Autonomy::Off | Autonomy::NotEdge => (0, ""),
         Autonomy::Seconds(seconds) => (seconds, "before an outage of the autonomy duration would end"),
-        Autonomy::Unlimited | Autonomy::Invalid => (UNLIMITED_HORIZON, "in less than 30 days"),
+        Autonomy::Unlimited | Autonomy::Invalid => (UNLIMITED_AUTONOMY_LIFETIME, "in less than 30 days"),
     });
-    let judge = |validity: Validity| {
+    let check_validity = |validity: Validity| {
         let expires = format!("expires at {}", validity.not_after);
         let remaining = validity.not_after.as_second() - snapshot.now.as_second();
-        match (validity.check(snapshot.now), horizon) {
+        match (validity.check(snapshot.now), required_lifetime) {
             (Err(problem), _) => (Verdict::Problem, problem),
             (Ok(()), None) => (
                 Verdict::Unknown,
                 format!("{expires}, and the autonomy is unknown"),
             ),
-            (Ok(()), Some((needed, why))) if remaining < needed => {
-                (Verdict::Problem, format!("{expires}, {why}"))
+            (Ok(()), Some((needed, reason))) if remaining < needed => {
+                (Verdict::Problem, format!("{expires}, {reason}"))
             }
             (Ok(()), Some(_)) => (Verdict::Ok, expires),
         }
     };
-    let all = [
+    let certificates = [
         (
             "serving certificate",
             snapshot.serving,
@@ -273,25 +277,28 @@ fn check_certificates(snapshot: &Snapshot<'_>) -> Findings {
         ),
         ("cluster CA", snapshot.ca, Verdict::Unknown, "cannot be read"),
     ];
-    let found = all.into_iter().map(|(name, validity, verdict, absence)| {
-        let (verdict, text) = validity.map_or((verdict, absence.to_owned()), judge);
-        (verdict, format!("the {name} {text}"))
-    });
-    let foreign = snapshot.is_serving_foreign.then(|| {
+    let findings = certificates
+        .into_iter()
+        .map(|(name, validity, verdict, missing_message)| {
+            let (verdict, text) = validity.map_or((verdict, missing_message.to_owned()), check_validity);
+            (verdict, format!("the {name} {text}"))
+        });
+    let untrusted = snapshot.is_serving_foreign.then(|| {
         (
             Verdict::Problem,
             format!("the serving certificate {FOREIGN_CERTIFICATE}"),
         )
     });
     let pods = snapshot.pods().filter(|pod| {
-        let mut sources = items(&pod["spec"]["volumes"]).flat_map(|it| items(&it["projected"]["sources"]));
-        sources.any(|it| it["podCertificate"].is_object())
+        let mut sources =
+            items(&pod["spec"]["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
+        sources.any(|source| source["podCertificate"].is_object())
     });
     let pods = pods.map(|pod| {
         let cause = "has a podCertificate volume, whose signer must issue a new certificate after a reboot";
         (Verdict::Problem, format!("{} {cause}", pod_name(&pod)))
     });
-    found.chain(foreign).chain(pods).collect()
+    findings.chain(untrusted).chain(pods).collect()
 }
 
 fn check_clients(snapshot: &Snapshot<'_>) -> Findings {
@@ -310,10 +317,10 @@ fn check_clients(snapshot: &Snapshot<'_>) -> Findings {
             )];
         }
     };
-    let found = connections.iter().map(|connection| {
+    let findings = connections.iter().map(|connection| {
         let source = connection.source.to_string();
         let has_source = |pod: &Value| {
-            pod["spec"]["hostNetwork"] != true && items(&pod["status"]["podIPs"]).any(|it| it["ip"] == source)
+            pod["spec"]["hostNetwork"] != true && items(&pod["status"]["podIPs"]).any(|pod_ip| pod_ip["ip"] == source)
         };
         let pod = snapshot.pods().find(has_source).map(|pod| pod_name(&pod));
         let process = connection
@@ -327,14 +334,14 @@ fn check_clients(snapshot: &Snapshot<'_>) -> Findings {
             (
                 Verdict::Unknown,
                 format!(
-                    "{client_name} is connected to the Service kubernetes, perhaps past the proxy: restart it"
+                    "{client_name} is connected to the Service kubernetes, and may bypass the proxy: restart it"
                 ),
             )
         } else {
             (Verdict::Problem, format!("{client_name} bypasses the proxy"))
         }
     });
-    found.collect()
+    findings.collect()
 }
 
 fn check_autonomy(snapshot: &Snapshot<'_>) -> (Verdict, String) {
@@ -406,9 +413,12 @@ mod tests {
         };
         change(&mut snapshot);
         let report = check(&snapshot);
-        let faults = report.findings.iter().filter(|it| it.verdict != Verdict::Ok);
-        let text: String = faults
-            .map(|it| format!("{:?} {}: {}\n", it.verdict, it.check, it.message))
+        let failures = report
+            .findings
+            .iter()
+            .filter(|finding| finding.verdict != Verdict::Ok);
+        let text: String = failures
+            .map(|finding| format!("{:?} {}: {}\n", finding.verdict, finding.check, finding.message))
             .collect::<Vec<_>>()
             .concat();
         assert_eq!(report.verdict == Verdict::Ok, text.is_empty());
@@ -419,7 +429,7 @@ mod tests {
     #[test]
     fn checks_images_and_autonomy() {
         let duration = |value: Value| json!({"node": {"metadata": {"annotations": {AUTONOMY_DURATION_ANNOTATION: value}}}});
-        let listing =
+        let node_with_images =
             |count| json!({"node": {"status": {"images": vec![json!({"names": ["other"]}); count]}}});
         let always = json!([{"image": "web:1", "imagePullPolicy": "Always"}]);
         for (patch, expected) in [
@@ -440,9 +450,9 @@ mod tests {
                 json!({"pod": {"spec": {"volumes": [{"projected": {"sources": [{"podCertificate": {}}]}}]}}}),
                 "Problem certificates: pod shop/p has a podCertificate volume",
             ),
-            (listing(51), "Problem images"),
-            (listing(50), "Unknown images"),
-            (listing(0), "Unknown images"),
+            (node_with_images(51), "Problem images"),
+            (node_with_images(50), "Unknown images"),
+            (node_with_images(0), "Unknown images"),
             (
                 duration(Value::Null),
                 "Problem autonomy: the cloud would evict the pods: annotate",
@@ -460,10 +470,11 @@ mod tests {
                 "Problem certificates: the serving certificate expires at 1970-01-09T00:00:00Z, in less",
             ),
         ] {
-            let found = failed_findings(&patch, |_| {});
+            let findings = failed_findings(&patch, |_| {});
             assert!(
-                found.starts_with(expected) && found.lines().count() == usize::from(!expected.is_empty()),
-                "{patch}: {found}"
+                findings.starts_with(expected)
+                    && findings.lines().count() == usize::from(!expected.is_empty()),
+                "{patch}: {findings}"
             );
         }
         assert!(failed_findings(&duration("soon".into()), |_| {}).contains(r#""soon" is not a duration"#));
@@ -482,56 +493,72 @@ mod tests {
         type Case = (fn(&mut Snapshot<'_>), &'static str);
         let cases: [Case; 17] = [
             (
-                |it| it.is_serving_foreign = true,
+                |snapshot| snapshot.is_serving_foreign = true,
                 "Problem certificates: the serving certificate is not signed",
             ),
             (
-                |it| it.nonexistent.push(("shop/p".into(), "secrets shop/s".into())),
+                |snapshot| {
+                    snapshot
+                        .nonexistent
+                        .push(("shop/p".into(), "secrets shop/s".into()))
+                },
                 "Problem mirror: pod shop/p needs secrets shop/s, which does not exist",
             ),
             (
-                |it| it.missing.push(("shop/p".into(), "secrets shop/s".into())),
+                |snapshot| snapshot.missing.push(("shop/p".into(), "secrets shop/s".into())),
                 "Problem mirror: pod shop/p needs secrets shop/s",
             ),
             (
-                |it| it.storage_error = Some("disk full".into()),
+                |snapshot| snapshot.storage_error = Some("disk full".into()),
                 "Problem mirror: the mirror is not on disk: disk full",
             ),
             (
-                |it| it.pods = None,
+                |snapshot| snapshot.pods = None,
                 "Problem mirror: the list of pods is not in the mirror\nUnknown images",
             ),
-            (|it| it.node = None, "Unknown autonomy"),
-            (|it| it.node = None, "Unknown certificates"),
+            (|snapshot| snapshot.node = None, "Unknown autonomy"),
+            (|snapshot| snapshot.node = None, "Unknown certificates"),
             (
-                |it| it.serving = None,
+                |snapshot| snapshot.serving = None,
                 "Problem certificates: the serving certificate is missing",
             ),
-            (|it| it.client = None, "Unknown certificates: the client"),
             (
-                |it| it.client = Some(days(0)),
+                |snapshot| snapshot.client = None,
+                "Unknown certificates: the client",
+            ),
+            (
+                |snapshot| snapshot.client = Some(days(0)),
                 "Problem certificates: the client certificate expired at",
             ),
             (
-                |it| it.ca = Some(days(6)),
+                |snapshot| snapshot.ca = Some(days(6)),
                 "Problem certificates: the cluster CA expires",
             ),
-            (|it| it.now = Timestamp::MIN, "check the clock"),
-            (|it| it.has_kubelet = false, "Problem clients: no kubelet"),
-            (|it| it.connections = Err("why".into()), "Unknown clients"),
+            (|snapshot| snapshot.now = Timestamp::MIN, "check the clock"),
             (
-                |it| connect(it, 7, false),
+                |snapshot| snapshot.has_kubelet = false,
+                "Problem clients: no kubelet",
+            ),
+            (
+                |snapshot| snapshot.connections = Err("why".into()),
+                "Unknown clients",
+            ),
+            (
+                |snapshot| connect(snapshot, 7, false),
                 "Problem clients: pod shop/p bypasses the proxy",
             ),
             (
-                |it| connect(it, 1, false),
+                |snapshot| connect(snapshot, 1, false),
                 r#"Problem clients: the process "agent" bypasses the proxy"#,
             ),
-            (|it| connect(it, 7, true), "Unknown clients: pod shop/p"),
+            (
+                |snapshot| connect(snapshot, 7, true),
+                "Unknown clients: pod shop/p",
+            ),
         ];
         for (change, expected) in cases {
-            let found = failed_findings(&json!({}), change);
-            assert!(found.contains(expected), "{expected}: {found}");
+            let findings = failed_findings(&json!({}), change);
+            assert!(findings.contains(expected), "{expected}: {findings}");
         }
     }
 

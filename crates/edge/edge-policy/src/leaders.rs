@@ -1,4 +1,4 @@
-//! The pool's members, leaders and pool-scope resources, as the ConfigMap `leader-hub-<pool>` states them.
+//! The pool's members, leaders and pool-scope resources, parsed from the ConfigMap `leader-hub-<pool>`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use serde_json::Value;
 /// The address of each node of a pool.
 pub type Members = BTreeMap<String, IpAddr>;
 
-/// The members in the ConfigMap's `data`. Yurt-Manager lists none.
+/// Parses the members from the ConfigMap's `data`. A ConfigMap written by OpenYurt's Yurt-Manager has none.
 #[must_use]
 pub fn members(data: &Value) -> Members {
     parse_nodes(&data["members"]).collect()

@@ -15,15 +15,16 @@ use crate::filter::{Pods, Reported, is_endpoint_address};
 pub const REPORT_PERIOD: Duration = Duration::from_secs(2);
 /// The time after which a report expires, and a peer without reports or responses becomes [`PeerState::Silent`].
 pub const PEER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long reports still apply once the cloud has all pod statuses: it has to rewrite the EndpointSlices, and their
-/// streams have to resume.
+/// How long reports still apply after the cloud has received all pod statuses. The cloud needs this time to rewrite
+/// the EndpointSlices, and the proxies to resume their watches.
 pub const GRACE: Duration = Duration::from_secs(30);
 
 /// The pod report that one proxy sends to another. An empty report only establishes contact.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// The cloud's endpoints may be out of date for the sender, so it requests reports in return.
+    /// Whether the sender is offline or has not caught up with the cloud yet. The cloud's endpoints may then be out of
+    /// date for the sender, so it requests reports in return.
     pub detached: bool,
     /// All the sender's pods, if known.
     pub pods: Option<Pods>,
@@ -34,7 +35,7 @@ pub enum ReportError {
     /// The sender is not a peer.
     #[error("node {0:?} is not another member of this node's pool")]
     NotAPeer(String),
-    /// A pod has an address that no endpoint may have.
+    /// A pod has an address that is not valid for an endpoint.
     #[error("pods[{0:?}].ips: {1} is an unspecified, loopback, link-local or multicast address")]
     Address(String, IpAddr),
 }
@@ -68,7 +69,7 @@ struct Peer {
     /// When the peer last sent a report or a response.
     last_seen: Option<Duration>,
     /// When the peer last sent a report.
-    reported: Duration,
+    last_report: Duration,
     detached: bool,
     pods: Option<Arc<Pods>>,
 }
@@ -80,7 +81,7 @@ pub struct Peers {
     /// When this node went offline or began queueing pod statuses. Cleared [`GRACE`] after it is back in sync.
     detached: Option<Duration>,
     /// When this node came back in sync: online, with no queued pod statuses.
-    synced: Option<Duration>,
+    synced_since: Option<Duration>,
 }
 
 impl Peers {
@@ -97,12 +98,12 @@ impl Peers {
     /// Records that this node is offline, or has pod statuses that the cloud has not received.
     pub fn detach(&mut self, now: Duration) {
         self.detached.get_or_insert(now);
-        self.synced = None;
+        self.synced_since = None;
     }
 
     /// Records that this node is online, and the cloud has all its pod statuses.
     pub fn attach(&mut self, now: Duration) {
-        if now >= *self.synced.get_or_insert(now) + GRACE {
+        if now >= *self.synced_since.get_or_insert(now) + GRACE {
             self.detached = None;
         }
     }
@@ -128,7 +129,7 @@ impl Peers {
         }
         *peer = Peer {
             last_seen: Some(now),
-            reported: now,
+            last_report: now,
             detached: report.detached,
             pods: report.pods.map(Arc::new),
         };
@@ -140,14 +141,14 @@ impl Peers {
         self.detached.is_some()
     }
 
-    /// Whether this node has to send reports: it or a peer is detached.
+    /// Whether this node has to send reports, because it or a peer may have out-of-date endpoints.
     pub fn is_reporting(&self, now: Duration) -> bool {
-        let needs_reports = |peer: &Peer| peer.detached && now < peer.reported + PEER_TIMEOUT;
+        let needs_reports = |peer: &Peer| peer.detached && now < peer.last_report + PEER_TIMEOUT;
         self.is_detached() || self.peers.values().any(needs_reports)
     }
 
     fn state(&self, peer: &Peer, now: Duration) -> PeerState {
-        let is_current = peer.pods.is_some() && now < peer.reported + PEER_TIMEOUT;
+        let is_current = peer.pods.is_some() && now < peer.last_report + PEER_TIMEOUT;
         match (peer.last_seen, self.detached) {
             _ if is_current && (peer.detached || self.is_detached()) => PeerState::Reporting,
             (Some(last_seen), Some(since)) if now >= last_seen.max(since) + PEER_TIMEOUT => PeerState::Silent,
@@ -159,7 +160,7 @@ impl Peers {
     pub fn states(&self, now: Duration) -> impl Iterator<Item = (&String, PeerState)> {
         self.peers
             .iter()
-            .map(move |(name, it)| (name, self.state(it, now)))
+            .map(move |(name, peer)| (name, self.state(peer, now)))
     }
 
     /// The reports that override the cloud's endpoints. A silent peer has no pods.
@@ -171,7 +172,7 @@ impl Peers {
         };
         let peers = self.peers.iter();
         peers
-            .filter_map(|(name, it)| Some((name.clone(), pods(it)?)))
+            .filter_map(|(name, peer)| Some((name.clone(), pods(peer)?)))
             .collect()
     }
 }

@@ -40,8 +40,8 @@ impl Kind {
     }
 
     /// Whether a pod cannot start unless the kubelet can read this kind. The node authorizer denies the other kinds
-    /// where the kubelet does not read them: a driver that attaches nothing, a Kubernetes without service account
-    /// tokens for image pulls.
+    /// when the kubelet does not need them: VolumeAttachments if the CSI driver does not attach volumes, and
+    /// ServiceAccounts if Kubernetes does not use service account tokens for image pulls.
     #[must_use]
     pub fn is_required(self) -> bool {
         !matches!(self, Self::VolumeAttachment | Self::ServiceAccount)
@@ -101,7 +101,7 @@ const IN_POD: [(Kind, &str); 12] = [
     (Kind::ServiceAccount, "spec.serviceAccountName"),
 ];
 
-/// The Secrets of a PersistentVolume's source that the kubelet reads; a CSI controller's are not among them.
+/// The Secrets of a PersistentVolume's source that the kubelet reads. The CSI controller's Secrets are excluded.
 const VOLUME_SECRETS: [&str; 4] = [
     "secretRef",
     "nodePublishSecretRef",
@@ -121,48 +121,48 @@ pub fn of_pod(
         text(&pod["metadata"]["namespace"]),
         text(&pod["metadata"]["name"]),
     );
-    let mut found = ReferenceSet::default();
+    let mut references = ReferenceSet::default();
     for (kind, path) in IN_POD {
-        found.add_all(kind, namespace, pod, path);
+        references.add_all(kind, namespace, pod, path);
     }
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for (kind, path) in IN_CONTAINER {
-            found.add_all(kind, namespace, &pod["spec"][list], &format!("*.{path}"));
+            references.add_all(kind, namespace, &pod["spec"][list], &format!("*.{path}"));
         }
     }
-    found.add_all(Kind::RuntimeClass, "", pod, "spec.runtimeClassName");
-    found.add_all(Kind::CsiDriver, "", pod, "spec.volumes.*.csi.driver");
+    references.add_all(Kind::RuntimeClass, "", pod, "spec.runtimeClassName");
+    references.add_all(Kind::CsiDriver, "", pod, "spec.volumes.*.csi.driver");
     for volume in select(pod, "spec.volumes.*") {
         if volume["ephemeral"].is_object() {
             let claim = format!("{name}-{}", text(&volume["name"]));
-            found.add(Kind::PersistentVolumeClaim, namespace, &claim);
+            references.add(Kind::PersistentVolumeClaim, namespace, &claim);
         }
     }
-    let objects = |found: &ReferenceSet, kind| -> Vec<Value> {
-        let references = found.0.iter().filter(|it| it.kind == kind);
-        references.filter_map(&stored).collect()
+    let objects = |references: &ReferenceSet, kind| -> Vec<Value> {
+        let matching = references.0.iter().filter(|reference| reference.kind == kind);
+        matching.filter_map(&stored).collect()
     };
-    for claim in objects(&found, Kind::PersistentVolumeClaim) {
-        found.add_all(Kind::PersistentVolume, "", &claim, "spec.volumeName");
+    for claim in objects(&references, Kind::PersistentVolumeClaim) {
+        references.add_all(Kind::PersistentVolume, "", &claim, "spec.volumeName");
     }
-    for volume in objects(&found, Kind::PersistentVolume) {
+    for volume in objects(&references, Kind::PersistentVolume) {
         for source in select(&volume, "spec.*") {
             for secret in VOLUME_SECRETS.map(|field| &source[field]) {
                 let namespace = secret["namespace"].as_str().unwrap_or(namespace);
-                found.add(Kind::Secret, namespace, text(&secret["name"]));
+                references.add(Kind::Secret, namespace, text(&secret["name"]));
             }
             let namespace = source["secretNamespace"].as_str().unwrap_or(namespace);
-            found.add(Kind::Secret, namespace, text(&source["secretName"]));
+            references.add(Kind::Secret, namespace, text(&source["secretName"]));
         }
         if let Some(csi) = volume["spec"].get("csi") {
-            found.add(Kind::CsiDriver, "", text(&csi["driver"]));
+            references.add(Kind::CsiDriver, "", text(&csi["driver"]));
             // The name that the attach-detach controller gives the VolumeAttachment.
             let parts = [&csi["volumeHandle"], &csi["driver"], &pod["spec"]["nodeName"]];
             let hash = sha256(&parts.map(text).concat());
-            found.add(Kind::VolumeAttachment, "", &format!("csi-{hash}"));
+            references.add(Kind::VolumeAttachment, "", &format!("csi-{hash}"));
         }
     }
-    found.0
+    references.0
 }
 
 /// Returns the required objects and keys of a pod that do not exist in the cloud.
@@ -176,7 +176,7 @@ pub fn nonexistent(pod: &Value, stored: impl Fn(&Reference) -> Option<Value>) ->
     let in_volumes = IN_POD
         .iter()
         .filter(|(_, path)| path.starts_with("spec.volumes."));
-    let mut found = BTreeSet::new();
+    let mut absent_items = BTreeSet::new();
     for (kind, path) in in_containers.chain(in_volumes.map(|(kind, path)| (*kind, (*path).to_owned()))) {
         let (path, field) = path.rsplit_once('.').unwrap_or_default();
         for source in select(pod, path) {
@@ -188,21 +188,21 @@ pub fn nonexistent(pod: &Value, stored: impl Fn(&Reference) -> Option<Value>) ->
             let is_required = source["optional"] != true && !reference.name.is_empty();
             match is_required.then(|| stored(&reference)).flatten() {
                 None => {}
-                Some(Value::Null) => found.extend([reference.to_string()]),
+                Some(Value::Null) => absent_items.extend([reference.to_string()]),
                 Some(object) => {
                     let keys = [select(source, "key"), select(source, "items.*.key")].concat();
-                    let has = |key: &&str| {
+                    let has_key = |key: &&str| {
                         ["data", "binaryData"]
                             .iter()
-                            .any(|it| object[it].get(key).is_some())
+                            .any(|data_field| object[data_field].get(key).is_some())
                     };
-                    let absent = keys.into_iter().map(text).filter(|key| !has(key));
-                    found.extend(absent.map(|key| format!("the key {key:?} of {reference}")));
+                    let absent = keys.into_iter().map(text).filter(|key| !has_key(key));
+                    absent_items.extend(absent.map(|key| format!("the key {key:?} of {reference}")));
                 }
             }
         }
     }
-    found
+    absent_items
 }
 
 #[derive(Default)]
@@ -245,14 +245,14 @@ mod tests {
 
     use super::*;
 
-    /// The references of a pod `ns/p` on the node `n`, given the spec of each stored object by name.
+    /// Asserts the references of a pod `ns/p` on the node `n`, given the spec of each stored object by name.
     fn check(mut pod: Value, specs: &Value, expected: &str) {
         pod["metadata"] = json!({"namespace": "ns", "name": "p"});
         pod["spec"]["nodeName"] = "n".into();
-        let stored = |it: &Reference| Some(json!({"spec": specs.get(&it.name)?}));
-        let found = of_pod(&pod, stored, |text| format!("({text})"));
-        let found: Vec<_> = found.iter().map(Reference::to_string).collect();
-        assert_eq!(found.join(", "), expected, "{pod}");
+        let stored = |reference: &Reference| Some(json!({"spec": specs.get(&reference.name)?}));
+        let references = of_pod(&pod, stored, |text| format!("({text})"));
+        let references: Vec<_> = references.iter().map(Reference::to_string).collect();
+        assert_eq!(references.join(", "), expected, "{pod}");
     }
 
     #[test]
@@ -364,8 +364,8 @@ mod tests {
             ),
         ] {
             let pod = json!({"metadata": {"namespace": "ns"}, "spec": spec});
-            let found = nonexistent(&pod, |it| objects.get(&it.name).cloned());
-            assert_eq!(Vec::from_iter(found).join(", "), expected, "{pod}");
+            let absent_items = nonexistent(&pod, |reference| objects.get(&reference.name).cloned());
+            assert_eq!(Vec::from_iter(absent_items).join(", "), expected, "{pod}");
         }
     }
 

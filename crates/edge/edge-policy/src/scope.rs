@@ -27,8 +27,8 @@ impl Scope {
     /// Whether everything that `other` selects is certain to be selected by this scope.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        fn is_subset<T: PartialEq>(terms: &[T], of: &[T]) -> bool {
-            terms.iter().all(|term| of.contains(term))
+        fn is_subset<T: PartialEq>(terms: &[T], superset: &[T]) -> bool {
+            terms.iter().all(|term| superset.contains(term))
         }
         (self.namespace.is_empty() || self.namespace == other.namespace)
             && is_subset(self.fields.requirements(), other.fields.requirements())
@@ -38,9 +38,9 @@ impl Scope {
     /// Whether [`Self::matches`] reads every field of the selector as kube-apiserver does for this resource.
     #[must_use]
     pub fn is_evaluable(&self, group: &str, resource: &str) -> bool {
-        let known = selectable_fields(group, resource);
+        let supported_fields = selectable_fields(group, resource);
         let mut paths = self.fields.requirements().iter().map(|term| term.path.as_str());
-        paths.all(|path| is_name_or_namespace(path) || known.contains(&path))
+        paths.all(|path| is_name_or_namespace(path) || supported_fields.contains(&path))
     }
 
     /// Whether an object is selected. Its JSON is parsed only if the selectors need more than its name.
@@ -81,20 +81,20 @@ impl Scope {
 /// The part of an object's JSON that [`Scope::matches`] reads for a selector that is [evaluable](Scope::is_evaluable).
 #[must_use]
 pub fn selectable(group: &str, resource: &str, json: &[u8]) -> Box<[u8]> {
-    let (object, mut kept) = (Fields::from_json(json).unwrap_or_default(), json!({}));
+    let (object, mut subset) = (Fields::from_json(json).unwrap_or_default(), json!({}));
     for path in ["metadata.labels"]
         .iter()
         .chain(selectable_fields(group, resource))
     {
         match path.split_once('.') {
-            None => kept[path] = object.parse(path).unwrap_or_default(),
+            None => subset[path] = object.parse(path).unwrap_or_default(),
             Some((outer, inner)) => {
                 let value = Fields::from_json(object.text(outer)).and_then(|fields| fields.parse(inner));
-                kept[outer][inner] = value.unwrap_or_default();
+                subset[outer][inner] = value.unwrap_or_default();
             }
         }
     }
-    kept.to_string().into_bytes().into()
+    subset.to_string().into_bytes().into()
 }
 
 /// Returns the field selectors that kube-apiserver supports for a resource, besides name and namespace.

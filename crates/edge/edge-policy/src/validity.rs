@@ -34,16 +34,16 @@ impl Validity {
     /// would not cover the autonomy duration, but not in the first tenth. `random` adds jitter.
     pub fn renewal(self, autonomy: Autonomy, random: u64) -> i64 {
         let (start, end) = (self.not_before.as_second(), self.not_after.as_second());
-        let share = 700 + i64::from(random as u16 % 200);
-        let usual = start + (end - start) * share / 1_000;
+        let per_mille = 700 + i64::from(random as u16 % 200);
+        let default_renewal = start + (end - start) * per_mille / 1_000;
         let issued = start + BACKDATE;
-        let step = (end - issued) * share / 7_000;
-        let needed = match autonomy {
-            Autonomy::Off | Autonomy::NotEdge => return usual,
-            Autonomy::Seconds(seconds) => (end - step).saturating_sub(seconds),
+        let margin = (end - issued) * per_mille / 7_000;
+        let autonomy_renewal = match autonomy {
+            Autonomy::Off | Autonomy::NotEdge => return default_renewal,
+            Autonomy::Seconds(seconds) => (end - margin).saturating_sub(seconds),
             Autonomy::Unlimited | Autonomy::Invalid => issued,
         };
-        usual.min(needed.max(issued + step))
+        default_renewal.min(autonomy_renewal.max(issued + margin))
     }
 }
 

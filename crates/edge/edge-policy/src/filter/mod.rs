@@ -24,10 +24,10 @@ use rules::Effect;
 pub use selection::Selection;
 pub use topology::{Topology, service_of};
 
-/// One filter. They run in this order.
+/// A response filter. Filters run in declaration order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Filter {
-    /// Keeps a Service's endpoints on this node or in its pool, and follows the pool's pods through an outage.
+    /// Keeps a Service's endpoints on this node or in its pool, and updates them from pod reports in an outage.
     ServiceTopology,
     /// Points the `kubernetes` Service at the proxy.
     MasterService,
@@ -72,7 +72,7 @@ impl Filter {
     }
 }
 
-/// A name that no filter has.
+/// The error for an unknown filter name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown filter {0:?}; the filters are {names}", names = Filter::ALL.map(Filter::name).join(", "))]
 pub struct UnknownFilter(pub String);
@@ -202,18 +202,18 @@ impl FilterSet {
                 Outcome::Unchanged | Outcome::Hidden => None,
             };
         };
-        let mut kept = Vec::new();
+        let mut visible_items = Vec::new();
         let mut changed = false;
         for item in raw::items(items).ok()? {
             let outcome = apply(item.as_bytes());
             changed |= outcome != Outcome::Unchanged;
             match outcome {
-                Outcome::Unchanged => kept.push(Cow::Borrowed(item)),
-                Outcome::Changed(json) => kept.push(Cow::Owned(String::from_utf8(json).ok()?)),
+                Outcome::Unchanged => visible_items.push(Cow::Borrowed(item)),
+                Outcome::Changed(json) => visible_items.push(Cow::Owned(String::from_utf8(json).ok()?)),
                 Outcome::Hidden => {}
             }
         }
-        let items = format!("[{}]", changed.then_some(kept)?.join(","));
+        let items = format!("[{}]", changed.then_some(visible_items)?.join(","));
         let mut fields = fields;
         fields.0.insert("items".into(), &items);
         Some(fields.to_json().into_bytes())
@@ -226,7 +226,7 @@ impl FromIterator<Filter> for FilterSet {
     }
 }
 
-/// The few fields by which filters recognize an object. Reading them allocates nothing for the rest.
+/// The few fields by which filters recognize an object. The other fields are skipped without allocating.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Head {

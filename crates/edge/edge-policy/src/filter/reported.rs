@@ -26,14 +26,16 @@ pub struct PodState {
 }
 
 impl PodState {
-    /// Reads a Pod. The condition `Ready` is not used: the cloud sets it to `False` when it loses the node.
+    /// Reads a Pod. The condition `Ready` is not used: the cloud sets it to `False` when the node becomes unreachable.
     pub fn of(pod: &Value) -> Self {
         let status = &pod["status"];
         let has_ended = matches!(status["phase"].as_str(), Some("Succeeded" | "Failed"));
-        let ips = items(&status["podIPs"]).filter_map(|it| it["ip"].as_str()?.parse().ok());
+        let ips = items(&status["podIPs"]).filter_map(|pod_ip| pod_ip["ip"].as_str()?.parse().ok());
         let gates = items(&pod["spec"]["readinessGates"]).filter_map(|gate| gate["conditionType"].as_str());
-        let is_condition_true =
-            |name| items(&status["conditions"]).any(|it| it["type"] == name && it["status"] == "True");
+        let is_condition_true = |name| {
+            items(&status["conditions"])
+                .any(|condition| condition["type"] == name && condition["status"] == "True")
+        };
         Self {
             ips: ips.filter(|_| !has_ended).collect(),
             ready: gates.chain(["ContainersReady"]).all(is_condition_true),

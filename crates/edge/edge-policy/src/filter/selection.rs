@@ -15,7 +15,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// The defaults without the `disabled` filters.
+    /// Creates the default selection, without the `disabled` filters.
     pub fn new(disabled: FilterSet) -> Self {
         Self {
             disabled,
@@ -82,7 +82,7 @@ fn default_components(filter: Filter) -> &'static [&'static str] {
 
 fn handles(filter: Filter, verb: &str, group: &str, resource: &str) -> bool {
     const SLICES: (&str, &str) = ("discovery.k8s.io", "endpointslices");
-    let (resources, more_verbs): (&[_], &[&str]) = match filter {
+    let (resources, extra_verbs): (&[_], &[&str]) = match filter {
         Filter::ServiceTopology => (&[SLICES, ("", "endpoints")], &[]),
         Filter::MasterService | Filter::DiscardCloudService | Filter::NodePortIsolation => {
             (&[("", "services")], &[])
@@ -91,5 +91,6 @@ fn handles(filter: Filter, verb: &str, group: &str, resource: &str) -> bool {
         Filter::ForwardKubeSvcTraffic => (&[SLICES], &[]),
         Filter::ServiceEnvUpdater => (&[("", "pods")], &["get", "patch"]),
     };
-    resources.contains(&(group, resource)) && (matches!(verb, "list" | "watch") || more_verbs.contains(&verb))
+    resources.contains(&(group, resource))
+        && (matches!(verb, "list" | "watch") || extra_verbs.contains(&verb))
 }

@@ -205,7 +205,7 @@ fn cloud_services_are_hidden() {
 
 #[test]
 fn node_ports_are_open_in_the_listed_pools() {
-    for (kind, rule, pool, kept) in [
+    for (kind, rule, pool, is_visible) in [
         ("NodePort", "-foo", "foo", false),
         ("NodePort", "foo", "bar", false),
         ("LoadBalancer", "foo", "bar", false),
@@ -223,8 +223,8 @@ fn node_ports_are_open_in_the_listed_pools() {
     ] {
         let service = service("default", "a", kind, json!({"nodeport.openyurt.io/listen": rule}));
         let filtered = filtered_object(&[NodePortIsolation], &node(pool), &Topology::default(), &service);
-        assert_eq!(filtered == service, kept, "{kind} {rule:?} in {pool:?}");
-        assert_eq!(filtered.is_null(), !kept);
+        assert_eq!(filtered == service, is_visible, "{kind} {rule:?} in {pool:?}");
+        assert_eq!(filtered.is_null(), !is_visible);
     }
     let plain = service("default", "a", "NodePort", json!(null));
     assert_eq!(filtered_object_with(NodePortIsolation, &plain), plain);
@@ -355,11 +355,11 @@ fn endpoints_stay_on_the_node_or_in_the_pool() {
         ("openyurt.io/nodepool", "a", vec![], ALL),
         ("something/else", "a", pool(&["node1"]), ALL),
     ];
-    for (key, pool_name, pool, kept) in cases {
+    for (key, pool_name, pool, expected_indexes) in cases {
         let topology = topology(key, &pool);
         let filtered = endpoint_objects(ALL)
             .map(|object| filtered_object(&[ServiceTopology], &node(pool_name), &topology, &object));
-        assert_eq!(filtered, endpoint_objects(kept), "{key} {pool:?}");
+        assert_eq!(filtered, endpoint_objects(expected_indexes), "{key} {pool:?}");
     }
 }
 
@@ -409,7 +409,8 @@ fn topology_reports_the_changes_that_alter_endpoints() {
 
 #[test]
 fn endpoints_use_the_report_of_their_own_node() {
-    // The endpoint is the pod `u` on the node `n`. `+` is ready, `s` only serving, `p` only published, `-` none of them.
+    // The endpoint is the pod `u` on the node `n`. Its state is `+` (ready and serving), `s` (serving but not ready),
+    // `p` (ready only through `publishNotReadyAddresses`) or `-` (neither ready nor serving).
     for (stored, node_name, pod, flag, expected) in [
         ("10.0.0.1 +", "n", "u ready 10.0.0.1", "", "10.0.0.1 +"),
         ("10.0.0.1 +", "n", "u ready fd00::2 10.0.0.2", "", "10.0.0.2 +"),
@@ -477,7 +478,7 @@ fn endpoints_use_the_report_of_their_own_node() {
         let filtered = Vec::from_iter(
             objects(stored)
                 .iter()
-                .map(|it| filtered_object(&[ServiceTopology], &node("a"), &topology, it)),
+                .map(|object| filtered_object(&[ServiceTopology], &node("a"), &topology, object)),
         );
         assert_eq!(filtered, objects(expected), "{stored}, {node_name}: {pod} {flag}");
     }
@@ -547,14 +548,14 @@ fn hidden_objects_are_removed_from_lists_but_not_from_gets() {
 /// Replaces each value of each object by each wrong type in turn.
 #[test]
 fn malformed_objects_never_cause_a_panic_or_invalid_json() {
-    fn collect_pointers(value: &Value, at: String, found: &mut Vec<String>) {
+    fn collect_pointers(value: &Value, pointer: String, pointers: &mut Vec<String>) {
         for (key, child) in value.as_object().into_iter().flatten() {
-            collect_pointers(child, format!("{at}/{}", key.replace('/', "~1")), found);
+            collect_pointers(child, format!("{pointer}/{}", key.replace('/', "~1")), pointers);
         }
         for (index, child) in value.as_array().into_iter().flatten().enumerate() {
-            collect_pointers(child, format!("{at}/{index}"), found);
+            collect_pointers(child, format!("{pointer}/{index}"), pointers);
         }
-        found.push(at);
+        pointers.push(pointer);
     }
     let mut topology = topology("kubernetes.io/hostname", &[]);
     topology.reported.insert("node1".into(), Default::default());

@@ -27,7 +27,7 @@ pub struct Topology {
     /// The pool's nodes; `None` while the pool is unknown, which leaves endpoints as they are.
     pool_nodes: Option<BTreeSet<String>>,
     /// The Services with `publishNotReadyAddresses`, by namespace and name.
-    publishing: BTreeSet<(String, String)>,
+    publishing_not_ready: BTreeSet<(String, String)>,
     /// The nodes' pod reports, which apply while the cloud's endpoints may be out of date.
     pub reported: Reported,
     /// The nodes for which a resuming client may have missed a report. Set only in that client's copy.
@@ -46,9 +46,9 @@ impl Topology {
         });
         let key = (namespace.to_owned(), name.to_owned());
         let changed = if json.is_some_and(publishes_not_ready) {
-            self.publishing.insert(key)
+            self.publishing_not_ready.insert(key)
         } else {
-            self.publishing.remove(&key)
+            self.publishing_not_ready.remove(&key)
         };
         if scope == self.scope(namespace, name) {
             return changed;
@@ -115,7 +115,11 @@ impl Topology {
         let service = (head.metadata.namespace.clone(), service_name(&head).to_owned());
         self.restrict(node, &head, object)
             | (!self.reported.is_empty()
-                && reported::apply(&self.reported, self.publishing.contains(&service), object))
+                && reported::apply(
+                    &self.reported,
+                    self.publishing_not_ready.contains(&service),
+                    object,
+                ))
     }
 
     /// Removes the endpoints that are out of scope or on no known node. Returns whether there were any.
