@@ -151,7 +151,7 @@ pub(crate) fn put_commit(out: &mut Vec<u8>, commit: &Commit) {
         used,
     } = cursor;
     put_string(out, resource_version);
-    let integrity = INTEGRITIES.iter().position(|known| known == integrity);
+    let integrity = INTEGRITIES.iter().position(|variant| variant == integrity);
     put_number(out, integrity.expect("every variant is listed") as u64);
     for time in [updated, used] {
         put_number(out, time.as_second().cast_unsigned());

@@ -2,9 +2,10 @@
 //!
 //! A [`Mirror`] holds three things: *streams* (the objects of one list-and-watch, with the resourceVersion to resume
 //! from), *records* (small values by key, such as discovery documents and access decisions) and the *queue* of writes
-//! made offline. Objects stay the bytes that the cloud sent. It is independent of HTTP, clients or watchers.
+//! made offline. Objects are stored as the bytes that the cloud sent. The crate knows nothing of HTTP, clients or
+//! watchers.
 //!
-//! Everything is served from memory. A writer appends what changed to a log, so a slow, full or broken disk delays
+//! Everything is served from memory. A writer appends the changes to a log, so a slow, full or broken disk delays
 //! no caller; [`Mirror::sync`] waits for it where durability matters.
 //!
 //! # On disk (format 1)

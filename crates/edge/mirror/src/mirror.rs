@@ -1,4 +1,4 @@
-//! The public handle: the state behind a lock, and the writer beside it.
+//! [`Mirror`], the public handle to the in-memory state and the log writer.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -79,12 +79,12 @@ pub struct Stats {
 impl Mirror {
     /// Opens the mirror in a directory, which it locks. The directory and the key file are created if needed.
     pub fn open_directory(directory: &Path, key_file: &Path, env: &Env) -> Result<Self, OpenError> {
-        let at = |path: &Path, source| OpenError::Path {
+        let path_error = |path: &Path, source| OpenError::Path {
             path: path.to_owned(),
             source,
         };
-        let disk = SystemDisk::open(directory).map_err(|error| at(directory, error))?;
-        let secret = key_file::read_or_create(key_file, env).map_err(|error| at(key_file, error))?;
+        let disk = SystemDisk::open(directory).map_err(|error| path_error(directory, error))?;
+        let secret = key_file::read_or_create(key_file, env).map_err(|error| path_error(key_file, error))?;
         let mirror = Self::open(Arc::new(disk), &secret, env)?;
         if let Some(writer) = &mirror.0.writer {
             writer.locked().files = Some(Files {
@@ -197,7 +197,7 @@ impl Mirror {
             (None, Some(error)) => {
                 tracing::error!(%error, "cannot write the mirror; changes are kept in memory")
             }
-            (Some(_), None) => tracing::info!("the mirror is written again"),
+            (Some(_), None) => tracing::info!("writes to the mirror succeed again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
         *written = (writer.log_bytes(), error);
@@ -225,8 +225,8 @@ impl Mirror {
         tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
-    /// Imports what YurtHub cached with the node's identity, as one [`Integrity::Imported`] stream per resource.
-    /// Returns `None` unless this mirror has never been written. YurtHub's files are left as they are.
+    /// Imports the objects that YurtHub cached with the node's identity, as one [`Integrity::Imported`] stream per
+    /// resource. Returns `None` unless this mirror has never been written. YurtHub's files are left as they are.
     ///
     /// # Errors
     /// If a directory cannot be listed. Unreadable files are skipped and counted.
@@ -251,11 +251,11 @@ impl Mirror {
     }
 
     /// The clock of [`StreamInfo::used`], in whole minutes. It resumes from the last stored use and advances only while
-    /// the mirror is open, so no step of the wall clock makes a stream old.
+    /// the mirror is open, so a jump of the wall clock does not age a stream.
     pub fn running_time(&self) -> Timestamp {
-        let (opened, then) = self.0.opened;
+        let (opened, time_at_open) = self.0.opened;
         let elapsed = Duration::from_mins(opened.elapsed().as_secs() / 60);
-        then.checked_add(elapsed).unwrap_or(then)
+        time_at_open.checked_add(elapsed).unwrap_or(time_at_open)
     }
 
     fn cursor(&self, resource_version: &str, integrity: Integrity) -> Cursor {

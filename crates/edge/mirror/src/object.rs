@@ -61,12 +61,12 @@ impl Object {
             #[serde(borrow, default)]
             resource_version: Cow<'a, str>,
         }
-        let Head { metadata: m } = serde_json::from_slice(bytes)?;
+        let Head { metadata } = serde_json::from_slice(bytes)?;
         Ok(Self::new(
-            &m.namespace,
-            &m.name,
-            &m.uid,
-            &m.resource_version,
+            &metadata.namespace,
+            &metadata.name,
+            &metadata.uid,
+            &metadata.resource_version,
             bytes,
         ))
     }

@@ -58,7 +58,7 @@ pub(crate) struct Table {
 pub(crate) struct Update {
     pub(crate) table: TableId,
     pub(crate) cursor: Cursor,
-    /// Whether `entries` is the whole table instead of what changed in it.
+    /// Whether `entries` is the whole table instead of only the changed entries.
     pub(crate) whole: bool,
     pub(crate) entries: Vec<(Key, Option<Arc<Object>>)>,
 }
@@ -156,7 +156,7 @@ impl Table {
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
     /// The stored versions, by the hash of UID and resourceVersion. A collision only costs a second copy.
-    known: HashMap<u64, Weak<Object>>,
+    by_hash: HashMap<u64, Weak<Object>>,
     prune_at: usize,
     last_serial: u64,
 }
@@ -171,20 +171,20 @@ impl Versions {
     /// Returns the shared copy of an object. The bytes are compared too, because they differ between API versions.
     pub(crate) fn intern(&mut self, object: Object) -> Arc<Object> {
         let hash = self
-            .known
+            .by_hash
             .hasher()
             .hash_one((&object.uid, &object.resource_version));
-        if let Some(known) = self.known.get(&hash).and_then(Weak::upgrade)
-            && *known == object
+        if let Some(existing) = self.by_hash.get(&hash).and_then(Weak::upgrade)
+            && *existing == object
         {
-            return known;
+            return existing;
         }
-        if self.known.len() >= self.prune_at {
-            self.known.retain(|_, version| version.strong_count() > 0);
-            self.prune_at = 2 * self.known.len() + 256;
+        if self.by_hash.len() >= self.prune_at {
+            self.by_hash.retain(|_, version| version.strong_count() > 0);
+            self.prune_at = 2 * self.by_hash.len() + 256;
         }
         let object = self.assign_serial(object);
-        self.known.insert(hash, Arc::downgrade(&object));
+        self.by_hash.insert(hash, Arc::downgrade(&object));
         object
     }
 }

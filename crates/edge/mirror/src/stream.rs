@@ -54,8 +54,8 @@ pub struct StreamInfo {
     pub objects: usize,
     /// When the last list, event or bookmark arrived.
     pub updated: Timestamp,
-    /// When the stream was created or last touched, by [`crate::Mirror::running_time`]. Up to an hour too early after a
-    /// restart.
+    /// When the stream was created or last touched, measured by [`crate::Mirror::running_time`]. Up to an hour too
+    /// early after a restart.
     pub used: Timestamp,
 }
 

@@ -26,8 +26,8 @@ pub(crate) struct Layout {
     /// The end of the valid part.
     end: u64,
     compact_at: u64,
-    /// The last commits of a log that was just read. They are written once more, because they may have come from a
-    /// page cache that a failed sync left behind.
+    /// The last commits of a log that was just read. They are written once more, because after a failed sync they may
+    /// exist only in the page cache.
     pub(crate) tail: Vec<u8>,
     /// The offset of each written object, by its serial.
     pub(crate) blobs: HashMap<u64, u64>,
@@ -62,9 +62,9 @@ impl Layout {
             for (key, object) in &update.entries {
                 let mut offset = 0;
                 if let Some(object) = object {
-                    let known = self.blobs.get(&object.serial).or(written.get(&object.serial));
-                    offset = known.copied().unwrap_or(out.end());
-                    if known.is_none() {
+                    let existing_offset = self.blobs.get(&object.serial).or(written.get(&object.serial));
+                    offset = existing_offset.copied().unwrap_or(out.end());
+                    if existing_offset.is_none() {
                         let location = BlobLocation {
                             salt: self.salt,
                             offset,
@@ -135,7 +135,7 @@ pub(crate) struct Writer {
     env: Env,
     /// `None` until there is a log.
     layout: Option<Layout>,
-    /// `Some` while the log is known to be durable and to stop at the layout's end.
+    /// `Some` while the log is known to be durable and to end at `Layout::end`.
     file: Option<Box<dyn DiskFile>>,
     /// `None` on a simulated disk.
     pub(crate) files: Option<Files>,
@@ -153,20 +153,20 @@ impl Writer {
         }
     }
 
-    /// Recreates the key file if it was deleted, and schedules a rewrite if the log was, because appending to an
-    /// unlinked file would silently succeed.
+    /// Recreates the key file if it was deleted, and schedules a rewrite if the log was deleted, because appending to
+    /// an unlinked file would silently succeed.
     pub(crate) fn restore_files(&mut self) -> io::Result<()> {
         let Some(files) = &self.files else { return Ok(()) };
         if fs::read(&files.key_file).ok().as_ref() != Some(&files.secret) {
-            tracing::warn!(path = ?files.key_file, "the mirror's key was removed or replaced, and is written again");
+            tracing::warn!(path = ?files.key_file, "the mirror's key was removed or replaced, and is being recreated");
             key_file::write(&files.key_file, &files.secret)?;
         }
         if !files.directory.join(LOG).try_exists()? {
             if self.layout.take().is_some() {
-                tracing::warn!(path = ?files.directory, "the mirror's log was removed, and is written again");
+                tracing::warn!(path = ?files.directory, "the mirror's log was removed, and is being recreated");
             }
             self.file = None;
-            // This fails if the directory is still the one that is locked.
+            // Opening fails if the directory was not recreated, because this process still holds its lock.
             if let Ok(disk) = SystemDisk::open(&files.directory) {
                 self.disk = Arc::new(disk);
             }
@@ -203,7 +203,7 @@ impl Writer {
         let layout = self
             .layout
             .as_mut()
-            .expect("a writer without a log rewrites first");
+            .expect("a rewrite creates the log before the first append");
         let mut file = match self.file.take() {
             Some(file) => file,
             None => reopen(&*self.disk, layout)?,

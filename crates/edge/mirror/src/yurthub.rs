@@ -78,7 +78,7 @@ fn read_resource(directory_name: &str, path: &Path, resources: &mut Resources) -
         ..StreamKey::default()
     };
     // An empty directory is an empty list, which the kubelet needs to sync its informers.
-    let listed = match (resource, parts.next(), parts.next()) {
+    let list_key = match (resource, parts.next(), parts.next()) {
         // An empty list of pods would make the kubelet stop them all.
         ("pods", ..) => None,
         (_, Some(version), Some("core")) => Some(key("", version)),
@@ -87,7 +87,7 @@ fn read_resource(directory_name: &str, path: &Path, resources: &mut Resources) -
         ("runtimeclasses", ..) => Some(key("node.k8s.io", "v1")),
         _ => None,
     };
-    if let Some(key) = listed {
+    if let Some(key) = list_key {
         resources.entry(key).or_default();
     }
     let mut skipped = 0;
@@ -105,7 +105,7 @@ fn read_resource(directory_name: &str, path: &Path, resources: &mut Resources) -
         let objects = resources.entry(key(group, version)).or_default();
         if objects
             .get(&object.key())
-            .is_none_or(|known| revision(known) < revision(&object))
+            .is_none_or(|existing| revision(existing) < revision(&object))
         {
             objects.insert(object.key(), object);
         }
@@ -115,14 +115,14 @@ fn read_resource(directory_name: &str, path: &Path, resources: &mut Resources) -
 
 /// The files in a resource's directory and in its namespaces' directories.
 fn object_files(path: &Path) -> Result<Vec<PathBuf>, ImportError> {
-    let mut found = Vec::new();
+    let mut all_entries = Vec::new();
     for entry in entries(path)?.into_values() {
         match entry {
-            Entry::File(_) => found.push(entry),
-            Entry::Directory(namespace) => found.extend(entries(&namespace)?.into_values()),
+            Entry::File(_) => all_entries.push(entry),
+            Entry::Directory(namespace) => all_entries.extend(entries(&namespace)?.into_values()),
         }
     }
-    let files = found.into_iter().filter_map(|entry| match entry {
+    let files = all_entries.into_iter().filter_map(|entry| match entry {
         Entry::File(path) => Some(path),
         Entry::Directory(_) => None,
     });
@@ -158,15 +158,15 @@ fn entries(path: &Path) -> Result<BTreeMap<String, Entry>, ImportError> {
         let (mut current, mut backups) = (BTreeMap::new(), BTreeMap::new());
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            let found = match entry.file_type()? {
+            let classified = match entry.file_type()? {
                 kind if kind.is_dir() => Entry::Directory(entry.path()),
                 kind if kind.is_file() => Entry::File(entry.path()),
                 _ => continue,
             };
             let name = entry.file_name().to_string_lossy().into_owned();
             match name.strip_prefix("tmp_") {
-                Some(original) => backups.insert(original.to_owned(), found),
-                None => current.insert(name, found),
+                Some(original) => backups.insert(original.to_owned(), classified),
+                None => current.insert(name, classified),
             };
         }
         current.append(&mut backups);

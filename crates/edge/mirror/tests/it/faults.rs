@@ -73,9 +73,9 @@ impl Workload {
 /// Each table must be as it was at the last successful flush or at one that was attempted since.
 fn assert_recovers(disk: &SimDisk, candidates: &[Content], seed: u64) -> Mirror {
     let mirror = open(disk);
-    let found = content(&mirror);
-    for name in found.keys().chain(candidates[0].keys()) {
-        let table = found.get(name);
+    let recovered = content(&mirror);
+    for name in recovered.keys().chain(candidates[0].keys()) {
+        let table = recovered.get(name);
         assert!(
             candidates.iter().any(|candidate| candidate.get(name) == table),
             "seed {seed}: {name} is {table:?}"
@@ -158,30 +158,30 @@ fn one_corrupt_byte_loses_at_most_one_object_and_is_reported() {
     mirror.apply(&nodes, Change::Put(object("a", 1001, 0)), "1001");
     mirror.flush().unwrap();
     let (expected, log) = (content(&mirror), disk.read(LOG).unwrap());
-    let mut seen = Vec::new();
+    let mut integrities = Vec::new();
     for position in 0..log.len() {
         let (disk, mut log) = (SimDisk::new(1), log.clone());
         log[position] ^= 1 << (position % 8);
         disk.insert_durable(LOG, &log);
         let mirror = open(&disk);
-        let found = content(&mirror);
-        assert!(found.keys().eq(expected.keys()), "byte {position}");
+        let recovered = content(&mirror);
+        assert!(recovered.keys().eq(expected.keys()), "byte {position}");
         assert_eq!(
             mirror.stats().damaged_at_open > 0,
-            found != expected,
+            recovered != expected,
             "byte {position}"
         );
-        for ((name, found), expected) in found
+        for ((name, recovered), expected) in recovered
             .iter()
             .zip(expected.values())
-            .filter(|((_, found), expected)| found != expected)
+            .filter(|((_, recovered), expected)| recovered != expected)
         {
             let lost = expected
                 .objects
                 .iter()
-                .filter(|object| !found.objects.contains(object))
+                .filter(|object| !recovered.objects.contains(object))
                 .count();
-            let older = found
+            let older = recovered
                 .objects
                 .iter()
                 .filter(|object| !expected.objects.contains(object))
@@ -190,22 +190,22 @@ fn one_corrupt_byte_loses_at_most_one_object_and_is_reported() {
                 (true, 1, 1) => Integrity::Stale,
                 (true, 1, 0) => Integrity::Incomplete,
                 (false, 1, 0) => Integrity::Synced,
-                _ => panic!("byte {position}: {name} is {found:?}"),
+                _ => panic!("byte {position}: {name} is {recovered:?}"),
             };
-            assert_eq!(found.integrity, integrity, "byte {position}");
-            seen.push(integrity);
+            assert_eq!(recovered.integrity, integrity, "byte {position}");
+            integrities.push(integrity);
         }
-        if found != expected {
+        if recovered != expected {
             mirror.flush().unwrap();
             let mirror = open(&disk);
             assert_eq!(
                 (content(&mirror), mirror.stats().damaged_at_open),
-                (found, 0),
+                (recovered, 0),
                 "byte {position}"
             );
         }
     }
-    assert!(seen.contains(&Integrity::Stale) && seen.contains(&Integrity::Incomplete));
+    assert!(integrities.contains(&Integrity::Stale) && integrities.contains(&Integrity::Incomplete));
 }
 
 #[test]

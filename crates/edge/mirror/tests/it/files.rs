@@ -10,7 +10,7 @@ use crate::{LOG, content, env, key, object, open};
 
 const FORMAT_1: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/v1/mirror.log");
 
-/// Writes every kind of frame. The fixtures of released formats were written by this, so it must not change.
+/// Writes every kind of frame. The fixtures of released formats were written by this function, so it must not change.
 fn write_sample(disk: &SimDisk) -> Mirror {
     let mirror = open(disk);
     let slices = StreamKey {
@@ -54,13 +54,13 @@ fn format_1_opens() {
     }
     let disk = SimDisk::new(1);
     disk.insert_durable(LOG, &std::fs::read(FORMAT_1).unwrap());
-    let found = open(&disk);
-    assert_eq!(content(&found), content(&expected));
+    let fixture = open(&disk);
+    assert_eq!(content(&fixture), content(&expected));
     assert_eq!(
-        (found.streams(), found.queued()),
+        (fixture.streams(), fixture.queued()),
         (expected.streams(), expected.queued())
     );
-    assert_eq!((found.stats().objects, found.stats().damaged_at_open), (2, 0));
+    assert_eq!((fixture.stats().objects, fixture.stats().damaged_at_open), (2, 0));
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn files_deleted_under_an_open_mirror_are_recreated() {
             .or_else(|_| std::fs::remove_dir_all(&path))
             .unwrap();
         mirror.flush().unwrap();
-        assert!(open().is_err(), "{removed}: it is locked");
+        assert!(open().is_err(), "{removed}: the directory must be locked");
         let before = content(&mirror);
         drop(mirror);
         assert_eq!(content(&open().unwrap()), before, "{removed}");

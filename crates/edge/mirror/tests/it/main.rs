@@ -1,5 +1,5 @@
 //! The mirror through its public API, on a simulated disk and on a real one.
-#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod faults;
 mod files;
@@ -35,7 +35,7 @@ fn key(class: &str, resource: &str) -> StreamKey {
     }
 }
 
-/// An object whose bytes follow from its name and version.
+/// An object whose bytes are derived from its name and version.
 fn object(name: &str, version: u64, size: usize) -> Object {
     let bytes = format!("content of {name} at {version}{}", ".".repeat(size));
     Object::new(

@@ -125,7 +125,7 @@ fn json_is_kept_byte_for_byte() {
 }
 
 #[test]
-fn the_latest_write_wins_and_keeps_its_place_over_restarts() {
+fn the_latest_write_wins_and_keeps_its_queue_position_across_restarts() {
     let disk = SimDisk::new(1);
     let mirror = open(&disk);
     let first = mirror.enqueue("status", b"1").unwrap();

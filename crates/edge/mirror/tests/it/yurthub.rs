@@ -60,7 +60,7 @@ fn import(folder: &Path) -> (Vec<String>, Imported) {
 }
 
 #[test]
-fn the_nodes_own_components_are_merged() {
+fn the_caches_of_components_with_the_node_identity_are_merged() {
     let folder = folder(&[
         "kubelet/pods.v1.core/default/a v1 9",
         "kubelet/pods.v1.core/kube-system/b v1 12",
