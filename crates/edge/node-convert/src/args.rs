@@ -72,6 +72,6 @@ pub struct JoinArgs {
 pub(crate) const LOOPBACK: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    let parsed = machinery::duration::parse(text).and_then(|it| Duration::try_from(it).ok());
+    let parsed = machinery::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
     parsed.ok_or("expected a duration such as 90s or 5m")
 }

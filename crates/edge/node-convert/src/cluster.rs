@@ -34,7 +34,7 @@ impl Cluster {
         let target = target.await.map_err(Error::api("connect"))?;
         let name = match node_name {
             Some(name) => name.to_owned(),
-            None => own_name(&target.client).await?,
+            None => node_name_from_credential(&target.client).await?,
         };
         let node = target.client.get(&NODES, None, &name).await;
         Ok(Self {
@@ -59,7 +59,8 @@ impl Cluster {
             .map_err(Error::api(format!("label Node {:?}", self.name())))
     }
 
-    /// Sets or removes both labels in one write, so that the conversion controller has nothing to do.
+    /// Sets or removes the pool label and the edge worker label in one write, so that the conversion controller has
+    /// nothing to do.
     pub(crate) async fn set_pool(&self, pool: Option<&str>) -> Result<(), Error> {
         let patch = labels(pool);
         let patched = self
@@ -71,8 +72,8 @@ impl Cluster {
             .map_err(Error::api(format!("label Node {:?}", self.name())))
     }
 
-    /// The uids of the pods whose containers the kubelet always starts again. Static pods run under another uid than
-    /// their mirror pods, so they are not among them.
+    /// Returns the UIDs of the pods with `restartPolicy: Always`. The containers of a static pod never match, because
+    /// it has a different UID from its mirror pod.
     pub(crate) async fn restartable_pods(&self) -> Result<BTreeSet<String>, Error> {
         let options = ListOptions {
             field_selector: format!("spec.nodeName={}", self.name()),
@@ -89,10 +90,10 @@ fn labels(pool: Option<&str>) -> Value {
     json!({"metadata": {"labels": {NODE_POOL_LABEL: pool, EDGE_WORKER_LABEL: pool.map(|_| "true")}}})
 }
 
-async fn own_name(client: &Client) -> Result<String, Error> {
+async fn node_name_from_credential(client: &Client) -> Result<String, Error> {
     let review = json!({"apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind});
     let review = client.create(&SELF_REVIEWS, None, &review).await;
-    let review = review.map_err(Error::api("ask the API server for the node's name (--node-name)"))?;
+    let review = review.map_err(Error::api("look up the node's name (--node-name)"))?;
     let user = text(&review["status"]["userInfo"]["username"]);
     let name = user.strip_prefix("system:node:").map(str::to_owned);
     name.ok_or_else(|| {

@@ -12,30 +12,30 @@ fn redirect_flags(kubeconfig: &str) -> String {
     format!(" --kubeconfig={kubeconfig} {NO_BOOTSTRAP}")
 }
 
-/// `kubeadm-flags.env` with the kubelet pointed at another kubeconfig. All other bytes stay.
+/// Returns `kubeadm-flags.env` with the kubelet pointed at another kubeconfig. All other bytes are unchanged.
 pub(crate) fn redirect(flags: &str, kubeconfig: &str) -> Result<String, &'static str> {
     let mut text = restore(flags, kubeconfig)?;
-    let (mut offset, mut last) = (0, None);
+    let (mut offset, mut last_assignment) = (0, None);
     for line in text.split_inclusive('\n') {
         if let Some(value) = line.trim_start().strip_prefix(KUBEADM_ARGS) {
-            last = Some((offset + line.trim_end().len(), value.trim()));
+            last_assignment = Some((offset + line.trim_end().len(), value.trim()));
         }
         offset += line.len();
     }
-    let (end, value) = last.ok_or("it does not set KUBELET_KUBEADM_ARGS")?;
-    let at = match value.chars().next() {
+    let (end, value) = last_assignment.ok_or("it does not set KUBELET_KUBEADM_ARGS")?;
+    let insert_position = match value.chars().next() {
         Some(quote @ ('"' | '\'')) if value.len() > 1 && value.ends_with(quote) => end - 1,
         first if matches!(first, Some('"' | '\'')) || value.ends_with('\\') => {
             return Err("the value of KUBELET_KUBEADM_ARGS must be on one line, with nothing after it");
         }
         _ => end,
     };
-    text.insert_str(at, &redirect_flags(kubeconfig));
+    text.insert_str(insert_position, &redirect_flags(kubeconfig));
     Ok(text)
 }
 
-/// `kubeadm-flags.env` without what [`redirect`] added. Edits that were made since then stay. Each flag is matched
-/// separately, because `kubeadm upgrade` sorts them.
+/// Returns `kubeadm-flags.env` without the flags that [`redirect`] added. Later edits are preserved. Each flag is
+/// matched separately, because `kubeadm upgrade` sorts them.
 pub(crate) fn restore(flags: &str, kubeconfig: &str) -> Result<String, &'static str> {
     let (mut text, flag) = (String::new(), format!("--kubeconfig={kubeconfig}"));
     for line in flags.split_inclusive('\n') {
@@ -55,7 +55,7 @@ pub(crate) fn restore(flags: &str, kubeconfig: &str) -> Result<String, &'static 
 
 /// Removes the last word of a line that equals `flag`, with one space. Returns whether there was one.
 fn remove_flag(line: &mut String, flag: &str) -> bool {
-    let found = line.rmatch_indices(flag).find_map(|(start, _)| {
+    let flag_range = line.rmatch_indices(flag).find_map(|(start, _)| {
         let end = start + flag.len();
         let (before, after) = (&line[..start], &line[end..]);
         let is_first = before.trim_end_matches(QUOTES).ends_with(KUBEADM_ARGS);
@@ -67,7 +67,7 @@ fn remove_flag(line: &mut String, flag: &str) -> bool {
             is_first.then(|| start..end + usize::from(after.starts_with(' ')))
         }
     });
-    found.map(|range| line.replace_range(range, "")).is_some()
+    flag_range.map(|range| line.replace_range(range, "")).is_some()
 }
 
 /// The kubelet's kubeconfig. It has no credential: on loopback the proxy supplies the node's.
@@ -188,6 +188,10 @@ mod tests {
     fn unit_arguments_are_escaped() {
         let words = ["/bin/x", "--a=b c", "50%$HOME", "\"\\", "x\nUser=y", ";", ""].map(String::from);
         let line = r#"ExecStart=/bin/x "--a=b c" "50%%$$HOME" "\"\\" "x\x0aUser=y" ";" """#;
-        assert!(unit(&words).lines().any(|it| it == line), "{}", unit(&words));
+        assert!(
+            unit(&words).lines().any(|unit_line| unit_line == line),
+            "{}",
+            unit(&words)
+        );
     }
 }

@@ -62,7 +62,8 @@ impl Host {
         }
     }
 
-    /// Replaces a file atomically and durably. An existing file keeps its mode, and a symbolic link stays one.
+    /// Replaces a file atomically and durably. An existing file keeps its mode, and a symbolic link is followed rather
+    /// than replaced.
     pub(crate) fn write(&self, path: &str, mode: u32, mut content: impl Read) -> Result<(), Error> {
         let path = PathBuf::from(self.path(path));
         let path = path.canonicalize().unwrap_or(path);
@@ -70,7 +71,9 @@ impl Host {
         let (directory, temporary) = (path.parent().unwrap_or(&path), path.with_added_extension("new"));
         let mut replace = || {
             if !path.starts_with(self.path("/")) {
-                return Err(io::Error::other("a symbolic link leads there from inside --root"));
+                return Err(io::Error::other(
+                    "a symbolic link inside --root points to this path outside it",
+                ));
             }
             fs::create_dir_all(directory)?;
             let mut options = OpenOptions::new();

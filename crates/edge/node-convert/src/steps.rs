@@ -30,7 +30,8 @@ const PROXY_DATA: &str = "/var/lib/yurthub";
 const PROXY_CACHE: &str = "/etc/kubernetes/cache";
 const REDIRECT_DIRECTORY: &str = "/var/lib/openyurt";
 const REDIRECT_KUBECONFIG: &str = "/var/lib/openyurt/kubelet.conf";
-/// The paths that a conversion creates. The unit is last, because while it exists there is something to revert.
+/// The paths that a conversion creates. The unit is removed last, because its presence shows that a revert is still
+/// needed.
 const CREATED_PATHS: [&str; 5] = [
     REDIRECT_KUBECONFIG,
     PROXY_CACHE,
@@ -149,7 +150,7 @@ impl<'a> Node<'a> {
     fn print_progress(&self, line: impl Display) {
         // A closed terminal must not stop a conversion halfway.
         let mut out = self.out.locked();
-        let _unread = writeln!(out, "{line}").and_then(|()| out.flush());
+        let _best_effort = writeln!(out, "{line}").and_then(|()| out.flush());
     }
 
     fn flags(&self) -> Result<String, Error> {

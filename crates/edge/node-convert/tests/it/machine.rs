@@ -1,4 +1,4 @@
-//! A kubeadm node as a temporary tree. The entry type is [`Machine`].
+//! A fake kubeadm node in a temporary directory. The entry type is [`Machine`].
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -136,13 +136,13 @@ impl Machine {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    /// The flag for a crictl that lists these containers.
+    /// Creates a fake crictl that lists these containers, and returns the `--crictl` flag for it.
     pub(crate) fn crictl(&self, listed: &Value) -> String {
         self.script("crictl", &format!(r#"echo "$*" >>calls; echo '{listed}'"#));
         format!("--crictl={}", self.path_outside_root("crictl").display())
     }
 
-    /// Makes a call of systemctl fail, counted from the last [`Machine::calls`].
+    /// Makes the systemctl call with this number fail, counting from the last [`Machine::calls`].
     pub(crate) fn fail_call(&self, number: usize) {
         fs::write(self.path_outside_root("fail"), number.to_string()).unwrap();
     }
@@ -151,7 +151,7 @@ impl Machine {
         self.is_healthy.store(false, Ordering::SeqCst);
     }
 
-    /// The arguments of systemctl and crictl since the last time.
+    /// Returns the arguments of each systemctl and crictl call, and clears the call log.
     pub(crate) fn calls(&self) -> Vec<String> {
         let text = fs::read_to_string(self.path_outside_root("calls")).unwrap_or_default();
         fs::write(self.path_outside_root("calls"), "").unwrap();
@@ -181,7 +181,7 @@ impl Machine {
     }
 
     fn args(&self, pool: &str, flags: &[&str]) -> node_convert::JoinArgs {
-        let own = [
+        let base_args = [
             "tombolo".to_owned(),
             "--edge".to_owned(),
             format!("--root={}", self.root().display()),
@@ -189,7 +189,7 @@ impl Machine {
             format!("--serve-port={}", self.health_port),
             format!("--nodepool-name={pool}"),
         ];
-        Cli::try_parse_from(own.iter().map(String::as_str).chain(flags.iter().copied()))
+        Cli::try_parse_from(base_args.iter().map(String::as_str).chain(flags.iter().copied()))
             .unwrap()
             .join
     }

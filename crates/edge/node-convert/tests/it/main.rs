@@ -1,6 +1,7 @@
-//! Conversions of a temporary tree, with an embedded API server and scripts in place of systemctl and crictl.
+//! Tests node conversion in a temporary directory, with an embedded API server and scripts in place of systemctl and
+//! crictl.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod machine;
 
