@@ -3,8 +3,8 @@
 //! One task writes and any number of readers read. A relist is swapped in atomically. Subscribers receive changes
 //! through [`Changes`], which holds one pending change per object: it is bounded by the number of objects and loses no
 //! update, but a slow subscriber skips intermediate states. Objects are stored as JSON or as the output of a transform
-//! ([`Cache::start_with_transform`]). In that case only the output takes memory, and fields that it omits cause no
-//! change.
+//! ([`Cache::start_with_transform`]). In that case only the output takes memory, and changes to fields that the
+//! transform drops are not reported.
 
 mod changes;
 mod echoes;
@@ -37,9 +37,9 @@ use crate::key::ObjectKey;
 /// How current a cache is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// Before the first list, and while the objects exceed the size limit.
+    /// The first list has not arrived, or the objects exceed the size limit.
     Empty,
-    /// After a list, and while a watch runs.
+    /// The cache has been listed and is being watched.
     Current,
     /// Requests keep failing, and the cache holds the last known state.
     Stale,
@@ -437,7 +437,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         Changes { pending }
     }
 
-    /// Whether the cache has every change of its objects up to the write with this resource version.
+    /// Returns whether the cache has received every change up to this resource version.
     pub fn has_observed(&self, resource_version: u64) -> bool {
         self.store.observed.load(Ordering::SeqCst) >= resource_version
     }

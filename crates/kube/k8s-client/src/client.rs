@@ -1,6 +1,7 @@
 //! The Kubernetes API verbs for untyped objects.
 //!
-//! Every verb ends in a boxed future, because the body of an `async fn` is compiled into each crate that awaits it.
+//! Every verb delegates to a boxed future, because otherwise the body of an `async fn` is compiled into each crate that
+//! awaits it.
 
 mod narrow;
 
@@ -31,7 +32,7 @@ use crate::retry::{Retries, was_not_processed};
 use crate::transport::{Body, Transport};
 use crate::watch::WatchStream;
 
-/// How long a server may be silent, before the response headers or within any body but a watch's.
+/// The timeout for the response headers, and for each chunk of a body. It does not apply to the body of a watch.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The total time that an untrusted server may take to send one body.
 const UNTRUSTED_BODY_TIMEOUT: Duration = Duration::from_mins(10);
@@ -422,22 +423,22 @@ impl Client {
         };
         let mut items = Vec::new();
         let collect = &mut |item| items.push(map(item));
-        let (mut all, mut bytes) = self.list_page(resource, namespace, &page, collect).await?;
-        while !all.continue_token.is_empty() {
-            page.continue_token.clone_from(&all.continue_token);
+        let (mut list, mut bytes) = self.list_page(resource, namespace, &page, collect).await?;
+        while !list.continue_token.is_empty() {
+            page.continue_token.clone_from(&list.continue_token);
             // The token fixes the resource version, and servers reject requests with both.
             page.resource_version.clear();
             let collect = &mut |item| items.push(map(item));
             match self.list_page(resource, namespace, &page, collect).await {
-                Ok((next, more)) => {
-                    bytes = bytes.saturating_add(more);
+                Ok((next, page_bytes)) => {
+                    bytes = bytes.saturating_add(page_bytes);
                     if bytes > self.bounds.total_bytes {
                         return Err(Error::TooLarge {
                             request: format!("GET {}", path(resource, namespace, None, None)),
                             limit: self.bounds.total_bytes,
                         });
                     }
-                    all.continue_token = next.continue_token;
+                    list.continue_token = next.continue_token;
                 }
                 Err(error) if error.is_expired() && bytes <= self.bounds.response_bytes / 4 => {
                     let unpaged = ListOptions {
@@ -447,13 +448,13 @@ impl Client {
                     };
                     items.clear();
                     let collect = &mut |item| items.push(map(item));
-                    let (all, _) = self.list_page(resource, namespace, &unpaged, collect).await?;
-                    return Ok((items, all.resource_version));
+                    let (list, _) = self.list_page(resource, namespace, &unpaged, collect).await?;
+                    return Ok((items, list.resource_version));
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok((items, all.resource_version))
+        Ok((items, list.resource_version))
     }
 
     /// Gets one object, or all that `options` select, as a `meta.k8s.io/v1 Table`. A server without table support
@@ -621,13 +622,13 @@ impl Client {
     pub fn watch_path<'a>(
         &'a self,
         path: &'a str,
-        form: crate::ResponseFormat,
+        format: crate::ResponseFormat,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<WatchStream, Error>> {
         Box::pin(async move {
             let label = self.describe(&Method::GET, path);
             let mut request = request(Method::GET, path, None, "")?;
-            let accept = HeaderValue::from_static(form.accept());
+            let accept = HeaderValue::from_static(format.accept());
             request.headers_mut().insert(header::ACCEPT, accept);
             let response = self.send_checked(&label, request).await?;
             let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout + WATCH_GRACE);

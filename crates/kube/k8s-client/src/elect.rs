@@ -161,7 +161,7 @@ impl Elector {
                         );
                     }
                     Err(error) => {
-                        tracing::debug!(lease = %self.config.name, %error, "cannot try for the lease")
+                        tracing::debug!(lease = %self.config.name, %error, "cannot acquire the lease")
                     }
                 }
                 // client-go's jitter: up to 1.2 times the period is added.

@@ -97,7 +97,7 @@ impl Stream {
     }
 
     pub(crate) fn fail(&self) {
-        self.sender.send(Err("the line is cut".into())).unwrap();
+        self.sender.send(Err("connection lost".into())).unwrap();
     }
 
     pub(crate) async fn closed(&self) {

@@ -36,7 +36,7 @@ pub fn fuzz_discovery(bytes: &[u8]) {
 /// An error body: it must round-trip, and one that is not a `Status` must be truncated.
 pub fn fuzz_failure(bytes: &[u8]) {
     let error = ApiError::from_body(500, bytes);
-    let encoded = serde_json::to_vec(&error.to_value()).expect("a tree of JSON can be written to memory");
+    let encoded = serde_json::to_vec(&error.to_value()).expect("a JSON value always serializes");
     assert_eq!(ApiError::from_body(error.code, &encoded), error);
     let is_status = serde_json::from_slice::<Value>(bytes).is_ok_and(|value| value["kind"] == "Status");
     assert!(is_status || error.message.chars().count() <= 1_024);
@@ -51,7 +51,10 @@ pub fn fuzz_kubeconfig(bytes: &[u8]) {
         if line == b"=====\n" {
             files.push(Vec::new());
         } else {
-            files.last_mut().expect("there is one").extend(line);
+            files
+                .last_mut()
+                .expect("the list starts with one file")
+                .extend(line);
         }
     }
     let read = |file: Vec<u8>| kubeconfig::parse(&file, Path::new("/folder")).ok();
@@ -77,13 +80,16 @@ pub fn fuzz_kubeconfig(bytes: &[u8]) {
         clusters
             .map(|(name, value)| (format!("cluster {name}"), value))
             .chain(contexts.map(|(name, value)| (format!("context {name}"), value)))
-            .map(|(name, value)| (name, value.expect("what was read can be written")))
+            .map(|(name, value)| (name, value.expect("a parsed entry serializes")))
             .collect()
     };
-    let chosen = entries(&merged);
-    for (name, _) in &chosen {
+    let merged_entries = entries(&merged);
+    for (name, _) in &merged_entries {
         let find = |entries: &[(String, Value)]| entries.iter().find(|entry| entry.0 == *name).cloned();
-        assert_eq!(find(&chosen), files.iter().find_map(|file| find(&entries(file))));
+        assert_eq!(
+            find(&merged_entries),
+            files.iter().find_map(|file| find(&entries(file)))
+        );
     }
     for cluster in merged.clusters.iter().filter_map(|entry| entry.cluster.as_ref()) {
         assert!(
@@ -96,10 +102,10 @@ pub fn fuzz_kubeconfig(bytes: &[u8]) {
     let config = Kubeconfig(merged);
     let names = config.0.contexts.iter().map(|entry| Some(entry.name.clone()));
     for context in names.chain([None]) {
-        let choice = ConfigOverrides { context, user: None };
+        let overrides = ConfigOverrides { context, user: None };
         drop(
             config
-                .context(&choice)
+                .context(&overrides)
                 .and_then(|context| config.cluster(context)),
         );
     }

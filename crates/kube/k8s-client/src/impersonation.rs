@@ -18,7 +18,8 @@ impl Client {
         })
     }
 
-    /// Returns a client that asks for only the metadata of the objects in responses. A server may still send all.
+    /// Returns a client that asks for only the metadata of the objects in responses. A server may still send full
+    /// objects.
     #[must_use]
     pub fn with_metadata_responses(self) -> Self {
         self.with_accept("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json")

@@ -67,11 +67,11 @@ impl Kubeconfig {
                 }
                 Err(error) => return Err(file_error(&error)),
             };
-            let read =
+            let parsed =
                 parse(&bytes, file.parent().unwrap_or(Path::new(""))).map_err(|error| file_error(&error))?;
             merged = Some(match merged {
-                None => read,
-                Some(before) => before.merge(read).map_err(|error| file_error(&error))?,
+                None => parsed,
+                Some(earlier) => earlier.merge(parsed).map_err(|error| file_error(&error))?,
             });
         }
         merged.map(Self).ok_or_else(|| match missing {
@@ -101,8 +101,8 @@ impl Kubeconfig {
         if let Some(user) = &overrides.user
             && !self.0.auth_infos.iter().any(|entry| entry.name == *user)
         {
-            let known = self.0.auth_infos.iter().map(|entry| entry.name.as_str());
-            return Err(unknown_name_error("user", user, known));
+            let available = self.0.auth_infos.iter().map(|entry| entry.name.as_str());
+            return Err(unknown_name_error("user", user, available));
         }
         let options = KubeConfigOptions {
             context: overrides.context.clone(),
@@ -153,26 +153,26 @@ impl Kubeconfig {
     }
 
     pub(crate) fn context(&self, overrides: &ConfigOverrides) -> Result<&Context, Error> {
-        let known = || self.0.contexts.iter().map(|entry| entry.name.as_str());
-        let chosen = overrides.context.as_ref().or(self.0.current_context.as_ref());
-        let name = chosen.ok_or_else(|| {
-            let known = quoted_list(known());
+        let available = || self.0.contexts.iter().map(|entry| entry.name.as_str());
+        let selected = overrides.context.as_ref().or(self.0.current_context.as_ref());
+        let name = selected.ok_or_else(|| {
+            let available = quoted_list(available());
             config_error(format!(
-                "it has no current-context: choose one of its contexts ({known})"
+                "it has no current-context: choose one of its contexts ({available})"
             ))
         })?;
-        let found = self.0.contexts.iter().find(|entry| entry.name == *name);
-        let found = found.and_then(|entry| entry.context.as_ref());
-        found.ok_or_else(|| unknown_name_error("context", name, known()))
+        let context = self.0.contexts.iter().find(|entry| entry.name == *name);
+        let context = context.and_then(|entry| entry.context.as_ref());
+        context.ok_or_else(|| unknown_name_error("context", name, available()))
     }
 
     pub(crate) fn cluster(&self, context: &Context) -> Result<&Cluster, Error> {
         let name = &context.cluster;
-        let found = self.0.clusters.iter().find(|entry| entry.name == *name);
-        let found = found.and_then(|entry| entry.cluster.as_ref());
-        found.ok_or_else(|| {
-            let known = self.0.clusters.iter().map(|entry| entry.name.as_str());
-            unknown_name_error("cluster", name, known)
+        let cluster = self.0.clusters.iter().find(|entry| entry.name == *name);
+        let cluster = cluster.and_then(|entry| entry.cluster.as_ref());
+        cluster.ok_or_else(|| {
+            let available = self.0.clusters.iter().map(|entry| entry.name.as_str());
+            unknown_name_error("cluster", name, available)
         })
     }
 }
@@ -301,9 +301,11 @@ fn quoted_list<'a>(names: impl Iterator<Item = &'a str>) -> String {
     }
 }
 
-fn unknown_name_error<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>) -> Error {
-    let known = quoted_list(known);
-    config_error(format!("there is no {what} {name:?}; available: {known}"))
+fn unknown_name_error<'a>(entry_type: &str, name: &str, available: impl Iterator<Item = &'a str>) -> Error {
+    let available = quoted_list(available);
+    config_error(format!(
+        "there is no {entry_type} {name:?}; available: {available}"
+    ))
 }
 
 #[cfg(test)]
@@ -339,8 +341,8 @@ mod tests {
             user: None,
         };
         let cause = |error: Error| std::error::Error::source(&error).unwrap().to_string();
-        let chosen = Kubeconfig::read(files).map_err(cause)?.resolve(&overrides).await;
-        chosen
+        let resolved = Kubeconfig::read(files).map_err(cause)?.resolve(&overrides).await;
+        resolved
             .map(|target| format!("{} {}", target.server, target.namespace))
             .map_err(cause)
     }
@@ -409,13 +411,13 @@ mod tests {
     #[test]
     fn decodes_byte_order_marks() {
         let unit = |unit: u16| unit.to_be_bytes();
-        let wide = |order: fn([u8; 2]) -> [u8; 2]| -> Vec<u8> {
+        let utf16 = |order: fn([u8; 2]) -> [u8; 2]| -> Vec<u8> {
             std::iter::once(0xfeff)
                 .chain("kind: Config".encode_utf16())
-                .flat_map(|one| order(unit(one)))
+                .flat_map(|code_unit| order(unit(code_unit)))
                 .collect()
         };
-        let (big, little) = (wide(|pair| pair), wide(|[high, low]| [low, high]));
+        let (big, little) = (utf16(|pair| pair), utf16(|[high, low]| [low, high]));
         for bytes in [&b"kind: Config"[..], b"\xef\xbb\xbfkind: Config", &big, &little] {
             assert_eq!(decode_text(bytes).unwrap(), "kind: Config");
         }

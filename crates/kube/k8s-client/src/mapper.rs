@@ -186,7 +186,7 @@ pub(crate) fn from_group_list(list: &Value) -> Vec<String> {
 pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
     let (group, version) = split_api_version(text(list, "groupVersion"));
     let mut subresources: BTreeMap<&str, (Vec<String>, bool)> = BTreeMap::new();
-    let mut found = Vec::new();
+    let mut resources = Vec::new();
     for resource in array(list, "resources") {
         if let Some((parent, subresource)) = text(resource, "name").split_once('/') {
             let (names, _) = subresources
@@ -195,7 +195,7 @@ pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
             names.push(subresource.to_owned());
             continue;
         }
-        found.push(Discovered {
+        resources.push(Discovered {
             resource: ApiResource {
                 group: group.to_owned().into(),
                 version: version.to_owned().into(),
@@ -209,13 +209,13 @@ pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
             subresources: Vec::new(),
         });
     }
-    for resource in &mut found {
+    for resource in &mut resources {
         if let Some((names, _)) = subresources.remove(&*resource.resource.plural) {
             resource.subresources = names;
         }
     }
     // A parent that has only subresources becomes a resource without verbs, as in aggregated discovery.
-    found.extend(
+    resources.extend(
         subresources
             .into_iter()
             .map(|(parent, (names, namespaced))| Discovered {
@@ -232,7 +232,7 @@ pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
                 subresources: names,
             }),
     );
-    found
+    resources
 }
 
 /// Maps kinds to resources, rerunning discovery for unknown kinds. Clones share the cache.
@@ -242,9 +242,9 @@ pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
 pub struct Mapper {
     client: Client,
     cached: Arc<Mutex<CachedDiscovery>>,
-    /// The time until which past requests use up the rate limit. Locked during discovery, so that only one runs at a
-    /// time.
-    spent_until: Arc<tokio::sync::Mutex<Option<Instant>>>,
+    /// The rate limiter's state: the time at which the full burst is available again. The lock is held during
+    /// discovery, so that only one discovery runs at a time.
+    refilled_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 #[derive(Debug, Default)]
@@ -252,7 +252,7 @@ struct CachedDiscovery {
     resources: BTreeMap<Gvk, ApiResource>,
     /// The kinds to rediscover.
     stale: BTreeSet<Gvk>,
-    /// As [`Discovery::failed`].
+    /// The group versions whose server is unavailable.
     failed: Vec<String>,
 }
 
@@ -286,7 +286,7 @@ impl Mapper {
         Self {
             client,
             cached: Arc::default(),
-            spent_until: Arc::default(),
+            refilled_at: Arc::default(),
         }
     }
 
@@ -298,24 +298,24 @@ impl Mapper {
         if let Some(resource) = self.cached.locked().get_fresh(kind) {
             return Ok(Some(resource));
         }
-        let mut spent_until = self.spent_until.lock().await;
+        let mut refilled_at = self.refilled_at.lock().await;
         let now = Instant::now();
-        let from = spent_until.map_or(now, |until| until.max(now));
+        let from = refilled_at.map_or(now, |until| until.max(now));
         if self.cached.locked().get_fresh(kind).is_none() && from <= now + BURST {
             let mut requests = 0;
             let discovery = self.client.discover_counting(&mut requests).await?;
-            *spent_until = Some(from + REQUEST_PERIOD * requests);
+            *refilled_at = Some(from + REQUEST_PERIOD * requests);
             self.cached.locked().update(discovery);
         }
         let cached = self.cached.locked();
-        let found = cached.resources.get(kind).cloned();
-        if found.is_none() && cached.failed.contains(&kind.api_version()) {
+        let resource = cached.resources.get(kind).cloned();
+        if resource.is_none() && cached.failed.contains(&kind.api_version()) {
             return Err(Error::InvalidResponse {
                 request: "discovery".to_owned(),
                 problem: format!("the API server for {} is unavailable", kind.api_version()),
             });
         }
-        Ok(found)
+        Ok(resource)
     }
 
     /// Marks a kind for rediscovery, because its CRD may have been changed or deleted.
@@ -348,8 +348,11 @@ mod tests {
         }
         let mapper = Mapper::new(fake.client());
         for _ in 0..3 {
-            let found = mapper.resource(&gvk("x.io/v1", "Widget")).await.unwrap().unwrap();
-            assert_eq!((found.plural.as_ref(), found.namespaced), ("widgets", false));
+            let resource = mapper.resource(&gvk("x.io/v1", "Widget")).await.unwrap().unwrap();
+            assert_eq!(
+                (resource.plural.as_ref(), resource.namespaced),
+                ("widgets", false)
+            );
         }
         assert_eq!(mapper.resource(&gvk("x.io/v1", "Gadget")).await.unwrap(), None);
         assert!(
@@ -417,11 +420,14 @@ mod tests {
             |name: &str| json!({"name": name, "kind": "Machine", "namespaced": true, "verbs": ["update"]});
         let list = json!({"kind": "APIResourceList", "groupVersion": "subresources.example.io/v1", "resources":
             [resource("machines/start"), resource("machines/stop")]});
-        let found = from_resource_list(&list);
-        assert_eq!(found.len(), 1);
+        let discovered = from_resource_list(&list);
+        assert_eq!(discovered.len(), 1);
         let parent = ApiResource::namespaced("subresources.example.io", "v1", "machines", "");
-        assert_eq!((&found[0].resource, &found[0].verbs), (&parent, &Vec::new()));
-        assert_eq!(found[0].subresources, ["start", "stop"]);
+        assert_eq!(
+            (&discovered[0].resource, &discovered[0].verbs),
+            (&parent, &Vec::new())
+        );
+        assert_eq!(discovered[0].subresources, ["start", "stop"]);
     }
 
     #[tokio::test(start_paused = true)]

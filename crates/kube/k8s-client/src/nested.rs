@@ -61,12 +61,12 @@ pub(crate) fn parse_event(line: &[u8]) -> Option<Decoded> {
 /// Parses an object.
 ///
 /// # Errors
-/// For one that nests too deep, its `apiVersion`, `kind` and `metadata`.
+/// If the object nests too deep, the error is a stub with only its `apiVersion`, `kind` and `metadata`.
 pub fn object(text: &str) -> Result<Value, Value> {
     serde_json::from_str(text).map_err(|error| {
         let fields = |text| Fields::from_json(text).unwrap_or_default();
         let mut outer = fields(text);
-        // Managed fields are as deep as what they describe.
+        // `managedFields` nests as deep as the fields it describes, so it may not parse either.
         let metadata = parsable_fields(outer.0.remove("metadata").map(fields).unwrap_or_default());
         let outer = parsable_fields(outer);
         let stub = json!({"apiVersion": outer["apiVersion"], "kind": outer["kind"], "metadata": metadata});

@@ -124,11 +124,11 @@ impl<'de> Visitor<'de> for Pruned<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Option<Value>, A::Error> {
-        let mut kept = Vec::new();
+        let mut retained = Vec::new();
         while let Some(item) = items.next_element_seed(self)? {
-            kept.extend(item);
+            retained.extend(item);
         }
-        Ok(Some(kept.into()))
+        Ok(Some(retained.into()))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Option<Value>, A::Error> {
@@ -189,14 +189,21 @@ mod tests {
         let first = format!(r#"{{"feeds":{{"details":[{{"ok":true,"z":{deep}}}]}},"n":1}}"#);
         let last = r#"{"feeds":{"details":[{"ok":true}]},"n":2}"#;
         let pruned = |n: u8| json!({"feeds": {"details": []}, "n": n});
-        for odd in [
+        for unexpected_shape in [
             r#"{"feeds":null}"#,
             r#"{"feeds":[{"details":[7]}]}"#,
             r#"{"feeds":{"details":{"ok":true}}}"#,
             "3",
         ] {
-            let expected = json!([pruned(1), serde_json::from_str::<Value>(odd).unwrap(), pruned(2)]);
-            assert_eq!(items(&page(&[&first, odd, last]), OMIT).unwrap(), expected);
+            let expected = json!([
+                pruned(1),
+                serde_json::from_str::<Value>(unexpected_shape).unwrap(),
+                pruned(2)
+            ]);
+            assert_eq!(
+                items(&page(&[&first, unexpected_shape, last]), OMIT).unwrap(),
+                expected
+            );
         }
         let page = page(&[&first, &format!(r#"{{"a":{deep}}}"#), last]);
         assert_eq!(items(&page, OMIT).unwrap(), json!([pruned(1), pruned(2)]));

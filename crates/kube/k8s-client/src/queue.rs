@@ -149,8 +149,8 @@ impl<K: Ord + Clone> State<K> {
 
     fn take(&mut self) -> Option<K> {
         self.taken += 1;
-        let mut is_due = self.taken.is_multiple_of(BACKLOG_SHARE);
-        while (std::mem::take(&mut is_due) || self.ready.is_empty())
+        let mut is_backlog_turn = self.taken.is_multiple_of(BACKLOG_SHARE);
+        while (std::mem::take(&mut is_backlog_turn) || self.ready.is_empty())
             && let Some(item) = self.backlog.pop_front()
         {
             self.add(item);
@@ -217,8 +217,8 @@ impl<K: Ord + Clone> Queue<K> {
         self.shared.changed.notify_waiters();
     }
 
-    /// Moves those of `items` that are queued to a backlog, in this order, so that what is added later does not wait
-    /// for all of them.
+    /// Moves the given items, if they are queued, to the low-priority backlog in the given order. Items that are added
+    /// later then do not have to wait for all of them.
     pub fn defer(&self, items: impl IntoIterator<Item = K>) {
         let state = &mut *self.state();
         for item in items {
@@ -360,8 +360,9 @@ impl<K: Ord + Clone> Queue<K> {
                     }
                 }
                 self.done(&item);
-                // A long run of items without a request must not starve the task's other futures. `consume_budget`
-                // would: it leaves no budget for those that are polled later, such as another worker's request.
+                // Yield, so that many items that need no I/O cannot starve the task's other futures. `consume_budget`
+                // is not enough: it leaves no budget for futures that are polled later, such as another worker's
+                // request.
                 tokio::task::yield_now().await;
             }
         };

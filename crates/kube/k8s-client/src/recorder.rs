@@ -85,8 +85,8 @@ impl Recorder {
 
     /// Records a normal event, unless there have been many with its reason lately.
     pub fn record_routine(&self, object: &Value, reason: &str, note: &str) {
-        let (now, mut all) = (Instant::now(), self.refilled_at.locked());
-        let refilled_at = all.entry(reason.to_owned()).or_insert(now);
+        let (now, mut by_reason) = (Instant::now(), self.refilled_at.locked());
+        let refilled_at = by_reason.entry(reason.to_owned()).or_insert(now);
         if *refilled_at < now + ROUTINE_INTERVAL * ROUTINE_BURST {
             *refilled_at = now.max(*refilled_at) + ROUTINE_INTERVAL;
             self.record(object, EventType::Normal, reason, note);
@@ -264,27 +264,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn counts_repeats_and_recreates_an_expired_event() {
         let fake = Fake::default();
-        for answer in [
+        for response in [
             json_response(&json!({})),
             json_response(&json!({})),
             status_response(404, "NotFound"),
             json_response(&json!({})),
         ] {
-            fake.reply(answer);
+            fake.reply(response);
         }
         let recorder = Recorder::start(fake.client(), Env::system(), "tester");
         for _ in 0..3 {
-            recorder.record(&involved_object(), EventType::Normal, "Done", "all well");
+            recorder.record(&involved_object(), EventType::Normal, "Done", "succeeded");
         }
         wait_for_requests(&fake, 4).await;
-        let sent = fake.requests();
+        let requests = fake.requests();
         assert!(
-            sent[0].starts_with("POST /api/v1/namespaces/a/events"),
-            "{sent:?}"
+            requests[0].starts_with("POST /api/v1/namespaces/a/events"),
+            "{requests:?}"
         );
-        assert!(sent[1].starts_with("PATCH"), "{sent:?}");
+        assert!(requests[1].starts_with("PATCH"), "{requests:?}");
         assert_eq!(fake.body(1)["count"], 2);
-        assert!(sent[3].starts_with("POST"), "{sent:?}");
+        assert!(requests[3].starts_with("POST"), "{requests:?}");
         assert_eq!(fake.body(0)["involvedObject"]["uid"], "u");
         assert_eq!(fake.body(0)["source"]["component"], "tester");
     }

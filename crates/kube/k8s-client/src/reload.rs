@@ -55,11 +55,11 @@ fn read_files(path: &Path) -> Result<Vec<Vec<u8>>, BoxError> {
     let config = Parsed::read_from(path).unwrap_or_default();
     let clusters = config.clusters.iter().flat_map(|named| &named.cluster);
     let users = config.auth_infos.iter().flat_map(|named| &named.auth_info);
-    let named = clusters
+    let referenced = clusters
         .flat_map(|cluster| &cluster.certificate_authority)
         .chain(users.flat_map(|user| user.client_certificate.iter().chain(&user.client_key)));
     // A missing file may belong to another context.
-    contents.extend(named.map(|file| std::fs::read(file).unwrap_or_default()));
+    contents.extend(referenced.map(|file| std::fs::read(file).unwrap_or_default()));
     Ok(contents)
 }
 
@@ -106,7 +106,7 @@ mod tests {
     fn responding_with(text: &str) -> Transport {
         let fake = Fake::default();
         for _ in 0..10 {
-            fake.reply(json_response(&json!({"says": text})));
+            fake.reply(json_response(&json!({"text": text})));
         }
         fake.client().transport()
     }
@@ -176,7 +176,7 @@ mod tests {
                 None => std::fs::remove_file(&path).unwrap(),
             }
             tokio::time::sleep(POLL_INTERVAL * 2).await;
-            assert_eq!(client.get_path("/x").await.unwrap()["says"], expected, "{text:?}");
+            assert_eq!(client.get_path("/x").await.unwrap()["text"], expected, "{text:?}");
         }
         drop(client);
         polling.await.unwrap();

@@ -31,7 +31,7 @@ impl Retries {
     ) -> Option<Duration> {
         let delay = match outcome {
             Ok(response) => retry_after(response)?,
-            // One GOAWAY is routine; a series means that the server is in trouble.
+            // A single GOAWAY is normal, so retry immediately. Repeated ones indicate an unhealthy server.
             Err(error) if was_not_processed(error) => INITIAL_DELAY * u32::from(self.count >= 2),
             Err(error) if method == Method::GET && is_connection_lost(error) => INITIAL_DELAY,
             Err(_) => return None,
@@ -102,7 +102,7 @@ where
         match poll().await {
             Ok(Some(value)) => return value,
             Ok(None) => {}
-            Err(error) => tracing::debug!(error = %runtime::Chain(&error), what, "no answer yet"),
+            Err(error) => tracing::debug!(error = %runtime::Chain(&error), what, "polling failed, retrying"),
         }
         tokio::time::sleep(backoff.next_delay(env.random_u64())).await;
     }

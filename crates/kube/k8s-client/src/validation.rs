@@ -33,8 +33,8 @@ impl Client {
         })
     }
 
-    /// Adds a query parameter to the requests that `applies` selects by method and path, unless they have it. Of two
-    /// calls for one key, the later wins.
+    /// Adds a query parameter to the requests that `applies` selects by method and path, unless it is already set.
+    /// If this is called twice with the same key, the later call wins.
     #[must_use]
     pub fn with_parameter(self, key: &str, value: &str, applies: fn(&Method, &str) -> bool) -> Self {
         let prefix = format!("{key}=");

@@ -231,15 +231,15 @@ mod tests {
         let text = b"{\"a\":1}\n\n{\"b\":2}\r\n{\"c\"";
         for size in 1..text.len() {
             let mut lines = Lines::default();
-            let mut found = Vec::new();
+            let mut received = Vec::new();
             for chunk in text.chunks(size) {
                 lines.push(chunk);
                 while let Some(line) = lines.next_line() {
-                    found.push(line.unwrap().trim_ascii().to_vec());
+                    received.push(line.unwrap().trim_ascii().to_vec());
                 }
             }
             assert_eq!(
-                found,
+                received,
                 vec![b"{\"a\":1}".to_vec(), b"{\"b\":2}".to_vec()],
                 "chunks of {size}"
             );
@@ -268,7 +268,7 @@ mod tests {
         let expired =
             br#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired","message":"old"}}"#;
         let Err(LineError::Api(error)) = decode(expired) else {
-            panic!("an error event")
+            panic!("expected an error event")
         };
         assert!(Error::Api(*error).is_expired());
         for junk in [

@@ -1,8 +1,9 @@
 //! Status writes whose watch events omit the full object. The entry point is [`Cache::patch_status_quietly`].
 //!
-//! An *echo* is the watch event of such a write. While there are many, the reflector watches Table rows, which carry
-//! little more than a resource version. At any other event it resumes the watch of objects from before that event. So
-//! every other change arrives as it always does, also in an edge proxy's mirror.
+//! An *echo* is the watch event that this cache's own status write causes. While echoes are frequent, the reflector
+//! watches Table rows, which carry little more than a resource version. When an event is not an echo, the reflector
+//! goes back to watching full objects, starting from before that event. All other changes therefore still arrive in
+//! full, both here and in an edge proxy's mirror.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,11 +16,11 @@ use tokio::time::{Instant, timeout};
 use super::Cache;
 use crate::{Client, Error};
 
-/// The number of such status writes after which a watch of rows is worth its two extra requests.
+/// The number of status writes after which switching to a Table watch is worth the two extra requests.
 const THRESHOLD: usize = 16;
-/// How long an event waits for the responses that may show it to be an echo.
+/// How long to wait for in-flight writes to return before deciding whether an event is an echo.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Objects are watched at least this often, because an edge proxy evicts cached data that is not read.
+/// Full objects are watched at least this often, because an edge proxy evicts cached data that is not read.
 const REFRESH_PERIOD: Duration = Duration::from_hours(24);
 
 #[derive(Default)]
@@ -62,7 +63,8 @@ impl Echoes {
         });
     }
 
-    /// Returns whether the event with this resource version is an echo. It may overtake the response to its write.
+    /// Returns whether the event with this resource version is an echo. An echo can arrive before the response to its
+    /// write.
     pub(super) async fn take(&self, resource_version: &str) -> bool {
         let Ok(version) = resource_version.parse() else {
             return false;
@@ -88,7 +90,7 @@ impl Echoes {
 
 impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
     /// Merges `status` into the status of `object`, on the server and in this cache, without downloading the result.
-    /// Use it for frequent values that the server stores as sent, and that an edge proxy's mirror can do without.
+    /// Use it for frequently updated values that the server stores unchanged and an edge proxy's mirror does not need.
     ///
     /// # Errors
     /// [`Error::is_conflict`] if `object` is outdated.
@@ -99,7 +101,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         status: &Value,
     ) -> Result<(), Error> {
         let _in_flight = self.store.echoes.begin();
-        // With this precondition, the new version holds no other change.
+        // With this precondition, the new resource version contains only this change.
         let before = meta::resource_version(object);
         let mut patch = json!({"metadata": {"resourceVersion": before}, "status": status});
         let after = client

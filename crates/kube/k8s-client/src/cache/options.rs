@@ -15,8 +15,8 @@ pub struct CacheOptions {
     pub omit: &'static [&'static str],
     /// Reduces an object to the fields that readers need.
     pub project: fn(Value) -> Value,
-    /// Keeps objects encoded, with shared strings, and decodes them when they are read, for kinds with very many
-    /// objects. A transform disables it.
+    /// Stores objects in a compact encoding with interned strings, and decodes them on read. Meant for kinds with very
+    /// many objects. Ignored if the cache has a transform.
     pub is_packed: bool,
 }
 
@@ -33,7 +33,7 @@ impl Default for CacheOptions {
     }
 }
 
-/// Not inlined, so that its single address identifies informers without a projection as equal.
+/// Never inlined, because [`CacheOptions::is_same`] compares projections by function address.
 #[inline(never)]
 fn no_projection(object: Value) -> Value {
     object

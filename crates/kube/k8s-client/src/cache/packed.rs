@@ -21,7 +21,7 @@ pub(crate) struct Packed<T> {
     tokens: Box<[Token]>,
     /// The approximate size of its JSON.
     bytes: usize,
-    /// Readers share a tree for as long as one of them has it.
+    /// The decoded JSON, which readers share until the last of them drops it.
     tree: Mutex<Weak<T>>,
     packer: Arc<Packer<T>>,
 }
@@ -116,8 +116,8 @@ impl<T> Clone for Stored<T> {
 impl<T: PartialEq> PartialEq for Stored<T> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Packed(one), Self::Packed(other)) if Arc::ptr_eq(&one.packer, &other.packer) => {
-                one.tokens == other.tokens
+            (Self::Packed(left), Self::Packed(right)) if Arc::ptr_eq(&left.packer, &right.packer) => {
+                left.tokens == right.tokens
             }
             _ => self.get() == other.get(),
         }

@@ -79,8 +79,8 @@ enum Step {
     List,
     /// Watch from a resource version, after a list or a finished watch.
     Watch { resource_version: String },
-    /// Check a resource version after an interruption. A server that was restored from a snapshot meanwhile would
-    /// accept a watch from it, and never report what it has lost.
+    /// Check a resource version after an interruption. If the server was restored from a snapshot in the
+    /// meantime, it would accept a watch from that version and never report the rolled-back changes.
     Verify { resource_version: String },
 }
 
@@ -167,7 +167,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             failures.is_logged = true;
             tracing::warn!(%resource, server = self.client.server(), %error, "list and watch keep failing");
         } else {
-            tracing::debug!(%resource, %error, "watch cache retries");
+            tracing::debug!(%resource, %error, "list or watch failed, retrying");
         }
     }
 
@@ -182,7 +182,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
 
     /// Lists the objects' metadata, and returns whether a watch from `resource_version` will deliver every difference.
     async fn can_resume(&self, resource_version: &str) -> Result<bool, Error> {
-        // A restored server gives the resource versions of expected echoes to other changes.
+        // A server restored from a snapshot reuses resource versions, including those of the expected echoes.
         self.store.echoes.reset();
         let (namespace, options) = (self.options.namespace.as_deref(), self.list_options());
         let entry = |object: Value| (ObjectKey::from_object(&object), parse_revision(&object));
@@ -192,10 +192,10 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             .await?;
         let (cached, cursor) = (self.store.objects.read_locked(), resource_version.parse().ok());
         let is_same_or_later = |(key, revision): &(ObjectKey, Option<u64>)| {
-            let known = cached.get(key).and_then(|it| it.revision);
-            *revision == known || *revision > known.max(cursor)
+            let cached_revision = cached.get(key).and_then(|it| it.revision);
+            *revision == cached_revision || *revision > cached_revision.max(cursor)
         };
-        // A deletion cannot be distinguished from a lost creation.
+        // A missing object forces a relist: it may have been deleted, or a restore may have undone its creation.
         let remaining = listed.iter().filter(|it| cached.contains_key(&it.0)).count();
         Ok(!is_older(latest.parse().ok(), cursor)
             && remaining == cached.len()
@@ -236,8 +236,8 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         };
         let namespace = self.options.namespace.as_deref();
         let echoes = &self.store.echoes;
-        let has_rows = echoes.prefers_rows();
-        let opened = if has_rows {
+        let is_table_watch = echoes.prefers_rows();
+        let opened = if is_table_watch {
             Box::pin(self.client.watch_rows(&self.resource, namespace, &options)).await
         } else {
             self.client.watch(&self.resource, namespace, &options).await
@@ -256,7 +256,9 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             };
             has_events = true;
             let version = event.resource_version();
-            if has_rows && !matches!(event, WatchEvent::Bookmark(_)) && !Box::pin(echoes.take(version)).await
+            if is_table_watch
+                && !matches!(event, WatchEvent::Bookmark(_))
+                && !Box::pin(echoes.take(version)).await
             {
                 echoes.reset();
                 break Ok(());
@@ -264,23 +266,23 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             if !version.is_empty() {
                 version.clone_into(&mut resource_version);
             }
-            if !has_rows && let Err(error) = self.apply_event(event) {
+            if !is_table_watch && let Err(error) = self.apply_event(event) {
                 return (Step::List, Err(error));
             }
             self.store.observe(&resource_version);
-            if has_rows != echoes.prefers_rows() {
+            if is_table_watch != echoes.prefers_rows() {
                 break Ok(());
             }
         };
-        let has_worked = has_events || started.elapsed() >= MIN_WATCH_DURATION;
-        if has_worked {
+        let was_healthy = has_events || started.elapsed() >= MIN_WATCH_DURATION;
+        if was_healthy {
             *failures = Failures::new();
         }
         match result {
             // The server has not ended the watch on time, so the connection was lost.
             Ok(()) if stream.has_timed_out() => (Step::Verify { resource_version }, result),
-            Ok(()) if has_worked => (Step::Watch { resource_version }, result),
-            Err(Error::Transport { .. }) if has_worked && !resource_version.is_empty() => {
+            Ok(()) if was_healthy => (Step::Watch { resource_version }, result),
+            Err(Error::Transport { .. }) if was_healthy && !resource_version.is_empty() => {
                 (Step::Verify { resource_version }, result)
             }
             Err(error) => (next_step(&error, resource_version), Err(error)),

@@ -1,5 +1,5 @@
 //! Encodes JSON trees as tokens that refer to shared strings. The objects of one application in many clusters differ in
-//! only a few strings, so each takes a fraction of its text.
+//! only a few strings, so each needs only a fraction of the memory of its JSON text.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ fn unpack_token(token: Token) -> (Token, usize) {
     (token & ((1 << TAG_BITS) - 1), (token >> TAG_BITS) as usize)
 }
 
-/// Reference-counted strings. While two trees are encoded, they are equal if their tokens are.
+/// Reference-counted strings. Two trees that have not been released are equal if their tokens are equal.
 #[derive(Default)]
 pub(super) struct Strings {
     indexes: HashMap<Arc<str>, usize, ahash::RandomState>,
@@ -84,10 +84,12 @@ impl Strings {
 
     /// Consumes the tokens of one tree.
     pub(super) fn decode(&self, tokens: &mut std::slice::Iter<'_, Token>) -> Value {
-        match unpack_token(*tokens.next().expect("the tokens are those of a whole tree")) {
+        match unpack_token(*tokens.next().expect("the tokens encode a complete tree")) {
             (BOOL, value) => Value::Bool(value == 1),
             (STRING, index) => Value::from(&*self.slots[index].0),
-            (NUMBER, index) => Value::Number(self.slots[index].0.parse().expect("it was a number")),
+            (NUMBER, index) => {
+                Value::Number(self.slots[index].0.parse().expect("encoded from a valid number"))
+            }
             (ARRAY, length) => (0..length).map(|_| self.decode(tokens)).collect(),
             (OBJECT, length) => {
                 let mut fields = Map::new();

@@ -10,7 +10,7 @@ use crate::{Error, Patch, ResponseFormat, WatchOptions, WatchStream};
 
 impl Client {
     /// Repeats a read without its field selector if the server rejects it, so the caller must filter too. A list is
-    /// also repeated after a 503: an edge proxy that is offline has stored only what the server accepted.
+    /// also repeated after a 503: an offline edge proxy has cached only the requests that the server accepted.
     #[must_use]
     pub fn with_optional_field_selectors(self) -> Self {
         let inner = self.transport();

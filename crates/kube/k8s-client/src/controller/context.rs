@@ -103,17 +103,17 @@ impl Context {
     /// last clone. It keeps retrying while the resource is not served.
     pub fn informer(&self, resource: ApiResource, options: CacheOptions) -> Cache {
         let mut informers = self.informers.locked();
-        informers.retain(|_, all| {
-            all.retain(|(_, informer)| informer.upgrade().is_some());
-            !all.is_empty()
+        informers.retain(|_, entries| {
+            entries.retain(|(_, informer)| informer.upgrade().is_some());
+            !entries.is_empty()
         });
-        let all = informers.entry(resource.clone()).or_default();
-        let mut matching = all.iter().filter(|(other, _)| other.is_same(&options));
+        let entries = informers.entry(resource.clone()).or_default();
+        let mut matching = entries.iter().filter(|(other, _)| other.is_same(&options));
         matching
             .find_map(|(_, informer)| informer.upgrade())
             .unwrap_or_else(|| {
                 let informer = Cache::start(self.client().clone(), resource, options.clone());
-                all.push((options, informer.downgrade()));
+                entries.push((options, informer.downgrade()));
                 informer
             })
     }
@@ -130,8 +130,8 @@ impl Context {
             return;
         }
         let informers: Vec<Cache> = {
-            let all = self.informers.locked();
-            let of_resource = all.get(resource).into_iter().flatten();
+            let by_resource = self.informers.locked();
+            let of_resource = by_resource.get(resource).into_iter().flatten();
             of_resource
                 .filter_map(|(_, informer)| informer.upgrade())
                 .collect()

@@ -1,4 +1,4 @@
-//! Executes a plan's actions in order, up to the first that fails.
+//! Executes a plan's actions in order, and stops at the first failure.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ impl Context {
     }
 
     /// Executes sequences of actions that do not depend on each other, up to `limit` at a time, so that their writes
-    /// can share a sync of the store. After a failure it starts no further ones, and returns the first.
+    /// can share one fsync in the store. After a failure, it starts no more sequences and returns the first error.
     pub fn execute_concurrently(
         &self,
         sequences: Vec<Vec<Action>>,

@@ -31,7 +31,7 @@ struct State<K, V> {
 #[derive(Clone)]
 enum Item<V> {
     Derived(V),
-    /// Derived at each lookup, so that the index holds no tree.
+    /// Derived at each lookup, so that the index holds no decoded JSON.
     Packed(Stored<Value>),
 }
 
@@ -52,7 +52,9 @@ impl<V: Clone> Bucket<V> {
 
     fn insert(&mut self, key: Arc<ObjectKey>, value: V) {
         match self {
-            Self::One(first, its) => *self = Self::Many([(first.clone(), its.clone()), (key, value)].into()),
+            Self::One(old_key, old_value) => {
+                *self = Self::Many([(old_key.clone(), old_value.clone()), (key, value)].into())
+            }
             Self::Many(all) => drop(all.insert(key, value)),
         }
     }
@@ -116,8 +118,8 @@ impl<K: Ord, V: Clone> Index<K, V> {
     /// Returns the objects with a key, ordered by namespace and name.
     pub fn find(&self, key: &K) -> Vec<V> {
         let state = self.synced_state();
-        let found = state.objects.get(key).into_iter();
-        found
+        let bucket = state.objects.get(key).into_iter();
+        bucket
             .flat_map(Bucket::iter)
             .map(|(_, item)| match item {
                 Item::Derived(value) => value.clone(),
@@ -133,8 +135,8 @@ impl<K: Ord, V: Clone> Index<K, V> {
     /// Returns the object keys of the objects with any of these index keys.
     pub fn keys(&self, keys: &[K]) -> BTreeSet<ObjectKey> {
         let state = self.synced_state();
-        let found = keys.iter().filter_map(|key| state.objects.get(key));
-        found
+        let buckets = keys.iter().filter_map(|key| state.objects.get(key));
+        buckets
             .flat_map(Bucket::iter)
             .map(|it| ObjectKey::clone(it.0))
             .collect()

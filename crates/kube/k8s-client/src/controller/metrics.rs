@@ -50,7 +50,7 @@ impl Metrics {
     pub fn render(&self) -> String {
         let (mut registry, mut text) = (Registry::default(), String::new());
         registry.register_collector(Box::new(self.clone()));
-        encode_registry(&mut text, &registry).expect("a string takes every write");
+        encode_registry(&mut text, &registry).expect("writing to a String cannot fail");
         text
     }
 
@@ -78,10 +78,10 @@ impl Metrics {
         metric: impl Fn(&Series) -> M,
     ) -> fmt::Result {
         let queues = self.queues.locked();
-        let Some(any) = queues.values().next() else {
+        let Some(first) = queues.values().next() else {
             return Ok(());
         };
-        let mut family = encoder.encode_descriptor(name, help, None, metric(any).metric_type())?;
+        let mut family = encoder.encode_descriptor(name, help, None, metric(first).metric_type())?;
         for (queue, series) in queues.iter() {
             metric(series).encode(family.encode_family(&[("name", *queue)])?)?;
         }
@@ -91,34 +91,37 @@ impl Metrics {
 
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let to = &mut encoder;
-        self.encode_family(to, "workqueue_depth", "Keys that wait for a worker.", |series| {
-            series.depth.clone()
-        })?;
-        self.encode_family(to, "workqueue_adds", "Keys that were added.", |series| {
+        let encoder = &mut encoder;
+        self.encode_family(
+            encoder,
+            "workqueue_depth",
+            "Keys that wait for a worker.",
+            |series| series.depth.clone(),
+        )?;
+        self.encode_family(encoder, "workqueue_adds", "Keys that were added.", |series| {
             series.adds.clone()
         })?;
         self.encode_family(
-            to,
+            encoder,
             "workqueue_retries",
             "Keys that were requeued with a delay.",
             |it| it.retries.clone(),
         )?;
         let help = "How long a key waits for a worker.";
-        self.encode_family(to, "workqueue_queue_duration_seconds", help, |series| {
+        self.encode_family(encoder, "workqueue_queue_duration_seconds", help, |series| {
             series.queue_duration.clone()
         })?;
         let help = "How long a reconcile takes.";
-        self.encode_family(to, "workqueue_work_duration_seconds", help, |series| {
+        self.encode_family(encoder, "workqueue_work_duration_seconds", help, |series| {
             series.work_duration.clone()
         })?;
         let help = "How long the running reconciles have taken together.";
-        self.encode_family(to, "workqueue_unfinished_work_seconds", help, |series| {
-            ConstGauge::new(series.running_seconds().fold(0.0, |sum, one| sum + one))
+        self.encode_family(encoder, "workqueue_unfinished_work_seconds", help, |series| {
+            ConstGauge::new(series.running_seconds().fold(0.0, |sum, seconds| sum + seconds))
         })?;
         let help = "How long the oldest running reconcile has taken.";
         self.encode_family(
-            to,
+            encoder,
             "workqueue_longest_running_processor_seconds",
             help,
             |series| ConstGauge::new(series.running_seconds().fold(0.0, f64::max)),

@@ -1,7 +1,7 @@
 //! The controller runtime: shared informers, indexes, a rate-limited queue, the executor of plans, leader election and
 //! workqueue metrics. It has no kind-specific logic. The entry types are [`Manager`] and [`Controller`].
 //!
-//! A controller is a pure plan and the lines that register it:
+//! A controller consists of a pure function that returns a plan, and the code that registers it:
 //!
 //! ```no_run
 //! use std::sync::Arc;
@@ -43,14 +43,15 @@
 //! }
 //! ```
 //!
-//! The response to a patch goes into the informers at once, so the next plan sees it. A created object arrives by the
-//! watch: give it a name that follows from its owner, and a second attempt fails with `AlreadyExists` and is retried.
+//! The response to a patch goes into the informers at once, so the next plan sees it. A created object only arrives
+//! through the watch. Derive its name from its owner, so that a duplicate create fails with `AlreadyExists` and the
+//! reconcile is retried.
 //!
-//! A controller that makes its own writes, in two clusters or through a program, starts from [`Controller::for_queue`]
-//! and ends with [`Controller::serve`].
+//! A controller that makes its own writes, for example to two clusters or through an external program, is built with
+//! [`Controller::for_queue`] and run with [`Controller::serve`].
 //!
-//! Nothing here asks the system for time or randomness, and every order is fixed: on one thread with paused time, equal
-//! inputs give equal runs.
+//! This module uses neither the system clock nor system randomness, and polls in a fixed order. On one thread with
+//! paused time, it is deterministic.
 
 mod context;
 mod execute;
@@ -79,7 +80,7 @@ pub(crate) use metrics::QueueMetrics;
 use crate::queue::{Work, box_work};
 use crate::{Cache, Change, Changes, Client, Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 
-/// How many cached objects are handled at the start before the task yields. The leader's Lease is renewed by that task.
+/// How many cached objects are replayed at startup before yielding, so that the same task can renew the leader's Lease.
 const REPLAY_BATCH: usize = 256;
 
 type OnError<'a, K> = Arc<dyn Fn(&K, &Error) + Send + Sync + 'a>;
@@ -154,7 +155,8 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
         Self { workers, ..self }
     }
 
-    /// Polls the workers before the handlers and tasks, which then start nothing once an idle controller is stopped.
+    /// Polls the workers before the handlers and tasks, so that those start no new work once an idle controller is
+    /// stopped.
     pub fn workers_first(mut self) -> Self {
         self.workers_first = true;
         self
@@ -176,15 +178,15 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
         self.waits_for(informer).on_event(changes(informer), enqueue)
     }
 
-    /// Like [`Controller::watches_changes`] for a `map` that reads no object, so a packed informer parses none.
+    /// Like [`Controller::watches_changes`] for a `map` that needs only keys, so a packed informer decodes no objects.
     pub fn watches_keys(self, informer: &Cache, map: impl Fn(&Change<()>) -> Vec<K> + Send + 'a) -> Self {
         let (queue, state) = (self.queue.clone(), (informer.subscribe(), informer.clone()));
         let next = |mut state: (Changes, Cache)| async move {
             Some((state.0.next_as(|_| Arc::new(())).await, state))
         };
         self.waits_for(informer)
-            .on_event(stream::unfold(state, next), move |it| {
-                map(&it).into_iter().for_each(|key| queue.add(key))
+            .on_event(stream::unfold(state, next), move |change| {
+                map(&change).into_iter().for_each(|key| queue.add(key))
             })
     }
 
@@ -360,17 +362,18 @@ fn to_stream<T: Send + Sync + 'static>(
 /// Waits until a cluster-wide informer has synced.
 ///
 /// # Errors
-/// Its kind is not served or may not be listed, as with the manifests of an earlier version. The informer keeps trying.
+/// Fails if the kind is not served or listing it is forbidden, as happens when the installed manifests are from an
+/// earlier version. The informer keeps retrying.
 pub async fn synced_if_served<T: PartialEq + Send + Sync + 'static>(
     client: &Client,
     informer: &Cache<T>,
 ) -> Result<(), Error> {
-    let one = ListOptions {
+    let probe = ListOptions {
         limit: 1,
         ..ListOptions::default()
     };
     loop {
-        match client.list(informer.resource(), None, &one).await {
+        match client.list(informer.resource(), None, &probe).await {
             Err(error) if error.is_not_found() || error.is_forbidden() => return Err(error),
             Ok(_) | Err(_) => {}
         }

@@ -80,9 +80,9 @@ async fn works_with_and_without_an_election() {
             fake.reply(json_response(&lease("me", "1")));
         }
         let shutdown = CancellationToken::new();
-        let mut times = 0;
+        let mut runs = 0;
         Elector::lead(election, &fake.client(), &Env::system(), &shutdown, |stop| {
-            times += 1;
+            runs += 1;
             if elected {
                 fake.reply(json_response(&lease("me", "1")));
                 fake.reply(json_response(&lease("", "2")));
@@ -91,7 +91,7 @@ async fn works_with_and_without_an_election() {
             async move { stop.cancelled().await }
         })
         .await;
-        assert_eq!(times, 1);
+        assert_eq!(runs, 1);
         assert_eq!(fake.requests().len(), if elected { 4 } else { 0 });
     }
 }

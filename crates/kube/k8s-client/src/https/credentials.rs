@@ -56,26 +56,26 @@ impl Credentials {
             .token
             .as_ref()
             .map(|token| bearer_header("token", token.expose_secret()));
-        let mut first = Credential {
+        let mut initial = Credential {
             authorization: token.transpose()?,
             certificate: load_certificate(user)?,
             ..Credential::default()
         };
-        let has_other =
-            first.authorization.is_some() || first.certificate.is_some() || user.username.is_some();
+        let has_static_credential =
+            initial.authorization.is_some() || initial.certificate.is_some() || user.username.is_some();
         let source = match (&user.token_file, &user.exec) {
             (Some(path), _) => Some(Source::TokenFile(path.clone())),
-            (None, Some(plugin)) if !has_other => Some(Source::Exec(Box::new(plugin.clone()))),
+            (None, Some(plugin)) if !has_static_credential => Some(Source::Exec(Box::new(plugin.clone()))),
             (None, _) => None,
         };
         match &source {
-            Some(file @ Source::TokenFile(_)) => first = file.renew(&first)?,
-            Some(Source::Exec(_)) => first.reject(),
+            Some(file @ Source::TokenFile(_)) => initial = file.renew(&initial)?,
+            Some(Source::Exec(_)) => initial.reject(),
             None => {}
         }
         Ok(Self {
             source: source.map(Arc::new),
-            current: Arc::new(Mutex::new(Arc::new(first))),
+            current: Arc::new(Mutex::new(Arc::new(initial))),
         })
     }
 

@@ -222,14 +222,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_second_address_is_tried_when_the_first_is_silent() {
+    async fn the_second_address_is_tried_when_the_first_does_not_respond() {
         // A listener whose backlog is full drops further connection attempts without an answer.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let silent = socket.listen(0).unwrap();
-        let _queued = std::net::TcpStream::connect(silent.local_addr().unwrap()).unwrap();
+        let unresponsive = socket.listen(0).unwrap();
+        let _queued = std::net::TcpStream::connect(unresponsive.local_addr().unwrap()).unwrap();
         let working = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addresses = [silent.local_addr().unwrap(), working.local_addr().unwrap()];
+        let addresses = [unresponsive.local_addr().unwrap(), working.local_addr().unwrap()];
         let resolver = tower::service_fn(move |_| std::future::ready(io::Result::Ok(addresses.into_iter())));
 
         let connecting = tcp_connector(resolver).call(Uri::from_static("https://two.test"));

@@ -1,7 +1,7 @@
 //! Runs an exec credential plugin
 //! (<https://kubernetes.io/docs/reference/access-authn-authz/authentication/#client-go-credential-plugins>).
 //!
-//! `kube` can run one too, but does not tell its caller when the credential expires, nor take a 401 into account.
+//! `kube` can run one too, but it neither exposes the credential's expiry nor renews the credential after a 401.
 
 use std::io::{ErrorKind, IsTerminal as _};
 use std::process::{Command, Stdio};
@@ -70,8 +70,10 @@ fn parse(stdout: &[u8], api_version: &str) -> Result<Credential, BoxError> {
         .filter(Value::is_object)
         .ok_or("its output is not an ExecCredential")?;
     if parsed["apiVersion"] != api_version {
-        let found = &parsed["apiVersion"];
-        return Err(format!("it returned apiVersion {found}, but exec.apiVersion is {api_version:?}").into());
+        let actual = &parsed["apiVersion"];
+        return Err(
+            format!("it returned apiVersion {actual}, but exec.apiVersion is {api_version:?}").into(),
+        );
     }
     let field = |name: &str| parsed["status"][name].as_str().filter(|text| !text.is_empty());
     let certificate = match (field("clientCertificateData"), field("clientKeyData")) {

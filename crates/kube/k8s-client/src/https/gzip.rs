@@ -1,5 +1,5 @@
-//! Compressed responses. kube-apiserver compresses those above 128 KiB for clients that ask. From 1.37 on, it ends a
-//! gzip member at each flush of a streaming list.
+//! Compressed responses. kube-apiserver compresses those above 128 KiB if the client accepts gzip. Since 1.37, it ends
+//! a gzip member at each flush of a streaming list.
 
 use std::io::Write as _;
 
@@ -13,7 +13,8 @@ use http_body_util::{BodyExt as _, StreamBody};
 use crate::error::BoxError;
 use crate::transport::Body;
 
-/// Asks for gzip, unless the caller chose an encoding and so decodes it too. Returns whether it asked.
+/// Sets `Accept-Encoding: gzip`, unless the caller set that header and will decode the body itself. Returns whether the
+/// header was added.
 pub(super) fn accept_gzip(headers: &mut HeaderMap) -> bool {
     let Entry::Vacant(entry) = headers.entry(ACCEPT_ENCODING) else {
         return false;
@@ -48,7 +49,8 @@ struct Decoding {
 }
 
 impl Decoding {
-    /// One `write` fills the decoder's buffer at most once, so the reader's size limit applies before memory is spent.
+    /// One `write` fills the decoder's buffer at most once, so the reader's size limit applies before a large
+    /// allocation.
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, BoxError> {
         while self.input.is_empty() {
             let Some(frame) = self.body.frame().await else {

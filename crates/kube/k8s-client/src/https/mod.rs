@@ -87,8 +87,8 @@ pub(crate) fn server_url(server: &str) -> Result<Uri, Error> {
     };
     server.parse().ok().filter(usable).ok_or_else(|| {
         // The URL's userinfo may contain a password.
-        let shown = server.rsplit('@').next().unwrap_or_default();
-        Error::Config(format!("server: {shown:?} is not a URL of the form https://HOST[:PORT]").into())
+        let redacted = server.rsplit('@').next().unwrap_or_default();
+        Error::Config(format!("server: {redacted:?} is not a URL of the form https://HOST[:PORT]").into())
     })
 }
 
@@ -128,13 +128,13 @@ impl Https {
     }
 
     pub(crate) fn into_transport(self) -> Result<Transport, Error> {
-        let unusable = |error: kube::Error| Error::Config(error.into());
+        let config_error = |error: kube::Error| Error::Config(error.into());
         let mut legacy = kube::Config::new(self.config.cluster_url.clone());
         legacy.auth_info = credentials::legacy_auth(&self.config.auth_info).map_err(Error::Config)?;
         let layers = ServiceBuilder::new()
             .layer(self.config.base_uri_layer())
-            .option_layer(legacy.auth_layer().map_err(unusable)?)
-            .layer(self.config.extra_headers_layer().map_err(unusable)?);
+            .option_layer(legacy.auth_layer().map_err(config_error)?)
+            .layer(self.config.extra_headers_layer().map_err(config_error)?);
         let https = Arc::new(self);
         Ok(Transport::service(
             layers.service_fn(move |request| Arc::clone(&https).send(request)),

@@ -1,8 +1,8 @@
 //! The connections to one server.
 //!
 //! Requests share an HTTP/2 connection up to the server's limit of concurrent streams (100 in kube-apiserver); then
-//! another is opened, as in Go. hyper-util's pool keeps a single one and queues the rest behind watches that never end,
-//! so it serves only HTTP/1.1 here.
+//! another is opened, as in Go. hyper-util's pool keeps a single connection and queues further requests behind watches
+//! that never end, so it serves only HTTP/1.1 here.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -207,7 +207,7 @@ impl Http2Connection {
                     tokio::time::sleep(IDLE_PERIOD).await;
                 }
             };
-            // A failure reaches the requests on the connection. Streams that are open outlive the driver.
+            // A connection error is reported to its requests, so it is ignored here. Open streams outlive the driver.
             tokio::select! {
                 biased;
                 _ = std::future::poll_fn(|context| driver.locked().poll_unpin(context)) => {}

@@ -1,7 +1,7 @@
 //! Which proxy a server is reached through: the kubeconfig's `proxy-url`, else `HTTPS_PROXY` and `NO_PROXY`.
 //!
-//! The rules are those of Go (`golang.org/x/net/http/httpproxy`), because one environment serves kubectl and us.
-//! hyper-util's matcher differs: it proxies loopback, and knows neither ports, nor `*.example.com`, nor `*` for
+//! The rules are those of Go (`golang.org/x/net/http/httpproxy`), because kubectl reads the same variables.
+//! hyper-util's matcher differs: it proxies loopback, and does not support ports, `*.example.com`, or `*` for IP
 //! addresses.
 
 use std::net::IpAddr;
@@ -38,9 +38,9 @@ impl Proxy {
     }
 
     fn from_variables(server: &Uri, get: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, BoxError> {
-        let either = |names: [&str; 2]| names.into_iter().filter_map(&get).find(|value| !value.is_empty());
-        let no_proxy = either(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-        either(["HTTPS_PROXY", "https_proxy"])
+        let first_set = |names: [&str; 2]| names.into_iter().filter_map(&get).find(|value| !value.is_empty());
+        let no_proxy = first_set(["NO_PROXY", "no_proxy"]).unwrap_or_default();
+        first_set(["HTTPS_PROXY", "https_proxy"])
             .filter(|_| server.scheme_str() == Some("https") && !is_exempt(server, &no_proxy))
             .map(|url| Self::parse("HTTPS_PROXY", &url))
             .transpose()
@@ -86,7 +86,7 @@ fn is_exempt(server: &Uri, no_proxy: &str) -> bool {
             return address.is_some_and(|address| in_network(address, network, bits) == Some(true));
         }
         let name = match entry.rsplit_once(':').filter(|_| parse_ip(entry).is_none()) {
-            Some((name, only)) if only.parse() == Ok(port) => name,
+            Some((name, entry_port)) if entry_port.parse() == Ok(port) => name,
             Some(_) => return false,
             None => entry,
         };

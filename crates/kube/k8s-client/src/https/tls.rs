@@ -23,19 +23,19 @@ fn provider() -> Arc<CryptoProvider> {
 
 /// The DER certificates of a PEM bundle.
 pub(super) fn ca_bundle(pem: &[u8]) -> Result<Vec<Vec<u8>>, BoxError> {
-    let found = parse_certificates(pem).ok_or("the CA bundle holds no certificate")?;
-    Ok(found.iter().map(|der| der.to_vec()).collect())
+    let certificates = parse_certificates(pem).ok_or("the CA bundle holds no certificate")?;
+    Ok(certificates.iter().map(|der| der.to_vec()).collect())
 }
 
 fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    found.ok().filter(|found| !found.is_empty())
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    certificates.ok().filter(|certificates| !certificates.is_empty())
 }
 
 /// The operating system's usable CA certificates (DER). A minimal image has none.
 pub(super) fn system_cas() -> Vec<Vec<u8>> {
-    let found = rustls_native_certs::load_native_certs().certs.into_iter();
-    let usable = found.filter(|der| RootCertStore::empty().add(der.clone()).is_ok());
+    let certificates = rustls_native_certs::load_native_certs().certs.into_iter();
+    let usable = certificates.filter(|der| RootCertStore::empty().add(der.clone()).is_ok());
     usable.map(|der| der.to_vec()).collect()
 }
 
@@ -54,7 +54,7 @@ pub(super) fn for_server(config: &kube::Config) -> Result<ClientConfig, BoxError
         anonymous.root_cert = Some(Vec::new());
     }
     let mut tls = anonymous.rustls_client_config()?;
-    // In a pod, `kube` keeps the verifier, which reloads the CA file.
+    // In a pod, keep the verifier from `kube`, because it reloads the CA file.
     if let Some(cas) = anonymous.root_cert.filter(|cas| !cas.is_empty())
         && config.root_cert_file.is_none()
     {

@@ -123,11 +123,14 @@ mod tests {
     #[tokio::test]
     async fn counts_traffic_per_server_and_omits_passwords_from_labels() {
         for _ in 0..2 {
-            let (near, mut far) = tokio::io::duplex(64);
-            let mut near = Counted::new(near, &Uri::from_static("https://user:secret@counted.test:6443/x"));
-            near.write_all(b"12345").await.unwrap();
-            far.write_all(b"123").await.unwrap();
-            near.read_exact(&mut [0; 3]).await.unwrap();
+            let (client, mut server) = tokio::io::duplex(64);
+            let mut client = Counted::new(
+                client,
+                &Uri::from_static("https://user:secret@counted.test:6443/x"),
+            );
+            client.write_all(b"12345").await.unwrap();
+            server.write_all(b"123").await.unwrap();
+            client.read_exact(&mut [0; 3]).await.unwrap();
         }
         let text = traffic_metrics();
         for sample in [r#""sent"} 10"#, r#""received"} 6"#] {

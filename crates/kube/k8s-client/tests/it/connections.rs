@@ -21,7 +21,7 @@ async fn open_watches(client: &Client, count: usize) -> Vec<WatchStream> {
 async fn opens_a_connection_only_when_the_others_are_full() {
     let server = Server::start_echo().await;
     let client = server.client(json!({})).await;
-    let _held = open_watches(&client, 1_050).await;
+    let _watches = open_watches(&client, 1_050).await;
     client.get_path("/").await.unwrap();
     assert_eq!(server.connections(), 11);
 }
@@ -42,7 +42,7 @@ async fn uses_the_servers_stream_limit_and_reuses_slots() {
             client.get_path("/").await.unwrap();
         }
         assert_eq!(server.connections(), 1);
-        let _held = open_watches(&client, (streams as usize - 1) * connections).await;
+        let _watches = open_watches(&client, (streams as usize - 1) * connections).await;
         assert_eq!(server.connections(), connections, "{streams} streams");
     }
 }
@@ -58,16 +58,16 @@ async fn a_server_without_http2_gets_a_connection_for_each_watch() {
     )
     .await;
     let client = server.client(json!({})).await;
-    let _held = open_watches(&client, 3).await;
+    let _watches = open_watches(&client, 3).await;
     // The first connection negotiated the protocol.
     assert_eq!(server.connections(), 1 + 3);
 }
 
 #[tokio::test]
 async fn connection_refused_is_in_the_error_chain() {
-    let unlistening = tokio::net::TcpSocket::new_v4().unwrap();
-    unlistening.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let cluster = crate::server::cluster(unlistening.local_addr().unwrap(), &Options::default().identity.ca);
+    let closed_port = tokio::net::TcpSocket::new_v4().unwrap();
+    closed_port.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let cluster = crate::server::cluster(closed_port.local_addr().unwrap(), &Options::default().identity.ca);
     let client = crate::server::client(cluster, json!({})).await.unwrap();
     let error = client.get_path("/").await.unwrap_err();
     let mut causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());

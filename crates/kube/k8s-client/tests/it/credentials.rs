@@ -116,7 +116,7 @@ async fn a_token_file_is_read_again_after_a_401() {
 async fn a_plugin_runs_once_and_again_after_a_401_or_expiry() {
     let (server, plugin) = (Server::start_echo().await, Plugin::new(json!({"token": "one"})));
     let client = server.client(json!({"exec": plugin.exec()})).await;
-    let sends = async |token: &str, runs: usize| {
+    let assert_sends = async |token: &str, runs: usize| {
         let clients = [
             client.clone(),
             client.clone(),
@@ -125,7 +125,7 @@ async fn a_plugin_runs_once_and_again_after_a_401_or_expiry() {
         assert_eq!(join_all(clients.iter().map(authorization)).await, [token; 3]);
         assert_eq!(plugin.runs().len(), runs);
     };
-    sends("Bearer one", 1).await;
+    assert_sends("Bearer one", 1).await;
     let spec = &plugin.runs()[0]["spec"];
     assert_eq!(spec["interactive"], false);
     assert_eq!(spec["cluster"]["server"], client.server());
@@ -135,8 +135,8 @@ async fn a_plugin_runs_once_and_again_after_a_401_or_expiry() {
     assert_eq!(authorization(&client).await, "Bearer two");
 
     plugin.set_output(json!({"token": "three", "expirationTimestamp": "3001-01-01T00:00:00Z"}));
-    sends("Bearer three", 3).await;
-    sends("Bearer three", 3).await;
+    assert_sends("Bearer three", 3).await;
+    assert_sends("Bearer three", 3).await;
 }
 
 #[tokio::test]

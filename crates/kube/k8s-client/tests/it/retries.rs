@@ -18,8 +18,8 @@ use crate::server::{Identity, body, client, cluster};
 
 #[tokio::test(start_paused = true)]
 async fn retry_after_is_obeyed_within_bounds() {
-    // The failure and its count, then the final status, the number of requests and the elapsed seconds.
-    for (status, retry_after, times, expected) in [
+    // `expected` is the final status, the number of requests and the elapsed seconds.
+    for (status, retry_after, failures, expected) in [
         (429, Some("2"), 3, (200, 4, 6)),
         (503, Some("1"), 1, (200, 2, 1)),
         (429, Some("1"), 99, (429, 11, 10)),
@@ -38,7 +38,7 @@ async fn retry_after_is_obeyed_within_bounds() {
                 let mut received = received.lock().unwrap();
                 received.push(sent);
                 let mut response =
-                    Response::builder().status(if received.len() > times { 200 } else { status });
+                    Response::builder().status(if received.len() > failures { 200 } else { status });
                 if let Some(seconds) = retry_after {
                     response = response.header("retry-after", seconds);
                 }
@@ -145,12 +145,12 @@ async fn goaway_retries_a_write_and_keeps_an_earlier_watch_open() {
         old.send(DATA, 0, watch, b"event").await;
         (old, new)
     };
-    let user = async {
+    let requests = async {
         let mut watch = client.download("/").await.unwrap();
         send(&client, Method::POST).await.unwrap();
         assert_eq!(watch.next().await.unwrap().unwrap(), "event");
     };
-    tokio::join!(server, user);
+    tokio::join!(server, requests);
 }
 
 #[tokio::test]

@@ -27,8 +27,8 @@ async fn an_x509_v1_client_certificate_is_sent_if_its_key_matches() {
     );
     let user = |key: &KeyPair| json!({"client-certificate-data": STANDARD.encode(&pem), "client-key-data": STANDARD.encode(key.serialize_pem())});
     let server = Server::start_echo().await;
-    let seen = server.client(user(&key)).await.get_path("/").await.unwrap();
-    assert_eq!(seen["certificate"], STANDARD.encode(&der));
+    let echoed = server.client(user(&key)).await.get_path("/").await.unwrap();
+    assert_eq!(echoed["certificate"], STANDARD.encode(&der));
     let mismatched = client(server.cluster(json!({})), user(&KeyPair::generate().unwrap()));
     let error = mismatched.await.unwrap_err();
     assert!(

@@ -29,33 +29,45 @@ async fn wait_for_requests(fake: &Fake, count: usize) -> Vec<String> {
 async fn lists_again_after_any_watch_error_but_429() {
     type Failure = fn(&Fake);
     let cases: [(&str, Failure, bool); 7] = [
-        ("504", |it| it.reply(status_response(504, "Timeout")), true),
-        ("500", |it| it.reply(status_response(500, "InternalError")), true),
+        ("504", |fake| fake.reply(status_response(504, "Timeout")), true),
+        (
+            "500",
+            |fake| fake.reply(status_response(500, "InternalError")),
+            true,
+        ),
         (
             "504 event",
-            |it| {
-                it.stream()
+            |fake| {
+                fake.stream()
                     .event("ERROR", &json!({"kind": "Status", "code": 504}))
             },
             true,
         ),
-        ("unknown event", |it| it.stream().event("NEW", &json!({})), true),
-        ("ends at once", |it| drop(it.stream()), true),
-        ("unreachable", |it| it.fail(io::ErrorKind::HostUnreachable), true),
+        (
+            "unknown event",
+            |fake| fake.stream().event("NEW", &json!({})),
+            true,
+        ),
+        ("closes immediately", |fake| drop(fake.stream()), true),
+        (
+            "unreachable",
+            |fake| fake.fail(io::ErrorKind::HostUnreachable),
+            true,
+        ),
         (
             "429",
-            |it| it.reply(status_response(429, "TooManyRequests")),
+            |fake| fake.reply(status_response(429, "TooManyRequests")),
             false,
         ),
     ];
-    for (case, fail, lists) in cases {
+    for (case, fail, expect_relist) in cases {
         let fake = Fake::default();
         queue_list(&fake, "", &[]);
         fail(&fake);
         let _cache = start(&fake);
         assert_eq!(
             !wait_for_requests(&fake, 3).await[2].contains("watch=true"),
-            lists,
+            expect_relist,
             "{case}"
         );
     }
@@ -67,7 +79,7 @@ async fn an_interrupted_watch_resumes_unless_the_server_may_have_been_restored()
     for (case, latest, items, resumes) in [
         ("unchanged", "5", vec![pod("x", "3")], true),
         ("later writes", "9", vec![pod("x", "7"), pod("y", "8")], true),
-        ("behind", "4", vec![pod("x", "3")], false),
+        ("server is behind the cache", "4", vec![pod("x", "3")], false),
         ("a lost update", "9", vec![pod("x", "2")], false),
         ("another update", "9", vec![pod("x", "4")], false),
         ("a lost creation", "9", vec![], false),
@@ -144,8 +156,8 @@ async fn a_cache_that_keeps_failing_warns_once_and_is_not_ready_until_it_recover
 
 #[tokio::test(start_paused = true)]
 async fn a_page_is_projected_before_the_next_is_requested() {
-    let (fake, read) = (Fake::default(), Arc::new(AtomicUsize::new(0)));
-    let counter = Arc::clone(&read);
+    let (fake, transformed) = (Fake::default(), Arc::new(AtomicUsize::new(0)));
+    let counter = Arc::clone(&transformed);
     let count = move |_| counter.fetch_add(1, Ordering::SeqCst);
     let cache = Cache::start_with_transform(fake.client(), PODS, CacheOptions::default(), count);
     for page in 1..=6 {
@@ -155,7 +167,7 @@ async fn a_page_is_projected_before_the_next_is_requested() {
         assert!(!cache.has_synced() && cache.list().is_empty());
         queue_list(&fake, if page < 6 { "next" } else { "" }, &pods);
         wait_for_requests(&fake, page + 1).await;
-        assert_eq!(read.load(Ordering::SeqCst), page * 500);
+        assert_eq!(transformed.load(Ordering::SeqCst), page * 500);
     }
     assert_eq!(cache.list().len(), 3_000);
 }
