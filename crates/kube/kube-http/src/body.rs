@@ -126,10 +126,10 @@ impl Body {
             }
             if let Some((budget, user)) = budget.filter(|_| reservation.is_none() && !stream.is_end_stream())
             {
-                let left = stream.size_hint().exact();
-                let left = left.and_then(|left| usize::try_from(left).ok());
-                if size + left.unwrap_or(0) >= LARGE {
-                    let total = left.map_or(limit, |left| size + left);
+                let remaining = stream.size_hint().exact();
+                let remaining = remaining.and_then(|remaining| usize::try_from(remaining).ok());
+                if size + remaining.unwrap_or(0) >= LARGE {
+                    let total = remaining.map_or(limit, |remaining| size + remaining);
                     reservation = budget.reserve(user, total).await;
                     min_rate = Some(MinRate::start(total));
                 }
@@ -191,7 +191,7 @@ async fn discard(mut stream: UnsyncBoxBody<Bytes, BoxError>) {
     while let Some(Ok(frame)) = stream.frame().await {
         let size = frame.data_ref().map_or(0, Bytes::len);
         match remaining.checked_sub(size) {
-            Some(left) => remaining = left,
+            Some(rest) => remaining = rest,
             None => return,
         }
     }
@@ -262,8 +262,8 @@ mod tests {
                     return Poll::Ready(None);
                 }
                 let polled = self.1.poll_recv(context);
-                if let (Some(left), Poll::Ready(Some(bytes))) = (&mut self.0, &polled) {
-                    *left -= bytes.len() as u64;
+                if let (Some(remaining), Poll::Ready(Some(bytes))) = (&mut self.0, &polled) {
+                    *remaining -= bytes.len() as u64;
                 }
                 polled.map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
             }
@@ -294,10 +294,10 @@ mod tests {
         let budget = FairBudget::new(LARGE, LARGE);
         let (sender, body) = channel_body(None);
         let mut read = std::pin::pin!(body.read_within(LARGE, &budget, "ann"));
-        for (chunk, left) in [(LARGE, 0), (1, LARGE)] {
+        for (chunk, available) in [(LARGE, 0), (1, LARGE)] {
             sender.send(Bytes::from(vec![b'x'; chunk])).unwrap();
             assert!(futures::poll!(read.as_mut()).is_pending());
-            assert_eq!(budget.available(), left);
+            assert_eq!(budget.available(), available);
         }
     }
 
@@ -309,10 +309,10 @@ mod tests {
         // A body of unknown length reserves the whole limit once it turns out to be large.
         let (sender, unknown) = channel_body(None);
         let mut unknown = std::pin::pin!(unknown.read_within(LIMIT, &budget, "ann"));
-        for (chunk, left) in [(LARGE - 1, LIMIT), (1, 0), (LARGE, 0)] {
+        for (chunk, available) in [(LARGE - 1, LIMIT), (1, 0), (LARGE, 0)] {
             sender.send(bytes(chunk)).unwrap();
             assert!(futures::poll!(unknown.as_mut()).is_pending());
-            assert_eq!(budget.available(), left);
+            assert_eq!(budget.available(), available);
         }
         let (large, waiting) = channel_body(Some(LARGE));
         let mut waiting = std::pin::pin!(waiting.read_within(LIMIT, &budget, "ann"));
@@ -342,12 +342,12 @@ mod tests {
         assert_eq!((read.len(), budget.available()), (LARGE, LIMIT - LARGE));
         drop(read);
         // A client disconnect also releases the reservation.
-        let (large, left) = channel_body(Some(LARGE));
+        let (large, abandoned) = channel_body(Some(LARGE));
         large.send(bytes(1)).unwrap();
-        let mut left = Box::pin(left.read_within(LIMIT, &budget, "ann"));
-        assert!(futures::poll!(left.as_mut()).is_pending());
+        let mut abandoned = Box::pin(abandoned.read_within(LIMIT, &budget, "ann"));
+        assert!(futures::poll!(abandoned.as_mut()).is_pending());
         assert_eq!(budget.available(), LIMIT - LARGE);
-        drop(left);
+        drop(abandoned);
         assert_eq!(budget.available(), LIMIT);
     }
 }

@@ -92,8 +92,8 @@ impl FairBudget {
         }
     }
 
-    /// Reserves `bytes` all at once, so that no holder waits for more. A user waits for their own share first, which
-    /// blocks no other user.
+    /// Reserves `bytes` all at once, so that a request never holds part of the budget while it waits for more.
+    /// The per-user share is acquired first, so waiting for it blocks no other user.
     pub(crate) async fn reserve(&self, user: &str, bytes: usize) -> Option<Reservation> {
         let bytes = u32::try_from(bytes.min(self.share)).unwrap_or(u32::MAX);
         // Neither semaphore is ever closed.

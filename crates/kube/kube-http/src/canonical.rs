@@ -21,7 +21,7 @@ pub fn normalize(object: &mut Value) -> Result<(), protobuf::Error> {
 /// Like [`normalize`], for objects that the server created, changed or stored. Errors are only logged.
 pub fn normalize_stored(object: &mut Value) {
     if let Err(error) = protobuf::normalize(object, QUANTITIES, Stage::Stored) {
-        tracing::debug!(%error, "an object stays as it is");
+        tracing::debug!(%error, "cannot normalize an object, leaving it unchanged");
     }
 }
 

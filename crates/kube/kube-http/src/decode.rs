@@ -59,7 +59,7 @@ pub fn decode(format: BodyFormat, body: &[u8]) -> Result<(Value, Vec<String>), A
             if body.starts_with(b"{") {
                 match json(body) {
                     Err(error) if error.reason == Reason::BadRequest => {}
-                    read => return read,
+                    result => return result,
                 }
             }
             let text = std::str::from_utf8(body)

@@ -335,7 +335,7 @@ fn to_aggregated(group: &str, version: &str, list: &Value) -> Vec<Value> {
     let mut indexes: BTreeMap<String, usize> = BTreeMap::new();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let field_or = |value: &Value, field: &str, default: &str| match value[field].as_str() {
-        Some(word) if !word.is_empty() => word.to_owned(),
+        Some(non_empty) if !non_empty.is_empty() => non_empty.to_owned(),
         _ => default.to_owned(),
     };
     let scope = |resource: &Value| match resource["namespaced"].as_bool() {
@@ -426,22 +426,22 @@ mod tests {
     #[test]
     fn legacy_and_aggregated_discovery_agree() {
         let discovery = Discovery::new(crate::resource::builtin::all().to_vec(), Vec::new());
-        let old = discovery.resources("apps", "v1").unwrap();
-        let names: Vec<&str> = old["resources"]
+        let legacy = discovery.resources("apps", "v1").unwrap();
+        let names: Vec<&str> = legacy["resources"]
             .as_array()
             .unwrap()
             .iter()
             .map(|resource| resource["name"].as_str().unwrap())
             .collect();
         assert!(names.contains(&"deployments") && names.contains(&"deployments/scale"));
-        let new = discovery.aggregated(false);
-        let apps = new["items"]
+        let aggregated = discovery.aggregated(false);
+        let apps = aggregated["items"]
             .as_array()
             .unwrap()
             .iter()
             .find(|item| item["metadata"]["name"] == "apps")
             .unwrap();
-        let converted = to_aggregated("apps", "v1", &old);
+        let converted = to_aggregated("apps", "v1", &legacy);
         assert_eq!(
             converted.len(),
             apps["versions"][0]["resources"].as_array().unwrap().len()

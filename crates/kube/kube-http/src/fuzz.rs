@@ -10,8 +10,8 @@ use crate::options::{
 use crate::query::Query;
 use crate::table::IncludeObject;
 
-/// Applies one edit per line: a JSON pointer, a space, and JSON or plain text. Missing parents are created. Mutated
-/// lines still yield an object, which mutated JSON seldom does.
+/// Applies one edit per line: a JSON pointer, a space, and JSON or plain text. Missing parents are created. Unlike
+/// JSON, this format still yields an object after the fuzzer has mutated it.
 pub fn edit(value: &mut Value, text: &str) {
     for line in text.lines() {
         let (pointer, new) = line.split_once(' ').unwrap_or((line, "null"));
@@ -28,7 +28,7 @@ fn entry_at<'a>(mut value: &'a mut Value, pointer: &str) -> &'a mut Value {
                 if value.is_null() {
                     *value = json!([]);
                 }
-                let list = value.as_array_mut().expect("it is one, or was made one");
+                let list = value.as_array_mut().expect("the value is an array at this point");
                 list.resize(list.len().max(index + 1), Value::Null);
                 &mut list[index]
             }

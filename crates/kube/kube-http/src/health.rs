@@ -1,5 +1,5 @@
-//! `/healthz`, `/livez` and `/readyz`, with `?verbose`, `?exclude=NAME` and a path for each check, as Kubernetes has
-//! them. Roles that replace a controller-runtime program answer with the simpler [`probe`].
+//! `/healthz`, `/livez` and `/readyz`, with `?verbose`, `?exclude=NAME` and a path for each check, as in
+//! kube-apiserver. Components that replace a controller-runtime program use the simpler [`probe`].
 
 use std::fmt;
 use std::sync::{Arc, RwLock};

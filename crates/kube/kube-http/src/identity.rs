@@ -8,15 +8,15 @@ use serde_json::Value;
 ///
 /// # Errors
 /// 400 if the name differs or is missing.
-pub fn check_name(found: &str, name: &str) -> Result<(), ApiError> {
-    if found == name {
+pub fn check_name(actual: &str, name: &str) -> Result<(), ApiError> {
+    if actual == name {
         return Ok(());
     }
-    Err(if found.is_empty() {
+    Err(if actual.is_empty() {
         undeterminable(name)
     } else {
         ApiError::bad_request(format!(
-            "the name of the object ({found}) does not match the name on the URL ({name})"
+            "the name of the object ({actual}) does not match the name on the URL ({name})"
         ))
     })
 }
@@ -32,8 +32,8 @@ pub fn undeterminable(name: &str) -> ApiError {
 ///
 /// # Errors
 /// 400 if it differs.
-pub fn check_namespace(found: &str, namespace: &str) -> Result<(), ApiError> {
-    if found.is_empty() || found == namespace {
+pub fn check_namespace(actual: &str, namespace: &str) -> Result<(), ApiError> {
+    if actual.is_empty() || actual == namespace {
         return Ok(());
     }
     Err(ApiError::bad_request(
@@ -68,16 +68,16 @@ pub fn check_type(object: &mut Value, expected_version: &str, expected_kind: &st
         ("apiVersion", expected_version, "API version"),
         ("kind", expected_kind, "kind"),
     ] {
-        let found = match map.get(field) {
+        let actual = match map.get(field) {
             None | Some(Value::Null) => "",
             Some(Value::String(text)) => text,
             Some(_) => return Err(ApiError::bad_request(format!("{field} must be a string"))),
         };
-        if found.is_empty() {
+        if actual.is_empty() {
             map.insert(field.to_owned(), Value::from(expected));
-        } else if found != expected {
+        } else if actual != expected {
             return Err(ApiError::bad_request(format!(
-                "the {what} in the data ({found}) does not match the expected {what} ({expected})"
+                "the {what} in the data ({actual}) does not match the expected {what} ({expected})"
             )));
         }
     }

@@ -24,8 +24,12 @@ impl Kind {
     /// Returns the kind that an established CRD serves in `version`.
     pub fn custom(crd: &Value, version: &str) -> Option<Self> {
         let mut served = resource::custom::versions(crd).into_iter();
-        let found = served.find(|served| served.version == version)?;
-        found.custom.as_ref()?.served.then(|| Self(Arc::new(found)))
+        let descriptor = served.find(|served| served.version == version)?;
+        descriptor
+            .custom
+            .as_ref()?
+            .served
+            .then(|| Self(Arc::new(descriptor)))
     }
 
     /// Returns a kind without a schema, with the columns Name and Age.
@@ -50,7 +54,7 @@ impl Kind {
             ]},
             "status": {"conditions": [{"type": "Established", "status": "True"}]},
         });
-        Self::custom(&crd, &resource.version).expect("the definition above is established")
+        Self::custom(&crd, &resource.version).expect("the CRD above is established")
     }
 
     pub fn has_protobuf(&self) -> bool {
@@ -95,13 +99,17 @@ impl Kind {
 /// Returns the OpenAPI v3 document of a group version that serves these kinds with all verbs.
 pub fn openapi(group: &str, version: &str, kinds: &[Kind]) -> Value {
     let (mut built_in, mut custom) = (Vec::new(), Vec::new());
-    for Kind(served) in kinds {
-        match openapi::custom_kind(served) {
+    for Kind(descriptor) in kinds {
+        match openapi::custom_kind(descriptor) {
             Some(kind) => custom.push(CustomKind {
                 status: false,
                 ..kind
             }),
-            None => built_in.extend(builtin::resource(&served.group, &served.version, &served.plural)),
+            None => built_in.extend(builtin::resource(
+                &descriptor.group,
+                &descriptor.version,
+                &descriptor.plural,
+            )),
         }
     }
     v3_mirrored(group, version, &built_in, &custom)
@@ -133,9 +141,9 @@ mod tests {
                 .map(|column| column["name"].as_str().unwrap())
                 .collect();
             assert_eq!(visible, columns);
-            let found = kind.scale(&object);
+            let actual = kind.scale(&object);
             assert_eq!(
-                found.map_or(Value::Null, |scale| scale["spec"]["replicas"].clone()),
+                actual.map_or(Value::Null, |scale| scale["spec"]["replicas"].clone()),
                 scale
             );
         };

@@ -53,10 +53,10 @@ pub struct Limits {
     pub handshakes: usize,
     /// Default 10 s.
     pub handshake_timeout: Duration,
-    /// Open connections (default 20,000). The last eighth is reserved for addresses that have few.
+    /// Open connections (default 20,000). The last eighth is reserved for addresses with few connections.
     pub connections: usize,
-    /// The number of open files in the process at which new connections are closed (default: its limit minus an eighth,
-    /// at most minus 256). The rest is for the store and outbound calls.
+    /// The number of open files in the process at which new connections are closed (default: the process's limit
+    /// minus a reserve of one eighth, at most 256). The reserve is for the store and outbound calls.
     pub descriptors: usize,
     /// How long an HTTP/1.1 client may take for a request's headers, and be idle between requests (default 60 s).
     pub header_timeout: Duration,
@@ -82,7 +82,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Lets a listener use the reserved file descriptors, so that probes work when others exhaust theirs.
+    /// Lets a listener use the reserved file descriptors, so that probes still work when other listeners are full.
     #[must_use]
     pub fn with_reserved_descriptors(self) -> Self {
         Self {
@@ -224,7 +224,7 @@ impl Acceptor {
             self.serve_http1(stream, peer).await
         };
         if let Err(error) = served {
-            tracing::debug!(%error, peer = %address, "a connection ended early");
+            tracing::debug!(%error, peer = %address, "connection closed with an error");
             if is_protocol_error(&error) {
                 self.protocol_log.warn(
                     "closed a connection after a protocol error",
@@ -253,15 +253,15 @@ impl Acceptor {
             )
             .max_headers(256);
         let drain_timeout = self.limits.body_drain;
-        let switch = websocket::PendingWatch::default();
-        let switched = switch.clone().run(self.shutdown.clone());
+        let pending_watch = websocket::PendingWatch::default();
+        let websocket_watch = pending_watch.clone().run(self.shutdown.clone());
         let service = service_fn(move |request| {
             let response = respond_http1(
                 self.responder(),
                 request,
                 peer.clone(),
                 drain_timeout,
-                switch.clone(),
+                pending_watch.clone(),
             );
             Box::pin(response)
         });
@@ -273,7 +273,7 @@ impl Acceptor {
             biased;
             result = connection.as_mut() => {
                 result?;
-                return self.until_abort(switched).await;
+                return self.until_abort(websocket_watch).await;
             }
             () = self.shutdown.cancelled() => connection.as_mut().graceful_shutdown(),
         }
@@ -294,7 +294,7 @@ impl Acceptor {
             // for.
             .initial_connection_window_size(STREAM_WINDOW.saturating_mul(self.limits.streams).min(1 << 30))
             .max_send_buf_size(64 * 1024)
-            // Longer than a client's interval, because an idle client pays for both ends' pings.
+            // Longer than a client's interval, because pings from both ends would add to an idle client's traffic.
             .keep_alive_interval(Duration::from_mins(3))
             .keep_alive_timeout(Duration::from_secs(20));
         let responder = self.responder();
@@ -372,14 +372,14 @@ async fn respond_http1(
     request: Request<Incoming>,
     peer: Peer,
     drain_timeout: Duration,
-    switch: websocket::PendingWatch,
+    pending_watch: websocket::PendingWatch,
 ) -> Result<Response<Body>, Infallible> {
-    let offer = websocket::Handshake::from_request(&request);
+    let handshake = websocket::Handshake::from_request(&request);
     let expects_continue = request.headers().contains_key(header::EXPECT);
     let (parts, body) = request.into_parts();
     let (borrowed, remainder) = drain::lend(body);
     let request = Request::from_parts(parts, Body::new(borrowed));
-    let mut response = switch.upgrade_if_watch(offer, responder.respond(request, peer).await);
+    let mut response = pending_watch.upgrade_if_watch(handshake, responder.respond(request, peer).await);
     if response.status() != StatusCode::SWITCHING_PROTOCOLS
         && !remainder.drain(expects_continue, drain_timeout).await
     {

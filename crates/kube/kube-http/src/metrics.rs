@@ -255,7 +255,7 @@ fn to_prometheus_text(open_metrics: &str) -> String {
 /// Encodes a registry in the OpenMetrics text format, without `# EOF`.
 pub fn to_text(registry: &Registry) -> String {
     let mut text = String::new();
-    encode_registry(&mut text, registry).expect("a String takes all text");
+    encode_registry(&mut text, registry).expect("writing to a String cannot fail");
     text
 }
 
@@ -382,9 +382,10 @@ mod tests {
                     .starts_with(expected)
             );
         }
-        let open = "# HELP a Two words.\n# TYPE a counter\na_total 1\n# TYPE b gauge\nb 2\n# EOF\n";
-        let older = "# HELP a_total Two words.\n# TYPE a_total counter\na_total 1\n# TYPE b gauge\nb 2\n";
-        assert_eq!(to_prometheus_text(open), older);
+        let open_metrics = "# HELP a Two words.\n# TYPE a counter\na_total 1\n# TYPE b gauge\nb 2\n# EOF\n";
+        let prometheus =
+            "# HELP a_total Two words.\n# TYPE a_total counter\na_total 1\n# TYPE b gauge\nb 2\n";
+        assert_eq!(to_prometheus_text(open_metrics), prometheus);
     }
 
     #[test]
@@ -404,7 +405,7 @@ mod tests {
             404,
             second,
         );
-        let open = metrics.long_running("", "pods");
+        let watch_guard = metrics.long_running("", "pods");
         metrics.hook(|text| text.push_str("store_objects 7\n"));
         let text = metrics.to_text();
         for line in [
@@ -414,10 +415,10 @@ mod tests {
             "store_objects 7",
             "# EOF",
         ] {
-            assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+            assert!(text.lines().any(|actual| actual == line), "{line} in\n{text}");
         }
         assert!(!text.contains("evil"));
-        drop(open);
+        drop(watch_guard);
         assert!(
             metrics
                 .to_text()

@@ -129,14 +129,17 @@ pub fn negotiate(accept: &str, offer: Offer) -> Result<Accepted, ApiError> {
 /// 406 if no offer is acceptable.
 pub fn negotiate_lossless(accept: &str, offer: Offer) -> Result<Accepted, ApiError> {
     let best = negotiate(accept, offer)?;
-    let other = negotiate(
+    let without_protobuf = negotiate(
         accept,
         Offer {
             protobuf: false,
             ..offer
         },
     );
-    Ok(other.ok().filter(|it| it.form == best.form).unwrap_or(best))
+    Ok(without_protobuf
+        .ok()
+        .filter(|it| it.form == best.form)
+        .unwrap_or(best))
 }
 
 /// Picks one of the `offered` media types. The first is the default.

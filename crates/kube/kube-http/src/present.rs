@@ -118,7 +118,7 @@ impl Presenter {
         let with_columns = !self.sent_columns.swap(true, Ordering::Relaxed);
         match self.subject {
             Subject::Objects => table::table(resource, items, metadata, include, now, with_columns),
-            // Cells show defaults, as in a cluster; the row objects stay as written.
+            // Cells show defaults, as in a cluster; the objects in the rows are not defaulted.
             Subject::Templates => {
                 let defaulted = items.iter().map(|item| validation::defaulted(resource, item));
                 let mut table = table::templates(resource, defaulted, metadata, include, now, with_columns);

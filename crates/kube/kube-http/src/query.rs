@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_extra_headers() {
+    fn extra_keys_are_lower_cased_and_percent_decoded() {
         for (suffix, key) in [
             ("Foo", "foo"),
             ("a%20b", "a b"),

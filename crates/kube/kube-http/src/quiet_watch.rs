@@ -1,7 +1,8 @@
-//! A relayed JSON watch that costs no traffic beyond the relay while nothing changes.
+//! Lets a proxy keep an idle JSON watch alive without any traffic between the proxy and the API server.
 //!
-//! The client sends [`HEADER`] to say that it needs bookmarks only as keepalives. A relay that knows the header asks
-//! the server for none, and sends empty lines instead. Any other relay passes the bookmarks on.
+//! The client sends [`HEADER`] to indicate that it needs bookmarks only as keepalives. A proxy that supports the
+//! header requests no bookmarks from the server, and sends empty lines to the client instead. Other proxies forward the
+//! bookmarks.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub fn remove_bookmarks<B>(request: &mut Request<B>) -> bool {
     true
 }
 
-/// Inserts an empty line whenever a watch has been silent between two events.
+/// Inserts an empty line whenever a watch has been idle for a while, but never inside an event.
 pub fn keep_alive(response: Response<Body>) -> Response<Body> {
     if !response.status().is_success() {
         return response;

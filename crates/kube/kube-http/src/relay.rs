@@ -33,10 +33,12 @@ pub fn is_hop_by_hop(name: &HeaderName) -> bool {
 pub fn filter_request(headers: &mut HeaderMap, private: &[&str]) {
     let upgrade = requested_upgrade(headers);
     let length = headers.get(CONTENT_LENGTH).cloned();
-    let named = connection_header_names(headers);
+    let connection_headers = connection_header_names(headers);
     let removed: Vec<HeaderName> = headers
         .keys()
-        .filter(|name| is_hop_by_hop(name) || is_credential(name, private) || named.contains(name))
+        .filter(|name| {
+            is_hop_by_hop(name) || is_credential(name, private) || connection_headers.contains(name)
+        })
         .cloned()
         .collect();
     for name in removed {
@@ -57,10 +59,10 @@ pub fn filter_response<B>(response: &mut Response<B>) {
     let headers = response.headers_mut();
     let length = headers.get(CONTENT_LENGTH).cloned();
     let upgrade = headers.get(UPGRADE).cloned().filter(|_| switching);
-    let named = connection_header_names(headers);
+    let connection_headers = connection_header_names(headers);
     let removed: Vec<HeaderName> = headers
         .keys()
-        .filter(|name| is_hop_by_hop(name) || named.contains(name))
+        .filter(|name| is_hop_by_hop(name) || connection_headers.contains(name))
         .cloned()
         .collect();
     for name in removed {
@@ -92,7 +94,7 @@ pub async fn splice(caller: OnUpgrade, backend: OnUpgrade) {
     let size = 64 << 10;
     if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut caller, &mut backend, size, size).await
     {
-        tracing::debug!(%error, "proxied upgrade broke");
+        tracing::debug!(%error, "upgraded proxy connection closed with an error");
     }
 }
 

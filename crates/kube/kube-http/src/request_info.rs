@@ -29,10 +29,10 @@ pub struct RequestInfo {
     pub subresource: SmolStr,
     /// Empty for collections.
     pub name: SmolStr,
-    /// The name that a list's or watch's field selector requires, or empty. RBAC permission for one object allows
-    /// listing and watching it this way.
+    /// The exact `metadata.name` in the field selector of a list or watch, or empty. With such a selector, RBAC
+    /// permission for that one object is enough to list and watch it.
     pub selected_name: SmolStr,
-    /// The node that a collection's field selector requires, or empty.
+    /// The exact `spec.nodeName` in the field selector of a collection request, or empty.
     pub selected_node: SmolStr,
     /// The decoded path after the subresource, without a leading `/`. Used by proxies.
     pub rest: String,

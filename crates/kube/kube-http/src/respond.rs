@@ -70,17 +70,17 @@ pub fn parts(
 
 /// Joins parts into chunks of at least `size` bytes, except the last.
 pub fn coalesce(parts: impl Iterator<Item = Bytes>, size: usize) -> impl Iterator<Item = Bytes> {
-    let (mut parts, mut taken) = (parts.fuse(), Vec::new());
+    let (mut parts, mut buffered) = (parts.fuse(), Vec::new());
     std::iter::from_fn(move || {
         let mut length = 0;
         while length < size
             && let Some(part) = parts.next()
         {
             length += part.len();
-            taken.push(part);
+            buffered.push(part);
         }
-        let chunk = (length > 0).then(|| Bytes::from(taken.concat()));
-        taken.clear();
+        let chunk = (length > 0).then(|| Bytes::from(buffered.concat()));
+        buffered.clear();
         chunk
     })
 }
@@ -171,10 +171,10 @@ const WARNINGS_LIMIT: usize = 4_096;
 pub fn add_warnings(response: &mut Response<Body>, warnings: &[String]) {
     let mut remaining = WARNINGS_LIMIT;
     for warning in warnings {
-        let Some(left) = remaining.checked_sub(warning.len()) else {
+        let Some(rest) = remaining.checked_sub(warning.len()) else {
             return;
         };
-        remaining = left;
+        remaining = rest;
         let text: String = warning
             .chars()
             .map(|c| if c.is_control() { ' ' } else { c })

@@ -20,9 +20,9 @@ struct State {
 }
 
 impl ThrottledLog {
-    pub fn warn(&self, what: &'static str, detail: &dyn Display) {
+    pub fn warn(&self, description: &'static str, detail: &dyn Display) {
         if let Some(times) = self.count(Instant::now()) {
-            tracing::warn!(%detail, times, "{what}");
+            tracing::warn!(%detail, times, "{description}");
         }
     }
 

@@ -125,15 +125,15 @@ fn parse_chain(
     let mut not_after = Timestamp::MAX;
     for link in chain {
         let (_, link) = X509Certificate::from_der(link).map_err(|error| malformed(&error))?;
-        let at = |time: x509_parser::time::ASN1Time, fallback| {
+        let to_timestamp = |time: x509_parser::time::ASN1Time, fallback| {
             Timestamp::from_second(time.timestamp()).unwrap_or(fallback)
         };
-        not_before = not_before.max(at(link.validity().not_before, Timestamp::MAX));
-        not_after = not_after.min(at(link.validity().not_after, Timestamp::MIN));
+        not_before = not_before.max(to_timestamp(link.validity().not_before, Timestamp::MAX));
+        not_after = not_after.min(to_timestamp(link.validity().not_after, Timestamp::MIN));
     }
     let mut credential = String::from("X509SHA256=");
     for byte in Sha256::digest(end_entity) {
-        write!(credential, "{byte:02x}").expect("a String takes all text");
+        write!(credential, "{byte:02x}").expect("writing to a String cannot fail");
     }
     let extra = BTreeMap::from([(
         "authentication.kubernetes.io/credential-id".to_owned(),

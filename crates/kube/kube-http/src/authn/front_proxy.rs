@@ -23,12 +23,12 @@ pub struct FrontProxyHeaders {
 impl Default for FrontProxyHeaders {
     /// Returns the names that Kubernetes uses.
     fn default() -> Self {
-        let one = |name: &str| vec![name.to_owned()];
+        let single = |name: &str| vec![name.to_owned()];
         Self {
-            user: one("X-Remote-User"),
-            uid: one("X-Remote-Uid"),
-            group: one("X-Remote-Group"),
-            extra_prefix: one("X-Remote-Extra-"),
+            user: single("X-Remote-User"),
+            uid: single("X-Remote-Uid"),
+            group: single("X-Remote-Group"),
+            extra_prefix: single("X-Remote-Extra-"),
         }
     }
 }
@@ -40,8 +40,8 @@ impl FrontProxyHeaders {
     /// A header is not UTF-8. Skipping it would yield a different user.
     pub fn take(&self, headers: &mut HeaderMap) -> Result<Option<UserInfo>, AuthnError> {
         let is_identity = |name: &&HeaderName| {
-            let mut named = self.user.iter().chain(&self.uid).chain(&self.group);
-            named.any(|known| known.eq_ignore_ascii_case(name.as_str()))
+            let mut configured = self.user.iter().chain(&self.uid).chain(&self.group);
+            configured.any(|candidate| candidate.eq_ignore_ascii_case(name.as_str()))
                 || self.strip_extra_prefix(name.as_str()).is_some()
         };
         let present: Vec<HeaderName> = headers.keys().filter(is_identity).cloned().collect();
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn extra_headers() {
+    fn extra_headers_are_merged_across_prefixes() {
         let names = FrontProxyHeaders {
             extra_prefix: vec!["X-Remote-Extra-".to_owned(), "X-Other-".to_owned()],
             ..FrontProxyHeaders::default()
@@ -149,7 +149,7 @@ mod tests {
             ("x-other-scopes", "c"),
             ("x-remote-extra-", "none"),
             ("x-remote-extra-%zz%20", "raw"),
-            ("x-stranger", "stays"),
+            ("x-unrelated", "unchanged"),
         ] {
             headers.append(name, value.parse().unwrap());
         }

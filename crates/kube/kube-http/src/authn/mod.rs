@@ -22,7 +22,7 @@ pub const MAX_BEARER_BYTES: usize = 64 * 1024;
 pub enum AuthnError {
     #[error("the client certificate {0}")]
     Certificate(String),
-    #[error("a header with the user of a front proxy is not UTF-8")]
+    #[error("a front proxy identity header is not UTF-8")]
     FrontProxy,
 }
 
@@ -53,8 +53,8 @@ pub fn take_token(headers: &mut HeaderMap) -> Option<String> {
 
 fn take_websocket_token(headers: &mut HeaderMap) -> Option<String> {
     use base64::Engine as _;
-    let mut found = None;
-    let mut kept: Vec<String> = Vec::new();
+    let mut bearer = None;
+    let mut other_protocols: Vec<String> = Vec::new();
     for value in headers.get_all(SEC_WEBSOCKET_PROTOCOL) {
         for protocol in String::from_utf8_lossy(value.as_bytes())
             .split(',')
@@ -66,16 +66,16 @@ fn take_websocket_token(headers: &mut HeaderMap) -> Option<String> {
                     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded);
                     let token = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
                     let token = token.filter(|token| !token.is_empty());
-                    found = Some(token.unwrap_or_else(|| protocol.to_owned()));
+                    bearer = Some(token.unwrap_or_else(|| protocol.to_owned()));
                 }
-                None => kept.push(protocol.to_owned()),
+                None => other_protocols.push(protocol.to_owned()),
             }
         }
     }
-    let found = found?;
+    let bearer = bearer?;
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
-    if let (false, Ok(rest)) = (kept.is_empty(), kept.join(", ").parse()) {
+    if let (false, Ok(rest)) = (other_protocols.is_empty(), other_protocols.join(", ").parse()) {
         headers.insert(SEC_WEBSOCKET_PROTOCOL, rest);
     }
-    Some(found)
+    Some(bearer)
 }

@@ -43,16 +43,16 @@ mod tests {
     #[tokio::test]
     async fn an_unspecified_address_of_either_family_serves_both() {
         let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok();
-        for any in ["0.0.0.0:0", "[::]:0"] {
-            let listener = bind(any.parse().unwrap()).await.unwrap();
+        for unspecified in ["0.0.0.0:0", "[::]:0"] {
+            let listener = bind(unspecified.parse().unwrap()).await.unwrap();
             let port = listener.local_addr().unwrap().port();
             let ipv6 = has_ipv6.then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
             for client in ipv6.into_iter().chain([Ipv4Addr::LOCALHOST.into()]) {
                 let _connection = TcpStream::connect((client, port)).await.unwrap();
                 assert_eq!(listener.accept().await.unwrap().1.ip().to_canonical(), client);
             }
-            let again = bind((Ipv4Addr::UNSPECIFIED, port).into()).await;
-            assert_eq!(again.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+            let second_bind = bind((Ipv4Addr::UNSPECIFIED, port).into()).await;
+            assert_eq!(second_bind.unwrap_err().kind(), io::ErrorKind::AddrInUse);
         }
     }
 }

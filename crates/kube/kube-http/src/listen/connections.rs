@@ -40,7 +40,7 @@ pub async fn serve_connections<F, E>(
         tasks.spawn(serve(stream, address).map(move |result| {
             drop(permit);
             if let Err(error) = result {
-                tracing::debug!(%error, peer = %address, "a connection ended early");
+                tracing::debug!(%error, peer = %address, "connection closed with an error");
             }
         }));
     }
@@ -172,13 +172,13 @@ mod tests {
             ..Limits::default()
         };
         let addresses = [1, 2, 3, 4].map(|last| IpAddr::from([192, 0, 2, last]));
-        let taken = addresses.map(|address| {
+        let admitted = addresses.map(|address| {
             (0..500)
                 .filter(|_| connections.admit(address, 0, &limits))
                 .count()
         });
-        assert_eq!(taken, [140, RESERVE_CUTOFF, 4, 0]);
-        for (address, count) in addresses.into_iter().zip(taken) {
+        assert_eq!(admitted, [140, RESERVE_CUTOFF, 4, 0]);
+        for (address, count) in addresses.into_iter().zip(admitted) {
             (0..count).for_each(|_| connections.close(address));
         }
         assert_eq!((connections.total, connections.by_address.len()), (0, 0));

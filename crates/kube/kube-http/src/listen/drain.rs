@@ -47,7 +47,7 @@ impl<B: HttpBody<Data = Bytes> + Unpin> Remainder<B> {
                 let Ok(frame) = frame else { return false };
                 let size = frame.data_ref().map_or(0, |data| data.len() as u64);
                 match remaining.checked_sub(size) {
-                    Some(left) => remaining = left,
+                    Some(rest) => remaining = rest,
                     None => return false,
                 }
             }
@@ -59,8 +59,8 @@ impl<B: HttpBody<Data = Bytes> + Unpin> Remainder<B> {
 
 impl<B: HttpBody> Drop for LentBody<B> {
     fn drop(&mut self) {
-        let left = self.body.take().filter(|body| !body.is_end_stream());
-        if let (Some(body), Some(return_to)) = (left, self.return_to.take()) {
+        let unread = self.body.take().filter(|body| !body.is_end_stream());
+        if let (Some(body), Some(return_to)) = (unread, self.return_to.take()) {
             // Without a receiver the connection is already closed.
             drop(return_to.send(body));
         }

@@ -150,7 +150,7 @@ async fn slow_headers_time_out() {
     slow.write_all(b"GET / HTTP/1.1\r\nX-One: ").await.unwrap();
     let mut response = Vec::new();
     // The connection must close, with or without a 408.
-    let _ended = slow.read_to_end(&mut response).await;
+    let _read_result = slow.read_to_end(&mut response).await;
     assert_eq!(server.handler.handled.load(Ordering::SeqCst), 0);
 }
 
@@ -167,9 +167,9 @@ async fn a_response_may_outlast_the_header_timeout() {
         .await
         .unwrap();
     for _ in 0..3 {
-        // Waiting for each to close lets the timeout elapse.
+        // The server closes each idle connection after the header timeout, so three timeouts elapse.
         let mut idle = server.connect(None, "http/1.1").await;
-        let _ended = idle.read_to_end(&mut Vec::new()).await;
+        let _read_result = idle.read_to_end(&mut Vec::new()).await;
     }
     server.handler.gate.notify_one();
     let mut response = String::new();
@@ -188,9 +188,9 @@ async fn rejects_oversized_headers() {
     let token = "x".repeat(1 << 20);
     let request = format!("GET / HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n");
     // The server may close before it has read everything.
-    let _sent = stream.write_all(request.as_bytes()).await;
+    let _write_result = stream.write_all(request.as_bytes()).await;
     let mut response = Vec::new();
-    let _ended = stream.read_to_end(&mut response).await;
+    let _read_result = stream.read_to_end(&mut response).await;
     let response = String::from_utf8_lossy(&response);
     assert!(
         response.is_empty() || response.starts_with("HTTP/1.1 431"),
@@ -224,7 +224,7 @@ async fn shutdown_aborts_requests_after_the_drain_period() {
     server.shutdown.cancel();
     server.task.await.unwrap();
     let mut response = Vec::new();
-    let _ended = stuck.read_to_end(&mut response).await;
+    let _read_result = stuck.read_to_end(&mut response).await;
     assert!(response.is_empty());
     assert!(
         TcpStream::connect(server.address).await.is_err(),

@@ -45,7 +45,7 @@ impl Handshake {
         request.headers().get(UPGRADE)?;
         let upgrade = request.extensions().get::<OnUpgrade>()?.clone();
         let mut accept_response = create_response_with_body(request, Body::empty).ok()?;
-        // Subprotocols do not affect the messages, but browsers disconnect unless one of theirs is selected.
+        // Subprotocols do not affect the messages, but browsers disconnect unless an offered one is selected.
         let protocol = request
             .headers()
             .get_all(SEC_WEBSOCKET_PROTOCOL)
@@ -113,7 +113,7 @@ impl PendingWatch {
         {
             let io = TokioIo::new(upgrade.await?);
             if let Err(error) = Box::pin(send(io, encoding, body, shutdown)).await {
-                tracing::debug!(%error, "a watch over WebSocket ended early");
+                tracing::debug!(%error, "WebSocket watch closed with an error");
             }
         }
         Ok(())

@@ -106,7 +106,7 @@ impl DeleteOptions {
         set_field(
             &mut options,
             "preconditions",
-            Some(preconditions).filter(|some| *some != json!({})),
+            Some(preconditions).filter(|fields| *fields != json!({})),
         );
         set_field(
             &mut options,
@@ -163,7 +163,7 @@ fn typed_field<'a>(
         Some(value) if !has_type(value) => Err(ApiError::bad_request(format!(
             "DeleteOptions.{field} must be {expected}, not {value}"
         ))),
-        found => Ok(found),
+        value => Ok(value),
     }
 }
 

@@ -83,7 +83,7 @@ impl ListOptions {
             problems.forbidden(FIELD, why);
         }
         self.check_token(version_match, problems);
-        let found = match version_match {
+        let parsed = match version_match {
             "" => None,
             "Exact" => Some(Match::Exact),
             "NotOlderThan" => Some(Match::NotOlderThan),
@@ -92,14 +92,14 @@ impl ListOptions {
                 None
             }
         };
-        if found == Some(Match::Exact) && self.revision == "0" {
+        if parsed == Some(Match::Exact) && self.revision == "0" {
             let why = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
             problems.forbidden(FIELD, why);
         }
         if self.initial_events.is_some() {
             problems.forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list");
         }
-        found
+        parsed
     }
 
     fn check_watch(&self, version_match: &str, problems: &mut Problems) -> Option<Match> {
@@ -112,7 +112,7 @@ impl ListOptions {
             let why = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
             problems.forbidden(FIELD, why);
         }
-        let found = match version_match {
+        let parsed = match version_match {
             "" => None,
             "NotOlderThan" => Some(Match::NotOlderThan),
             other => {
@@ -121,7 +121,7 @@ impl ListOptions {
             }
         };
         self.check_token(version_match, problems);
-        found
+        parsed
     }
 
     fn check_token(&self, version_match: &str, problems: &mut Problems) {

@@ -1,5 +1,5 @@
-//! The PKI files, `NAME.key` and `NAME.crt`. Each is written atomically and the key comes first, so after a crash in
-//! between the same key is certified again.
+//! The PKI files, `NAME.key` and `NAME.crt`. Each is written atomically and the key comes first, so after a crash
+//! between the two writes, a new certificate is issued for the same key.
 
 use std::io;
 
@@ -60,8 +60,8 @@ fn write(disk: &dyn Disk, file: &str, text: &str) -> Result<(), PkiError> {
     saved.map_err(file_error(file))
 }
 
-/// Writes a certificate. On a full disk a renewed one is used anyway: its key is stored, and the next load certifies
-/// that again.
+/// Writes a certificate. If the disk is full, a renewed certificate is used from memory: its key is already
+/// stored, so the next load issues a certificate for that key again.
 fn write_certificate(disk: &dyn Disk, file: &str, pem: &str) -> Result<(), PkiError> {
     match write(disk, file, pem) {
         Err(PkiError::File { source, .. }) if is_full(&source) && disk.read(file).is_ok() => {

@@ -68,7 +68,7 @@ impl Kubeconfig {
 }
 
 fn push(text: &mut String, indent: usize, key: &str, value: &str) {
-    writeln!(text, "{:indent$}{key}: {}", "", quoted(value)).expect("a String takes all text");
+    writeln!(text, "{:indent$}{key}: {}", "", quoted(value)).expect("writing to a String cannot fail");
 }
 
 fn quoted(value: &str) -> String {

@@ -27,8 +27,8 @@ pub const LEAF_RENEWAL: SignedDuration = SignedDuration::from_hours(60 * 24);
 /// A CA is rotated when less than this remains ([`rotation`]).
 pub const CA_RENEWAL: SignedDuration = SignedDuration::from_hours(2 * 365 * 24);
 
-/// With less than this remaining it is too late to rotate, so the CA is reissued with its old key and name and what it
-/// signed stays valid. The front proxy CA is always renewed that way.
+/// With less than this remaining, it is too late to rotate. The CA is then reissued with the same key and name, so the
+/// certificates it signed stay valid. The front proxy CA is always renewed that way.
 pub const CA_REISSUE: SignedDuration = SignedDuration::from_hours(90 * 24);
 
 /// The common name of the front proxy's client certificate.

@@ -1,6 +1,6 @@
-//! The CA rotation schedule. A new CA is first announced beside the old one, so that clients learn to trust both. Then
-//! it signs while the old one is still trusted, and finally the old one is retired. Pure: the `files` module performs
-//! the steps.
+//! The CA rotation schedule. A new CA is first added to the trust bundle ("announced"), so that clients trust both CAs.
+//! It then becomes the signing CA while the old CA is still trusted, and finally the old CA is removed. This module
+//! does no I/O: the `files` module performs the steps.
 
 use jiff::{SignedDuration, Timestamp};
 

@@ -15,11 +15,11 @@ struct MemoryDisk {
 
 impl MemoryDisk {
     fn count_write(&self) -> io::Result<()> {
-        let mut left = self.writes_left.lock().unwrap();
-        match left.as_mut() {
-            Some(0) => Err(io::Error::other("the power is gone")),
-            Some(left) => {
-                *left -= 1;
+        let mut remaining = self.writes_left.lock().unwrap();
+        match remaining.as_mut() {
+            Some(0) => Err(io::Error::other("simulated power loss")),
+            Some(remaining) => {
+                *remaining -= 1;
                 Ok(())
             }
             None => Ok(()),
@@ -110,11 +110,14 @@ fn renews_leaves_on_expiry_or_new_names_and_keeps_keys() {
     let disk = MemoryDisk::default();
     let (env, clock) = Env::with_manual_clock(NOW);
     let first = Pki::load_or_create(&disk, &[], &env).unwrap();
-    let named = Pki::load_or_create(&disk, &["new.example.com".to_owned()], &env).unwrap();
-    assert_ne!(first.serving.certificate_pem, named.serving.certificate_pem);
-    assert_eq!(first.serving.key_pem, named.serving.key_pem);
-    assert_eq!(first.admin.certificate_pem, named.admin.certificate_pem);
-    *clock.0.lock().unwrap() = named.renewal_at() + SignedDuration::from_secs(1);
+    let with_new_name = Pki::load_or_create(&disk, &["new.example.com".to_owned()], &env).unwrap();
+    assert_ne!(
+        first.serving.certificate_pem,
+        with_new_name.serving.certificate_pem
+    );
+    assert_eq!(first.serving.key_pem, with_new_name.serving.key_pem);
+    assert_eq!(first.admin.certificate_pem, with_new_name.admin.certificate_pem);
+    *clock.0.lock().unwrap() = with_new_name.renewal_at() + SignedDuration::from_secs(1);
     let renewed = Pki::load_or_create(&disk, &[], &env).unwrap();
     assert_ne!(first.admin.certificate_pem, renewed.admin.certificate_pem);
     assert_eq!(

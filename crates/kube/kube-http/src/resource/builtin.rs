@@ -82,8 +82,7 @@ fn descriptor(resource: &'static machinery::builtin::Resource) -> Descriptor {
         ("autoscaling", "horizontalpodautoscalers") => (group, "v2"),
         _ => (group, version),
     };
-    let to_names =
-        |to_names: &[&'static str]| to_names.iter().map(|word| SmolStr::new_static(word)).collect();
+    let to_names = |names: &[&'static str]| names.iter().map(|name| SmolStr::new_static(name)).collect();
     Descriptor {
         group: SmolStr::new_static(group),
         version: SmolStr::new_static(version),
@@ -114,7 +113,7 @@ fn descriptor(resource: &'static machinery::builtin::Resource) -> Descriptor {
         .map(SchemaRef::Static),
         selectable: SELECTABLE
             .iter()
-            .find(|(owner, name, _)| *owner == storage_group && *name == plural)
+            .find(|(entry_group, name, _)| *entry_group == storage_group && *name == plural)
             .map(|(_, _, fields)| fields.iter().map(|field| SmolStr::new_static(field)).collect())
             .unwrap_or_default(),
         strategy: builtin_kinds::for_resource(storage_group, plural),

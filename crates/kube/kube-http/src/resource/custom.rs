@@ -47,13 +47,13 @@ fn deprecation_warning(spec: &Value, version: &Value) -> String {
     }
     let (group, kind) = (text(&spec["group"]), text(&spec["names"]["kind"]));
     let name = text(&version["name"]);
-    let current =
+    let supported =
         items(&spec["versions"]).filter(|other| other["served"] == true && other["deprecated"] != true);
-    let best = current
+    let newest = supported
         .map(|other| text(&other["name"]))
         .max_by_key(|other| version_rank(other));
-    let better = best.filter(|best| version_rank(best) > version_rank(name));
-    let advice = better.map(|better| format!("; use {group}/{better} {kind}"));
+    let replacement = newest.filter(|newest| version_rank(newest) > version_rank(name));
+    let advice = replacement.map(|replacement| format!("; use {group}/{replacement} {kind}"));
     format!(
         "{group}/{name} {kind} is deprecated{}",
         advice.unwrap_or_default()
@@ -108,7 +108,9 @@ fn descriptor(crd: &Value, version: &Value) -> Descriptor {
             .filter(|openapi| !openapi.is_null())
             .and_then(|openapi| {
                 Schema::from_openapi(openapi)
-                    .inspect_err(|error| tracing::warn!(group, plural, %error, "a schema is not enforced"))
+                    .inspect_err(
+                        |error| tracing::warn!(group, plural, %error, "invalid CRD schema, not enforcing it"),
+                    )
                     .ok()
             })
             .map(|schema| SchemaRef::Shared(Arc::new(schema))),

@@ -12,32 +12,36 @@ pub(super) fn format_targets(autoscaler: &Value) -> String {
         convert(&mut autoscaler, "autoscaling/v2");
     }
     let metrics = list(&autoscaler["spec"]["metrics"]);
-    let readings = &autoscaler["status"]["currentMetrics"];
+    let statuses = &autoscaler["status"]["currentMetrics"];
     let shown: Vec<String> = metrics
         .iter()
         .take(MAX_SHOWN)
         .enumerate()
-        .map(|(index, metric)| format_target(metric, &readings[index]))
+        .map(|(index, metric)| format_target(metric, &statuses[index]))
         .collect();
     match metrics.len() {
         0 => "<none>".to_owned(),
         1..=MAX_SHOWN => shown.join(", "),
-        all => format!("{} + {} more...", shown.join(", "), all - MAX_SHOWN),
+        count => format!("{} + {} more...", shown.join(", "), count - MAX_SHOWN),
     }
 }
 
-fn format_target(metric: &Value, reading: &Value) -> String {
+fn format_target(metric: &Value, metric_status: &Value) -> String {
     let sources = ["resource", "containerResource", "pods", "object", "external"];
     let Some(source) = sources.into_iter().find(|source| metric[source].is_object()) else {
         return "<unknown type>".to_owned();
     };
-    let (target, current) = (&metric[source]["target"], &reading[source]["current"]);
+    let (target, current) = (&metric[source]["target"], &metric_status[source]["current"]);
     let pair = |field: &str| {
-        let shown = |amount: &Value| match amount.as_i64() {
+        let format_amount = |amount: &Value| match amount.as_i64() {
             Some(percent) => format!("{percent}%"),
             None => amount.as_str().unwrap_or("<unknown>").to_owned(),
         };
-        format!("{}/{}", shown(&current[field]), shown(&target[field]))
+        format!(
+            "{}/{}",
+            format_amount(&current[field]),
+            format_amount(&target[field])
+        )
     };
     match (metric[source]["name"].as_str(), target["averageValue"].is_null()) {
         (Some(resource), true) => format!("{resource}: {}", pair("averageUtilization")),

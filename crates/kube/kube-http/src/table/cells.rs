@@ -10,8 +10,12 @@ use serde_json::{Map, Value};
 use super::age::since;
 use super::pods;
 
-fn or_placeholder(text: String, absent: &str) -> String {
-    if text.is_empty() { absent.to_owned() } else { text }
+fn or_placeholder(text: String, placeholder: &str) -> String {
+    if text.is_empty() {
+        placeholder.to_owned()
+    } else {
+        text
+    }
 }
 
 fn join_items<'a>(items: impl IntoIterator<Item = &'a Value>, separator: &str) -> String {
@@ -85,18 +89,18 @@ pub(super) const NO_STATUS: &str = "<none>";
 
 /// Like [`cell`] for a template, which has no status: `0/3` becomes `-/3`.
 pub(super) fn template_cell(name: &str, object: &Value, now: Timestamp) -> Value {
-    let shown = cell(name, object, now);
+    let value = cell(name, object, now);
     match name {
         "replicas-ready" | "pod-ready" | "pod-gates" | "job-completions" => {
-            let desired = shown.as_str().and_then(|text| text.strip_prefix("0/"));
-            desired.map_or(shown.clone(), |desired| Value::from(format!("-/{desired}")))
+            let desired = value.as_str().and_then(|text| text.strip_prefix("0/"));
+            desired.map_or(value.clone(), |desired| Value::from(format!("-/{desired}")))
         }
         "pod-status" | "pod-restarts" | "phase" | "node-status" | "node-internal" | "node-external"
         | "job-status" | "job-duration" | "last-schedule" | "csr-condition" | "api-available"
         | "missing-level" | "claim-state" => Value::from(NO_STATUS),
         "access-modes" => Value::from(format_access_modes(&object["spec"])),
-        "service-external" if shown == "<pending>" => Value::from(NO_STATUS),
-        _ => shown,
+        "service-external" if value == "<pending>" => Value::from(NO_STATUS),
+        _ => value,
     }
 }
 
@@ -237,26 +241,26 @@ fn format_param_ref(reference: &Value) -> String {
 }
 
 /// Joins the first three items and counts the rest.
-fn truncated_list<'a>(words: impl Iterator<Item = &'a str>) -> String {
-    let words: Vec<&str> = words.collect();
-    let shown = words.iter().take(3).copied().collect::<Vec<_>>().join(",");
-    match words.len().checked_sub(3) {
+fn truncated_list<'a>(entries: impl Iterator<Item = &'a str>) -> String {
+    let entries: Vec<&str> = entries.collect();
+    let shown = entries.iter().take(3).copied().collect::<Vec<_>>().join(",");
+    match entries.len().checked_sub(3) {
         Some(more) if more > 0 => format!("{shown} + {more} more..."),
         _ => shown,
     }
 }
 
 fn format_slice_ports(slice: &Value) -> String {
-    let shown = |port: &Value| {
+    let format_port = |port: &Value| {
         port["port"]
             .as_i64()
             .map_or_else(|| text(&port["name"]).to_owned(), |number| number.to_string())
     };
-    let ports: Vec<String> = items(&slice["ports"]).map(shown).collect();
+    let ports: Vec<String> = items(&slice["ports"]).map(format_port).collect();
     or_placeholder(truncated_list(ports.iter().map(String::as_str)), "<unset>")
 }
 
-fn format_access_modes(holder: &Value) -> String {
+fn format_access_modes(spec_or_status: &Value) -> String {
     const SHORT: [(&str, &str); 4] = [
         ("ReadWriteOnce", "RWO"),
         ("ReadOnlyMany", "ROX"),
@@ -265,7 +269,7 @@ fn format_access_modes(holder: &Value) -> String {
     ];
     let present = SHORT
         .iter()
-        .filter(|(long, _)| items(&holder["accessModes"]).any(|mode| mode == long));
+        .filter(|(long, _)| items(&spec_or_status["accessModes"]).any(|mode| mode == long));
     present.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
 }
 
@@ -329,8 +333,8 @@ fn node_cell(name: &str, object: &Value) -> String {
 fn format_addresses(ingress: &Value) -> String {
     list(ingress)
         .iter()
-        .map(|point| match text(&point["ip"]) {
-            "" => text(&point["hostname"]),
+        .map(|entry| match text(&entry["ip"]) {
+            "" => text(&entry["hostname"]),
             ip => ip,
         })
         .collect::<Vec<_>>()
@@ -447,22 +451,22 @@ fn format_parent_ref(reference: &Value) -> String {
 }
 
 fn csr_condition(object: &Value) -> String {
-    let is = |kind: &str| condition(object, kind).is_some();
-    let mut words = Vec::new();
-    if is("Denied") {
-        words.push("Denied");
-    } else if is("Approved") {
-        words.push("Approved");
+    let has_condition = |kind: &str| condition(object, kind).is_some();
+    let mut states = Vec::new();
+    if has_condition("Denied") {
+        states.push("Denied");
+    } else if has_condition("Approved") {
+        states.push("Approved");
     } else {
-        words.push("Pending");
+        states.push("Pending");
     }
-    if is("Failed") {
-        words.push("Failed");
+    if has_condition("Failed") {
+        states.push("Failed");
     }
     if !text(&object["status"]["certificate"]).is_empty() {
-        words.push("Issued");
+        states.push("Issued");
     }
-    words.join(",")
+    states.join(",")
 }
 
 fn format_subjects(object: &Value, kind: &str) -> String {

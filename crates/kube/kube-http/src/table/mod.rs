@@ -203,24 +203,24 @@ impl Cell {
         } else if let Some(field) = text.strip_prefix('@') {
             Self::Age(path(field))
         } else {
-            let (field, absent) = match text.split_once('|') {
-                Some((field, absent)) => (field, Some(absent)),
+            let (field, fallback) = match text.split_once('|') {
+                Some((field, fallback)) => (field, Some(fallback)),
                 None => (text, None),
             };
-            let absent = absent.map(|absent| match (integer, absent) {
+            let fallback = fallback.map(|fallback| match (integer, fallback) {
                 (true, number) => number.parse::<i64>().map_or(Value::Null, Value::from),
                 (false, word) => Value::from(word),
             });
-            Self::Path(path(field), absent)
+            Self::Path(path(field), fallback)
         }
     }
 
     fn value(&self, item: &Value, now: Timestamp) -> Value {
         match self {
-            Self::Path(path, absent) => {
+            Self::Path(path, fallback) => {
                 let value = find(item, path);
                 if value.is_null() || value == "" {
-                    absent.clone().unwrap_or_else(|| Value::from(""))
+                    fallback.clone().unwrap_or_else(|| Value::from(""))
                 } else {
                     value.clone()
                 }

@@ -13,13 +13,13 @@ pub(super) fn ready_cell(pod: &Value) -> String {
         .filter(|container| container["restartPolicy"] == "Always")
         .count();
     let total = list(&pod["spec"]["containers"]).len() + sidecars;
-    let main = items(&pod["status"]["containerStatuses"])
+    let ready_containers = items(&pod["status"]["containerStatuses"])
         .filter(|status| status["ready"] == true && !status["state"]["running"].is_null())
         .count();
-    let side = items(&pod["status"]["initContainerStatuses"])
+    let ready_sidecars = items(&pod["status"]["initContainerStatuses"])
         .filter(|status| status["ready"] == true && is_sidecar(pod, &status["name"]))
         .count();
-    format!("{}/{total}", main + side)
+    format!("{}/{total}", ready_containers + ready_sidecars)
 }
 
 /// `RESTARTS`, with the time since the last one.

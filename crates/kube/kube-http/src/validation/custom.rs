@@ -8,7 +8,8 @@ use serde_json::Value;
 use super::Part;
 use crate::resource::Descriptor;
 
-/// Appends to the metadata problems. A rule that an unchanged value breaks is only a warning.
+/// Appends to `problems`, which already holds the metadata errors. If an unchanged value violates a CEL rule, the
+/// result is only a warning (validation ratcheting).
 pub fn validate(
     descriptor: &Descriptor,
     part: Part,

@@ -45,8 +45,8 @@ pub fn validate(descriptor: &Descriptor, part: Part, metadata: Field<'_>) {
     }
     if checks.prefix && prefix.is_set() {
         // The prefix may end in `-`, because a suffix follows.
-        let longer = prefix.text().strip_suffix('-').map(|rest| format!("{rest}a"));
-        for problem in (descriptor.strategy.name)(longer.as_deref().unwrap_or(prefix.text())) {
+        let completed = prefix.text().strip_suffix('-').map(|rest| format!("{rest}a"));
+        for problem in (descriptor.strategy.name)(completed.as_deref().unwrap_or(prefix.text())) {
             prefix.invalid(problem);
         }
     }
@@ -86,10 +86,10 @@ struct Checks {
 impl Checks {
     fn new(descriptor: &Descriptor, part: Part, metadata: Field<'_>) -> Self {
         let (group, plural) = (&*descriptor.group, &*descriptor.plural);
-        let is_among =
+        let is_custom_or_in =
             |names: &[&str]| descriptor.custom.is_some() || names.contains(&group) || names.contains(&plural);
         let checks_updates = match part {
-            Part::Main => !is_among(&PREFIX_CHECKED_ON_CREATE_ONLY),
+            Part::Main => !is_custom_or_in(&PREFIX_CHECKED_ON_CREATE_ONLY),
             Part::Status => plural == "volumeattachments",
             Part::EphemeralContainers | Part::Resize => true,
             Part::Finalize | Part::Approval => false,
@@ -98,7 +98,7 @@ impl Checks {
             is_checked_last(descriptor) || (group, plural, part) == ("batch", "cronjobs", Part::Status);
         Self {
             prefix: !is_lax && (checks_updates || !metadata.is_update()),
-            domains: !is_lax && !is_among(&FINALIZERS_WITHOUT_DOMAIN),
+            domains: !is_lax && !is_custom_or_in(&FINALIZERS_WITHOUT_DOMAIN),
         }
     }
 }
@@ -147,9 +147,9 @@ fn validate_finalizers(list: Field<'_>) {
 }
 
 fn check_no_new_finalizers(list: Field<'_>) {
-    let [now, before] =
+    let [new, old] =
         [list.value, list.old()].map(|list| machinery::json::strings(list).collect::<BTreeSet<_>>());
-    let added: Vec<String> = now.difference(&before).map(|name| format!("{name:?}")).collect();
+    let added: Vec<String> = new.difference(&old).map(|name| format!("{name:?}")).collect();
     if !added.is_empty() {
         list.forbidden(format!(
             "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
