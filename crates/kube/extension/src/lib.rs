@@ -17,7 +17,10 @@ pub fn to_api_error(error: k8s_client::Error) -> ApiError {
         Some(error) => error.clone(),
         None => ApiError::new(
             Reason::ServiceUnavailable,
-            format!("the parent cluster does not answer: {}", runtime::Chain(&error)),
+            format!(
+                "the request to the parent cluster failed: {}",
+                runtime::Chain(&error)
+            ),
         ),
     }
 }

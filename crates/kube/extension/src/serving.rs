@@ -20,7 +20,7 @@ use crate::delegated::Delegated;
 const LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 /// How often the authentication settings, the Secret and the APIServices are reconciled.
 const RESYNC: Duration = Duration::from_secs(60);
-/// The wait after a failure.
+/// The retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(2);
 /// How long before its expiry a serving certificate is renewed.
 const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 60);
@@ -141,7 +141,7 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// Reads or creates the CA and issues a certificate. Waits for as long as the kube-apiserver does not answer.
+    /// Reads or creates the CA and issues a certificate. Retries for as long as requests to kube-apiserver fail.
     ///
     /// # Errors
     /// [`PkiError`] if the Secret holds no usable CA.
@@ -181,8 +181,8 @@ impl Serving {
     /// Keeps the certificate, the APIServices and the server's authentication settings current. Never returns.
     pub async fn run(mut self, server: Arc<Delegated>) {
         loop {
-            let authenticated = self.read_authentication(&server).await;
-            let registered = match self.adopt_ca().await {
+            let authentication_result = self.read_authentication(&server).await;
+            let ca_result = match self.adopt_ca().await {
                 Ok(()) => self.publish_ca().await,
                 Err(error) => Err(error),
             };
@@ -198,7 +198,7 @@ impl Serving {
             server
                 .metrics()
                 .set_certificate("serving", &self.identity.certificate_pem);
-            let wait = match authenticated.and(registered) {
+            let wait = match authentication_result.and(ca_result) {
                 Ok(()) => RESYNC,
                 Err(error) => {
                     tracing::warn!(error = %runtime::Chain(&error), "the aggregated API is not set up yet");
@@ -226,7 +226,7 @@ impl Serving {
             self.ca = stored;
             tracing::warn!(
                 secret = self.registration.secret,
-                "the serving CA changed; restart the replicas that ran before, so that they reach the others"
+                "the serving CA changed; restart older replicas so that they can connect to the other replicas"
             );
         }
         Ok(())
@@ -253,7 +253,9 @@ impl Serving {
             return Ok(());
         };
         match self.client.get(&WEBHOOKS, None, name).await {
-            Ok(it) if it["webhooks"][0]["clientConfig"]["caBundle"] != bundle.as_str() => {
+            Ok(configuration)
+                if configuration["webhooks"][0]["clientConfig"]["caBundle"] != bundle.as_str() =>
+            {
                 let patch =
                     json!([{"op": "add", "path": "/webhooks/0/clientConfig/caBundle", "value": bundle}]);
                 self.client

@@ -140,18 +140,18 @@ impl Delegated {
     /// Handles one request. Errors become `Status` responses.
     pub async fn respond(&self, mut request: Request<Body>, peer: &Peer) -> Response<Body> {
         let is_pretty = pretty::prepare(&mut request, |_| false);
-        let running = self.metrics.begin();
+        let in_flight = self.metrics.begin();
         let start = tokio::time::Instant::now();
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
-        let known = match self.find_group(&info) {
+        let labeling = match self.find_group(&info) {
             Some(_) => ResourceLabeling::Served,
             None => ResourceLabeling::Unknown,
         };
-        let respond = AssertUnwindSafe(self.try_respond(&info, &query, request, peer))
+        let outcome = AssertUnwindSafe(self.try_respond(&info, &query, request, peer))
             .catch_unwind()
             .await;
-        let response = match respond {
+        let response = match outcome {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => respond::error(&error, Encoding::Json),
             Err(_) => {
@@ -161,8 +161,8 @@ impl Delegated {
             }
         };
         self.metrics
-            .observe(&info, known, response.status().as_u16(), start.elapsed());
-        drop(running);
+            .observe(&info, labeling, response.status().as_u16(), start.elapsed());
+        drop(in_flight);
         if is_pretty {
             pretty::indent(response)
         } else {
@@ -202,7 +202,7 @@ impl Delegated {
         let trust = self.trust.read_locked().clone();
         let token = take_token(headers);
         let now = self.env.now();
-        let reject = match trust.user(peer, headers, now) {
+        let has_invalid_credential = match trust.user(peer, headers, now) {
             Ok(Some(user)) => return Ok(user),
             Ok(None) => false,
             Err(authn_error) => {
@@ -211,7 +211,7 @@ impl Delegated {
             }
         };
         let Some(token) = token else {
-            return if reject {
+            return if has_invalid_credential {
                 Err(unauthorized())
             } else {
                 Ok(UserInfo::anonymous())
@@ -285,8 +285,8 @@ impl Delegated {
             ["openapi", "v3"] => openapi::group_index(&self.groups),
             ["openapi", "v3", "apis", group, version] => {
                 let mut groups = self.groups.iter();
-                let found = groups.find(|it| it.group() == group && it.version() == version);
-                let handler = found.ok_or_else(error::no_such_path)?;
+                let handler = groups.find(|it| it.group() == group && it.version() == version);
+                let handler = handler.ok_or_else(error::no_such_path)?;
                 return Ok(openapi::group_document(handler.as_ref(), headers).await);
             }
             _ => return Err(error::no_such_path()),

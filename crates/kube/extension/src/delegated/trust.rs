@@ -31,7 +31,7 @@ impl Trust {
                 if headers.user.is_empty() {
                     return Err(PkiError::Pem {
                         what: "a front proxy's configuration",
-                        why: "requestheader-username-headers names no header".to_owned(),
+                        why: "requestheader-username-headers is missing or empty".to_owned(),
                     });
                 }
                 let names = parse_string_list(data, "requestheader-allowed-names")?;
@@ -70,7 +70,7 @@ fn parse_string_list(data: &Value, key: &str) -> Result<Vec<String>, PkiError> {
         None | Some("") => Ok(Vec::new()),
         Some(text) => serde_json::from_str(text).map_err(|error| PkiError::Pem {
             what: "a front proxy's configuration",
-            why: format!("{key} is no JSON list of texts: {error}"),
+            why: format!("{key} is not a JSON list of strings: {error}"),
         }),
     }
 }
