@@ -21,7 +21,7 @@ pub(crate) async fn forward(opened: Opened, dialer: Arc<dyn Dialer>) {
     match dialer.dial(&proto, &address).await {
         Ok(target) => {
             if let Err(error) = copy(&stream, target).await {
-                tracing::debug!(address, %error, "stream broke");
+                tracing::debug!(address, %error, "tunnel stream failed");
                 stream.fail(&error.to_string());
             }
         }
@@ -35,14 +35,14 @@ pub(crate) async fn forward(opened: Opened, dialer: Arc<dyn Dialer>) {
 /// Copies both ways until either direction ends, because the protocol has no half-close.
 async fn copy(stream: &TunnelStream, target: BoxIo) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(target);
-    let inward = async {
+    let to_target = async {
         while let Some(bytes) = stream.chunk(Limits::PAYLOAD).await? {
             writer.write_all(&bytes).await?;
             writer.flush().await?;
         }
         writer.shutdown().await
     };
-    let outward = async {
+    let to_hub = async {
         let mut payload = Payload::default();
         while reader.read_buf(&mut payload.spare()).await? > 0 {
             stream.send_all(&mut payload).await?;
@@ -51,7 +51,7 @@ async fn copy(stream: &TunnelStream, target: BoxIo) -> io::Result<()> {
     };
     tokio::select! {
         biased;
-        done = outward => done,
-        done = inward => done,
+        result = to_hub => result,
+        result = to_target => result,
     }
 }

@@ -18,7 +18,7 @@ pub type BoxIo = Box<dyn Io>;
 
 /// Opens the socket that a tunnel runs on: TCP and TLS in production, a pipe in a simulation.
 pub trait Connector: Send + Sync {
-    /// Connects to a hub; `host` and `tls` are as its URL says, so an IPv6 address is in brackets.
+    /// Connects to a hub; `host` and `tls` come from its URL, so an IPv6 address is in brackets.
     fn connect(&self, host: &str, port: u16, tls: bool) -> BoxFuture<'static, io::Result<BoxIo>>;
 }
 

@@ -62,7 +62,7 @@ impl Dialer for TcpDialer {
     }
 }
 
-/// Keepalives detect a target that vanished under a silent watch, and keep a load balancer from dropping the
+/// Keepalives detect a target that disappears during an idle watch, and keep a load balancer from dropping the
 /// connection.
 fn configure(socket: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(socket, true)?;

@@ -1,9 +1,9 @@
 //! Byte streams through a WebSocket that the agent opened: the I/O layer around `tunnel_proto::Session`.
 //!
 //! A hub keeps a [`Registry`] of upgraded sockets, one per cluster, and dials through them. An agent runs
-//! [`client::run`], which connects, reconnects forever and dials what its [`Dialer`] allows. Upgrades (exec, attach,
-//! port-forward) pass as opaque bytes. Sockets come from a [`Connector`], so that a simulation can supply pipes; time
-//! is tokio's.
+//! [`client::run`], which connects, reconnects forever and dials the targets that its [`Dialer`] allows. Upgrades
+//! (exec, attach, port-forward) pass as opaque bytes. Sockets come from a [`Connector`], so that a simulation can
+//! supply pipes; timers use Tokio's clock.
 //!
 //! HTTP through the tunnel, authentication and the set of clusters belong to `hub`.
 //!
@@ -11,7 +11,7 @@
 //! `tests/it/interop.rs` runs this crate against `github.com/rancher/remotedialer` v0.3.0 in both roles: sessions and
 //! pings work, 16 MiB streams pass under back-pressure, and dial errors arrive. remotedialer has one flag for "paused
 //! by the peer" and "pausing the peer", so it stalls forever on a stream with more than 2 MiB of back-pressure in
-//! *both* directions. Two Tombolo ends do not.
+//! *both* directions. This cannot happen when both ends are Tombolo.
 
 mod bridge;
 pub mod client;

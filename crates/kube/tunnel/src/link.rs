@@ -178,9 +178,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     fn poll(&mut self, context: &mut Context<'_>, open: &mut impl FnMut(Opened)) -> Poll<SessionEnd> {
         self.link.lock().driver = Some(context.waker().clone());
         for _ in 0..ROUNDS_PER_YIELD {
-            let mut moved = self.poll_write(context);
-            moved |= self.poll_read(context);
-            moved |= self.poll_timer(context);
+            let mut progressed = self.poll_write(context);
+            progressed |= self.poll_read(context);
+            progressed |= self.poll_timer(context);
             let (opened, ended) = {
                 let mut state = self.link.lock();
                 (std::mem::take(&mut state.opened), state.session.ended().cloned())
@@ -196,7 +196,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             if let Some(end) = ended {
                 return Poll::Ready(end);
             }
-            if !moved {
+            if !progressed {
                 return Poll::Pending;
             }
         }

@@ -32,8 +32,8 @@ impl Default for Durations {
 }
 
 impl Metrics {
-    pub(crate) fn observe_session_end(&mut self, after: Duration) {
-        self.durations.0.observe(after.as_secs_f64());
+    pub(crate) fn observe_session_end(&mut self, duration: Duration) {
+        self.durations.0.observe(duration.as_secs_f64());
     }
 
     /// Renders the metrics in the OpenMetrics text format.
@@ -64,7 +64,7 @@ impl Metrics {
             tunnel.register(name, help, ConstCounter::new(total));
         }
         let mut text = String::new();
-        encode_registry(&mut text, &registry).expect("a string takes every write");
+        encode_registry(&mut text, &registry).expect("writing to a String cannot fail");
         text
     }
 }

@@ -30,14 +30,14 @@ impl<S> ProgressIo<S> {
     }
 }
 
-/// Limits each write to about one second of recent throughput, because the peer sees nothing of a TLS record until it
+/// Limits each write to about one second of recent throughput, because the peer cannot read a TLS record until it
 /// is complete. It uses the slowest of the last few windows, because network buffers absorb an initial burst.
 #[derive(Debug)]
 struct WriteSizer {
-    begin: Instant,
+    window_start: Instant,
     written: usize,
     /// The bytes written in each previous window.
-    before: [usize; 3],
+    history: [usize; 3],
 }
 
 impl WriteSizer {
@@ -48,27 +48,27 @@ impl WriteSizer {
 
     fn new(now: Instant) -> Self {
         Self {
-            begin: now,
+            window_start: now,
             written: 0,
-            before: [0; 3],
+            history: [0; 3],
         }
     }
 
     /// Returns the maximum size of the next write.
     fn limit(&mut self, now: Instant) -> usize {
-        let passed = now.saturating_duration_since(self.begin);
-        if passed >= Self::WINDOW {
+        let elapsed = now.saturating_duration_since(self.window_start);
+        if elapsed >= Self::WINDOW {
             // Nothing was written in the skipped windows.
-            let windows = passed.as_millis() / Self::WINDOW.as_millis();
-            let [first, second, _] = self.before;
-            self.before = match windows {
+            let windows = elapsed.as_millis() / Self::WINDOW.as_millis();
+            let [first, second, _] = self.history;
+            self.history = match windows {
                 1 => [self.written, first, second],
                 2 => [0, self.written, first],
                 _ => [0; 3],
             };
-            (self.begin, self.written) = (now, 0);
+            (self.window_start, self.written) = (now, 0);
         }
-        let slowest = self.before.into_iter().min().unwrap_or(0);
+        let slowest = self.history.into_iter().min().unwrap_or(0);
         slowest.saturating_mul(10).clamp(Self::MIN_BYTES, Self::MAX_BYTES)
     }
 }
@@ -117,13 +117,13 @@ mod tests {
 
     #[tokio::test]
     async fn tracks_progress_of_short_writes() {
-        let (near, mut far) = tokio::io::duplex(1 << 20);
-        let mut near = ProgressIo::new(near);
-        assert_eq!(near.write(&[0; 1 << 16]).await.unwrap(), WriteSizer::MIN_BYTES);
-        assert_eq!((near.received, near.written), (false, true));
-        far.write_all(b"x").await.unwrap();
-        near.read_u8().await.unwrap();
-        assert!(near.received);
+        let (tracked, mut peer) = tokio::io::duplex(1 << 20);
+        let mut tracked = ProgressIo::new(tracked);
+        assert_eq!(tracked.write(&[0; 1 << 16]).await.unwrap(), WriteSizer::MIN_BYTES);
+        assert_eq!((tracked.received, tracked.written), (false, true));
+        peer.write_all(b"x").await.unwrap();
+        tracked.read_u8().await.unwrap();
+        assert!(tracked.received);
     }
 
     /// Returns the limit for each window, given the bytes written in each.
@@ -154,7 +154,7 @@ mod tests {
         let now = Instant::now();
         for (pause, limit) in [(1, 65536), (2, 4096), (5, 4096)] {
             let mut sizer = WriteSizer::new(now);
-            sizer.before = [1 << 20; 3];
+            sizer.history = [1 << 20; 3];
             sizer.written = 1 << 20;
             assert_eq!(sizer.limit(now + WriteSizer::WINDOW * pause), limit, "{pause}");
         }

@@ -30,7 +30,7 @@ impl Drop for Process {
 /// Builds the Go peer. Returns `None` if Go is not installed.
 fn build_go_peer() -> Option<PathBuf> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/interop");
-    // One file per process: tests of one run share it, other runs do not write to it while it runs.
+    // Use one binary per test process, so that a concurrent test run cannot overwrite it while it is running.
     let binary =
         Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("tunnel-interop-{}", std::process::id()));
     static BUILT: std::sync::Once = std::sync::Once::new();
@@ -38,21 +38,21 @@ fn build_go_peer() -> Option<PathBuf> {
         return None;
     }
     BUILT.call_once(|| {
-        let done = Command::new("go")
+        let status = Command::new("go")
             .args(["build", "-o"])
             .arg(&binary)
             .arg(".")
             .current_dir(source)
             .status()
             .expect("Go starts");
-        assert!(done.success(), "the Go program does not build");
+        assert!(status.success(), "the Go program does not build");
     });
     Some(binary)
 }
 
 async fn start_echo_target() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it is bound").to_string();
+    let address = listener.local_addr().expect("the listener is bound").to_string();
     tokio::spawn(async move {
         while let Ok((mut socket, _)) = listener.accept().await {
             tokio::spawn(async move {
@@ -71,7 +71,7 @@ const BULK: usize = 16 << 20;
 /// flag for "paused" and "pausing" blocks a writer when its own reader has paused the peer.
 async fn start_bulk_target() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it is bound").to_string();
+    let address = listener.local_addr().expect("the listener is bound").to_string();
     tokio::spawn(async move {
         while let Ok((mut socket, _)) = listener.accept().await {
             tokio::spawn(async move {
@@ -92,7 +92,7 @@ async fn read_head(io: &mut TcpStream) -> HeaderMap {
     while !head.ends_with(b"\r\n\r\n") {
         head.push(io.read_u8().await.expect("a request"));
     }
-    let head = String::from_utf8(head).expect("text");
+    let head = String::from_utf8(head).expect("valid text");
     let mut headers = HeaderMap::new();
     for (name, value) in head.lines().filter_map(|line| line.split_once(": ")) {
         let name = HeaderName::try_from(name).expect("a header name");
@@ -122,19 +122,23 @@ async fn get(address: &str, path: &str) -> String {
     socket
         .read_to_string(&mut reply)
         .await
-        .expect("the Go program answers");
-    reply.split_once("\r\n\r\n").expect("an HTTP answer").1.to_owned()
+        .expect("the Go program responds");
+    reply
+        .split_once("\r\n\r\n")
+        .expect("an HTTP response")
+        .1
+        .to_owned()
 }
 
 /// A generous timeout, so that a deadlock fails the test instead of hanging it.
-const LIMIT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn our_client_serves_a_remotedialer_server() {
     let Some(binary) = build_go_peer() else { return };
-    tokio::time::timeout(LIMIT, serve_a_remotedialer_server(&binary))
+    tokio::time::timeout(TEST_TIMEOUT, serve_a_remotedialer_server(&binary))
         .await
-        .expect("no end waits for the other for ever");
+        .expect("the test does not deadlock");
 }
 
 async fn serve_a_remotedialer_server(binary: &Path) {
@@ -142,13 +146,13 @@ async fn serve_a_remotedialer_server(binary: &Path) {
         .arg("server")
         .stdout(Stdio::piped())
         .spawn()
-        .expect("it was built");
+        .expect("the Go program starts");
     let mut child = Process(child);
     let mut address = String::new();
-    let stdout = child.0.stdout.take().expect("it is piped");
+    let stdout = child.0.stdout.take().expect("stdout is piped");
     BufReader::new(stdout)
         .read_line(&mut address)
-        .expect("it prints its address");
+        .expect("the Go program prints its address");
     let address = address.trim();
     let (target, bulk) = (start_echo_target().await, start_bulk_target().await);
 
@@ -199,25 +203,31 @@ async fn serve_a_remotedialer_server(binary: &Path) {
     );
     assert_eq!(*state.borrow(), ClientState::Connected);
     shutdown.cancel();
-    running.await.expect("no panic").expect("a good URL");
+    running
+        .await
+        .expect("the task does not panic")
+        .expect("the URL is valid");
 }
 
 #[tokio::test]
 async fn our_hub_dials_through_a_remotedialer_client() {
     let Some(binary) = build_go_peer() else { return };
-    tokio::time::timeout(LIMIT, dial_through_a_remotedialer_client(&binary))
+    tokio::time::timeout(TEST_TIMEOUT, dial_through_a_remotedialer_client(&binary))
         .await
-        .expect("no end waits for the other for ever");
+        .expect("the test does not deadlock");
 }
 
 async fn dial_through_a_remotedialer_client(binary: &Path) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let url = format!("ws://{}/sockets/c1", listener.local_addr().expect("it is bound"));
+    let url = format!(
+        "ws://{}/sockets/c1",
+        listener.local_addr().expect("the listener is bound")
+    );
     let _child = Process(
         Command::new(binary)
             .args(["client", &url])
             .spawn()
-            .expect("it was built"),
+            .expect("the Go program starts"),
     );
     let (mut socket, _) = listener.accept().await.expect("the client connects");
     let headers = read_head(&mut socket).await;
@@ -225,7 +235,7 @@ async fn dial_through_a_remotedialer_client(binary: &Path) {
     let response = tunnel::switch_protocols(&headers).expect("a WebSocket handshake");
     let mut text = "HTTP/1.1 101 Switching Protocols\r\n".to_owned();
     for (name, value) in response.headers() {
-        text.push_str(&format!("{name}: {}\r\n", value.to_str().expect("text")));
+        text.push_str(&format!("{name}: {}\r\n", value.to_str().expect("valid text")));
     }
     text.push_str("\r\n");
     socket.write_all(text.as_bytes()).await.expect("the client reads");
@@ -238,38 +248,48 @@ async fn dial_through_a_remotedialer_client(binary: &Path) {
 
     let target = start_echo_target().await;
     for size in [1, 70_000, 1 << 20] {
-        let stream = registry.dial("c1", "tcp", &target).expect("a tunnel");
+        let stream = registry.dial("c1", "tcp", &target).expect("the dial succeeds");
         let (mut reader, mut writer) = tokio::io::split(stream);
         let sent: Vec<u8> = (0..size).map(|n: u32| (n ^ (n >> 8)) as u8).collect();
         let mut read = vec![0; sent.len()];
         let expected = sent.clone();
         let writing = tokio::spawn(async move { writer.write_all(&sent).await.map(|()| writer) });
-        reader.read_exact(&mut read).await.expect("all of it");
+        reader.read_exact(&mut read).await.expect("all bytes are echoed");
         assert!(read == expected);
-        drop(writing.await.expect("no panic").expect("an open stream"));
+        drop(
+            writing
+                .await
+                .expect("the task does not panic")
+                .expect("an open stream"),
+        );
     }
     let target = start_bulk_target().await;
-    let mut upload = registry.dial("c1", "tcp", &target).expect("a tunnel");
+    let mut upload = registry.dial("c1", "tcp", &target).expect("the dial succeeds");
     upload.write_all(b"u").await.expect("an open stream");
     upload.write_all(&vec![7; BULK]).await.expect("an open stream");
-    assert_eq!(upload.read_u8().await.expect("an answer"), b'.');
-    let mut download = registry.dial("c1", "tcp", &target).expect("a tunnel");
+    assert_eq!(upload.read_u8().await.expect("the upload is acknowledged"), b'.');
+    let mut download = registry.dial("c1", "tcp", &target).expect("the dial succeeds");
     download.write_all(b"d").await.expect("an open stream");
     // Wait until the peer has been paused.
     while registry.connected()[0].stats.pauses_sent == 0 {
         tokio::task::yield_now().await;
     }
     let mut all = Vec::new();
-    download.read_to_end(&mut all).await.expect("an orderly end");
+    download
+        .read_to_end(&mut all)
+        .await
+        .expect("the stream closes cleanly");
     assert_eq!(all.len(), BULK);
-    let mut stream = registry.dial("c1", "tcp", "127.0.0.1:1").expect("a tunnel");
-    let error = stream.read_u8().await.expect_err("nobody listens there");
+    let mut stream = registry
+        .dial("c1", "tcp", "127.0.0.1:1")
+        .expect("the dial succeeds");
+    let error = stream.read_u8().await.expect_err("the port is closed");
     assert!(error.to_string().contains("connection refused"), "{error}");
 
     // Wait longer than either side's ping interval, so that both have pinged.
     tokio::time::timeout(Duration::from_secs(6), wait_for_disconnect(&registry))
         .await
-        .expect_err("it stays up");
+        .expect_err("the tunnel stays connected");
 }
 
 async fn wait_for_disconnect(registry: &Registry) {

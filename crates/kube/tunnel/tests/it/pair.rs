@@ -20,14 +20,15 @@ const CLUSTER: &str = "00000000-0000-4000-8000-000000000001";
 #[derive(Clone)]
 struct Hub {
     registry: Registry,
-    ends: Arc<Mutex<Vec<SessionEnd>>>,
+    session_ends: Arc<Mutex<Vec<SessionEnd>>>,
     /// The rejections to send before an attempt is accepted.
     rejections: Arc<Mutex<VecDeque<&'static str>>>,
-    seen: Arc<Mutex<Vec<String>>>,
+    /// The `Authorization` header of each connection attempt.
+    tokens: Arc<Mutex<Vec<String>>>,
     /// The time of each connection attempt.
     attempts: Arc<Mutex<Vec<tokio::time::Instant>>>,
     /// Bytes sent right after the handshake, before any from the registry.
-    greeting: Vec<u8>,
+    initial_bytes: Vec<u8>,
     /// When notified, the pipes stay open and carry nothing more.
     stall: Arc<Notify>,
     /// The pipes carry [`SLOW_LINK_RATE`] bytes a second each way.
@@ -51,11 +52,11 @@ impl Hub {
     fn new() -> Self {
         Self {
             registry: Registry::new(Env::system(), Limits::default()),
-            ends: Arc::default(),
+            session_ends: Arc::default(),
             rejections: Arc::default(),
-            seen: Arc::default(),
+            tokens: Arc::default(),
             attempts: Arc::default(),
-            greeting: Vec::new(),
+            initial_bytes: Vec::new(),
             stall: Arc::default(),
             is_slow: false,
         }
@@ -66,46 +67,52 @@ impl Hub {
         let headers = parse_headers(&head);
         let token = headers
             .get("authorization")
-            .map_or("none", |value| value.to_str().expect("text"));
-        self.seen.lock().expect("no panic").push(token.to_owned());
+            .map_or("none", |value| value.to_str().expect("valid text"));
+        self.tokens.lock().expect("not poisoned").push(token.to_owned());
         let now = tokio::time::Instant::now();
-        self.attempts.lock().expect("no panic").push(now);
-        let rejection = self.rejections.lock().expect("no panic").pop_front();
+        self.attempts.lock().expect("not poisoned").push(now);
+        let rejection = self.rejections.lock().expect("not poisoned").pop_front();
         if let Some(rejection) = rejection {
             io.write_all(rejection.as_bytes())
                 .await
-                .expect("a client that reads");
+                .expect("the client is connected");
             return;
         }
         let response = tunnel::switch_protocols(&headers).expect("a WebSocket handshake");
         let mut text = "HTTP/1.1 101 Switching Protocols\r\n".to_owned();
         for (name, value) in response.headers() {
-            text.push_str(&format!("{name}: {}\r\n", value.to_str().expect("text")));
+            text.push_str(&format!("{name}: {}\r\n", value.to_str().expect("valid text")));
         }
         text.push_str("\r\n");
-        io.write_all(text.as_bytes()).await.expect("a client that reads");
-        io.write_all(&self.greeting).await.expect("a client that reads");
+        io.write_all(text.as_bytes())
+            .await
+            .expect("the client is connected");
+        io.write_all(&self.initial_bytes)
+            .await
+            .expect("the client is connected");
         // A pipe in between that a test can stall.
-        let (mut near, far) = duplex(64 << 10);
+        let (mut relay_io, registry_io) = duplex(64 << 10);
         let (stall, is_slow) = (Arc::clone(&self.stall), self.is_slow);
-        let carry = async move {
-            let carried = async {
+        let relay = async move {
+            let copying = async {
                 if is_slow {
-                    let (near, io) = (tokio::io::split(&mut near), tokio::io::split(&mut io));
-                    tokio::try_join!(copy_slowly(near.0, io.1), copy_slowly(io.0, near.1)).map(drop)
+                    let (relay_io, io) = (tokio::io::split(&mut relay_io), tokio::io::split(&mut io));
+                    tokio::try_join!(copy_slowly(relay_io.0, io.1), copy_slowly(io.0, relay_io.1)).map(drop)
                 } else {
-                    tokio::io::copy_bidirectional(&mut near, &mut io).await.map(drop)
+                    tokio::io::copy_bidirectional(&mut relay_io, &mut io)
+                        .await
+                        .map(drop)
                 }
             };
             tokio::select! {
                 biased;
                 () = stall.notified() => std::future::pending::<()>().await,
-                done = carried => drop(done),
+                done = copying => drop(done),
             }
         };
-        tokio::spawn(carry);
-        let end = self.registry.serve(CLUSTER, far).await;
-        self.ends.lock().expect("no panic").push(end);
+        tokio::spawn(relay);
+        let end = self.registry.serve(CLUSTER, registry_io).await;
+        self.session_ends.lock().expect("not poisoned").push(end);
     }
 }
 
@@ -114,7 +121,7 @@ async fn read_head(io: &mut DuplexStream) -> String {
     while !head.ends_with(b"\r\n\r\n") {
         head.push(io.read_u8().await.expect("a request"));
     }
-    String::from_utf8(head).expect("text")
+    String::from_utf8(head).expect("valid text")
 }
 
 fn parse_headers(head: &str) -> HeaderMap {
@@ -131,14 +138,14 @@ impl Connector for Hub {
         assert_eq!((host, port, tls), ("hub.example", 6443, true));
         let hub = self.clone();
         Box::pin(async move {
-            let (near, far) = duplex(64 << 10);
-            tokio::spawn(hub.accept(far));
-            Ok(Box::new(near) as BoxIo)
+            let (client_io, server_io) = duplex(64 << 10);
+            tokio::spawn(hub.accept(server_io));
+            Ok(Box::new(client_io) as BoxIo)
         })
     }
 }
 
-/// Targets of the cluster: `echo:1` sends everything back, `shout:1` says hello and closes, `hang:1` never reads.
+/// Targets of the cluster: `echo:1` sends everything back, `hello:1` sends "hello" and closes, `hang:1` never reads.
 #[derive(Clone, Copy)]
 struct Targets;
 
@@ -146,18 +153,18 @@ impl Dialer for Targets {
     fn dial(&self, _: &str, address: &str) -> BoxFuture<'static, Result<BoxIo, DialerError>> {
         let address = address.to_owned();
         Box::pin(async move {
-            let (near, mut far) = duplex(16 << 10);
+            let (client_io, mut server_io) = duplex(16 << 10);
             match address.as_str() {
                 "echo:1" => {
                     tokio::spawn(async move {
-                        let (mut reader, mut writer) = tokio::io::split(far);
+                        let (mut reader, mut writer) = tokio::io::split(server_io);
                         tokio::io::copy(&mut reader, &mut writer).await
                     });
                 }
-                "shout:1" => {
-                    tokio::spawn(async move { far.write_all(b"hello").await });
+                "hello:1" => {
+                    tokio::spawn(async move { server_io.write_all(b"hello").await });
                 }
-                "hang:1" => std::mem::forget(far),
+                "hang:1" => std::mem::forget(server_io),
                 _ => {
                     return Err(DialerError::Failed {
                         address,
@@ -165,7 +172,7 @@ impl Dialer for Targets {
                     });
                 }
             }
-            Ok(Box::new(near) as BoxIo)
+            Ok(Box::new(client_io) as BoxIo)
         })
     }
 }
@@ -184,7 +191,7 @@ fn start_agent(hub: &Hub) -> Agent {
     config.headers = Arc::new(move || {
         let attempt = Arc::clone(&attempt);
         Box::pin(async move {
-            let mut number = attempt.lock().expect("no panic");
+            let mut number = attempt.lock().expect("not poisoned");
             *number += 1;
             let value = HeaderValue::try_from(format!("Bearer t{number}"))?;
             Ok([(http::header::AUTHORIZATION, value)].into_iter().collect())
@@ -192,7 +199,7 @@ fn start_agent(hub: &Hub) -> Agent {
     });
     let state = config.state.subscribe();
     let shutdown = CancellationToken::new();
-    let targets = ["echo:1", "shout:1", "hang:1", "closed:1"].map(str::to_owned);
+    let targets = ["echo:1", "hello:1", "hang:1", "closed:1"].map(str::to_owned);
     let dialer = Arc::new(AllowList::new(targets, Targets));
     let run = client::run(
         config,
@@ -201,7 +208,7 @@ fn start_agent(hub: &Hub) -> Agent {
         Env::system(),
         shutdown.clone(),
     );
-    tokio::spawn(async move { run.await.expect("a good URL") });
+    tokio::spawn(async move { run.await.expect("the URL is valid") });
     Agent { state, shutdown }
 }
 
@@ -223,7 +230,9 @@ impl Agent {
             .await;
         match &*state.expect("the agent runs") {
             ClientState::Disconnected(Some(reason)) => reason.clone(),
-            ClientState::Disconnected(None) | ClientState::Connected => unreachable!("waited for"),
+            ClientState::Disconnected(None) | ClientState::Connected => {
+                unreachable!("excluded by `wait_for`")
+            }
         }
     }
 }
@@ -233,20 +242,29 @@ async fn carries_streams_both_ways_under_back_pressure() {
     let hub = Hub::new();
     let mut agent = start_agent(&hub);
     agent.wait_until_connected(&hub).await;
-    let stream = hub.registry.dial(CLUSTER, "tcp", "echo:1").expect("a tunnel");
+    let stream = hub
+        .registry
+        .dial(CLUSTER, "tcp", "echo:1")
+        .expect("the dial succeeds");
     let (mut reader, mut writer) = tokio::io::split(stream);
     let sent: Vec<u8> = (0..8_000_000_u32).map(|n| (n ^ (n >> 9)) as u8).collect();
     let expected = sent.clone();
     let writing = tokio::spawn(async move { writer.write_all(&sent).await.map(|()| writer) });
     let mut read = vec![0; expected.len()];
-    reader.read_exact(&mut read).await.expect("all of it");
+    reader.read_exact(&mut read).await.expect("all bytes are echoed");
     assert!(read == expected);
-    let mut writer = writing.await.expect("no panic").expect("an open stream");
+    let mut writer = writing
+        .await
+        .expect("the task does not panic")
+        .expect("an open stream");
     let stats = hub.registry.connected()[0].stats;
     assert!(stats.inbox_bytes + stats.outbox_bytes == 0, "{stats:?}");
     writer.shutdown().await.expect("an open stream");
     let mut rest = Vec::new();
-    reader.read_to_end(&mut rest).await.expect("an orderly end");
+    reader
+        .read_to_end(&mut rest)
+        .await
+        .expect("the stream closes cleanly");
     assert!(rest.is_empty());
 }
 
@@ -255,9 +273,15 @@ async fn a_remote_close_reads_as_eof() {
     let hub = Hub::new();
     let mut agent = start_agent(&hub);
     agent.wait_until_connected(&hub).await;
-    let mut stream = hub.registry.dial(CLUSTER, "tcp", "shout:1").expect("a tunnel");
+    let mut stream = hub
+        .registry
+        .dial(CLUSTER, "tcp", "hello:1")
+        .expect("the dial succeeds");
     let mut read = String::new();
-    stream.read_to_string(&mut read).await.expect("an orderly end");
+    stream
+        .read_to_string(&mut read)
+        .await
+        .expect("the stream closes cleanly");
     assert_eq!(read, "hello");
 }
 
@@ -270,18 +294,24 @@ async fn a_rejected_or_failed_dial_reports_the_reason() {
         ("metadata:80", "metadata:80 is not on the agent's allow list"),
         ("closed:1", "dial closed:1: connection refused"),
     ] {
-        let mut stream = hub.registry.dial(CLUSTER, "tcp", address).expect("a tunnel");
-        let error = stream.read_u8().await.expect_err("a refusal");
+        let mut stream = hub
+            .registry
+            .dial(CLUSTER, "tcp", address)
+            .expect("the dial succeeds");
+        let error = stream
+            .read_u8()
+            .await
+            .expect_err("the agent reports a dial error");
         assert_eq!(error.to_string(), text);
     }
     let error = hub
         .registry
-        .dial("ghost", "tcp", "echo:1")
+        .dial("unknown", "tcp", "echo:1")
         .expect_err("no such cluster");
     assert_eq!(
         error,
         DialFailure::NotConnected {
-            cluster_id: "ghost".to_owned()
+            cluster_id: "unknown".to_owned()
         }
     );
     assert_eq!(hub.registry.metrics().dials_total, 2);
@@ -293,9 +323,15 @@ async fn a_stalled_stream_does_not_block_other_streams() {
     let hub = Hub::new();
     let mut agent = start_agent(&hub);
     agent.wait_until_connected(&hub).await;
-    let mut stuck = hub.registry.dial(CLUSTER, "tcp", "hang:1").expect("a tunnel");
+    let mut stuck = hub
+        .registry
+        .dial(CLUSTER, "tcp", "hang:1")
+        .expect("the dial succeeds");
     let filling = tokio::spawn(async move { stuck.write_all(&vec![0; 16 << 20]).await });
-    let mut stream = hub.registry.dial(CLUSTER, "tcp", "echo:1").expect("a tunnel");
+    let mut stream = hub
+        .registry
+        .dial(CLUSTER, "tcp", "echo:1")
+        .expect("the dial succeeds");
     for _ in 0..100 {
         stream.write_all(&[7; 10_000]).await.expect("an open stream");
         stream.read_exact(&mut [0; 10_000]).await.expect("an open stream");
@@ -309,12 +345,15 @@ async fn the_newest_session_of_a_cluster_wins() {
     let hub = Hub::new();
     let mut first = start_agent(&hub);
     first.wait_until_connected(&hub).await;
-    let mut stream = hub.registry.dial(CLUSTER, "tcp", "echo:1").expect("a tunnel");
+    let mut stream = hub
+        .registry
+        .dial(CLUSTER, "tcp", "echo:1")
+        .expect("the dial succeeds");
     let mut second = start_agent(&hub);
     second.wait_until_connected(&hub).await;
     first.wait_until_disconnected().await;
     first.shutdown.cancel();
-    let error = stream.read_u8().await.expect_err("its tunnel is gone");
+    let error = stream.read_u8().await.expect_err("the tunnel is disconnected");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     assert_eq!(
         error.to_string(),
@@ -322,9 +361,9 @@ async fn the_newest_session_of_a_cluster_wins() {
     );
     let mut stream = hub
         .registry
-        .dial(CLUSTER, "tcp", "shout:1")
+        .dial(CLUSTER, "tcp", "hello:1")
         .expect("the newer tunnel");
-    assert_eq!(stream.read_u8().await.expect("bytes"), b'h');
+    assert_eq!(stream.read_u8().await.expect("the target sends data"), b'h');
     let metrics = hub.registry.metrics();
     assert_eq!((metrics.sessions, metrics.replaced_total), (1, 1));
 }
@@ -335,15 +374,15 @@ async fn reconnects_with_a_fresh_credential_until_accepted() {
     for _ in 0..5 {
         hub.rejections
             .lock()
-            .expect("no panic")
-            .push_back("HTTP/1.1 403 Forbidden\r\nContent-Length: 9\r\n\r\nno rights");
+            .expect("not poisoned")
+            .push_back("HTTP/1.1 403 Forbidden\r\nContent-Length: 9\r\n\r\nforbidden");
     }
     let mut agent = start_agent(&hub);
     let reason = agent.wait_until_disconnected().await;
     assert!(reason.contains("HTTP 403"), "{reason}");
     agent.wait_until_connected(&hub).await;
-    let seen: Vec<String> = (1..=6).map(|number| format!("Bearer t{number}")).collect();
-    assert_eq!(*hub.seen.lock().expect("no panic"), seen);
+    let expected: Vec<String> = (1..=6).map(|number| format!("Bearer t{number}")).collect();
+    assert_eq!(*hub.tokens.lock().expect("not poisoned"), expected);
     hub.registry.disconnect(CLUSTER);
     agent.wait_until_disconnected().await;
     agent.wait_until_connected(&hub).await;
@@ -351,52 +390,63 @@ async fn reconnects_with_a_fresh_credential_until_accepted() {
 
 /// The times between attempts.
 fn reconnect_delays(hub: &Hub) -> Vec<Duration> {
-    let attempts = hub.attempts.lock().expect("no panic");
-    attempts.windows(2).map(|two| two[1] - two[0]).collect()
+    let attempts = hub.attempts.lock().expect("not poisoned");
+    attempts.windows(2).map(|pair| pair[1] - pair[0]).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn retries_forever_with_backoff_and_jitter() {
-    const HOURS: usize = 1_000;
+    const FAILURES: usize = 1_000;
     let hub = Hub::new();
     let rejection = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n";
     hub.rejections
         .lock()
-        .expect("no panic")
-        .extend(std::iter::repeat_n(rejection, HOURS));
+        .expect("not poisoned")
+        .extend(std::iter::repeat_n(rejection, FAILURES));
     let mut agent = start_agent(&hub);
     agent.wait_until_connected(&hub).await;
     let delays = reconnect_delays(&hub);
-    assert_eq!(delays.len(), HOURS);
+    assert_eq!(delays.len(), FAILURES);
     // The timer's rounding tolerance.
     let tick = Duration::from_millis(2);
-    let mut whole = Duration::from_millis(500);
+    let mut backoff = Duration::from_millis(500);
     for wait in &delays {
         assert!(
-            *wait >= whole / 2 && *wait <= whole + tick,
-            "{wait:?} of {whole:?}"
+            *wait >= backoff / 2 && *wait <= backoff + tick,
+            "waited {wait:?} with a backoff of {backoff:?}"
         );
-        whole = (whole * 2).min(Duration::from_secs(30));
+        backoff = (backoff * 2).min(Duration::from_secs(30));
     }
     let capped_delays: std::collections::BTreeSet<_> = delays[10..].iter().collect();
     assert!(
         capped_delays.len() > 100,
-        "{} different waits",
+        "{} distinct delays",
         capped_delays.len()
     );
 
     // The agent reconnects quickly after a session that lasted a minute, but backs off after a short one.
-    for (stays, soon) in [(Duration::from_secs(61), true), (Duration::from_secs(1), false)] {
-        tokio::time::sleep(stays).await;
-        let lost = tokio::time::Instant::now();
+    for (session_length, expect_quick_retry) in
+        [(Duration::from_secs(61), true), (Duration::from_secs(1), false)]
+    {
+        tokio::time::sleep(session_length).await;
+        let disconnected_at = tokio::time::Instant::now();
         hub.registry.disconnect(CLUSTER);
         agent.wait_until_disconnected().await;
         agent.wait_until_connected(&hub).await;
-        let again = *hub.attempts.lock().expect("no panic").last().expect("an attempt");
-        let wait = again - lost;
-        let first = Duration::from_millis(500);
-        let as_expected = if soon { wait <= first + tick } else { wait >= first };
-        assert!(as_expected, "{wait:?} after {stays:?}");
+        let reconnected_at = *hub
+            .attempts
+            .lock()
+            .expect("not poisoned")
+            .last()
+            .expect("an attempt");
+        let wait = reconnected_at - disconnected_at;
+        let base = Duration::from_millis(500);
+        let as_expected = if expect_quick_retry {
+            wait <= base + tick
+        } else {
+            wait >= base
+        };
+        assert!(as_expected, "{wait:?} after {session_length:?}");
     }
 }
 
@@ -405,9 +455,15 @@ async fn both_ends_notice_a_dead_link_in_seconds() {
     let hub = Hub::new();
     let mut agent = start_agent(&hub);
     agent.wait_until_connected(&hub).await;
-    let mut stream = hub.registry.dial(CLUSTER, "tcp", "echo:1").expect("a tunnel");
+    let mut stream = hub
+        .registry
+        .dial(CLUSTER, "tcp", "echo:1")
+        .expect("the dial succeeds");
     tokio::time::sleep(Duration::from_secs(100)).await;
-    assert!(hub.registry.is_connected(CLUSTER), "pings keep an idle tunnel");
+    assert!(
+        hub.registry.is_connected(CLUSTER),
+        "pings keep an idle tunnel connected"
+    );
     let start = tokio::time::Instant::now();
     hub.stall.notify_waiters();
     let (reason, error) = tokio::join!(agent.wait_until_disconnected(), stream.read_u8());
@@ -417,7 +473,7 @@ async fn both_ends_notice_a_dead_link_in_seconds() {
         start.elapsed()
     );
     assert_eq!(reason, "the peer has been silent for 29 s");
-    let error = error.expect_err("its tunnel is gone");
+    let error = error.expect_err("the tunnel is disconnected");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     agent.wait_until_connected(&hub).await;
 }
@@ -428,7 +484,10 @@ async fn a_request_finds_a_dead_link_sooner_and_survives_a_slow_target() {
         let hub = Hub::new();
         let mut agent = start_agent(&hub);
         agent.wait_until_connected(&hub).await;
-        let mut stream = hub.registry.dial(CLUSTER, "tcp", "hang:1").expect("a tunnel");
+        let mut stream = hub
+            .registry
+            .dial(CLUSTER, "tcp", "hang:1")
+            .expect("the dial succeeds");
         stream.write_all(b"unanswered").await.expect("an open stream");
         tokio::time::sleep(Duration::from_secs(100 + idle)).await;
         hub.stall.notify_waiters();
@@ -439,7 +498,7 @@ async fn a_request_finds_a_dead_link_sooner_and_survives_a_slow_target() {
         let read = tokio::time::timeout(Duration::from_secs(10), stream.read_u8()).await;
         let error = read
             .expect("the loss is detected")
-            .expect_err("its tunnel is gone");
+            .expect_err("the tunnel is disconnected");
         assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     }
 }
@@ -454,12 +513,18 @@ async fn a_slow_link_works_and_its_loss_is_detected_quickly() {
     let mut agent = start_agent(&hub);
     agent.wait_until_connected(&hub).await;
     let start = tokio::time::Instant::now();
-    let stream = hub.registry.dial(CLUSTER, "tcp", "echo:1").expect("a tunnel");
+    let stream = hub
+        .registry
+        .dial(CLUSTER, "tcp", "echo:1")
+        .expect("the dial succeeds");
     let (mut reader, mut writer) = tokio::io::split(stream);
     // The last third is still in flight.
     let writing = tokio::spawn(async move { writer.write_all(&[7; SIZE * 3 / 2]).await.map(|()| writer) });
     let mut read = vec![0; SIZE];
-    reader.read_exact(&mut read).await.expect("a tunnel that lives");
+    reader
+        .read_exact(&mut read)
+        .await
+        .expect("the tunnel stays connected");
     assert!(start.elapsed() >= Duration::from_secs((SIZE / SLOW_LINK_RATE) as u64));
 
     let start = tokio::time::Instant::now();
@@ -471,7 +536,7 @@ async fn a_slow_link_works_and_its_loss_is_detected_quickly() {
         start.elapsed()
     );
     assert_eq!(reason, "the peer has been silent for 29 s");
-    let error = error.expect_err("its tunnel is gone");
+    let error = error.expect_err("the tunnel is disconnected");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     drop(writing.await);
 }
@@ -479,32 +544,32 @@ async fn a_slow_link_works_and_its_loss_is_detected_quickly() {
 /// A malicious hub sends the agent an oversized frame header.
 #[tokio::test(start_paused = true)]
 async fn the_agent_rejects_a_two_gigabyte_frame() {
-    let mut greeting = vec![0x82, 0x7f];
-    greeting.extend_from_slice(&(1_u64 << 31).to_be_bytes());
-    greeting.extend_from_slice(&[0; 10]);
+    let mut initial_bytes = vec![0x82, 0x7f];
+    initial_bytes.extend_from_slice(&(1_u64 << 31).to_be_bytes());
+    initial_bytes.extend_from_slice(&[0; 10]);
     let mut hub = Hub {
-        greeting,
+        initial_bytes,
         ..Hub::new()
     };
     let mut agent = start_agent(&hub);
     let reason = agent.wait_until_disconnected().await;
     assert!(reason.contains("too long"), "{reason}");
-    hub.greeting.clear();
+    hub.initial_bytes.clear();
     let mut other = start_agent(&hub);
     other.wait_until_connected(&hub).await;
 }
 
-/// A frame whose header claims 2^31 bytes and sends 10 is rejected from its header.
+/// The header declares 2^31 bytes but only 10 follow, so the frame must be rejected by its header alone.
 #[tokio::test(start_paused = true)]
 async fn a_frame_that_claims_two_gigabytes_closes_the_tunnel() {
     let registry = Registry::new(Env::system(), Limits::default());
-    let (mut near, far) = duplex(1 << 16);
-    let serving = tokio::spawn(async move { registry.serve(CLUSTER, far).await });
+    let (mut client_io, server_io) = duplex(1 << 16);
+    let serving = tokio::spawn(async move { registry.serve(CLUSTER, server_io).await });
     let mut frame = vec![0x82, 0xff];
     frame.extend_from_slice(&(1_u64 << 31).to_be_bytes());
     frame.extend_from_slice(&[0; 14]);
-    near.write_all(&frame).await.expect("an open pipe");
-    let end = serving.await.expect("no panic");
+    client_io.write_all(&frame).await.expect("an open pipe");
+    let end = serving.await.expect("the task does not panic");
     assert!(
         matches!(&end, SessionEnd::Socket(text) if text.contains("too long")),
         "{end}"
