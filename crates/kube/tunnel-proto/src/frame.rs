@@ -30,7 +30,8 @@ impl fmt::Display for ConnId {
 pub enum Kind {
     /// Bytes of a stream.
     Data(Bytes),
-    /// Open a stream to `<proto>/<address>`. Kept as read, at most one byte longer than [`MAX_TEXT`].
+    /// Open a stream to `<proto>/<address>`. Truncated to [`MAX_TEXT`] plus one byte, so that an overlong target can be
+    /// detected.
     Connect(Bytes),
     /// The stream ended; the text is `EOF` for an orderly close. Truncated to [`MAX_TEXT`] bytes.
     Error(String),
@@ -59,7 +60,7 @@ pub struct Frame {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// A varint is truncated or exceeds 64 bits.
-    #[error("frame header is cut off or its number is too long")]
+    #[error("frame header is truncated or has a varint longer than 64 bits")]
     Header,
     /// The message is longer than this end accepts.
     #[error("frame of {size} bytes exceeds the limit of {limit}")]
@@ -77,10 +78,10 @@ impl Frame {
     /// # Errors
     /// [`FrameError::Header`]: the header cannot be read.
     pub fn decode(mut bytes: Bytes) -> Result<Self, FrameError> {
-        let mut at = 0;
+        let mut offset = 0;
         let mut next = || {
-            let (value, length) = varint::get(&bytes[at..]).ok_or(FrameError::Header)?;
-            at += length;
+            let (value, length) = varint::get(&bytes[offset..]).ok_or(FrameError::Header)?;
+            offset += length;
             Ok(value)
         };
         let id = next()?;
@@ -89,7 +90,7 @@ impl Frame {
         if matches!(kind, 1 | 2) {
             next()?;
         }
-        bytes::Buf::advance(&mut bytes, at);
+        bytes::Buf::advance(&mut bytes, offset);
         let kind = match kind {
             1 => Kind::Data(bytes),
             2 => Kind::Connect(bytes.slice(..bytes.len().min(MAX_TEXT + 1))),
@@ -106,7 +107,7 @@ impl Frame {
     }
 
     pub fn encode(&self) -> Bytes {
-        let (number, payload): (i64, &[u8]) = match &self.kind {
+        let (type_code, payload): (i64, &[u8]) = match &self.kind {
             Kind::Data(bytes) => (1, bytes),
             Kind::Connect(target) => (2, target),
             Kind::Error(text) => (3, truncate(text).as_bytes()),
@@ -114,10 +115,10 @@ impl Frame {
             Kind::RemoveClient => (5, &[]),
             Kind::Pause => (6, &[]),
             Kind::Resume => (7, &[]),
-            Kind::Unknown(number) => (*number, &[]),
+            Kind::Unknown(type_code) => (*type_code, &[]),
         };
         let mut out = BytesMut::with_capacity(MAX_HEADER + payload.len());
-        put_header(&mut out, self.id, self.conn, number);
+        put_header(&mut out, self.id, self.conn, type_code);
         out.put_slice(payload);
         out.freeze()
     }
@@ -130,11 +131,11 @@ pub(crate) fn start_data(id: i64, conn: ConnId, payload: usize) -> BytesMut {
     out
 }
 
-fn put_header(out: &mut BytesMut, id: i64, conn: ConnId, number: i64) {
+fn put_header(out: &mut BytesMut, id: i64, conn: ConnId, type_code: i64) {
     varint::put(out, id);
     varint::put(out, conn.0);
-    varint::put(out, number);
-    if matches!(number, 1 | 2) {
+    varint::put(out, type_code);
+    if matches!(type_code, 1 | 2) {
         varint::put(out, DEADLINE_MILLIS);
     }
 }
@@ -190,12 +191,12 @@ mod tests {
         let mut raw = vec![2, 4, 6];
         raw.extend_from_slice(text.as_bytes());
         let Kind::Error(read) = Frame::decode(raw.into()).unwrap().kind else {
-            panic!("not an error")
+            panic!("expected an Error frame")
         };
         assert!(read.len() <= MAX_TEXT);
         let long = frame(Kind::Connect(Bytes::from(vec![b'a'; 5_000]))).encode();
         let Kind::Connect(target) = Frame::decode(long).unwrap().kind else {
-            panic!("not a connect")
+            panic!("expected a Connect frame")
         };
         assert_eq!(target.len(), MAX_TEXT + 1);
     }

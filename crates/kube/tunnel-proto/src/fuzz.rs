@@ -9,8 +9,8 @@ use crate::{Config, Event, Frame, Incoming, Kind, Limits, Outgoing, Read, Role, 
 /// Decodes one message. Decoding must not panic, and a decoded frame must round-trip.
 pub fn fuzz_frame(bytes: &[u8]) {
     if let Ok(frame) = Frame::decode(Bytes::copy_from_slice(bytes)) {
-        let again = Frame::decode(frame.encode()).expect("an encoded frame decodes");
-        assert_eq!(frame, again);
+        let decoded = Frame::decode(frame.encode()).expect("an encoded frame decodes");
+        assert_eq!(frame, decoded);
         if let Kind::Data(payload) = &frame.kind {
             assert!(bytes.ends_with(payload));
         }
@@ -40,7 +40,7 @@ pub fn fuzz_session(bytes: &[u8]) {
         let mut session = Session::new(config, Duration::ZERO);
         let mut now = Duration::ZERO;
         if role == Role::Hub {
-            session.dial("tcp", "a:1").expect("a new session dials");
+            session.dial("tcp", "a:1").expect("a new session can dial");
         }
         let mut rest = bytes;
         while let Some((length, tail)) = rest.split_first() {
@@ -84,7 +84,7 @@ fn drain(session: &mut Session, now: Duration, mode: u8) {
     }
     while let Some(message) = session.poll_transmit() {
         if let Outgoing::Frame(bytes) = message {
-            Frame::decode(bytes).expect("a session sends frames");
+            Frame::decode(bytes).expect("a session sends only valid frames");
         }
     }
 }

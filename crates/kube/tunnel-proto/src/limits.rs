@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The bounds of one session. [`Limits::default`] is what both ends run with; tests use smaller ones.
+/// The bounds of one session. Both ends use [`Limits::default`]; tests use smaller limits.
 ///
 /// A peer can make this end buffer at most `session_inbox_hard` plus one frame of received bytes (up to four times that
 /// if frames share the I/O layer's read buffer), and `session_outbox` plus 16 KiB per stream of unsent bytes.
@@ -28,9 +28,9 @@ pub struct Limits {
     pub conn_outbox: usize,
     /// Above this total of unsent bytes, each stream may buffer only 16 KiB. Default 32 MiB.
     pub session_outbox: usize,
-    /// The interval between this end's pings. Default 20 s, which keeps a NAT mapping of 30 s. It must be under 60 s,
-    /// after which remotedialer closes a tunnel without pings. A hub follows a longer interval that its agent
-    /// announces.
+    /// The interval between this end's pings. Default 20 s, enough to keep alive a NAT mapping with a 30 s timeout.
+    /// It must be under 60 s, because remotedialer closes a tunnel after that long without a ping. If an agent
+    /// announces a longer interval, the hub adopts it.
     pub ping_every: Duration,
 }
 

@@ -1,8 +1,8 @@
 //! When one end of a tunnel pings, and when it declares its peer dead.
 //!
 //! The agent pings at its interval, and the hub only when that ping is overdue. After sending a frame, the hub expects
-//! traffic from the agent within [`GRACE`], so an agent that has nothing to send yet pings early. Clusternet's agent
-//! and earlier releases meet that deadline because they ping every few seconds.
+//! traffic from the agent within [`GRACE`], so an agent with no data to send back sends an early ping. Clusternet's
+//! agent and earlier releases meet that deadline because they ping every few seconds.
 
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ impl Liveness {
         };
     }
 
-    /// Returns how long the peer has been silent, if that makes it dead.
+    /// Returns how long the peer has been silent if it has timed out, and `None` otherwise.
     pub(super) fn timed_out_after(&self, now: Duration) -> Option<Duration> {
         (now >= self.dead_at()).then(|| now.saturating_sub(self.last_activity))
     }

@@ -1,4 +1,4 @@
-//! One end of a tunnel: its open streams, what each waits for, and the peer's liveness.
+//! One end of a tunnel: its open streams, their flow control, and the peer's liveness.
 //!
 //! The state machine has no I/O and no clock: `now` is a monotonic time since any origin. After each call that takes
 //! `&mut self`, the caller drains [`Session::poll_event`] and, as fast as its socket accepts messages,
@@ -40,6 +40,7 @@ pub struct Session {
     ready: VecDeque<ConnId>,
     /// The queued control frames, at most a few per stream.
     control: VecDeque<Frame>,
+    /// The unknown streams that the peer sent data on, each waiting for an Error frame in reply.
     unknown: BTreeSet<ConnId>,
     events: VecDeque<Event>,
     inbox_bytes: usize,
@@ -197,7 +198,8 @@ impl Session {
     /// a failed dial closes the stream with its error message.
     ///
     /// # Errors
-    /// The role does not dial, the target is too long for the wire, too many streams, or the session has ended.
+    /// Fails if this end is not a hub, the target is too long for a Connect frame, the stream limit is reached, or the
+    /// session has ended.
     pub fn dial(&mut self, proto: &str, address: &str) -> Result<ConnId, DialError> {
         if let Some(end) = &self.ended {
             return Err(DialError::Ended(end.clone()));
@@ -372,7 +374,7 @@ impl Session {
         if let Some((_, id)) = oldest {
             self.fail(
                 id,
-                "its last bytes waited for the longest, and others need the room",
+                "evicted as the oldest closed stream with unsent data, to free capacity",
             );
         }
     }
@@ -430,7 +432,7 @@ impl Session {
             Kind::AddClient | Kind::RemoveClient | Kind::Unknown(_) => {}
         }
         if self.control.len() > MAX_CONTROL {
-            self.end(SessionEnd::Protocol("it does not read the answers to its frames"));
+            self.end(SessionEnd::Protocol("it does not read the replies to its frames"));
         }
     }
 
@@ -441,11 +443,11 @@ impl Session {
         }
         let text = String::from_utf8_lossy(target);
         let Some((proto, address)) = text.split_once('/') else {
-            return self.end(SessionEnd::Protocol("a Connect frame names no protocol"));
+            return self.end(SessionEnd::Protocol("a Connect frame has no protocol"));
         };
         if self.conns.contains_key(&id) {
             return self.end(SessionEnd::Protocol(
-                "a Connect frame names a stream that is open",
+                "a Connect frame reuses the ID of an open stream",
             ));
         }
         let limit = self.config.limits.max_conns;

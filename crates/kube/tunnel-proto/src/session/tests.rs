@@ -58,7 +58,7 @@ fn drain_frames(session: &mut Session) -> Vec<String> {
             Outgoing::Close => "close".to_owned(),
             Outgoing::Frame(bytes) => {
                 let frame = Frame::decode(bytes).unwrap();
-                let what = match frame.kind {
+                let description = match frame.kind {
                     Kind::Data(bytes) => format!("data {}", bytes.len()),
                     Kind::Connect(target) => format!("connect {}", String::from_utf8_lossy(&target)),
                     Kind::Error(text) => format!("error {text}"),
@@ -68,7 +68,7 @@ fn drain_frames(session: &mut Session) -> Vec<String> {
                         panic!("a session never sends this")
                     }
                 };
-                format!("{}:{what}", frame.conn)
+                format!("{}:{description}", frame.conn)
             }
         })
         .collect()
@@ -187,9 +187,9 @@ fn a_released_stream_waits_for_a_live_pausing_peer() {
 
 #[test]
 fn evicts_the_oldest_released_stream_under_pressure() {
-    const ENDED: &str = "error its last bytes waited for the longest, and others need the room";
+    const EVICTED: &str = "error evicted as the oldest closed stream with unsent data, to free capacity";
     // The limits are three streams and 100 bytes. Each stream holds 50.
-    let full = |released: &[i64]| {
+    let full_session = |released: &[i64]| {
         let mut agent = session(Role::Agent);
         agent.config.limits.session_outbox = 100;
         for conn in 2..5 {
@@ -204,16 +204,16 @@ fn evicts_the_oldest_released_stream_under_pressure() {
         drain_frames(&mut agent);
         agent
     };
-    for (released, ended) in [(&[3, 2][..], Some(3)), (&[2], Some(2)), (&[], None)] {
-        let expected_errors: Vec<String> = ended.iter().map(|conn| format!("{conn}:{ENDED}")).collect();
-        let mut agent = full(released);
+    for (released, evicted) in [(&[3, 2][..], Some(3)), (&[2], Some(2)), (&[], None)] {
+        let expected_errors: Vec<String> = evicted.iter().map(|conn| format!("{conn}:{EVICTED}")).collect();
+        let mut agent = full_session(released);
         agent.write(ConnId(4), b"x");
         assert_eq!(
             drain_frames(&mut agent),
             expected_errors,
             "evicted at the byte limit, {released:?}"
         );
-        let mut agent = full(released);
+        let mut agent = full_session(released);
         connect(&mut agent, 5, "tcp/a:1");
         let rejected = vec!["5:error too many streams (limit 3)".to_owned()];
         let expected = if expected_errors.is_empty() {
@@ -418,9 +418,9 @@ fn a_hub_pings_only_when_the_agents_ping_is_overdue() {
 #[test]
 fn a_payload_arrives_intact_for_any_size_and_window() {
     for size in [1, 1_000, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
-        for room in [999, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
+        for outbox_limit in [999, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
             let mut hub = session(Role::Hub);
-            hub.config.limits.conn_outbox = room;
+            hub.config.limits.conn_outbox = outbox_limit;
             let conn = hub.dial("tcp", "a:1").unwrap();
             drain_frames(&mut hub);
             let bytes: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
@@ -429,13 +429,13 @@ fn a_payload_arrives_intact_for_any_size_and_window() {
             while !payload.bytes().is_empty() {
                 hub.write_payload(conn, &mut payload);
                 let Some(Outgoing::Frame(frame)) = hub.poll_transmit() else {
-                    panic!("{size} in {room}: nothing is sent");
+                    panic!("{size} in {outbox_limit}: nothing is sent");
                 };
                 if let Kind::Data(part) = Frame::decode(frame).unwrap().kind {
                     arrived.extend_from_slice(&part);
                 }
             }
-            assert!(arrived == bytes, "{size} in {room}");
+            assert!(arrived == bytes, "{size} in {outbox_limit}");
             assert_eq!(hub.stats().outbox_bytes, 0);
         }
     }

@@ -76,7 +76,7 @@ pub enum Event {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
     /// The peer closed the stream gracefully.
-    #[error("the far side closed the stream")]
+    #[error("the peer closed the stream")]
     Eof,
     /// Either end aborted the stream with this error message.
     #[error("{0}")]
@@ -100,7 +100,7 @@ pub enum SessionEnd {
         /// The time since the peer's last message.
         silent_for: Duration,
     },
-    #[error("the peer broke the protocol: {0}")]
+    #[error("the peer violated the protocol: {0}")]
     Protocol(&'static str),
     /// The peer sent an invalid frame.
     #[error("the peer sent a bad message: {0}")]

@@ -1,5 +1,5 @@
 //! Two sessions over a simulated link, checked against a model: each reader sees a prefix of what the other end wrote
-//! (all of it after an orderly shutdown), and nothing stays stuck once everyone reads.
+//! (all of it after an orderly shutdown), and no stream stalls once both ends read.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -60,7 +60,7 @@ struct Direction {
     written: u64,
     read: u64,
     /// The writer shut down gracefully.
-    shut: bool,
+    is_shut_down: bool,
     /// The stream was aborted or the reader's end closed, so bytes may be lost.
     lossy: bool,
 }
@@ -91,8 +91,8 @@ fn limits() -> Limits {
 }
 
 /// Returns the expected byte at an offset in one direction of a stream.
-fn byte_at(end: usize, conn: ConnId, at: u64) -> u8 {
-    (at.wrapping_mul(31) ^ (conn.0 as u64).wrapping_mul(7) ^ (end as u64)) as u8
+fn byte_at(end: usize, conn: ConnId, offset: u64) -> u8 {
+    (offset.wrapping_mul(31) ^ (conn.0 as u64).wrapping_mul(7) ^ (end as u64)) as u8
 }
 
 impl Simulation {
@@ -118,8 +118,8 @@ impl Simulation {
     }
 
     fn opened_conn_id(&self, end: usize, conn: usize) -> Option<ConnId> {
-        let known = if end == 0 { &self.conns } else { &self.opened };
-        known.get(conn % known.len().max(1)).copied()
+        let ids = if end == 0 { &self.conns } else { &self.opened };
+        ids.get(conn % ids.len().max(1)).copied()
     }
 
     fn write(&mut self, end: usize, conn: ConnId, size: usize) {
@@ -128,10 +128,10 @@ impl Simulation {
             .map(|n| byte_at(end, conn, direction.written + n))
             .collect();
         match self.ends[end].write(conn, &bytes) {
-            Write::Accepted(taken) => direction.written += taken as u64,
+            Write::Accepted(accepted) => direction.written += accepted as u64,
             Write::Blocked => assert!(
                 self.ends[end].stats().outbox_bytes > 0,
-                "blocked with nothing waiting"
+                "a write blocked although the outbox is empty"
             ),
             Write::Closed(_) => {}
         }
@@ -159,10 +159,10 @@ impl Simulation {
             Read::Closed(reason) => {
                 if !direction.lossy {
                     assert_eq!(reason, CloseReason::Eof);
-                    assert!(direction.shut);
+                    assert!(direction.is_shut_down);
                     assert_eq!(
                         direction.read, direction.written,
-                        "bytes before an orderly end are not lost"
+                        "a graceful close loses no bytes"
                     );
                 }
                 false
@@ -171,27 +171,27 @@ impl Simulation {
     }
 
     fn deliver(&mut self, end: usize, messages: usize) -> bool {
-        let mut moved = false;
+        let mut progressed = false;
         for _ in 0..messages {
             if let Some(message) = self.ends[end].poll_transmit() {
                 self.links[end].push_back(message);
-                moved = true;
+                progressed = true;
             }
         }
         for _ in 0..messages {
             let Some(message) = self.links[end].pop_front() else {
                 break;
             };
-            moved = true;
+            progressed = true;
             let message = match message {
                 Outgoing::Frame(bytes) => Incoming::Binary(bytes),
                 Outgoing::Ping(payload) => Incoming::Ping(payload),
-                Outgoing::Close => panic!("nobody closes here"),
+                Outgoing::Close => panic!("unexpected close message"),
             };
             self.ends[1 - end].handle_message(message, self.now);
         }
         self.take_events();
-        moved
+        progressed
     }
 
     fn take_events(&mut self) {
@@ -214,7 +214,7 @@ impl Simulation {
             Op::Dial => {
                 if self.conns.len() < 6 {
                     self.conns
-                        .push(self.ends[0].dial("tcp", "a:1").expect("there is room"));
+                        .push(self.ends[0].dial("tcp", "a:1").expect("below the stream limit"));
                 }
             }
             Op::Write { end, conn, size } => {
@@ -230,7 +230,7 @@ impl Simulation {
             Op::Shutdown { end, conn } => {
                 if let Some(conn) = self.opened_conn_id(end, conn) {
                     self.ends[end].shutdown(conn);
-                    self.model.entry((end, conn)).or_default().shut = true;
+                    self.model.entry((end, conn)).or_default().is_shut_down = true;
                     self.model.entry((1 - end, conn)).or_default().lossy = true;
                 }
             }
@@ -263,18 +263,18 @@ impl Simulation {
     /// Reads all streams until there is no more progress.
     fn drain(&mut self) {
         for _ in 0..10_000 {
-            let mut moved = self.deliver(0, 50) | self.deliver(1, 50);
+            let mut progressed = self.deliver(0, 50) | self.deliver(1, 50);
             for conn in self.conns.clone() {
-                moved |= self.read(0, conn, 64);
+                progressed |= self.read(0, conn, 64);
                 if self.opened.contains(&conn) {
-                    moved |= self.read(1, conn, 64);
+                    progressed |= self.read(1, conn, 64);
                 }
             }
-            if !moved {
+            if !progressed {
                 return;
             }
         }
-        panic!("the link never becomes quiet");
+        panic!("the link never becomes idle");
     }
 
     fn check_drained(&mut self) {
