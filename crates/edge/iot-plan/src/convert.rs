@@ -48,7 +48,7 @@ pub(crate) fn fields(kind: Kind) -> &'static [&'static str] {
     }
 }
 
-/// The synchronized fields of the spec that describes an EdgeX object. Empty ones are left out unless required.
+/// The synchronized fields of the spec that describes an EdgeX object. Empty fields are left out unless required.
 pub fn to_spec(kind: Kind, remote: &Value) -> Value {
     let mut spec = json!({});
     for &field in fields(kind) {
@@ -145,16 +145,16 @@ pub fn to_edgex(kind: Kind, name: &str, spec: &Value, remote: &Value) -> Result<
             "protocols" => entries(in_spec)
                 .map(|(name, it)| (name.clone(), convert_settings(it, &in_edgex[name], is_managed)))
                 .collect(),
-            "autoEvents" => edit_items(in_spec, in_edgex, "sourceName", |_, it, _| {
-                let event = AutoEvent::view(it);
+            "autoEvents" => edit_items(in_spec, in_edgex, "sourceName", |_, item, _| {
+                let event = AutoEvent::view(item);
                 Ok(json!({
                     "sourceName": event.source_name(), "interval": event.interval(),
                     "onChange": event.on_change().unwrap_or(false),
                 }))
             })?,
             "deviceCommands" => edit_items(in_spec, in_edgex, "name", |_, it, _| Ok(command_spec(it)))?,
-            "deviceResources" => edit_items(in_spec, in_edgex, "name", |index, it, old| {
-                let resource = Resource::view(it);
+            "deviceResources" => edit_items(in_spec, in_edgex, "name", |index, item, old| {
+                let resource = Resource::view(item);
                 let properties = resource_properties(resource.properties().json(), &old["properties"])
                     .map_err(|problem| format!("spec.deviceResources[{index}].properties.{problem}"))?;
                 Ok(json!({
@@ -174,13 +174,13 @@ fn object_or_empty(value: &Value) -> Value {
 }
 
 /// Resolves a state field. If the spec omits it, EdgeX's value stays; a new object gets the first of `known`.
-fn resolve_state(field: &str, in_spec: &Value, in_edgex: &Value, known: &[&str]) -> Result<Value, String> {
+fn resolve_state(field: &str, in_spec: &Value, in_edgex: &Value, allowed: &[&str]) -> Result<Value, String> {
     match text(in_spec) {
-        "" => Ok(json!(in_edgex.as_str().unwrap_or(known[0]))),
-        spec_value if known.contains(&spec_value) => Ok(json!(spec_value)),
+        "" => Ok(json!(in_edgex.as_str().unwrap_or(allowed[0]))),
+        spec_value if allowed.contains(&spec_value) => Ok(json!(spec_value)),
         spec_value => Err(format!(
-            "spec.{field}: {spec_value:?} is none of {}",
-            known.join(", ")
+            "spec.{field}: {spec_value:?} is not one of {}",
+            allowed.join(", ")
         )),
     }
 }
@@ -207,12 +207,15 @@ fn edit_items(
 /// Converts protocol settings or resource attributes. YurtIoTDock imports only strings and numbers, so a managed spec
 /// that lacks a value of another type does not remove it.
 fn convert_settings(in_spec: &Value, in_edgex: &Value, is_managed: bool) -> Value {
-    let kept = entries(in_edgex).filter(|(_, value)| is_managed && !value.is_string() && !value.is_number());
-    let mut all: Map<String, Value> = kept.map(|(key, value)| (key.clone(), value.clone())).collect();
-    all.extend(
+    let preserved =
+        entries(in_edgex).filter(|(_, value)| is_managed && !value.is_string() && !value.is_number());
+    let mut settings: Map<String, Value> = preserved
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect();
+    settings.extend(
         entries(in_spec).map(|(key, value)| (key.clone(), coerce_to_edgex_type(text(value), &in_edgex[key]))),
     );
-    Value::Object(all)
+    Value::Object(settings)
 }
 
 /// Converts a spec string to the JSON type of the EdgeX value, if it parses as that type.
@@ -280,10 +283,10 @@ fn resource_properties(in_spec: &Value, in_edgex: &Value) -> Result<Value, Strin
 
 /// Returns EdgeX's canonical spelling of a value type, which it accepts in any letter case.
 fn value_type(spec_value: &str) -> String {
-    let mut known = VALUE_TYPES
+    let mut known_types = VALUE_TYPES
         .into_iter()
         .flat_map(|it| [it.to_owned(), format!("{it}Array")]);
-    known
+    known_types
         .find(|it| it.eq_ignore_ascii_case(spec_value))
         .unwrap_or_else(|| spec_value.to_owned())
 }
@@ -291,6 +294,6 @@ fn value_type(spec_value: &str) -> String {
 /// The synchronized fields in which two EdgeX objects differ.
 pub fn differences(kind: Kind, one: &Value, other: &Value) -> Vec<&'static str> {
     let (one, other) = (to_spec(kind, one), to_spec(kind, other));
-    let all = fields(kind).iter().copied();
-    all.filter(|field| one[field] != other[field]).collect()
+    let synced_fields = fields(kind).iter().copied();
+    synced_fields.filter(|field| one[field] != other[field]).collect()
 }

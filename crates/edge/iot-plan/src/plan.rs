@@ -62,11 +62,11 @@ pub enum Step {
 /// Returns the owner among objects that share an EdgeX name: a synchronized one, or else the oldest.
 pub fn owner(objects: &[Value]) -> Option<&str> {
     let live = objects.iter().filter(|it| !meta::is_deleting(it));
-    live.min_by_key(|it| {
+    live.min_by_key(|object| {
         (
-            !status::is_synced(it),
-            meta::creation_timestamp(it),
-            meta::name(it),
+            !status::is_synced(object),
+            meta::creation_timestamp(object),
+            meta::name(object),
         )
     })
     .map(meta::name)
@@ -82,10 +82,10 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
     } = *snapshot;
     let problem = |reason, message: String| Step::Report(Some(Problem { reason, message }));
     let (name, spec) = (names::edgex_name(object), &object["spec"]);
-    let is_held = meta::has_finalizer(object, kind.finalizer());
+    let has_finalizer = meta::has_finalizer(object, kind.finalizer());
     if meta::is_deleting(object) {
         return match remote {
-            _ if !is_held => Step::Done,
+            _ if !has_finalizer => Step::Done,
             _ if owner.is_some() => Step::RemoveFinalizer,
             Remote::Found(_) => Step::Delete,
             Remote::Absent | Remote::Unconfirmed => Step::RemoveFinalizer,
@@ -94,7 +94,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
     }
     if let Some(owner) = owner.filter(|owner| *owner != meta::name(object)) {
         let message = format!(
-            "{} {owner:?} already stands for the EdgeX name {name:?}",
+            "{} {owner:?} already owns the EdgeX name {name:?}",
             kind.resource().kind
         );
         return problem(status::DUPLICATE, message);
@@ -108,7 +108,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
         Remote::Absent | Remote::Unconfirmed => &Value::Null,
         Remote::Found(in_edgex) => in_edgex,
     };
-    if !is_held {
+    if !has_finalizer {
         return Step::AddFinalizer;
     }
     let stored = in_edgex.is_null().then(|| extras::stored(object));
@@ -121,8 +121,8 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
             changed if !is_managed => copy_into_spec(kind, spec, in_edgex, changed),
             _ if kind == Kind::Profile => Step::Update(desired),
             changed => {
-                let sent = changed.iter().chain(&["name"]);
-                Step::Update(sent.map(|&field| (field, desired[field].clone())).collect())
+                let fields = changed.iter().chain(&["name"]);
+                Step::Update(fields.map(|&field| (field, desired[field].clone())).collect())
             }
         },
     }
@@ -131,7 +131,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
 /// Returns the step that copies EdgeX's values of `fields` into the spec.
 fn copy_into_spec(kind: Kind, spec: &Value, remote: &Value, fields: &[&str]) -> Step {
     let mut in_edgex = to_spec(kind, remote);
-    // EdgeX has no place for a resource's `tag`.
+    // EdgeX does not store a resource's `tag`, so keep the one in the spec.
     for resource in in_edgex
         .get_mut("deviceResources")
         .and_then(Value::as_array_mut)
@@ -144,17 +144,17 @@ fn copy_into_spec(kind: Kind, spec: &Value, remote: &Value, fields: &[&str]) -> 
             resource["tag"] = json!(tag);
         }
     }
-    let only = |spec: &Value| -> Value {
+    let select_fields = |spec: &Value| -> Value {
         let present = fields
             .iter()
             .filter_map(|&field| Some((field, spec.get(field)?.clone())));
         present.collect()
     };
-    Step::PatchSpec(merge_diff(&only(spec), &only(&in_edgex)))
+    Step::PatchSpec(merge_diff(&select_fields(spec), &select_fields(&in_edgex)))
 }
 
-/// Builds the Kubernetes object for one that exists only in EdgeX. `is_taken` tests whether a name is in use for this
-/// kind in the namespace.
+/// Builds the Kubernetes object for an object that exists only in EdgeX. `is_taken` tests whether a name is in use for
+/// this kind in the namespace.
 pub fn import(kind: Kind, pool: &str, remote: &Value, is_taken: impl Fn(&str) -> bool) -> Value {
     let (resource, name) = (kind.resource(), text(&remote["name"]));
     let mut object = json!({

@@ -1,4 +1,4 @@
-//! A device's properties: which are read, which desired values are written, and what is reported.
+//! Decides which device properties are read, which desired values are written, and what the status reports.
 //!
 //! A desired value is written when the reading differs from it, and then remembered as `writtenValue` until a reading
 //! shows it. So a device that is slow, rounds the value or cannot be read gets one write, and drift is corrected.
@@ -78,17 +78,17 @@ pub fn blocking_problem(remote: &Value) -> Option<Problem> {
     Some(Problem { reason, message })
 }
 
-/// The properties of a Device, those of its spec first. `commands` are its `coreCommands`.
+/// Returns a Device's properties, starting with the ones in its spec. `commands` are its `coreCommands`.
 pub fn select<'a>(object: &'a Value, commands: &'a [Value], scope: Scope) -> Vec<Property<'a>> {
     let find = |name: &str, verb: &str| commands.iter().find(|it| it["name"] == name && it[verb] == true);
     // Binary readings, such as camera images, do not belong in a status.
     let get = |name: &str| find(name, "get").filter(|it| parameters(it).all(|(_, kind)| kind != "Binary"));
-    let mut all: Vec<Property<'a>> = Vec::new();
-    let others = commands
+    let mut selected: Vec<Property<'a>> = Vec::new();
+    let device_commands = commands
         .iter()
         .map(|it| (text(&it["name"]), DesiredProperty::view(&Value::Null)));
-    for (name, entry) in
-        spec_properties(object).chain(others.filter(|(name, _)| scope == Scope::All && get(name).is_some()))
+    for (name, entry) in spec_properties(object)
+        .chain(device_commands.filter(|(name, _)| scope == Scope::All && get(name).is_some()))
     {
         let named_by_url = entry
             .put_url()
@@ -96,8 +96,8 @@ pub fn select<'a>(object: &'a Value, commands: &'a [Value], scope: Scope) -> Vec
             .rsplit('/')
             .next()
             .filter(|it| !it.is_empty());
-        if all.iter().all(|it| it.name != name) {
-            all.push(Property {
+        if selected.iter().all(|it| it.name != name) {
+            selected.push(Property {
                 name,
                 get: get(name),
                 set: find(named_by_url.unwrap_or(name), "set"),
@@ -106,7 +106,7 @@ pub fn select<'a>(object: &'a Value, commands: &'a [Value], scope: Scope) -> Vec
             });
         }
     }
-    all
+    selected
 }
 
 /// The resource names and value types of a command.
@@ -128,16 +128,19 @@ impl<'a> Property<'a> {
 
     /// Extracts the value from a read command's event; a JSON object for a command with several resources.
     pub fn value(&self, event: &Value) -> Option<String> {
-        let of = |reading: &Value| as_text(reading.get("objectValue").unwrap_or(&reading["value"]));
+        let reading_text = |reading: &Value| as_text(reading.get("objectValue").unwrap_or(&reading["value"]));
         let readings = list(&event["readings"]);
         if let Some((resource, _)) = only_parameter(self.get?) {
-            return readings.iter().find(|it| it["resourceName"] == resource).map(of);
+            return readings
+                .iter()
+                .find(|it| it["resourceName"] == resource)
+                .map(reading_text);
         }
-        let all: Value = readings
+        let values: Value = readings
             .iter()
-            .map(|it| (text(&it["resourceName"]), of(it)))
+            .map(|it| (text(&it["resourceName"]), reading_text(it)))
             .collect();
-        (!readings.is_empty()).then(|| all.to_string())
+        (!readings.is_empty()).then(|| values.to_string())
     }
 
     fn matches_desired(&self, actual: &str) -> bool {
@@ -147,11 +150,11 @@ impl<'a> Property<'a> {
         }
         let [desired, actual] =
             [self.desired, actual].map(|it| serde_json::from_str::<Value>(it).unwrap_or_default());
-        let is_shown = |(resource, value): (&String, &Value)| {
+        let matches_reading = |(resource, value): (&String, &Value)| {
             let kind = parameters(command).find(|(name, _)| name == resource);
             kind.is_some_and(|(_, kind)| is_same(kind, &as_text(value), text(&actual[resource])))
         };
-        desired.is_object() && entries(&desired).all(is_shown)
+        desired.is_object() && entries(&desired).all(matches_reading)
     }
 
     fn request(&self) -> Result<Write<'a>, (&'static str, String)> {
@@ -166,9 +169,9 @@ impl<'a> Property<'a> {
             Some((resource, kind)) => json!({resource: typed(kind, self.desired)}),
             None => {
                 let desired_json: Value = serde_json::from_str(self.desired).unwrap_or_default();
-                let known = parameters(command)
+                let values = parameters(command)
                     .filter_map(|(name, kind)| Some((name, typed(kind, &as_text(desired_json.get(name)?)))));
-                let body: Value = known.collect();
+                let body: Value = values.collect();
                 if entries(&body).count() != entries(&desired_json).count().max(1) {
                     let names = Vec::from_iter(parameters(command).map(|(name, _)| name)).join(", ");
                     return Err((
@@ -234,11 +237,11 @@ impl Report {
         } = *property;
         if get.is_none() && set.is_none() {
             let names = Vec::from_iter(commands.iter().map(|it| text(&it["name"]))).join(", ");
-            let why = format!(
+            let message = format!(
                 "the profile has no such resource or command that is visible and not binary (it has: {})",
                 truncate(&names, NAMES_LIMIT)
             );
-            self.fail(property, "UnknownProperty", &why);
+            self.fail(property, "UnknownProperty", &message);
             return None;
         }
         let is_due = !desired.is_empty() && !actual.is_some_and(|actual| property.matches_desired(actual));
@@ -256,7 +259,7 @@ impl Report {
             entry["writtenValue"] = json!(desired);
         }
         self.values.insert(name.to_owned(), entry);
-        let (reason, why) = match actual {
+        let (reason, message) = match actual {
             _ if !is_due => return None,
             _ if !self.is_managed => (
                 "NotManaged",
@@ -272,7 +275,7 @@ impl Report {
                 Err(problem) => problem,
             },
         };
-        self.fail(property, reason, &why);
+        self.fail(property, reason, &message);
         None
     }
 

@@ -64,8 +64,8 @@ pub fn has_property_problem(object: &Value) -> bool {
     properties_condition(object).is_some_and(|it| it.status() != Some("True"))
 }
 
-/// Whether a status [`patch`] changes only the values of readings. No decision depends on those, so a dock may restart
-/// with old ones.
+/// Whether a status [`patch`] changes only the values of readings. No decision depends on readings, so it is safe for
+/// the dock to restart with stale values.
 pub fn has_only_readings(patch: &Value) -> bool {
     let has_only = |value: &Value, field: &str| entries(value).map(|(key, _)| key).eq([field]);
     has_only(patch, "deviceProperties")
@@ -95,12 +95,12 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
     let old = Value::Object(object["status"].as_object().cloned().unwrap_or_default());
     let mut new = old.clone();
     match remote {
-        Remote::Found(theirs) if problem.is_none_or(|it| it.reason != DUPLICATE) => {
+        Remote::Found(edgex_object) if problem.is_none_or(|it| it.reason != DUPLICATE) => {
             new["synced"] = json!(true);
             new["syncedAs"] = json!(identity(object));
-            new[if kind == Kind::Profile { "id" } else { "edgeId" }] = json!(text(&theirs["id"]));
+            new[if kind == Kind::Profile { "id" } else { "edgeId" }] = json!(text(&edgex_object["id"]));
             for field in ["adminState", "operatingState"] {
-                if let Some(state) = theirs[field].as_str() {
+                if let Some(state) = edgex_object[field].as_str() {
                     new[field] = json!(state);
                 }
             }
@@ -109,9 +109,9 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
         Remote::Found(_) | Remote::Absent | Remote::Unconfirmed => new["synced"] = json!(false),
     }
     let mut merged = common_status(object).conditions().as_slice().to_vec();
-    let mut set = |name: &str, good: &str, problem: Option<&Problem>| {
+    let mut set_condition = |name: &str, success_reason: &str, problem: Option<&Problem>| {
         let (status, reason) = match problem {
-            None => ("True", good),
+            None => ("True", success_reason),
             Some(problem) if problem.reason == UNAVAILABLE => ("Unknown", problem.reason),
             Some(problem) => ("False", problem.reason),
         };
@@ -125,18 +125,18 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
         merged = conditions::merge(&merged, condition);
     };
     let prefix = kind.resource().kind;
-    set(&format!("{prefix}Synced"), "Synced", problem);
+    set_condition(&format!("{prefix}Synced"), "Synced", problem);
     let unmanaged = Problem {
         reason: "NotManaged",
         message: String::new(),
     };
-    set(
+    set_condition(
         &format!("{prefix}Managing"),
         "Managed",
         (!common_spec(object).is_managed()).then_some(&unmanaged),
     );
     if let Some(report) = properties {
-        set(PROPERTIES_SYNCED, "Synced", report.problem.as_ref());
+        set_condition(PROPERTIES_SYNCED, "Synced", report.problem.as_ref());
         if !report.values.is_empty() || Device::view(object).status().device_properties().is_present() {
             new["deviceProperties"] = Value::Object(report.values.clone());
         }
@@ -145,7 +145,7 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
         && properties_condition(object).is_some()
     {
         // The last values are kept, so the condition must show that they are stale.
-        set(PROPERTIES_SYNCED, "Synced", problem);
+        set_condition(PROPERTIES_SYNCED, "Synced", problem);
     }
     new["conditions"] = merged.into();
     (new != old).then(|| merge_diff(&old, &new))

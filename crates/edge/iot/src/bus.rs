@@ -71,7 +71,7 @@ impl LeaderState<'_> {
             let event = connection.poll().await?;
             if let Event::Incoming(Packet::SubAck(ack)) = &event {
                 if ack.return_codes.contains(&SubscribeReasonCode::Failure) {
-                    return Err(format!("the broker refuses a subscription to {topic}").into());
+                    return Err(format!("the broker rejected the subscription to {topic}").into());
                 }
                 tracing::info!(?bus, topic, "subscribed to system events");
                 self.is_subscribed.store(true, Relaxed);

@@ -1,4 +1,4 @@
-//! The dock's configuration, the state that its tasks share, and its probes.
+//! The configuration of the dock (the replacement for YurtIoTDock), the state that its tasks share, and its probes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -103,7 +103,7 @@ impl Dock {
     async fn run_as_leader(&self, context: Context) {
         *self.problem.locked() =
             Some("waiting for the API server to list Devices, DeviceServices and DeviceProfiles".to_owned());
-        let term = LeaderState {
+        let leader = LeaderState {
             dock: self,
             queue: context.queue("iot", BACKOFF),
             objects: Kind::ALL.map(|kind| Objects::start(context.client(), kind, &self.config)),
@@ -116,16 +116,16 @@ impl Dock {
             due: Mutex::default(),
             unsaved: Mutex::default(),
         };
-        let mut controller = Controller::for_queue(&term.queue, WORKERS);
+        let mut controller = Controller::for_queue(&leader.queue, WORKERS);
         for kind in Kind::ALL {
-            controller = term.objects(kind).watch(kind, controller);
+            controller = leader.objects(kind).watch(kind, controller);
         }
         controller
-            .alongside(term.warn_of_missing_pool())
-            .alongside(term.poll())
-            .alongside(term.poll_properties())
-            .alongside(term.listen())
-            .serve(term.context.stop(), |key| term.reconcile(key))
+            .alongside(leader.warn_of_missing_pool())
+            .alongside(leader.poll())
+            .alongside(leader.poll_properties())
+            .alongside(leader.listen())
+            .serve(leader.context.stop(), |key| leader.reconcile(key))
             .await;
         *self.problem.locked() = None;
     }

@@ -39,7 +39,7 @@ pub enum Error {
         source: k8s_client::Error,
     },
     /// EdgeX itself rejected the request.
-    #[error("EdgeX answered {code}: {message}")]
+    #[error("EdgeX returned {code}: {message}")]
     Refused { code: u16, message: String },
     /// The response did not come from EdgeX's API, but from a gateway, for example.
     #[error("unexpected response with HTTP status {status} from --{service}-address: {body:?}")]
@@ -227,11 +227,11 @@ impl EdgeX {
     /// One field of a successful response, which must be an object.
     async fn fetch(&self, service: &Service, path: &str, field: &str) -> Result<Value, Error> {
         let mut response = self.call(service, "GET", path, None).await?;
-        let found = response
+        let object = response
             .get_mut(field)
             .filter(|it| it.is_object())
             .map(Value::take);
-        found.ok_or_else(|| service.unexpected_response(200, response.to_string().as_bytes()))
+        object.ok_or_else(|| service.unexpected_response(200, response.to_string().as_bytes()))
     }
 
     pub(crate) async fn ping_metadata(&self) -> Result<(), Error> {

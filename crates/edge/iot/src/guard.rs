@@ -1,5 +1,5 @@
-//! Checks beyond the dock's own pool: whether an import's name is taken, and whether the dock was probably started by
-//! mistake, so that a deletion must not reach EdgeX.
+//! Safety checks that look at other pools: whether the name for an imported object is taken, and whether the dock was
+//! probably started with the wrong pool, in which case deletions are not propagated to EdgeX.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -64,10 +64,10 @@ impl LeaderState<'_> {
 
     /// Whether an object of another pool or EdgeX name has the name of this import.
     pub(crate) async fn is_name_taken(&self, kind: Kind, import: &Value) -> Result<bool, k8s_client::Error> {
-        let found = self
+        let same_name = self
             .list_by_field(kind, "metadata.name", meta::name(import))
             .await?;
-        Ok(found
+        Ok(same_name
             .iter()
             .any(|it| self.is_in_other_pool(it) || names::edgex_name(it) != names::edgex_name(import)))
     }
@@ -82,7 +82,7 @@ impl LeaderState<'_> {
             Err(error) if error.api().is_some_and(|it| it.code == 400) => {
                 Ok(self.objects(kind).in_other_pool(remote))
             }
-            found => Ok(found?
+            listed => Ok(listed?
                 .iter()
                 .find(|it| self.is_in_other_pool(it) && represents(kind, it, remote))
                 .map(|it| meta::name(it).to_owned())),
@@ -97,7 +97,7 @@ impl LeaderState<'_> {
             tracing::warn!(
                 kind = kind.path(),
                 object,
-                "another pool has objects of this EdgeX; check --nodepool"
+                "another pool already syncs this EdgeX instance; check --nodepool"
             );
         }
     }

@@ -1,4 +1,5 @@
-//! The watch cache of one kind, by EdgeX name. Objects are kept as JSON text, which is a tenth of a parsed value.
+//! The watch cache of one kind, by EdgeX name. Objects are kept as JSON text, which takes a tenth of the memory of a
+//! parsed value.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -35,17 +36,17 @@ struct CachedObject {
 
 #[derive(Debug, PartialEq)]
 enum Entry {
-    Own(CachedObject),
+    OwnPool(CachedObject),
     /// An object of another pool, with the digest of its EdgeX name and id if it represents an EdgeX object. The watch
     /// delivers these only if the API server cannot select by pool.
-    Foreign(Option<u64>),
+    OtherPool(Option<u64>),
 }
 
 impl Entry {
     fn own(&self) -> Option<&CachedObject> {
         match self {
-            Self::Own(stored) => Some(stored),
-            Self::Foreign(_) => None,
+            Self::OwnPool(stored) => Some(stored),
+            Self::OtherPool(_) => None,
         }
     }
 
@@ -56,13 +57,13 @@ impl Entry {
             Kind::Device => Device::view(object).status().common().edge_id(),
         };
         let id = id.filter(|_| status::is_synced(object) && !meta::is_deleting(object));
-        Self::Foreign(id.map(|id| digest(names::edgex_name(object), id)))
+        Self::OtherPool(id.map(|id| digest(names::edgex_name(object), id)))
     }
 }
 
 /// Returns whether a Kubernetes object represents this exact EdgeX object.
 pub(crate) fn represents(kind: Kind, object: &Value, remote: &Value) -> bool {
-    Entry::foreign(kind, object) == Entry::Foreign(Some(digest(text(&remote["name"]), text(&remote["id"]))))
+    Entry::foreign(kind, object) == Entry::OtherPool(Some(digest(text(&remote["name"]), text(&remote["id"]))))
 }
 
 fn digest(one: &str, other: &str) -> u64 {
@@ -81,7 +82,7 @@ struct Index {
     changes: Changes<Entry>,
     /// Pairs of EdgeX name and Kubernetes name.
     names: BTreeSet<(Box<str>, Box<str>)>,
-    /// The digests of [`Entry::Foreign`], each with the name of an object.
+    /// The digests of [`Entry::OtherPool`], each with the name of an object.
     foreign: BTreeSet<(u64, Box<str>)>,
 }
 
@@ -132,7 +133,7 @@ impl Objects {
         };
         let read = move |object: Value| {
             if common_spec(&object).node_pool() == Some(&pool) {
-                Entry::Own(to_cached_object(object))
+                Entry::OwnPool(to_cached_object(object))
             } else {
                 Entry::foreign(kind, &object)
             }
@@ -167,17 +168,17 @@ impl Objects {
     fn index(&self) -> MutexGuard<'_, Index> {
         let mut index = self.index.locked();
         while let Some(change) = index.changes.try_next() {
-            let [old, new] = [&change.old, &change.new].map(|it| {
-                let stored = it.as_deref()?.own()?;
+            let [old, new] = [&change.old, &change.new].map(|state| {
+                let stored = state.as_deref()?.own()?;
                 Some((stored.edgex_name.clone(), change.key.name.as_str().into()))
             });
             if let Some(old) = old {
                 index.names.remove(&old);
             }
             index.names.extend(new);
-            let [old, new] = [&change.old, &change.new].map(|it| match it.as_deref()? {
-                Entry::Foreign(digest) => Some(((*digest)?, change.key.name.as_str().into())),
-                Entry::Own(_) => None,
+            let [old, new] = [&change.old, &change.new].map(|state| match state.as_deref()? {
+                Entry::OtherPool(digest) => Some(((*digest)?, change.key.name.as_str().into())),
+                Entry::OwnPool(_) => None,
             });
             if let Some(old) = old {
                 index.foreign.remove(&old);
@@ -226,8 +227,8 @@ impl Objects {
             digest(remote["name"].as_str()?, remote["id"].as_str()?),
             self.index(),
         );
-        let (found, name) = index.foreign.range((target_digest, Box::default())..).next()?;
-        (*found == target_digest).then(|| name.to_string())
+        let (next_digest, name) = index.foreign.range((target_digest, Box::default())..).next()?;
+        (*next_digest == target_digest).then(|| name.to_string())
     }
 
     /// The EdgeX name of this pool's object with a Kubernetes name.
@@ -242,7 +243,7 @@ impl Objects {
     }
 
     /// Whether the cache has an object of this name for another pool or EdgeX name. The import of `edgex_name` itself
-    /// may arrive at any moment, and must not cause a second one.
+    /// may arrive at any moment, and must not cause a duplicate import.
     pub(crate) fn is_taken(&self, name: &str, edgex_name: &str) -> bool {
         let entry = self.cache.get(Some(&self.namespace), name);
         entry.is_some_and(|entry| entry.own().is_none_or(|it| *it.edgex_name != *edgex_name))

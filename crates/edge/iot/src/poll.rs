@@ -27,11 +27,11 @@ pub(crate) struct LastList {
 impl LeaderState<'_> {
     /// Polls EdgeX periodically. Never returns.
     pub(crate) async fn poll(&self) {
-        let mut rounds = tokio::time::interval(self.dock.config.period);
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = tokio::time::interval(self.dock.config.period);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut skipped = 0;
         loop {
-            rounds.tick().await;
+            ticker.tick().await;
             let edgex = &self.dock.edgex;
             let token = edgex.reload_token();
             let may_skip = !self.needs_list.swap(false, Relaxed) && self.is_subscribed.load(Relaxed);
@@ -67,10 +67,10 @@ impl LeaderState<'_> {
         let changed = listing.digests.iter().filter(|(name, digest)| {
             listed.listing.digests.get(*name) != Some(digest) || !cached_names.contains(*name)
         });
-        let wakes_missing = listing.is_complete || has_failed != listed.has_failed;
+        let queues_missing = listing.is_complete || has_failed != listed.has_failed;
         let missing = cached_names
             .iter()
-            .filter(|name| wakes_missing && !listing.digests.contains_key(*name));
+            .filter(|name| queues_missing && !listing.digests.contains_key(*name));
         for name in changed.map(|(name, _)| name).chain(missing) {
             self.queue.add((kind, name.clone()));
         }
@@ -84,12 +84,12 @@ impl LeaderState<'_> {
     /// Queues one device after another for reading. Half of the workers stay free for edits. Never returns.
     pub(crate) async fn poll_properties(&self) {
         let (config, devices) = (&self.dock.config, self.objects(Kind::Device));
-        let pace = Duration::from_secs(1) / config.devices_per_second.get();
+        let device_interval = Duration::from_secs(1) / config.devices_per_second.get();
         loop {
             let next_pass = Instant::now() + config.period;
             for name in devices.edgex_names() {
-                let is_wanted = config.properties == Scope::All || devices.has_listed_properties(&name);
-                if !is_wanted || self.listed(Kind::Device).has_failed {
+                let should_poll = config.properties == Scope::All || devices.has_listed_properties(&name);
+                if !should_poll || self.listed(Kind::Device).has_failed {
                     continue;
                 }
                 while self.queue.len() + self.in_flight.load(Relaxed) >= WORKERS / 2 {
@@ -97,7 +97,7 @@ impl LeaderState<'_> {
                 }
                 self.due.locked().insert(name.clone());
                 self.queue.add((Kind::Device, name));
-                sleep(pace).await;
+                sleep(device_interval).await;
             }
             sleep_until(next_pass).await;
         }

@@ -59,7 +59,7 @@ impl LeaderState<'_> {
                 .await?
             {
                 Outcome::Done => {}
-                again @ (Outcome::Retry | Outcome::After(_)) => outcome = again,
+                requeue @ (Outcome::Retry | Outcome::After(_)) => outcome = requeue,
             }
         }
         Ok(outcome)
@@ -68,8 +68,8 @@ impl LeaderState<'_> {
     /// Creates the object for `remote`. Its arrival in the cache triggers the reconcile that writes its status.
     async fn import(&self, kind: Kind, name: &str, remote: &Value) -> Result<Value, k8s_client::Error> {
         let (client, config, resource) = (self.context.client(), &self.dock.config, kind.resource());
-        let object = plan::import(kind, &config.pool, remote, |it| {
-            self.objects(kind).is_taken(it, name)
+        let object = plan::import(kind, &config.pool, remote, |candidate| {
+            self.objects(kind).is_taken(candidate, name)
         });
         match client.create(&resource, Some(&config.namespace), &object).await {
             Err(error) if error.is_already_exists() && self.is_name_taken(kind, &object).await? => {
@@ -191,11 +191,11 @@ impl LeaderState<'_> {
         is_due: bool,
     ) -> Result<Outcome, k8s_client::Error> {
         // Polling skips a device that lists no property, and so would never clear its condition.
-        let is_left_over =
+        let has_stale_condition =
             self.dock.config.properties == Scope::Listed && status::has_property_problem(object);
         let mut report = None;
         if let Remote::Found(edgex_object) = remote
-            && (is_due || (problem.is_none() && (is_left_over || properties::needs_sync(object))))
+            && (is_due || (problem.is_none() && (has_stale_condition || properties::needs_sync(object))))
         {
             report = Some(self.sync_properties(object, edgex_object, problem).await);
         }
@@ -235,11 +235,11 @@ impl LeaderState<'_> {
         if meta::is_deleting(object) {
             return format!("the deletion is pending: {message}");
         }
-        let hint = |(kind, field, given): (Kind, &str, &str)| {
+        let hint = |(kind, field, reference): (Kind, &str, &str)| {
             let objects = self.objects(kind);
             let name = objects
-                .edgex_name_of(given)
-                .filter(|_| objects.find(given).is_empty())?;
+                .edgex_name_of(reference)
+                .filter(|_| objects.find(reference).is_empty())?;
             Some(format!("; spec.{field} must be the name in EdgeX, {name:?}"))
         };
         let spec = Device::view(object).spec();
@@ -384,7 +384,8 @@ impl LeaderState<'_> {
         Ok(())
     }
 
-    /// Writes a status patch with little traffic, if it has only readings and `object` is current. Returns whether it did.
+    /// Writes a status patch by the low-traffic path, which requires that the patch has only readings and that
+    /// `object` is current. Returns whether the patch was written.
     async fn write_readings(&self, object: &Value, patch: &Value) -> Result<bool, k8s_client::Error> {
         if !status::has_only_readings(patch) {
             return Ok(false);
@@ -406,7 +407,7 @@ impl LeaderState<'_> {
         if let Some(unsaved) = self.unsaved.locked().get(uid) {
             report.values.clone_from(unsaved);
         }
-        // A spec that locks the device counts even if EdgeX has not accepted it.
+        // If the spec locks the device, block property access even if EdgeX has not accepted the change.
         report.problem = properties::blocking_problem(remote)
             .or_else(|| problem.and(properties::blocking_problem(&object["spec"])));
         if report.problem.is_some() {

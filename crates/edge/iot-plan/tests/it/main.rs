@@ -123,7 +123,7 @@ fn profile_sync_preserves_fields_that_only_one_side_supports() {
     assert_eq!(resource["properties"]["maximum"], "100");
     merge_patch(
         resource,
-        &json!({"tag": "ours", "properties": {"maximum": "1e2", "valueType": "int16"}}),
+        &json!({"tag": "from-spec", "properties": {"maximum": "1e2", "valueType": "int16"}}),
     );
     assert_eq!(step(Kind::Profile, &object, &remote), Step::Report(None));
 
@@ -131,7 +131,7 @@ fn profile_sync_preserves_fields_that_only_one_side_supports() {
     let Step::PatchSpec(patch) = step(Kind::Profile, &object, &remote) else {
         panic!()
     };
-    assert_eq!(patch["deviceResources"][0]["tag"], "ours");
+    assert_eq!(patch["deviceResources"][0]["tag"], "from-spec");
     object["spec"]["managed"] = json!(true);
     let Step::Update(sent) = step(Kind::Profile, &object, &remote) else {
         panic!()
@@ -238,9 +238,9 @@ fn values_are_compared_by_type() {
 #[test]
 fn parses_only_events_of_synchronized_kinds() {
     let parse = |payload: Value| event::parse(json!({"payload": payload}).to_string().as_bytes());
-    let found = parse(json!({"type": "device", "action": "delete", "details": camera()})).unwrap();
+    let parsed = parse(json!({"type": "device", "action": "delete", "details": camera()})).unwrap();
     assert_eq!(
-        (found.kind, &*found.name, found.is_deletion),
+        (parsed.kind, &*parsed.name, parsed.is_deletion),
         (Kind::Device, "My-Camera-Device", true)
     );
     for payload in [

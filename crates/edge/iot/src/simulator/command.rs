@@ -29,10 +29,10 @@ pub(super) fn route(state: &mut State, segments: &[&str], request: &Request<Byte
 fn commands(profile: &Value) -> Vec<Command<'_>> {
     let resources = list(&profile["deviceResources"]);
     let is_visible = |it: &&Value| it["isHidden"] != true;
-    let resource_commands = resources.iter().filter(is_visible).map(|it| Command {
-        name: text(&it["name"]),
-        access: text(&it["properties"]["readWrite"]),
-        resources: vec![it],
+    let resource_commands = resources.iter().filter(is_visible).map(|resource| Command {
+        name: text(&resource["name"]),
+        access: text(&resource["properties"]["readWrite"]),
+        resources: vec![resource],
     });
     let resource = |operation: &Value| {
         resources
@@ -41,10 +41,12 @@ fn commands(profile: &Value) -> Vec<Command<'_>> {
     };
     let combined = items(&profile["deviceCommands"])
         .filter(is_visible)
-        .map(|it| Command {
-            name: text(&it["name"]),
-            access: text(&it["readWrite"]),
-            resources: items(&it["resourceOperations"]).filter_map(resource).collect(),
+        .map(|command| Command {
+            name: text(&command["name"]),
+            access: text(&command["readWrite"]),
+            resources: items(&command["resourceOperations"])
+                .filter_map(resource)
+                .collect(),
         });
     combined.chain(resource_commands).collect()
 }
@@ -94,7 +96,7 @@ impl State {
 
     fn list_commands(&self, device: &str) -> HandlerResult {
         let (_, profile) = self.with_profile(device)?;
-        let all = commands(&profile).into_iter().map(|command| {
+        let entries = commands(&profile).into_iter().map(|command| {
             let parameters = command.resources.iter().map(|it| json!({"resourceName": it["name"], "valueType": value_type(it)}));
             json!({
                 "name": command.name, "get": command.access.contains('R'), "set": command.access.contains('W'),
@@ -102,16 +104,16 @@ impl State {
                 "parameters": parameters.collect::<Value>(),
             })
         });
-        let device_commands = json!({"deviceName": device, "profileName": profile["name"], "coreCommands": all.collect::<Value>()});
+        let device_commands = json!({"deviceName": device, "profileName": profile["name"], "coreCommands": entries.collect::<Value>()});
         Ok(success(json!({"deviceCoreCommand": device_commands})))
     }
 
     fn execute_command(&mut self, name: &str, command: &str, request: &Request<Bytes>) -> HandlerResult {
         let (device, profile) = self.with_profile(name)?;
-        let found = commands(&profile).into_iter().find(|it| it.name == command);
+        let matching = commands(&profile).into_iter().find(|it| it.name == command);
         let Command {
             access, resources, ..
-        } = found.ok_or_else(|| (404, format!("command {command:?} does not exist")))?;
+        } = matching.ok_or_else(|| (404, format!("command {command:?} does not exist")))?;
         if device["adminState"] == "LOCKED" || device["operatingState"] == "DOWN" {
             return Err((423, format!("device {name:?} is locked or down")));
         }
@@ -139,8 +141,8 @@ impl State {
                     .get(name)
                     .unwrap_or(&resource["properties"]["defaultValue"]),
             );
-            let parsed =
-                format_reading(kind, &value).ok_or_else(|| (500, format!("{value:?} is no {kind}")))?;
+            let parsed = format_reading(kind, &value)
+                .ok_or_else(|| (500, format!("{value:?} is not a valid {kind}")))?;
             Ok((name.to_owned(), parsed))
         });
         let values: Vec<_> = values.collect::<Result<_, ErrorResponse>>()?;

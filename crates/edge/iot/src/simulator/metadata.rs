@@ -38,15 +38,21 @@ fn invalid_field(kind: Kind, object: &Value, is_patch: bool) -> Option<&'static 
         "operatingState" => ["UP", "DOWN", "UNKNOWN"].contains(&text(value)),
         "protocols" => value.as_object().is_some_and(|it| !it.is_empty()),
         "baseAddress" => text(value).contains(':'),
-        "deviceResources" => list(value).iter().all(|it| {
-            is_named(&it["name"]) && is_named(&it["properties"]["valueType"]) && has_access(&it["properties"])
+        "deviceResources" => list(value).iter().all(|resource| {
+            is_named(&resource["name"])
+                && is_named(&resource["properties"]["valueType"])
+                && has_access(&resource["properties"])
         }),
-        "deviceCommands" => list(value).iter().all(|it| {
-            let operations = list(&it["resourceOperations"]);
-            let exists = |it: &Value| {
-                items(&object["deviceResources"]).any(|resource| resource["name"] == it["deviceResource"])
+        "deviceCommands" => list(value).iter().all(|command| {
+            let operations = list(&command["resourceOperations"]);
+            let exists = |operation: &Value| {
+                items(&object["deviceResources"])
+                    .any(|resource| resource["name"] == operation["deviceResource"])
             };
-            is_named(&it["name"]) && has_access(it) && !operations.is_empty() && operations.iter().all(exists)
+            is_named(&command["name"])
+                && has_access(command)
+                && !operations.is_empty()
+                && operations.iter().all(exists)
         }),
         _ => is_named(value),
     };
@@ -72,16 +78,16 @@ fn invalid_field(kind: Kind, object: &Value, is_patch: bool) -> Option<&'static 
 impl State {
     fn list_page(&self, kind: Kind, query: &str) -> HandlerResult {
         let number = |name: &str, default: i64| {
-            let given = query
+            let value = query
                 .split('&')
                 .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
-            given.map_or(Some(default), |it| it.parse().ok())
+            value.map_or(Some(default), |it| it.parse().ok())
         };
-        let limit = number("limit", DEFAULT_PAGE).and_then(|it| {
-            if it == -1 {
+        let limit = number("limit", DEFAULT_PAGE).and_then(|requested| {
+            if requested == -1 {
                 Some(MAX_PAGE)
             } else {
-                it.try_into().ok()
+                requested.try_into().ok()
             }
         });
         let offset = number("offset", 0).and_then(|it| usize::try_from(it).ok());
@@ -91,12 +97,12 @@ impl State {
                 format!("offset must be 0 or more, and limit from -1 to {MAX_PAGE}"),
             ));
         };
-        let all = &self.objects[kind as usize];
-        if offset > all.len() {
+        let objects = &self.objects[kind as usize];
+        if offset > objects.len() {
             return Err((416, format!("offset {offset} is past the end")));
         }
-        let items = Vec::from_iter(all.values().skip(offset).take(limit).map(String::as_str)).join(",");
-        let (total, field) = (all.len(), kind.field());
+        let items = Vec::from_iter(objects.values().skip(offset).take(limit).map(String::as_str)).join(",");
+        let (total, field) = (objects.len(), kind.field());
         Ok((
             200,
             format!(r#"{{"apiVersion":"v3","statusCode":200,"totalCount":{total},"{field}s":[{items}]}}"#),
@@ -135,15 +141,15 @@ impl State {
         Ok(envelope(201, json!({"id": id})))
     }
 
-    fn update(&mut self, kind: Kind, given: Value) -> Result<Value, ErrorResponse> {
-        let mut object = self.get(kind, text(&given["name"]))?;
-        if given.get("id").is_some_and(|id| *id != object["id"]) {
-            return Err((400, "the id is that of another name".to_owned()));
+    fn update(&mut self, kind: Kind, changes: Value) -> Result<Value, ErrorResponse> {
+        let mut object = self.get(kind, text(&changes["name"]))?;
+        if changes.get("id").is_some_and(|id| *id != object["id"]) {
+            return Err((400, "the id belongs to another object".to_owned()));
         }
         if kind == Kind::Profile {
             object = json!({"id": object["id"]});
         }
-        for (field, value) in machinery::json::entries(&given).filter(|(_, value)| !value.is_null()) {
+        for (field, value) in machinery::json::entries(&changes).filter(|(_, value)| !value.is_null()) {
             object[field] = value.clone();
         }
         self.store(kind, object)?;

@@ -1,4 +1,4 @@
-//! An EdgeX in memory, for trials, tests and benchmarks: the part of core-metadata's and core-command's API that the
+//! An in-memory EdgeX, for trials, tests and benchmarks: the part of core-metadata's and core-command's API that the
 //! dock uses, with EdgeX 3.1's status codes. Every device is a set of values that keep what is written to them.
 
 mod command;
@@ -32,7 +32,7 @@ struct State {
     values: BTreeMap<String, BTreeMap<String, String>>,
     /// Counts writes, for ids and `modified`.
     clock: u64,
-    /// Makes the ids differ from those of any other simulator, as EdgeX's do.
+    /// Randomizes ids, so that they are unique across simulators, as real EdgeX ids are.
     ids: RandomState,
 }
 
@@ -62,7 +62,7 @@ impl Simulator {
         for (kind, object) in all.chain(devices.map(|device| (Kind::Device, device))) {
             state
                 .create(kind, object)
-                .expect("their names differ, and what they refer to exists");
+                .expect("names are unique, and the profile and service exist");
         }
         Self(Arc::new(Mutex::new(state)))
     }
@@ -88,7 +88,7 @@ impl Simulator {
         };
         let (code, body) = match result {
             Some(Ok(result)) => result,
-            Some(Err(refusal)) => (refusal.0, failure(refusal).to_string()),
+            Some(Err(error)) => (error.0, failure(error).to_string()),
             None => (404, json!({"message": "Not Found"}).to_string()),
         };
         respond(
@@ -120,9 +120,9 @@ fn failure((code, message): ErrorResponse) -> Value {
 
 impl State {
     fn get(&self, kind: Kind, name: &str) -> Result<Value, ErrorResponse> {
-        let found = self.objects[kind as usize]
+        let object = self.objects[kind as usize]
             .get(name)
             .and_then(|it| serde_json::from_str(it).ok());
-        found.ok_or_else(|| (404, format!("{} {name:?} does not exist", kind.path())))
+        object.ok_or_else(|| (404, format!("{} {name:?} does not exist", kind.path())))
     }
 }

@@ -93,12 +93,12 @@ async fn edgex_accepts_every_body_and_loses_no_field() {
         6
     );
     requests.push(json!({"route": "PATCH device", "body": [{"apiVersion": "v3", "device": {"name": "a", "adminState": ""}}]}));
-    let Some(mut verdicts) = validate(&requests) else {
+    let Some(mut results) = validate(&requests) else {
         return testkit::skip("needs Go");
     };
-    assert_eq!(verdicts.len(), requests.len());
+    assert_eq!(results.len(), requests.len());
     assert!(
-        verdicts
+        results
             .pop()
             .unwrap()
             .as_array()
@@ -107,13 +107,13 @@ async fn edgex_accepts_every_body_and_loses_no_field() {
             .all(|it| it["error"].is_string()),
         "the validator rejects invalid bodies"
     );
-    for (request, verdicts) in requests.iter().zip(&verdicts) {
+    for (request, results) in requests.iter().zip(&results) {
         let kind = Kind::from_path(request["route"].as_str().unwrap().split_once(' ').unwrap().1).unwrap();
-        for verdict in verdicts.as_array().unwrap() {
-            assert!(verdict["error"].is_null(), "{request}: {verdict}");
+        for result in results.as_array().unwrap() {
+            assert!(result["error"].is_null(), "{request}: {result}");
             let (sent, decoded) = (
                 &request["body"][0][kind.field()],
-                &verdict["decoded"][0][kind.field()],
+                &result["decoded"][0][kind.field()],
             );
             assert_eq!(
                 iot_plan::convert::to_spec(kind, decoded),

@@ -95,11 +95,11 @@ async fn events_sync_between_polls_and_polling_is_the_fallback() {
     );
     world.wait_for_import().await;
     world.site.add_device("T-New").await;
-    let as_in_edgex_3 =
+    let base64_payload =
         json!(base64::engine::general_purpose::STANDARD.encode(event("add", "T-New").to_string()));
     let added = async || {
         // The dock may not have subscribed yet.
-        publish(port, "add", as_in_edgex_3.clone()).await;
+        publish(port, "add", base64_payload.clone()).await;
         world.get(Device, "hz-t-new").await
     };
     world.wait_until(added, |it| it["status"]["synced"] == true).await;

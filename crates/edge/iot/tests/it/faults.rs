@@ -42,7 +42,7 @@ async fn an_invalid_list_response_never_deletes_objects() {
         (200, r#"{"totalCount":1,"devices":[{"name":7}]}"#),
         (200, r#"{"totalCount":0,"devices":["#),
         (200, &oversized),
-        (0, "it never answers"),
+        (0, "the request hangs"),
     ] {
         let body: Arc<str> = body.into();
         world.site.fail(move |line| match line {
@@ -128,13 +128,13 @@ async fn an_invalid_object_reports_its_error_without_blocking_sync() {
             "T-State",
             json!({"adminState": "x"}),
             "InvalidSpec",
-            r#"spec.adminState: "x" is none of UNLOCKED, LOCKED"#,
+            r#"spec.adminState: "x" is not one of UNLOCKED, LOCKED"#,
         ),
         (
             "T-Bare",
             json!({"protocols": null}),
             "CreateFailed",
-            "EdgeX answered 400",
+            "EdgeX returned 400",
         ),
         (
             "T-Orphan",
@@ -235,8 +235,8 @@ async fn changing_the_edgex_name_keeps_the_object_and_the_old_device() {
         .patch(&Device.resource(), NAMESPACE, "hz-thermostat-1", &rename)
         .await;
     let object = world
-        .wait_for_object(Device, "hz-thermostat-1", |it| {
-            it["status"]["syncedAs"] == "hz/Renamed"
+        .wait_for_object(Device, "hz-thermostat-1", |device| {
+            device["status"]["syncedAs"] == "hz/Renamed"
         })
         .await;
     assert_eq!(meta::uid(&object), uid);
@@ -245,8 +245,8 @@ async fn changing_the_edgex_name_keeps_the_object_and_the_old_device() {
 
     world.delete(Device, "hz-thermostat-1").await;
     world
-        .wait_for_object(Device, "hz-thermostat-1", |it| {
-            it["metadata"]["finalizers"] == json!(["example.io/other"])
+        .wait_for_object(Device, "hz-thermostat-1", |device| {
+            device["metadata"]["finalizers"] == json!(["example.io/other"])
         })
         .await;
     assert!(world.site.get(Device, "Renamed").await.is_null());

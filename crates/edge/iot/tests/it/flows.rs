@@ -130,8 +130,8 @@ fn a_locked_device_gets_its_value_when_it_is_unlocked() {
 
         world.edit(Device, name, json!({"adminState": "UNLOCKED"})).await;
         world
-            .wait_for_object(Device, name, |it| {
-                it["status"]["deviceProperties"]["Int16"]["actualValue"] == "42"
+            .wait_for_object(Device, name, |device| {
+                device["status"]["deviceProperties"]["Int16"]["actualValue"] == "42"
             })
             .await;
     });
@@ -208,8 +208,8 @@ fn deletions_propagate_in_both_directions() {
         }
         world.wait_for_object(Device, "hz-t-two", Value::is_null).await;
         let after = world
-            .wait_for_object(Device, "hz-t-managed", |it| {
-                it["status"]["edgeId"] != before["status"]["edgeId"]
+            .wait_for_object(Device, "hz-t-managed", |device| {
+                device["status"]["edgeId"] != before["status"]["edgeId"]
             })
             .await;
         assert_eq!(

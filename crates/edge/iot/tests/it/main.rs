@@ -1,6 +1,6 @@
-//! The dock between an API server in this process and an EdgeX: the simulator, or for `flows` a real one.
+//! Tests the dock against an in-process API server and the EdgeX simulator. `flows` can also use a real EdgeX.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod bodies;
 mod bus;

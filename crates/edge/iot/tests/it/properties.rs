@@ -51,13 +51,13 @@ async fn reports_every_readable_property_and_keeps_them_through_an_outage() {
     let object = world
         .wait_for_object(Device, NAME, |it| actual(it, "Float32") == "-2.038811e+38")
         .await;
-    let all = &object["status"]["deviceProperties"];
+    let reported = &object["status"]["deviceProperties"];
     assert_eq!(
-        Vec::from_iter(all.as_object().unwrap().keys()),
+        Vec::from_iter(reported.as_object().unwrap().keys()),
         ["Float32", "Float64", "Gauge", "Int16", "Pair"]
     );
     assert_eq!(
-        all["Float32"]["getURL"],
+        reported["Float32"]["getURL"],
         "http://edgex-core-command:59882/api/v3/device/name/T-Device/Float32"
     );
     world.assert_idle().await;
@@ -68,14 +68,14 @@ async fn reports_every_readable_property_and_keeps_them_through_an_outage() {
     let during_outage = world
         .wait_for_reason(Device, NAME, "PropertiesSynced", "EdgeXUnavailable")
         .await;
-    assert_eq!(during_outage["status"]["deviceProperties"], *all);
+    assert_eq!(during_outage["status"]["deviceProperties"], *reported);
     world.wait_until(async || dock.is_ready(), |it| !it).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn reports_why_a_value_is_not_written() {
     let (world, _dock) = start(0, Scope::Listed).await;
-    for (property, value, more, reason) in [
+    for (property, value, extra_spec, reason) in [
         ("Int16", "0", json!({}), "Synced"),
         ("Int16", "", json!({}), "Synced"),
         ("Int16", "1", json!({"managed": false}), "NotManaged"),
@@ -87,7 +87,7 @@ async fn reports_why_a_value_is_not_written() {
     ] {
         world.edit(Device, NAME, json!({"deviceProperties": null})).await;
         let mut edit = desired_value_patch(property, value);
-        machinery::patch::merge_patch(&mut edit, &more);
+        machinery::patch::merge_patch(&mut edit, &extra_spec);
         world.edit(Device, NAME, edit).await;
         world
             .wait_for_reason(Device, NAME, "PropertiesSynced", reason)
@@ -114,12 +114,13 @@ async fn a_failed_write_is_reported_and_retried() {
         .await;
     assert_eq!(
         condition(&object, "PropertiesSynced")["message"],
-        r#"property "Int16": EdgeX answered 500: "70000" is no Int16"#
+        r#"property "Int16": EdgeX returned 500: "70000" is not a valid Int16"#
     );
-    let hidden = r#"{"apiVersion":"v3","statusCode":200,"message":"Handler - execWriteCmd: error"}"#;
+    let error_with_status_200 =
+        r#"{"apiVersion":"v3","statusCode":200,"message":"Handler - execWriteCmd: error"}"#;
     world.site.fail(|line| {
         line.contains(" PUT ")
-            .then(|| Fault::Respond(200, hidden.to_owned()))
+            .then(|| Fault::Respond(200, error_with_status_200.to_owned()))
     });
     world.edit(Device, NAME, desired_value_patch("Int16", "7")).await;
     world
@@ -217,15 +218,15 @@ async fn devices_that_hang_do_not_delay_a_desired_value() {
 async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_restart() {
     let world = World::start(Site::simulated(0)).await;
     world.site.add_device("T-Device").await;
-    let is_cut = Arc::new(AtomicBool::new(false));
-    let (server, cut) = (
+    let is_offline = Arc::new(AtomicBool::new(false));
+    let (server, offline_flag) = (
         world.plane.server.client_service(kube_http::UserInfo::loopback()),
-        is_cut.clone(),
+        is_offline.clone(),
     );
     let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
-        let (server, is_cut) = (server.clone(), cut.load(Ordering::SeqCst));
+        let (server, is_offline) = (server.clone(), offline_flag.load(Ordering::SeqCst));
         async move {
-            if is_cut {
+            if is_offline {
                 return Err(BoxError::from("the cloud is unreachable"));
             }
             server.oneshot(request).await.map_err(BoxError::from)
@@ -238,15 +239,15 @@ async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_res
         client,
     );
     world.wait_for_import().await;
-    is_cut.store(true, Ordering::SeqCst);
+    is_offline.store(true, Ordering::SeqCst);
     world
         .edit(Device, NAME, desired_value_patch("Trigger", "true"))
         .await;
     sleep(PERIOD * 10).await;
-    is_cut.store(false, Ordering::SeqCst);
+    is_offline.store(false, Ordering::SeqCst);
     world
-        .wait_for_object(Device, NAME, |it| {
-            it["status"]["deviceProperties"]["Trigger"]["writtenValue"] == "true"
+        .wait_for_object(Device, NAME, |device| {
+            device["status"]["deviceProperties"]["Trigger"]["writtenValue"] == "true"
         })
         .await;
     assert_eq!(world.site.take_writes().len(), 1);

@@ -1,4 +1,4 @@
-//! An EdgeX that is down or loses its database, and docks that were started by mistake.
+//! Tests recovery from an EdgeX outage or database loss, and docks started with the wrong pool.
 
 use edge_api::NODE_POOLS;
 use edge_api::builtin::CRDS;
@@ -15,10 +15,10 @@ use crate::world::{
 
 const NAME: &str = "hz-thermostat-1";
 
-async fn await_event(world: &World, part: &str) {
-    let has_it = |all: &Vec<String>| all.iter().any(|it| it.contains(part));
+async fn await_event(world: &World, text: &str) {
+    let has_text = |all: &Vec<String>| all.iter().any(|it| it.contains(text));
     world
-        .wait_until(async || world.plane.events().await, has_it)
+        .wait_until(async || world.plane.events().await, has_text)
         .await;
 }
 
@@ -57,33 +57,33 @@ async fn a_managed_device_is_fully_restored_with_its_profile_and_service() {
         .update(Device, &json!({"name": "Meter", "tags": {"floor": 3}}))
         .await
         .unwrap();
-    let has_tag = |it: &Value| {
-        meta::annotation(it, iot_plan::extras::ANNOTATION).is_some_and(|it| it.contains("floor"))
+    let has_tag = |device: &Value| {
+        meta::annotation(device, iot_plan::extras::ANNOTATION).is_some_and(|text| text.contains("floor"))
     };
     world.wait_for_object(Device, "hz-meter", has_tag).await;
     world.assert_idle().await;
 
     drop(dock);
     for kind in Kind::ALL.into_iter().rev() {
-        for theirs in world.site.list(kind).await {
+        for edgex_object in world.site.list(kind).await {
             edgex
-                .delete(kind, theirs["name"].as_str().unwrap())
+                .delete(kind, edgex_object["name"].as_str().unwrap())
                 .await
                 .unwrap();
         }
     }
     let _dock = world.dock();
-    let back = world
+    let restored = world
         .wait_until(async || world.site.get(Device, "Meter").await, Value::is_object)
         .await;
-    assert_eq!(back["tags"], json!({"floor": 3}));
+    assert_eq!(restored["tags"], json!({"floor": 3}));
     assert_eq!(
-        (&back["protocols"], &back["location"]),
+        (&restored["protocols"], &restored["location"]),
         (&device["protocols"], &device["location"])
     );
-    let back = world.site.get(Profile, "Meter").await;
+    let restored = world.site.get(Profile, "Meter").await;
     for field in ["tags", "attributes", "properties"] {
-        assert_eq!(back["deviceResources"][0][field], resource[field]);
+        assert_eq!(restored["deviceResources"][0][field], resource[field]);
     }
     assert_eq!(
         world.site.get(Service, "modbus").await["properties"],
@@ -117,7 +117,7 @@ async fn a_second_dock_on_one_edgex_deletes_no_device() {
     assert_eq!(world.site.take_writes(), Vec::<String>::new());
 
     // The documented way to delete only the Kubernetes object, whether or not the dock runs.
-    let forget = async || {
+    let delete_kubernetes_object = async || {
         let find = async || {
             world
                 .list(Device)
@@ -132,10 +132,10 @@ async fn a_second_dock_on_one_edgex_deletes_no_device() {
         world.plane.patch(&resource, NAMESPACE, name, &patch).await;
         world.plane.delete(&resource, NAMESPACE, name).await;
     };
-    forget().await;
+    delete_kubernetes_object().await;
     sleep(PERIOD * 3).await;
     drop(second);
-    forget().await;
+    delete_kubernetes_object().await;
     assert_eq!(world.list(Device).await.len(), 1);
     assert_eq!(world.site.take_writes(), Vec::<String>::new());
 
@@ -210,13 +210,13 @@ async fn properties_are_unknown_during_an_outage_and_only_then() {
 #[tokio::test(start_paused = true)]
 async fn error_messages_are_actionable() {
     let world = World::start(Site::simulated(1)).await;
-    let expect_message = async |kind, name: &str, suffix: &str, part: &str| {
-        let has_it = |it: &Value| {
-            condition(it, suffix)["message"]
+    let expect_message = async |kind, name: &str, suffix: &str, text: &str| {
+        let has_text = |object: &Value| {
+            condition(object, suffix)["message"]
                 .as_str()
-                .is_some_and(|it| it.contains(part))
+                .is_some_and(|message| message.contains(text))
         };
-        world.wait_for_object(kind, name, has_it).await;
+        world.wait_for_object(kind, name, has_text).await;
     };
     let dock = world.dock();
     world.wait_for_import().await;
@@ -224,7 +224,7 @@ async fn error_messages_are_actionable() {
         .edit(Device, NAME, desired_value_patch("setpoint", "1"))
         .await;
     expect_message(Device, NAME, "PropertiesSynced", "Setpoint").await;
-    for (name, service, profile, part) in [
+    for (name, service, profile, text) in [
         (
             "a",
             "hz-device-virtual",
@@ -246,7 +246,7 @@ async fn error_messages_are_actionable() {
                 json!({"serviceName": service, "profileName": profile}),
             )
             .await;
-        expect_message(Device, name, "Synced", part).await;
+        expect_message(Device, name, "Synced", text).await;
     }
     world.delete(Profile, "hz-thermostat").await;
     expect_message(Profile, "hz-thermostat", "Synced", "deletion is pending").await;

@@ -28,7 +28,8 @@ fn config_with_all_properties(pool: &str) -> Config {
     }
 }
 
-/// Starts a dock, and collects the bodies that it receives. Its patches are slow, and their events overtake the responses.
+/// Starts a dock, and collects the bodies that it receives. Its patches are slow, so their watch events arrive before
+/// the responses.
 fn recorded_dock(world: &World) -> (RunningDock, Arc<Mutex<String>>) {
     let received = Arc::new(Mutex::new(String::new()));
     let (server, sink) = (
@@ -67,7 +68,8 @@ async fn set_speed(site: &Site, speed: &str) {
         .unwrap();
 }
 
-/// Changes a value often enough for the dock to stop watching whole objects. Each must reach the status in time.
+/// Changes a device value often enough for the dock to stop watching whole objects, and asserts that each new value
+/// reaches the status in time.
 async fn change_readings(world: &World, site: &Site, name: &str) {
     for speed in ["2", "3"].repeat(10) {
         set_speed(site, speed).await;
@@ -108,8 +110,8 @@ async fn edits_during_reading_updates_are_not_lost() {
         change_readings(&world, &world.site, NAME).await;
         set_speed(&world.site, "9").await;
         world
-            .wait_for_object(Device, NAME, |it| {
-                it["status"]["deviceProperties"]["FanSpeed"]["actualValue"] == "9"
+            .wait_for_object(Device, NAME, |device| {
+                device["status"]["deviceProperties"]["FanSpeed"]["actualValue"] == "9"
             })
             .await;
         set_speed(&world.site, "8").await;
@@ -141,8 +143,8 @@ async fn edits_during_reading_updates_are_not_lost() {
         .await
         .unwrap();
     world
-        .wait_for_object(Device, NAME, |it| {
-            it["status"]["deviceProperties"]["Temperature"].is_object()
+        .wait_for_object(Device, NAME, |device| {
+            device["status"]["deviceProperties"]["Temperature"].is_object()
         })
         .await;
 

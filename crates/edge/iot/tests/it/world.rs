@@ -53,7 +53,7 @@ struct Interceptor {
 /// One EdgeX instance.
 pub(crate) struct Site {
     services: [Client; 2],
-    tap: Arc<Mutex<Interceptor>>,
+    interceptor: Arc<Mutex<Interceptor>>,
     /// The test's own client, whose requests are not recorded.
     pub(crate) edgex: EdgeX,
 }
@@ -75,9 +75,9 @@ where
 impl Site {
     pub(crate) fn simulated(thermostats: usize) -> Self {
         let simulator = Simulator::with_thermostats(thermostats);
-        Self::of([Simulator::metadata, Simulator::command].map(|answer| {
+        Self::of([Simulator::metadata, Simulator::command].map(|handler| {
             let simulator = simulator.clone();
-            service(move |request| std::future::ready(Ok(answer(&simulator, &request))))
+            service(move |request| std::future::ready(Ok(handler(&simulator, &request))))
         }))
     }
 
@@ -85,7 +85,7 @@ impl Site {
         let [metadata, command] = services.clone();
         Self {
             services,
-            tap: Arc::default(),
+            interceptor: Arc::default(),
             edgex: EdgeX::new(metadata, command, TIMEOUT, None).unwrap(),
         }
     }
@@ -93,20 +93,20 @@ impl Site {
     /// The clients of core-metadata and core-command for a dock.
     pub(crate) fn intercepted_clients(&self) -> [Client; 2] {
         [(0, "metadata"), (1, "command")].map(|(index, name)| {
-            let (inner, tap) = (self.services[index].clone(), self.tap.clone());
+            let (inner, interceptor) = (self.services[index].clone(), self.interceptor.clone());
             service(move |request| {
                 let line = format!(
                     "{name} {} {}",
                     request.method(),
                     request.uri().to_string().replace("/api/v3/", "")
                 );
-                let mut tap = tap.lock().unwrap();
-                let fault = tap.rule.as_ref().and_then(|rule| rule(&line));
+                let mut interceptor = interceptor.lock().unwrap();
+                let fault = interceptor.rule.as_ref().and_then(|rule| rule(&line));
                 let authorization = request
                     .headers()
                     .get("authorization")
                     .map(|it| it.to_str().unwrap().to_owned());
-                tap.calls.push(Call {
+                interceptor.calls.push(Call {
                     line,
                     body: serde_json::from_slice(request.body()).unwrap_or_default(),
                     authorization,
@@ -129,7 +129,7 @@ impl Site {
     }
 
     pub(crate) fn fail(&self, rule: impl Fn(&str) -> Option<Fault> + Send + Sync + 'static) {
-        self.tap.lock().unwrap().rule = Some(Box::new(rule));
+        self.interceptor.lock().unwrap().rule = Some(Box::new(rule));
     }
 
     pub(crate) fn clear_faults(&self) {
@@ -138,7 +138,7 @@ impl Site {
 
     /// The dock's requests since the last call.
     pub(crate) fn take_calls(&self) -> Vec<Call> {
-        std::mem::take(&mut self.tap.lock().unwrap().calls)
+        std::mem::take(&mut self.interceptor.lock().unwrap().calls)
     }
 
     /// Returns the write requests since the last call, each as its request line and body.
@@ -255,7 +255,7 @@ pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(World)) {
     static REAL: Mutex<()> = Mutex::new(());
     let addresses = ["TOMBOLO_EDGEX_METADATA", "TOMBOLO_EDGEX_COMMAND"].map(|name| std::env::var(name).ok());
     let is_real = addresses.iter().any(Option::is_some);
-    let _alone = is_real.then(|| REAL.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
+    let _exclusive = is_real.then(|| REAL.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(!is_real)
@@ -274,8 +274,8 @@ pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(World)) {
             .unwrap()
         }));
         for kind in Kind::ALL.into_iter().rev() {
-            for left in site.list(kind).await {
-                if let Some(name) = left["name"].as_str().filter(|name| name.starts_with(PREFIX)) {
+            for leftover in site.list(kind).await {
+                if let Some(name) = leftover["name"].as_str().filter(|name| name.starts_with(PREFIX)) {
                     site.edgex.delete(kind, name).await.unwrap();
                 }
             }
@@ -328,9 +328,9 @@ impl World {
     }
 
     /// Creates an object of the pool `hz`, named as in EdgeX but in lower case.
-    pub(crate) async fn create(&self, kind: Kind, edgex_name: &str, mut spec: Value, more: Value) {
+    pub(crate) async fn create(&self, kind: Kind, edgex_name: &str, mut spec: Value, extra_spec: Value) {
         spec["nodePool"] = json!("hz");
-        machinery::patch::merge_patch(&mut spec, &more);
+        machinery::patch::merge_patch(&mut spec, &extra_spec);
         let object = json!({"metadata": {"name": edgex_name.to_lowercase(), "labels": {NAME_LABEL: edgex_name}}, "spec": spec});
         self.plane.create(&kind.resource(), NAMESPACE, &object).await;
     }
@@ -363,11 +363,11 @@ impl World {
     ) -> T {
         let deadline = Instant::now() + self.wait_timeout;
         loop {
-            let seen = read().await;
-            if predicate(&seen) {
-                return seen;
+            let value = read().await;
+            if predicate(&value) {
+                return value;
             }
-            assert!(Instant::now() < deadline, "still {seen:#?}");
+            assert!(Instant::now() < deadline, "timed out; last value: {value:#?}");
             sleep(Duration::from_millis(100)).await;
         }
     }
@@ -388,9 +388,10 @@ impl World {
 
     /// Waits until a condition has `reason` for the current generation. The condition type is the kind plus `suffix`.
     pub(crate) async fn wait_for_reason(&self, kind: Kind, name: &str, suffix: &str, reason: &str) -> Value {
-        self.wait_for_object(kind, name, |it| {
-            let condition = condition(it, suffix);
-            condition["reason"] == reason && condition["observedGeneration"] == it["metadata"]["generation"]
+        self.wait_for_object(kind, name, |object| {
+            let condition = condition(object, suffix);
+            condition["reason"] == reason
+                && condition["observedGeneration"] == object["metadata"]["generation"]
         })
         .await
     }
