@@ -1,4 +1,4 @@
-//! One node's report, checked against those of the other endpoints.
+//! Checks one node's report against the reports of the other endpoints.
 //!
 //! An agent observes only the first hop of a path, and a dead agent's last report still shows its paths as up.
 
@@ -47,12 +47,12 @@ impl Endpoints {
         }
         let mut paths = std::mem::take(&mut report.paths);
         for path in paths.iter_mut().filter(|path| path.kind.is_up()) {
-            let verdict = if is_stale {
+            let confirmation = if is_stale {
                 Err((PathKind::Unknown, "this report is stale".to_owned()))
             } else {
                 self.confirm_path(&report, path)
             };
-            if let Err((kind, cause)) = verdict {
+            if let Err((kind, cause)) = confirmation {
                 (path.kind, path.idle, path.cause) = (kind, false, Some(cause));
                 (path.relay, path.address, path.handshake) = (None, None, None);
             }
@@ -109,7 +109,7 @@ impl Endpoints {
             None => Err((
                 PathKind::Down,
                 format!(
-                    "node {:?} has since reported the way back as down; diagnose it",
+                    "node {:?} has since reported the return path as down; diagnose that node",
                     remote_report.node
                 ),
             )),

@@ -67,10 +67,10 @@ impl Report {
     /// Returns the value of [`COUNTERS_ANNOTATION`].
     pub fn counters(&self) -> String {
         let open = self.paths.iter().filter(|path| is_direct(path) && !path.idle);
-        let open = open.map(|it| {
+        let open = open.map(|path| {
             (
-                it.gateway.clone(),
-                (it.handshake, it.sent_bytes, it.received_bytes),
+                path.gateway.clone(),
+                (path.handshake, path.sent_bytes, path.received_bytes),
             )
         });
         let counters: Counters = (self.time, open.collect());
@@ -79,16 +79,16 @@ impl Report {
 
     /// Records whether an election in the node's Gateway depends on the node's Lease.
     ///
-    /// A standby lets its Lease expire, and renews it when the Gateway reports `AgentDown`. That proves that it runs
-    /// and reaches the API server now, which a long Lease could not.
+    /// A standby lets its Lease expire, and renews it when the Gateway reports `AgentDown`. The renewal proves that
+    /// the standby is running and can reach the API server now, which a long-lived Lease would not.
     pub fn set_candidacy(&mut self, gateway: &Gateway) {
         let Some(status) = &gateway.status else { return };
         let mut must_renew = status.active_endpoints.iter().any(|it| it.node_name == self.node)
             || status.conditions.iter().any(|it| it.reason == AGENT_DOWN_REASON);
         for layer in [TUNNEL, PROXY] {
             let nodes = gateway.candidates(layer).map(|it| &it.node_name);
-            let (own, others): (Vec<_>, Vec<_>) = nodes.partition(|it| **it == self.node);
-            if own.is_empty() || others.is_empty() {
+            let (this_node, others): (Vec<_>, Vec<_>) = nodes.partition(|it| **it == self.node);
+            if this_node.is_empty() || others.is_empty() {
                 continue;
             }
             self.is_contested = true;

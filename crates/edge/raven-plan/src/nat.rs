@@ -1,4 +1,4 @@
-//! NAT types (RFC 3489, section 5), and between which of them hole punching works.
+//! NAT types (RFC 3489, section 5), and the pairs of types for which hole punching works.
 
 /// How a NAT maps and filters UDP.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -31,10 +31,10 @@ const NAMES: [(NatType, &str); 6] = [
 impl NatType {
     /// Parses `natType`, ignoring case. Anything unknown is [`NatType::Undefined`].
     pub fn parse(text: &str) -> Self {
-        let known = NAMES
+        let entry = NAMES
             .iter()
             .find(|(_, name)| name.eq_ignore_ascii_case(text.trim()));
-        known.map_or(Self::Undefined, |(nat, _)| *nat)
+        entry.map_or(Self::Undefined, |(nat, _)| *nat)
     }
 
     /// Returns the `natType` value.

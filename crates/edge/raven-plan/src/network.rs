@@ -1,7 +1,8 @@
 //! The desired kernel network state of a node, and the names that mark it as owned by the agent.
 //!
 //! No packet marks are used. One rule sends traffic for other regions to [`REMOTE_TABLE`]; on the gateway node, a
-//! second one sends what comes out of the tunnel back the way it came, over VXLAN. So strict reverse path filters pass.
+//! second rule forwards packets from the tunnel to the region's other nodes over VXLAN. Both directions then take the
+//! same path, which strict reverse path filters require.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -64,7 +65,7 @@ pub struct Route {
 pub enum Rule {
     /// `from all lookup 9030`.
     Remote,
-    /// `not iif lo ipproto udp sport PORT lookup 9030`: the tunnel's own packets stay out of it, although their
+    /// `not iif lo ipproto udp sport PORT lookup 9030`: WireGuard's own packets bypass the tunnel, although their
     /// destination, a node address, is routed through it.
     RemoteExceptPort(u16),
     /// `iif tombolo-wg lookup 9031`.

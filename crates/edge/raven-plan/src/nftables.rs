@@ -19,12 +19,12 @@ const FIRST_NAT_PRIORITY: i32 = -199;
 /// `accept` would not stop the CNI's masquerading, which is in another table. But only the first source NAT of a
 /// connection counts, so this chain runs first and translates the source to itself.
 pub(crate) fn table(local: &[Ipv4Net], remote: &[Ipv4Net], source: Option<Ipv4Addr>) -> String {
-    let keep = format!("meta mark & {MASQUERADE_MARK} == 0 snat to ip saddr");
+    let keep_source = format!("meta mark & {MASQUERADE_MARK} == 0 snat to ip saddr");
     let mut rules = Vec::new();
     if let Some(remote) = set(remote) {
         if let Some(local) = set(local) {
-            rules.push(format!("ip saddr {local} ip daddr {remote} {keep}"));
-            rules.push(format!("ip saddr {remote} ip daddr {local} {keep}"));
+            rules.push(format!("ip saddr {local} ip daddr {remote} {keep_source}"));
+            rules.push(format!("ip saddr {remote} ip daddr {local} {keep_source}"));
         }
         // A client of a NodePort, for example, has an address that the other region does not route back.
         rules.extend(source.map(|source| format!("ip daddr {remote} snat to {source}")));

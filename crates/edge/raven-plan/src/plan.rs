@@ -128,7 +128,7 @@ pub struct Remote {
     /// The cause to report if there is no direct path.
     pub cause: String,
     /// The region's subnets that are not routed because of a conflict.
-    pub left_out: Vec<Ipv4Net>,
+    pub unrouted: Vec<Ipv4Net>,
 }
 
 /// Plans one node. It takes O(n log n) time in the number of subnets.
@@ -207,14 +207,14 @@ fn candidate(own: &Gateway, regions: &[Region<'_>], node: &str, mtu: u32) -> Opt
     let listed = own.spec.iter().flat_map(|spec| &spec.endpoints);
     let mut listed = listed.chain(own.active(TUNNEL));
     let endpoint = listed.find(|it| it.node_name == node && it.r#type == TUNNEL)?;
-    let exposure = own.spec.as_ref().map(|spec| spec.expose_type.as_str());
-    let exposure = exposure == Some(edge_api::raven::EXPOSE_LOAD_BALANCER);
+    let expose_type = own.spec.as_ref().map(|spec| spec.expose_type.as_str());
+    let has_load_balancer = expose_type == Some(edge_api::raven::EXPOSE_LOAD_BALANCER);
     let public = regions.iter().filter(|region| region.name != own.name());
     let public = public.filter_map(|region| region.endpoint.as_ref());
     let public = public.filter(|it| !it.under_nat && it.mtu.is_some());
     Some(Candidate {
         under_nat: endpoint.under_nat,
-        lacks_public_ip: endpoint.public_ip.is_empty() && !exposure,
+        lacks_public_ip: endpoint.public_ip.is_empty() && !has_load_balancer,
         reflectors: public
             .filter_map(|it| it.public.first().copied().or(it.private))
             .take(3)
@@ -255,7 +255,7 @@ impl Planner<'_> {
                 nat: None,
                 mtu: self.mtu,
                 cause: no_endpoint_reason(region),
-                left_out: region.left_out.clone(),
+                unrouted: region.unrouted.clone(),
             };
             if let Some(endpoint) = &region.endpoint {
                 remote.node = Some(endpoint.node.to_owned());
@@ -286,12 +286,12 @@ impl Planner<'_> {
         let lan = remote.private.filter(|private| {
             let mut addresses = self.host.addresses.iter();
             let on_link = addresses.clone().any(|subnet| subnet.contains(private.ip()));
-            // Without a public address, or without a relay, the private address is the only chance.
+            // Without a public address, or without a relay, the private address is the only option.
             let last_resort = remote.public.is_empty() && (!remote.under_nat || self.central.is_none());
             (on_link || last_resort || remote.public.iter().any(behind_one_nat))
                 && !addresses.any(|own| own.addr() == *private.ip())
         });
-        let obstacle = if !remote.under_nat {
+        let dial_blocker = if !remote.under_nat {
             None
         } else if !local.under_nat {
             Some(format!(
@@ -307,7 +307,7 @@ impl Planner<'_> {
                 node
             };
             Some(format!(
-                "the NAT type of node {unknown:?} is unknown: no STUN server has answered it"
+                "the NAT type of node {unknown:?} is unknown: no STUN server has responded to it"
             ))
         } else if !local.nat.can_punch(remote.nat) {
             let (local_nat, remote_nat) = (local.nat.name(), remote.nat.name());
@@ -317,12 +317,12 @@ impl Planner<'_> {
         } else {
             None
         };
-        let public = if obstacle.is_none() {
+        let public = if dial_blocker.is_none() {
             remote.public.clone()
         } else {
             Vec::new()
         };
-        let cause = obstacle.unwrap_or_else(|| {
+        let cause = dial_blocker.unwrap_or_else(|| {
             let tried: Vec<String> = lan.iter().chain(&public).map(SocketAddrV4::to_string).collect();
             if tried.is_empty() {
                 return format!("node {node:?} has no address to connect to; set its publicIP");
@@ -331,17 +331,17 @@ impl Planner<'_> {
             let is_on_link = |ip: &Ipv4Addr| self.host.addresses.iter().any(|it| it.contains(ip));
             if public.is_empty() && !remote.under_nat && lan.is_some_and(|it| !is_on_link(it.ip())) {
                 return format!(
-                    "no answer from UDP {tried}, the InternalIP of node {node:?}; if it cannot be reached \
+                    "no response from UDP {tried}, the InternalIP of node {node:?}; if it cannot be reached \
                      there, set publicIP or underNAT on its endpoint, else check its agent and the firewalls"
                 );
             }
             if remote.under_nat {
                 return format!(
-                    "no answer from UDP {tried}; either NAT may be symmetric, which only two stun-servers \
+                    "no response from UDP {tried}; either NAT may be symmetric, which only two stun-servers \
                      can detect; else check its agent, the firewalls and the pre-shared key"
                 );
             }
-            format!("no answer from UDP {tried}; check its agent, the firewalls and the pre-shared key")
+            format!("no response from UDP {tried}; check its agent, the firewalls and the pre-shared key")
         });
         let subnets = region.subnets.clone();
         (
@@ -363,10 +363,12 @@ impl Planner<'_> {
         others
             .into_iter()
             .flatten()
-            .flat_map(|it| {
+            .flat_map(|endpoint| {
                 [
-                    it.mtu,
-                    it.key.and_then(|key| self.host.path_mtus.get(&key).copied()),
+                    endpoint.mtu,
+                    endpoint
+                        .key
+                        .and_then(|key| self.host.path_mtus.get(&key).copied()),
                 ]
             })
             .flatten()
@@ -375,17 +377,17 @@ impl Planner<'_> {
 
     fn plan_routes(&self, network: &mut Network) {
         let remote: Vec<Ipv4Net> = self.remotes.iter().flat_map(|it| &it.subnets).copied().collect();
-        let this = self.local.nodes.iter().find(|it| it.name == self.settings.node);
-        let Some(this) = this.filter(|_| !remote.is_empty()) else {
+        let own_node = self.local.nodes.iter().find(|it| it.name == self.settings.node);
+        let Some(own_node) = own_node.filter(|_| !remote.is_empty()) else {
             return;
         };
-        let is_endpoint = this.name == self.elected.node;
+        let is_endpoint = own_node.name == self.elected.node;
         let via = self.elected.private.map(|it| *it.ip()).filter(|_| !is_endpoint);
-        if !is_endpoint && (via.is_none() || this.ip.is_none()) {
+        if !is_endpoint && (via.is_none() || own_node.ip.is_none()) {
             return;
         }
         // The node's address on its pod network, which other regions route back to it.
-        let source = this.subnets.iter().find_map(|subnet| {
+        let source = own_node.subnets.iter().find_map(|subnet| {
             let mut addresses = self.host.addresses.iter().map(Ipv4Net::addr);
             addresses.find(|address| subnet.contains(address))
         });
@@ -412,7 +414,7 @@ impl Planner<'_> {
             });
         network.nftables = Some(nftables::table(&self.local.subnets, &remote, source));
 
-        let Some(local) = this.ip else {
+        let Some(local) = own_node.ip else {
             return;
         };
         let mut neighbors: BTreeMap<_, _> = via.map(|ip| (ip, self.mac(ip))).into_iter().collect();

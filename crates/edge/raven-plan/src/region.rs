@@ -59,7 +59,7 @@ pub(crate) struct Region<'a> {
     /// The subnets of all nodes, merged. Empty without an endpoint.
     pub(crate) subnets: Vec<Ipv4Net>,
     /// The subnets that are not routed because of a conflict.
-    pub(crate) left_out: Vec<Ipv4Net>,
+    pub(crate) unrouted: Vec<Ipv4Net>,
     /// The CIDRs of the Gateway's annotation, which the controller appends to the subnets of the elected node.
     extra: Vec<Ipv4Net>,
 }
@@ -121,11 +121,11 @@ fn take_claims(regions: &mut [Region<'_>], own: &str) -> Vec<Claim> {
             }
         }
     }
-    // In this order, a subnet is followed by those that it contains.
-    let mut all: Vec<(Ipv4Net, usize)> = claims.iter().map(|it| (it.subnet, it.region)).collect();
-    all.sort_unstable();
+    // In sorted order, each subnet is followed by the subnets that it contains.
+    let mut sorted: Vec<(Ipv4Net, usize)> = claims.iter().map(|it| (it.subnet, it.region)).collect();
+    sorted.sort_unstable();
     for claim in &mut claims {
-        let after = &all[all.partition_point(|(other, _)| *other <= claim.subnet)..];
+        let after = &sorted[sorted.partition_point(|(other, _)| *other <= claim.subnet)..];
         let inside = after.iter().take_while(|(other, _)| claim.subnet.contains(other));
         claim.is_wide = inside
             .filter(|(_, region)| *region != claim.region)
@@ -145,9 +145,12 @@ pub(crate) fn parse_regions<'a>(
     problems: &mut BTreeSet<Problem>,
 ) -> Vec<Region<'a>> {
     let mut gateways = gateways.to_vec();
-    gateways.sort_by_key(|it| {
-        let created = it.metadata.as_ref().and_then(|it| it.creation_timestamp.clone());
-        (created, it.name())
+    gateways.sort_by_key(|gateway| {
+        let created = gateway
+            .metadata
+            .as_ref()
+            .and_then(|metadata| metadata.creation_timestamp.clone());
+        (created, gateway.name())
     });
     let mut report = |gateway: &str, message: String| {
         let gateway = gateway.to_owned();
@@ -160,12 +163,12 @@ pub(crate) fn parse_regions<'a>(
 
     // Routing these into the tunnel would cut off the tunnel itself, or the API server beside a public gateway.
     let endpoints = regions.iter().filter_map(|region| region.endpoint.as_ref());
-    let public = endpoints.flat_map(|it| {
-        let in_place_of_public = it
+    let public = endpoints.flat_map(|endpoint| {
+        let in_place_of_public = endpoint
             .private
             .iter()
-            .filter(|_| !it.under_nat && it.public.is_empty());
-        it.public.iter().chain(in_place_of_public)
+            .filter(|_| !endpoint.under_nat && endpoint.public.is_empty());
+        endpoint.public.iter().chain(in_place_of_public)
     });
     let public: BTreeSet<Ipv4Addr> = public.map(|it| *it.ip()).collect();
     let local = regions.iter().filter(|region| region.name == own);
@@ -184,7 +187,7 @@ pub(crate) fn parse_regions<'a>(
             if owner != name {
                 report(
                     name,
-                    format!("publicKey \"{key}\" is also that of Gateway {owner:?}"),
+                    format!("publicKey \"{key}\" is also used by Gateway {owner:?}"),
                 );
                 endpoint.key = None;
             }
@@ -224,7 +227,7 @@ pub(crate) fn parse_regions<'a>(
             format!("node {:?}", node.name)
         };
         report(name, format!("subnet {subnet} of {source} {conflict}"));
-        region.left_out.push(subnet);
+        region.unrouted.push(subnet);
     }
     for region in regions.iter_mut().filter(|region| region.endpoint.is_some()) {
         let subnets = region.nodes.iter().flat_map(|node| &node.subnets);
@@ -272,7 +275,7 @@ fn parse_region<'a>(gateway: &'a Gateway, report: &mut dyn FnMut(String)) -> Reg
         endpoint: elected.map(|elected| parse_endpoint(gateway, elected, &nodes, report)),
         nodes,
         subnets: Vec::new(),
-        left_out: Vec::new(),
+        unrouted: Vec::new(),
         extra: extra_cidrs(gateway, report),
     }
 }

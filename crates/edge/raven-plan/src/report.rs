@@ -204,7 +204,7 @@ fn unexpected_addresses(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>) -> 
         let expected = peer.public.first().copied().or(peer.lan)?;
         (!peer.public.contains(&actual) && peer.lan != Some(actual)).then(|| {
             format!(
-                "Gateway {} is heard from {actual}, but new regions will connect to {expected}; check the \
+                "Gateway {} sends from {actual}, but new regions will connect to {expected}; check the \
                  publicIP, port and underNAT of its endpoint",
                 remote.gateway
             )
@@ -228,7 +228,7 @@ fn relay(plan: &Plan) -> Option<&Remote> {
 
 fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<Path> {
     let state = |key: Option<PublicKey>| key.and_then(|key| peers.get(&key)).copied().unwrap_or_default();
-    let lan: BTreeMap<_, _> = plan
+    let peers_by_key: BTreeMap<_, _> = plan
         .tunnel
         .peers
         .iter()
@@ -250,8 +250,10 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
                 .filter(|lan| has_other_address && !peer.public.contains(lan));
             lan.is_some() && lan == direct.address
         };
-        let has_no_subnet = lan.get(&remote.key).is_some_and(|peer| peer.subnets.is_empty());
-        let is_unrouted = has_no_subnet && !remote.left_out.is_empty();
+        let has_no_subnet = peers_by_key
+            .get(&remote.key)
+            .is_some_and(|peer| peer.subnets.is_empty());
+        let is_unrouted = has_no_subnet && !remote.unrouted.is_empty();
         let idle = direct.idle && relay.is_some() && !is_unrouted;
         let works = direct.alive || idle;
         let relay = relay.filter(|_| !is_unrouted && !idle);
@@ -259,7 +261,7 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
             PathKind::Relayed
         } else if !works || is_unrouted {
             PathKind::Down
-        } else if lan.get(&remote.key).is_some_and(is_lan) {
+        } else if peers_by_key.get(&remote.key).is_some_and(is_lan) {
             PathKind::Lan
         } else if under_nat && remote.nat.is_some() {
             PathKind::Punched
@@ -274,7 +276,7 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
             let dead_relay = dead_relay.filter(|it| remote.key.is_some() && it.key != remote.key);
             causes.extend(dead_relay.map(|it| format!("the relay {} is down", it.gateway)));
             causes.push(if is_retrying && relay.is_none() {
-                "its handshakes arrive but do not complete: the pre-shared keys differ, or the answers are \
+                "its handshakes arrive but do not complete: the pre-shared keys differ, or the replies are \
                  dropped"
                     .to_owned()
             } else {
@@ -283,7 +285,7 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
         }
         causes.extend(
             remote
-                .left_out
+                .unrouted
                 .split_first()
                 .map(|(first, rest)| match rest.len() {
                     0 => format!("subnet {first} is not routed"),

@@ -36,7 +36,7 @@ impl<T> SubnetMap<T> {
         below.take_while(move |(other, _)| other.broadcast() >= subnet.network())
     }
 
-    /// Adds a subnet in place of those that it contains, unless another one contains it.
+    /// Adds a subnet and removes the entries that it contains. Does nothing if an existing entry contains the subnet.
     pub(crate) fn merge(&mut self, subnet: Ipv4Net, value: T) {
         while let Some(&(other, _)) = self.overlapping(subnet) {
             if other.contains(&subnet) {

@@ -13,7 +13,7 @@ pub(crate) struct Roles {
     pub(crate) is_server: bool,
     /// The servers that the node keeps a tunnel to.
     pub(crate) servers: BTreeSet<SocketAddr>,
-    /// The addresses that the node may dial for the servers: those of its region's nodes.
+    /// The addresses that the node may dial for the servers: the private IPs of its region's nodes.
     addresses: BTreeSet<IpAddr>,
     pub(crate) ports: ProxiedPorts,
 }

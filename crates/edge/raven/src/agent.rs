@@ -57,7 +57,7 @@ pub(crate) async fn run(config: Config, client: Client, cache: GatewayCache, env
         agent.step(has_changed).await;
         let mut report = agent.report(env.now().as_second());
         if !cache.is_ready() {
-            report.errors.push(UNREADABLE.into());
+            report.errors.push(API_UNREACHABLE.into());
         }
         log_changes(&reports.borrow().0, &report, is_synced);
         let own = agent.own_gateway().filter(|_| is_synced);
@@ -73,19 +73,23 @@ pub(crate) async fn run(config: Config, client: Client, cache: GatewayCache, env
     }
 }
 
-const UNREADABLE: &str = "the Gateways cannot be read from the API server; keeping the last known";
+const API_UNREACHABLE: &str = "the Gateways cannot be read from the API server; using cached ones";
 
 fn log_changes(old: &Report, new: &Report, is_synced: bool) {
     if let Some(reason) = new.idle.as_ref().filter(|_| new.idle != old.idle) {
         tracing::info!(reason, "this node is not in the pod network");
     }
     // Until the initial list succeeds, the cache logs the failure itself.
-    let errors = new.errors.iter().filter(|it| is_synced || *it != UNREADABLE);
+    let errors = new.errors.iter().filter(|it| is_synced || *it != API_UNREACHABLE);
     for error in errors.filter(|it| !old.errors.contains(it)) {
         tracing::warn!(error, "the pod network is impaired on this node");
     }
     for Problem { gateway, message } in new.problems.iter().filter(|it| !old.problems.contains(it)) {
-        tracing::warn!(gateway, problem = message, "a part of a Gateway is ignored");
+        tracing::warn!(
+            gateway,
+            problem = message,
+            "ignoring an invalid or conflicting Gateway field"
+        );
     }
     let old: BTreeMap<_, _> = old.paths.iter().map(|path| (&path.gateway, path.kind)).collect();
     for path in new
@@ -106,7 +110,7 @@ fn log_changes(old: &Report, new: &Report, is_synced: bool) {
     }
 }
 
-/// The tunnel of a candidate, and the NAT detection on its socket.
+/// The tunnel of a candidate endpoint, and the NAT detection on its socket.
 struct Tunnel {
     device: Device,
     started: Instant,
@@ -234,16 +238,16 @@ impl Agent {
         tunnel.device.configure(plan.tunnel.clone());
         tunnel
             .device
-            .set_answers_stun(settings.nat_traversal && !candidate.under_nat);
+            .set_serves_stun(settings.nat_traversal && !candidate.under_nat);
         // A standby sends no STUN requests: behind the same NAT it would compete with the endpoint for their shared
         // port.
-        let is_silent = candidate.under_nat && plan.role != Role::Endpoint;
-        let punches = settings.nat_traversal && candidate.under_nat;
-        let servers = if is_silent {
+        let is_nat_standby = candidate.under_nat && plan.role != Role::Endpoint;
+        let needs_hole_punching = settings.nat_traversal && candidate.under_nat;
+        let servers = if is_nat_standby {
             Vec::new()
-        } else if punches && stun_servers.is_empty() {
+        } else if needs_hole_punching && stun_servers.is_empty() {
             candidate.reflectors.iter().map(ToString::to_string).collect()
-        } else if punches || candidate.lacks_public_ip {
+        } else if needs_hole_punching || candidate.lacks_public_ip {
             stun_servers.clone()
         } else {
             Vec::new()
@@ -303,7 +307,7 @@ impl Agent {
         let snapshot = Snapshot::new(gateways, &self.peer_addresses);
         let directory = self.config.state_dir.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || snapshot.save(&directory)).await {
-            tracing::warn!(error = %Chain(&error), "a restart will need the API server");
+            tracing::warn!(error = %Chain(&error), "cannot save the snapshot; a restart will need the API server");
         }
     }
 

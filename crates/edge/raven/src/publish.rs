@@ -32,8 +32,8 @@ pub(crate) async fn write_agent_status(
         let Some((gateway, agent)) = entry else { continue };
         // A merge patch removes only the fields that are explicitly null.
         let mut fields = json!({"publicIP": null, "publicPort": null, "natType": null});
-        if let (Some(fields), Value::Object(known)) = (fields.as_object_mut(), json!(agent)) {
-            fields.extend(known);
+        if let (Some(fields), Value::Object(reported)) = (fields.as_object_mut(), json!(agent)) {
+            fields.extend(reported);
         }
         let patch = json!({"status": {"agents": {&node: fields}}});
         let written = client
@@ -43,8 +43,8 @@ pub(crate) async fn write_agent_status(
     }
 }
 
-/// Keeps this node's report and heartbeat in its Leases, which the Gateway of the given UID owns. The election takes an
-/// agent whose Lease has expired to be down.
+/// Keeps this node's report and heartbeat in its Leases, which the Gateway of the given UID owns. The election treats
+/// an agent whose Lease has expired as down.
 pub(crate) async fn write_reports(client: Client, mut reports: watch::Receiver<(Report, Option<String>)>) {
     let mut log = FailureLog::default();
     let mut leases = Leases { client, stored: None };
@@ -67,7 +67,7 @@ pub(crate) async fn write_reports(client: Client, mut reports: watch::Receiver<(
             let stable_report = report.without_counters();
             let changed =
                 reports.wait_for(|(new, new_uid)| new.without_counters() != stable_report || *new_uid != uid);
-            let _due = timeout_at(due, changed).await.is_ok();
+            let _has_changed = timeout_at(due, changed).await.is_ok();
         }
     }
 }
@@ -108,7 +108,7 @@ impl Leases {
             }
             // The admission policy of an older release allows only the heartbeat Lease.
             Err(error) => {
-                tracing::debug!(name, error = %Chain(error), "cannot write the report's Lease; using the heartbeat's");
+                tracing::debug!(name, error = %Chain(error), "cannot write the report Lease; using the heartbeat Lease");
                 heartbeat["metadata"] = metadata;
             }
         }
@@ -120,7 +120,7 @@ impl Leases {
     }
 
     async fn patch(&self, name: &str, mut patch: Value) -> Result<Value, Error> {
-        // This turns field tracking off, which would double the size of each response.
+        // Turn managed-field tracking off, because it would double the size of each response.
         patch["metadata"]["managedFields"] = json!([{}]);
         self.client
             .patch(&LEASES, Some(NAMESPACE), name, None, Patch::Merge, &patch)

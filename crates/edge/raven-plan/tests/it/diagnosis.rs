@@ -63,7 +63,7 @@ fn cause(report: &Report, path: usize) -> &str {
 
 #[test]
 fn a_path_is_up_only_if_fresh_reports_confirm_every_hop() {
-    for (relay_peers, ages, viewer, expected, words) in [
+    for (relay_peers, ages, viewer, expected, expected_text) in [
         (&[2, 3][..], [5, 20, 29], 2, [Direct, Relayed], "no hole"),
         // The agent of g3 has died, and its last report is not stale yet.
         (
@@ -98,7 +98,7 @@ fn a_path_is_up_only_if_fresh_reports_confirm_every_hop() {
     ] {
         let report = diagnose(&endpoints(&fleet(), relay_peers, ages), viewer);
         assert_eq!(kinds(&report), expected, "{ages:?}");
-        assert!(cause(&report, 1).contains(words), "{report:?}");
+        assert!(cause(&report, 1).contains(expected_text), "{report:?}");
         assert_eq!(report.is_impaired(), expected != [Direct, Relayed]);
     }
 }
@@ -144,19 +144,19 @@ fn an_unrouted_subnet_is_reported_at_both_ends() {
 #[test]
 fn the_cause_describes_the_failure() {
     let mut cut_off = report(&fleet(), 2, &[], 0);
-    assert!(cause(&cut_off, 0).starts_with("no answer from UDP 203.0.113.1:4500"));
+    assert!(cause(&cut_off, 0).starts_with("no response from UDP 203.0.113.1:4500"));
     assert!(cause(&cut_off, 1).starts_with("the relay g1 is down"));
     cut_off.mark_starting();
     assert!(cause(&cut_off, 0).contains("just started") && cut_off.is_impaired());
 
-    for (age, words) in [(4, "pre-shared keys differ"), (40, "is not connected")] {
+    for (age, expected_text) in [(4, "pre-shared keys differ"), (40, "is not connected")] {
         let state = PeerState {
             handshake_age_seconds: Some(age),
             ..PeerState::default()
         };
         let peers = [(PublicKey([2; 32]), state)].into();
         let report = Report::new("n1-1", &plan(&fleet(), (1, 1)), &peers, NOW);
-        assert!(cause(&report, 0).contains(words), "{report:?}");
+        assert!(cause(&report, 0).contains(expected_text), "{report:?}");
     }
 
     let [g1, g2, _] = fleet();
@@ -178,8 +178,9 @@ fn a_cached_peer_address_does_not_hide_a_wrong_gateway_address() {
         let [g1, g2, g3] = fleet();
         let g1 = with_field(g1, &format!("/status/activeEndpoints/0/{field}"), value);
         let report = report(&[g1, g2, g3], 2, &[1], 0);
-        let words = format!("heard from 203.0.113.1:4500, but new regions will connect to {expected}");
-        assert!(report.warnings.concat().contains(&words), "{report:?}");
+        let expected_text =
+            format!("sends from 203.0.113.1:4500, but new regions will connect to {expected}");
+        assert!(report.warnings.concat().contains(&expected_text), "{report:?}");
         assert!(!report.is_impaired());
     }
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{CONE, gateway, plan};
 
-/// The report of gN at `time`, while the paths to the regions up to `open` are open and the others idle.
+/// Returns the report of gN at `time`. The paths to regions 1 to `open` are open, and the other paths are idle.
 fn report(n: u8, regions: u8, open: u8, time: u32) -> Report {
     let gateways = Vec::from_iter((1..=regions).map(|n| gateway(n, CONE.filter(|_| n > 1), 1)));
     let peers = (1..=regions).map(|n| {
@@ -56,13 +56,13 @@ fn renewals_keep_a_report_current_and_do_not_grow_with_idle_regions() {
 
 #[test]
 fn an_idle_path_is_up_only_while_the_relay_reaches_both_ends() {
-    for (own, relays, expected) in [
+    for (open_from_g2, open_from_relay, expected) in [
         (1, 3, PathKind::Punched),
         (1, 2, PathKind::Down),
         (0, 3, PathKind::Down),
     ] {
-        let reports = [("g1".to_owned(), Some(report(1, 3, relays, 100)))].into();
-        let checked = Endpoints { reports, now: 100 }.check(report(2, 3, own, 100), Some("n2-1"));
+        let reports = [("g1".to_owned(), Some(report(1, 3, open_from_relay, 100)))].into();
+        let checked = Endpoints { reports, now: 100 }.check(report(2, 3, open_from_g2, 100), Some("n2-1"));
         assert_eq!(checked.paths[1].kind, expected);
     }
 }

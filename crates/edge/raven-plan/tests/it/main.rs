@@ -350,7 +350,7 @@ fn malformed_or_overlapping_fields_are_reported_and_isolated() {
         (
             field("config/publicKey"),
             json!(PublicKey([2; 32]).to_string()),
-            "also that of Gateway \"g2\"",
+            "also used by Gateway \"g2\"",
             1,
         ),
     ] {
@@ -409,12 +409,12 @@ fn an_oversized_or_duplicate_subnet_displaces_no_other_route() {
         });
         let subnets = json!([format!("10.{}.1.0/24", faulty + 1), "10.0.0.0/8"]);
         let wide = with_field(own, "/status/nodes/0/subnets", subnets);
-        for (gateway, named) in extra.into_iter().chain([(wide, "10.0.0.0/8 of node".to_owned())]) {
+        for (gateway, description) in extra.into_iter().chain([(wide, "10.0.0.0/8 of node".to_owned())]) {
             let mut gateways = healthy.clone();
             gateways[faulty] = gateway;
             for viewer in 1..=3 {
                 let (plan, expected) = (plan(&gateways, (viewer, 1)), plan(&healthy, (viewer, 1)));
-                let problem = format!("g{}: subnet {named}", faulty + 1);
+                let problem = format!("g{}: subnet {description}", faulty + 1);
                 assert!(problems(&plan).starts_with(&problem), "{}", problems(&plan));
                 assert_eq!(
                     (plan.problems.len(), plan.tunnel, plan.network),
@@ -571,7 +571,7 @@ fn a_report_lists_each_path_and_the_cause_of_indirect_paths() {
             .cause
             .as_ref()
             .unwrap()
-            .contains("no answer from UDP 203.0.113.2:4500")
+            .contains("no response from UDP 203.0.113.2:4500")
     );
 }
 

@@ -52,8 +52,8 @@ impl Access {
         let name = || {
             let (_, parsed) = x509_parser::parse_x509_certificate(peer.certificates.first()?).ok()?;
             let names = parsed.subject_alternative_name().ok()??;
-            let dns = |it: &GeneralName| {
-                if let GeneralName::DNSName(name) = it {
+            let dns = |general_name: &GeneralName| {
+                if let GeneralName::DNSName(name) = general_name {
                     Some((*name).to_owned())
                 } else {
                     None
@@ -152,17 +152,17 @@ struct TtlCache<T>(Mutex<BTreeMap<[u8; 32], (Instant, T)>>);
 
 impl<T: Clone> TtlCache<T> {
     fn get(&self, key: &str) -> Option<T> {
-        let all = self.0.locked();
-        let (since, value) = all.get(&<[u8; 32]>::from(Sha256::digest(key)))?;
+        let entries = self.0.locked();
+        let (since, value) = entries.get(&<[u8; 32]>::from(Sha256::digest(key)))?;
         (since.elapsed() < REVIEW_TTL).then(|| value.clone())
     }
 
     fn put(&self, key: &str, value: T) {
-        let mut all = self.0.locked();
-        if all.len() >= MAX_CACHED_REVIEWS {
-            all.clear();
+        let mut entries = self.0.locked();
+        if entries.len() >= MAX_CACHED_REVIEWS {
+            entries.clear();
         }
-        all.insert(Sha256::digest(key).into(), (Instant::now(), value));
+        entries.insert(Sha256::digest(key).into(), (Instant::now(), value));
     }
 }
 

@@ -59,9 +59,7 @@ impl Server {
         let (target, port) = route::target(&request, caller, |name| self.nodes.get(None, name).is_some())?;
         // An anonymous caller must not learn which Pods exist.
         if user.is_none() && matches!(target, Target::Pod(..)) {
-            return Err(ApiError::bad_request(
-                "the streams of Pods are proxied only over HTTPS",
-            ));
+            return Err(ApiError::bad_request("Pod streams are proxied only over HTTPS"));
         }
         let node = self.find_node(target).await;
         if let Some(user) = &user {
@@ -157,8 +155,8 @@ impl Server {
         let mut response = sender.send_request(request).await?;
         relay::filter_response(&mut response);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let carry = relay::splice(upgrade, hyper::upgrade::on(&mut response));
-            tokio::spawn(self.stop.clone().run_until_cancelled_owned(carry));
+            let splice = relay::splice(upgrade, hyper::upgrade::on(&mut response));
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(splice));
         }
         Ok(response.map(Body::new))
     }
@@ -179,11 +177,11 @@ fn error_response(error: &ApiError) -> Response<Body> {
 
 fn without_node_parameter(uri: &Uri) -> Result<Uri, http::uri::InvalidUri> {
     let pairs = uri.query().unwrap_or_default().split('&');
-    let kept: Vec<&str> = pairs
+    let remaining: Vec<&str> = pairs
         .filter(|pair| !["", NODE_PARAMETER].contains(&pair.split('=').next().unwrap_or(pair)))
         .collect();
-    let separator = if kept.is_empty() { "" } else { "?" };
-    format!("{}{separator}{}", uri.path(), kept.join("&")).parse()
+    let separator = if remaining.is_empty() { "" } else { "?" };
+    format!("{}{separator}{}", uri.path(), remaining.join("&")).parse()
 }
 
 /// Builds the TLS connector for nodes. Like kube-apiserver by default, it does not verify their certificates, which

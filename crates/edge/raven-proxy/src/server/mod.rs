@@ -64,7 +64,7 @@ pub(crate) async fn run(agent: &Arc<Agent>) {
         }
         // These certificates grant access to kubelets, so a node that no longer serves does not keep them.
         for name in [USER_FILE, SERVING_FILE] {
-            let _never_saved = std::fs::remove_file(agent.config.server_cert_dir.join(name));
+            let _ignored_if_missing = std::fs::remove_file(agent.config.server_cert_dir.join(name));
         }
     }
 }
@@ -87,7 +87,7 @@ async fn run_server_role(agent: &Arc<Agent>) {
             tokio::select! {
                 biased;
                 _ = rotated.changed() => {}
-                ended = serve(agent, &identity, &serving) => if let Err(error) = ended {
+                result = serve(agent, &identity, &serving) => if let Err(error) = result {
                     tracing::error!(error = %Chain(&*error), "the layer 7 proxy cannot serve, retrying");
                     tokio::time::sleep(backoff.next_delay(agent.env.random_u64())).await;
                 },
@@ -135,7 +135,7 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &CurrentIdentity) -
         let insecure = bind("--proxy-internal-insecure-addr", config.insecure_address).await?;
         let metrics = bind("--proxy-metric-bind-addr", config.metrics_address).await?;
         tracing::info!(address = %config.secure_address, "the layer 7 proxy is serving");
-        let follow = async {
+        let watch_certificates = async {
             let mut changes = authentication.subscribe();
             while client_ca() == ca {
                 tokio::select! {
@@ -148,7 +148,7 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &CurrentIdentity) -
         };
         tokio::select! {
             biased;
-            ended = follow => ended,
+            result = watch_certificates => result,
             () = kube_http::listen::serve(external, tls.clone(), server.clone(), Limits::default(), server.stop.clone()) => Ok(()),
             () = listen::serve(secure, Some(tls), &server, Server::proxy) => Ok(()),
             () = listen::serve(insecure, None, &server, Server::proxy) => Ok(()),
@@ -158,7 +158,7 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &CurrentIdentity) -
     let path = config.server_cert_dir.join(SERVING_FILE);
     tokio::select! {
         biased;
-        ended = listen => ended,
+        result = listen => result,
         () = certificates::maintain(agent, &path, || serving_names(agent, &service), serving) => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! Which node and port a request is for, and which agents can dial them. No I/O.
+//! Determines a request's target node and port, and the agents that can dial them. No I/O.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -52,8 +52,8 @@ pub(super) enum Target {
     Pod(String, String),
 }
 
-/// The node that a request is for, and the port; `None` stands for the kubelet's. `is_node` tests whether a name is a
-/// node's.
+/// Returns a request's target node and port; a `None` port means the kubelet's port. `is_node` tests whether a name
+/// belongs to a node.
 pub(super) fn target<B>(
     request: &Request<B>,
     caller: &Caller,
@@ -251,11 +251,11 @@ mod tests {
                 server_name: server_name.map(str::to_owned),
                 ..Caller::default()
             };
-            let found = match target(&request.body(()).unwrap(), &caller, |name| name.starts_with('n')) {
+            let actual = match target(&request.body(()).unwrap(), &caller, |name| name.starts_with('n')) {
                 Ok((target, port)) => format!("{target:?} {port:?}"),
                 Err(error) => error.to_value()["code"].to_string(),
             };
-            assert_eq!(found, expected, "{uri} {headers}");
+            assert_eq!(actual, expected, "{uri} {headers}");
         }
     }
 
@@ -272,12 +272,12 @@ mod tests {
                 .map(|(name, ip)| Arc::new(node(name, ip)))
                 .to_vec()
         };
-        let found = [1, 2, 3].map(|last| {
+        let resolved = [1, 2, 3].map(|last| {
             node_by_address([10, 0, 0, last].into(), nodes())
                 .ok()
                 .map(|it| it.name.clone())
         });
-        assert_eq!(found, [Some("a".to_owned()), None, None]);
+        assert_eq!(resolved, [Some("a".to_owned()), None, None]);
     }
 
     #[test]
@@ -322,7 +322,7 @@ mod tests {
                 "port 10250 is not in spec.proxyConfig.proxyHTTPPort",
             ),
         ] {
-            let found = match router.route(
+            let actual = match router.route(
                 &node(name, address),
                 port,
                 &Caller {
@@ -333,7 +333,7 @@ mod tests {
                 Ok(Route { address, via }) => format!("{address} {via:?}"),
                 Err(error) => error.to_string(),
             };
-            assert!(found.contains(expected), "{name}: {found}");
+            assert!(actual.contains(expected), "{name}: {actual}");
         }
     }
 }

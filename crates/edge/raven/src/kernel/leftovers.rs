@@ -1,4 +1,5 @@
-//! Removes what OpenYurt's Raven agent leaves on a node. Its links hold the UDP ports that we need.
+//! Removes the links, rules, chains and ipsets that OpenYurt's Raven agent leaves on a node. Its links hold the UDP
+//! ports that we need.
 
 use std::io;
 
@@ -33,11 +34,11 @@ pub(crate) async fn remove() -> Result<(), Error> {
             removed = removed.and(remove_legacy_chain(table, chain).await);
         }
         if let Err(error) = removed {
-            tracing::warn!(table, chain, %error, "a chain of Raven cannot be removed");
+            tracing::warn!(table, chain, %error, "cannot remove an iptables chain of OpenYurt's Raven agent");
         }
     }
     for set in IPSETS {
-        let _absent_or_no_ipset = run("ipset", vec!["destroy".into(), set.into()], String::new()).await;
+        let _ignored_if_missing = run("ipset", vec!["destroy".into(), set.into()], String::new()).await;
     }
     Ok(())
 }

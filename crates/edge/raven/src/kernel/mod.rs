@@ -53,7 +53,7 @@ pub(crate) async fn host(node_ip: Ipv4Addr) -> Result<Host, Error> {
 
 pub(crate) use leftovers::remove as remove_leftovers;
 
-/// Removes every link, route, rule and nftables table of this agent and of Raven's from the node.
+/// Removes every link, route, rule and nftables table that this agent or OpenYurt's Raven agent created.
 ///
 /// # Errors
 /// The first step that failed; the others are still run.

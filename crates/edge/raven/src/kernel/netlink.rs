@@ -44,7 +44,7 @@ pub(super) struct Netlink(Handle);
 
 impl Netlink {
     /// Runs `work` on a new socket, so that a broken socket does not affect the next reconcile.
-    pub(super) async fn with_socket<T, F>(work: impl FnOnce(Self) -> F) -> Result<T, Error>
+    pub(super) async fn with_socket<T, F>(operation: impl FnOnce(Self) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -52,7 +52,7 @@ impl Netlink {
             rtnetlink::new_connection().map_err(Error::context("open a netlink socket"))?;
         let failure = tokio::select! {
             biased;
-            done = work(Self(handle)) => return done,
+            result = operation(Self(handle)) => return result,
             () = connection => io::ErrorKind::ConnectionAborted,
             () = tokio::time::sleep(SESSION_TIMEOUT) => io::ErrorKind::TimedOut,
         };
@@ -273,10 +273,10 @@ impl Netlink {
     }
 
     async fn list_rules(&self, tables: &[u32]) -> Result<Vec<RuleMessage>, Error> {
-        let is_ours = |rule: &RuleMessage| {
+        let is_in_tables = |rule: &RuleMessage| {
             attribute!(rule.attributes, RuleAttribute::Table(it) => it).is_some_and(|it| tables.contains(it))
         };
-        dump(self.0.rule().get(IpVersion::V4).execute(), is_ours)
+        dump(self.0.rule().get(IpVersion::V4).execute(), is_in_tables)
             .await
             .map_err(netlink_error("list rules"))
     }
@@ -300,7 +300,10 @@ impl Netlink {
     pub(super) async fn reconcile_rules(&self, desired: &BTreeSet<Rule>) -> Result<(), Error> {
         let mut missing: Vec<RuleMessage> = desired.iter().copied().map(rule_message).collect();
         for rule in self.list_rules(&[REMOTE_TABLE, MEMBER_TABLE]).await? {
-            match missing.iter().position(|wanted| is_same_rule(wanted, &rule)) {
+            match missing
+                .iter()
+                .position(|candidate| is_same_rule(candidate, &rule))
+            {
                 Some(position) => drop(missing.swap_remove(position)),
                 None => self.delete_rule(rule).await?,
             }
@@ -343,7 +346,7 @@ fn link_mtu(link: &LinkMessage) -> Option<u32> {
 fn matches_vxlan(link: &LinkMessage, vxlan: &Vxlan) -> bool {
     let info = attribute!(link.attributes, LinkAttribute::LinkInfo(info) => info);
     let settings = info.and_then(|info| attribute!(info, LinkInfo::Data(InfoData::Vxlan(it)) => it));
-    let wanted = [
+    let expected = [
         InfoVxlan::Id(VNI),
         InfoVxlan::Port(edge_api::raven::VXLAN_PORT),
         InfoVxlan::Local(vxlan.local),
@@ -351,7 +354,7 @@ fn matches_vxlan(link: &LinkMessage, vxlan: &Vxlan) -> bool {
     ];
     link.attributes
         .contains(&LinkAttribute::Address(vxlan.mac.to_vec()))
-        && settings.is_some_and(|settings| wanted.iter().all(|it| settings.contains(it)))
+        && settings.is_some_and(|settings| expected.iter().all(|it| settings.contains(it)))
 }
 
 /// Parses the IP and MAC addresses of a permanent neighbor entry.
@@ -433,15 +436,15 @@ fn rule_message(rule: Rule) -> RuleMessage {
 }
 
 /// Returns whether a listed rule equals the desired one. The kernel adds attributes of its own to every rule.
-fn is_same_rule(wanted: &RuleMessage, listed: &RuleMessage) -> bool {
-    let is_added = |it: &&RuleAttribute| {
+fn is_same_rule(desired: &RuleMessage, listed: &RuleMessage) -> bool {
+    let is_added_by_kernel = |attribute: &&RuleAttribute| {
         matches!(
-            it,
+            attribute,
             RuleAttribute::Protocol(_) | RuleAttribute::SuppressPrefixLen(u32::MAX) | RuleAttribute::Other(_)
         )
     };
-    let selectors = listed.attributes.iter().filter(|it| !is_added(it));
-    wanted.header.flags == listed.header.flags & RuleFlags::Invert
-        && selectors.count() == wanted.attributes.len()
-        && wanted.attributes.iter().all(|it| listed.attributes.contains(it))
+    let selectors = listed.attributes.iter().filter(|it| !is_added_by_kernel(it));
+    desired.header.flags == listed.header.flags & RuleFlags::Invert
+        && selectors.count() == desired.attributes.len()
+        && desired.attributes.iter().all(|it| listed.attributes.contains(it))
 }

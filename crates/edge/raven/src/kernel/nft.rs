@@ -106,8 +106,8 @@ pub(super) async fn nft(script: String) -> io::Result<String> {
     .await
 }
 
-/// Runs a program that reads all its input before it writes much. A failure holds its exit status and the start of its
-/// standard error.
+/// Runs a program that reads all its input before it writes much. The error includes the program's exit status and the
+/// start of its standard error.
 pub(super) async fn run(program: &'static str, arguments: Vec<String>, input: String) -> io::Result<String> {
     let output = tokio::task::spawn_blocking(move || {
         let mut command = Command::new(program);
@@ -117,7 +117,7 @@ pub(super) async fn run(program: &'static str, arguments: Vec<String>, input: St
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let mut child = command.spawn()?;
-        let _shows_in_its_status = child
+        let _write_result = child
             .stdin
             .take()
             .map(|mut stdin| stdin.write_all(input.as_bytes()));

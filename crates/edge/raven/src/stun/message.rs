@@ -43,10 +43,10 @@ pub(super) fn request(id: TransactionId, change: Change) -> Vec<u8> {
 
 /// The response to a Binding request without attributes.
 pub(crate) fn binding_response(request: &[u8], from: SocketAddrV4) -> Option<Vec<u8>> {
-    let seen = xor(from);
+    let xor_mapped = xor(from);
     (request.len() == HEADER_BYTES && request.starts_with(&REQUEST)).then(|| {
         let attribute = [&XOR_MAPPED_ADDRESS.to_be_bytes()[..], &[0, 8, 0, 1]].concat();
-        let (port, ip) = (seen.port().to_be_bytes(), seen.ip().octets());
+        let (port, ip) = (xor_mapped.port().to_be_bytes(), xor_mapped.ip().octets());
         [&SUCCESS[..], &[0, 12], &request[4..], &attribute, &port, &ip].concat()
     })
 }

@@ -103,7 +103,7 @@ impl Client {
             return std::future::pending().await;
         }
         let Some((server, detected)) = detect(self, &resolve(names).await, node_ip).await else {
-            let error = format!("no STUN server answers: {}", names.join(", "));
+            let error = format!("no STUN server responds: {}", names.join(", "));
             outcome.send_modify(|outcome| outcome.error = Some(error));
             return tokio::time::sleep(RETRY).await;
         };
@@ -150,7 +150,7 @@ async fn detect(
             break (server, response);
         }
     };
-    let found = |nat| {
+    let result = |nat| {
         Some((
             server,
             DetectedNat {
@@ -160,10 +160,10 @@ async fn detect(
         ))
     };
     if *first.mapped.ip() == node_ip {
-        return found(NatType::None);
+        return result(NatType::None);
     }
     // Test filtering before the mapping test, which opens the filter for the other address. A repeated detection may
-    // therefore mistake a restricted cone for a full one; both punch alike.
+    // therefore mistake a restricted cone for a full one; hole punching works the same for both.
     let mut cone = NatType::PortRestrictedCone;
     if first.other.is_some() {
         let response = client.binding(server, Change::AddressAndPort).await;
@@ -183,14 +183,14 @@ async fn detect(
         .map(|other| SocketAddrV4::new(*other.ip(), server.port()));
     for second in other.into_iter().chain(servers).filter(|it| *it != server) {
         if let Some((_, response)) = client.binding(second, Change::Nothing).await {
-            return found(if response.mapped == first.mapped {
+            return result(if response.mapped == first.mapped {
                 cone
             } else {
                 NatType::Symmetric
             });
         }
     }
-    found(cone)
+    result(cone)
 }
 
 #[cfg(test)]
@@ -261,8 +261,8 @@ mod tests {
                 contacted: Vec::new(),
             };
             let addresses: Vec<_> = servers.iter().map(|last| server(*last, 3478)).collect();
-            let found = detect(&mut model, &addresses, NODE).await.map(|(_, it)| it.nat);
-            assert_eq!(found, expected, "{nat:?} {one_server} {servers:?}");
+            let detected = detect(&mut model, &addresses, NODE).await.map(|(_, it)| it.nat);
+            assert_eq!(detected, expected, "{nat:?} {one_server} {servers:?}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Tracks whether traffic justifies keeping the direct path to a peer open.
 //!
-//! A path without traffic closes. The next packet goes through the relay, so both ends see it and punch at the same time.
+//! A path without traffic closes. The next packet goes through the relay, so both ends see it and start hole punching
+//! at the same time.
 
 use std::time::{Duration, Instant};
 
@@ -19,9 +20,10 @@ pub(super) struct Demand {
 enum State {
     /// The peer is dialed and kept alive.
     Open,
-    /// The peer is not dialed, only responded to. `worked` records whether it was alive when the path closed.
+    /// The peer is not dialed, but its handshakes are accepted. `worked` records whether it was alive when the path
+    /// closed.
     Closed { worked: bool },
-    /// A path that worked is dialed again, and counts as failed at this time.
+    /// A path that worked is being dialed again. It counts as failed after this deadline.
     Reopening(Instant),
 }
 

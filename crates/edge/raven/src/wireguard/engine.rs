@@ -172,7 +172,7 @@ impl Engine {
         if let Some(&Owner::Peer(owner)) = self.owners.get(header.destination) {
             let relay = self.relay.filter(|_| !self.peers[owner].is_alive());
             self.scratch.extend_from_slice(packet);
-            // The protocol pads, to hide exact lengths.
+            // WireGuard pads packets to hide their exact lengths.
             self.scratch.resize(packet.len().next_multiple_of(16), 0);
             let packet = Packet::from_bytes(self.scratch.split());
             self.peers[owner].demand.mark_used();
@@ -222,13 +222,13 @@ impl Engine {
                     None => self.deliver(position, packet, out),
                 }
             }
-            TunnResult::WriteToNetwork(answer) => {
+            TunnResult::WriteToNetwork(reply) => {
                 if is_initiation {
                     peer.record_initiation(from, now);
                 } else {
                     peer.mark_alive(from, now);
                 }
-                self.transmit(position, answer, &[from], out);
+                self.transmit(position, reply, &[from], out);
             }
             TunnResult::Done | TunnResult::Err(_) => {}
         }
@@ -258,8 +258,8 @@ impl Engine {
         to.iter().for_each(|address| out.datagram(*address, &datagram));
     }
 
-    /// Delivers or relays a decrypted packet. A peer may use only its own source addresses, and the relay those of any
-    /// peer. A packet is relayed at most once, which prevents loops while gateways disagree about the relay.
+    /// Delivers or relays a decrypted packet. A peer may use only its own source addresses, except that the relay may
+    /// use any peer's. A packet is relayed at most once, which prevents loops while gateways disagree about the relay.
     fn deliver(&mut self, sender: usize, packet: Packet, out: &mut impl Output) {
         let Some(header) = Header::parse(&packet) else {
             return;

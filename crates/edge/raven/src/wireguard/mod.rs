@@ -46,7 +46,7 @@ pub(crate) struct Device {
 struct Shared {
     configuration: Mutex<Option<Tunnel>>,
     peers: Mutex<BTreeMap<PublicKey, PeerState>>,
-    answers_stun: AtomicBool,
+    serves_stun: AtomicBool,
     stop: AtomicBool,
 }
 
@@ -87,8 +87,8 @@ impl Device {
     }
 
     /// Whether STUN Binding requests to the tunnel's port are answered.
-    pub(crate) fn set_answers_stun(&self, answers: bool) {
-        self.shared.answers_stun.store(answers, Ordering::Relaxed);
+    pub(crate) fn set_serves_stun(&self, is_enabled: bool) {
+        self.shared.serves_stun.store(is_enabled, Ordering::Relaxed);
     }
 
     pub(crate) fn peers(&self) -> BTreeMap<PublicKey, PeerState> {
@@ -105,7 +105,7 @@ impl Drop for Device {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         // Joining takes at most one tick, and frees the port for the next device.
-        let _panic_was_printed = self.thread.take().map(JoinHandle::join);
+        let _join_result = self.thread.take().map(JoinHandle::join);
     }
 }
 
@@ -144,8 +144,8 @@ impl Worker<'_> {
             ];
             let wait = Timespec::try_from(next_tick.saturating_duration_since(Instant::now())).ok();
             rustix::io::retry_on_intr(|| poll(&mut ready, wait.as_ref()))?;
-            let [tun_turn, udp_turn] = ready.map(|it| {
-                if it.revents().is_empty() {
+            let [tun_turn, udp_turn] = ready.map(|poll_fd| {
+                if poll_fd.revents().is_empty() {
                     0
                 } else {
                     READS_PER_TURN
@@ -188,8 +188,8 @@ impl Worker<'_> {
         if !stun::is_stun(datagram) {
             self.engine.receive(from, datagram, now, &mut self.out);
         } else if let Some(response) = stun::Response::parse(datagram) {
-            let _nobody_asked = self.stun_responses.try_send((from, response));
-        } else if self.shared.answers_stun.load(Ordering::Relaxed)
+            let _dropped_if_unread = self.stun_responses.try_send((from, response));
+        } else if self.shared.serves_stun.load(Ordering::Relaxed)
             && let Some(response) = stun::binding_response(datagram, from)
         {
             self.out.datagram(from, &response);

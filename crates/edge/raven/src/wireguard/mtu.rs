@@ -15,7 +15,7 @@ const REQUEST: [u8; 4] = *b"\0mt?";
 const ALERT: [u8; 4] = *b"\0mt!";
 const ECHO: [u8; 4] = *b"\0mt=";
 
-/// How often a larger MTU is tried, and an unused one is checked.
+/// How often a larger MTU is tried, and the current MTU is checked when no large packets are sent.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
 /// How often the MTU is checked while large packets are sent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ pub(super) struct Prober {
     ceiling: usize,
     /// The size in use.
     current: usize,
-    is_suspect: bool,
+    needs_check: bool,
     searched: Option<Instant>,
     checked: Option<Instant>,
     search: Option<Search>,
@@ -76,14 +76,14 @@ impl Prober {
 
     /// Records a packet sent to the peer. A large one may be lost, so it schedules a check.
     pub(super) fn record_packet(&mut self, bytes: usize) {
-        self.is_suspect |= bytes > self.current * BLOCK * 3 / 4;
+        self.needs_check |= bytes > self.current * BLOCK * 3 / 4;
     }
 
     /// Handles a decrypted message, and returns its echo if it is a probe.
     pub(super) fn receive(&mut self, message: &[u8], now: Instant) -> Option<Vec<u8>> {
         let kind = *message.first_chunk::<4>()?;
         if kind == REQUEST || kind == ALERT {
-            self.is_suspect |= kind == ALERT;
+            self.needs_check |= kind == ALERT;
             return Some(probe(ECHO, message.len()));
         }
         let search = self.search.as_mut().filter(|_| kind == ECHO)?;
@@ -134,7 +134,7 @@ impl Prober {
             };
             return Some([search.next_size(self.current), 1].map(|size| probe(kind, size * BLOCK)));
         }
-        (self.search, self.is_suspect) = (None, false);
+        (self.search, self.needs_check) = (None, false);
         None
     }
 
@@ -143,7 +143,7 @@ impl Prober {
         let high = if is_due(self.searched, SEARCH_INTERVAL) {
             self.searched = Some(now);
             self.ceiling
-        } else if self.is_suspect && is_due(self.checked, CHECK_INTERVAL) {
+        } else if self.needs_check && is_due(self.checked, CHECK_INTERVAL) {
             self.checked = Some(now);
             self.current
         } else {
@@ -166,7 +166,7 @@ mod tests {
     use super::super::TICK;
     use super::*;
 
-    /// Probes for 20 s over a path that returns the messages whose length `passes`.
+    /// Probes for 20 s over a path that delivers a message only if `passes` accepts its length.
     fn run(prober: &mut Prober, start: Instant, mut passes: impl FnMut(usize) -> bool) -> Option<u32> {
         for now in (0..100).map(|tick| start + TICK * tick) {
             for probe in prober
@@ -187,10 +187,10 @@ mod tests {
         for limit in (500..1424).step_by(7) {
             let (mut prober, now) = (Prober::default(), Instant::now());
             for hour in 0..2 {
-                let found = run(&mut prober, now + SEARCH_INTERVAL * hour, |size| {
+                let path_mtu = run(&mut prober, now + SEARCH_INTERVAL * hour, |size| {
                     size <= limit as usize
                 });
-                assert_eq!(found, Some((limit / 16 * 16).max(576)));
+                assert_eq!(path_mtu, Some((limit / 16 * 16).max(576)));
             }
             assert_eq!(run(&mut prober, now + SEARCH_INTERVAL * 2, |_| true), None);
         }
@@ -199,11 +199,11 @@ mod tests {
     #[test]
     fn outages_packet_loss_and_unresponsive_peers_do_not_lower_the_mtu() {
         for lost in (0..=10).chain([usize::MAX]) {
-            for spared in [0, BLOCK].into_iter().filter(|it| *it == 0 || lost <= 10) {
+            for always_delivered_size in [0, BLOCK].into_iter().filter(|it| *it == 0 || lost <= 10) {
                 let mut count = 0;
                 let passes = |size| {
                     count += 1;
-                    count > lost || size == spared
+                    count > lost || size == always_delivered_size
                 };
                 assert_eq!(
                     run(&mut Prober::default(), Instant::now(), passes),

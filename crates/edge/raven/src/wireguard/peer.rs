@@ -120,7 +120,8 @@ impl Peer {
     pub(super) fn tick(&mut self, keepalive: Keepalive, now: Instant) -> Option<(WgKind, Vec<SocketAddrV4>)> {
         let mut timers = TimerParams::default();
         if !self.is_alive() {
-            // Only the retries below dial a silent peer, because they can be deferred.
+            // Disable gotatun's own handshake retries for a dead peer. The retries below replace them, and can be
+            // deferred.
             timers.rekey_timeout = Duration::MAX..=Duration::MAX;
         }
         if *self.tunn.timer_params() != timers {
@@ -133,14 +134,14 @@ impl Peer {
             .last_seen
             .filter(|last_seen| now - *last_seen < keepalive.timeout && age.is_some());
         // Other implementations do not send keepalives, but answer a handshake.
-        let is_quiet = self
+        let is_unresponsive = self
             .last_seen
             .is_none_or(|last_seen| now - last_seen >= keepalive.timeout * 2 / 3);
-        let targets = self.targets(is_quiet);
+        let targets = self.targets(is_unresponsive);
         if targets.is_empty() || self.demand.is_closed() {
             return None;
         }
-        if !is_quiet && age.is_some_and(|age| age < self.rekey_after) {
+        if !is_unresponsive && age.is_some_and(|age| age < self.rekey_after) {
             self.attempts = 0;
         } else if now >= self.next_handshake {
             if !matches!(message, Some(WgKind::HandshakeInit(_))) {
@@ -158,8 +159,8 @@ impl Peer {
         Some((message?, targets))
     }
 
-    fn targets(&self, is_quiet: bool) -> Vec<SocketAddrV4> {
-        if !is_quiet {
+    fn targets(&self, is_unresponsive: bool) -> Vec<SocketAddrV4> {
+        if !is_unresponsive {
             return Vec::from_iter(self.address);
         }
         let mut targets = Vec::from_iter(self.config.lan);

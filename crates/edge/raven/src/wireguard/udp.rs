@@ -25,7 +25,7 @@ pub(super) fn bind(address: SocketAddrV4) -> io::Result<UdpSocket> {
     socket.set_nonblocking(true)?;
     // Without "don't fragment", a path with a smaller MTU than expected is slow instead of a black hole.
     sockopt::set_ip_mtu_discover(&socket, sockopt::Ipv4PathMtuDiscovery::DONT)?;
-    let _only_slower = (
+    let _optional_tuning = (
         sockopt::set_socket_recv_buffer_size_force(&socket, SOCKET_BUFFER_BYTES),
         sockopt::set_socket_send_buffer_size_force(&socket, SOCKET_BUFFER_BYTES),
         setsockopt(&socket, UdpGroSegment, &true),
@@ -68,7 +68,7 @@ impl<'a> Reader<'a> {
 pub(super) struct Writer<'a> {
     socket: &'a UdpSocket,
     buffer: Vec<u8>,
-    /// The destination and the segment size of what is in the buffer.
+    /// The destination and the segment size of the buffered datagrams.
     batch: Option<(SocketAddrV4, usize)>,
     gso: bool,
 }
