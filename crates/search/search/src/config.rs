@@ -132,8 +132,11 @@ impl Forwarding {
         for word in words {
             // Accept Clusterpedia's former misspelling.
             let name = word.trim().replace("portfowrd", "portforward");
-            let is_named = |known: &&str| {
-                *known == name || known.split_once('/').is_some_and(|(_, known)| known == name)
+            let is_named = |supported: &&str| {
+                *supported == name
+                    || supported
+                        .split_once('/')
+                        .is_some_and(|(_, supported)| supported == name)
             };
             let before = self.subresources.len();
             self.subresources
@@ -190,7 +193,7 @@ const IGNORED_GATES: [&str; 4] = [
     "StreamHandlePaginatedListForResourceSync",
 ];
 
-/// A flag that cannot be used.
+/// An invalid flag value or combination of flags.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FlagError {
     /// The value is not `NAME=true` or `NAME=false`.
@@ -199,8 +202,8 @@ pub enum FlagError {
     /// There is no such gate.
     #[error("--feature-gates: unknown gate {0:?}; the gates are {known}", known = Gates::default().by_name().map(|(name, _)| name).join(", "))]
     Unknown(String),
-    /// A flag of forwarding is set without its gate.
-    #[error("the flags of forwarding need --feature-gates=AllowProxyRequestToClusters=true")]
+    /// A forwarding flag is set without its feature gate.
+    #[error("the forwarding flags need --feature-gates=AllowProxyRequestToClusters=true")]
     Needed,
     /// There is no such subresource.
     #[error("--allowed-proxy-subresources: {0:?} is not one of {known}", known = SUBRESOURCES.join(", "))]
@@ -214,7 +217,7 @@ pub enum FlagError {
 }
 
 impl Gates {
-    /// The defaults, changed by `NAME=true|false` separated by commas.
+    /// Parses comma-separated `NAME=true|false` pairs, and applies them to the defaults.
     ///
     /// # Errors
     /// See [`FlagError`].
@@ -225,7 +228,11 @@ impl Gates {
             let (name, value) = pair.split_once('=').ok_or_else(syntax)?;
             let value = value.trim().to_ascii_lowercase().parse().map_err(|_| syntax())?;
             let name = name.trim();
-            match gates.by_name().into_iter().find(|(known, _)| *known == name) {
+            match gates
+                .by_name()
+                .into_iter()
+                .find(|(gate_name, _)| *gate_name == name)
+            {
                 Some((_, gate)) => *gate = value,
                 None if IGNORED_GATES.contains(&name) => {}
                 None => return Err(FlagError::Unknown(name.to_owned())),

@@ -92,7 +92,8 @@ fn matches_any_subject(user: &UserInfo, team: &Value, subjects: &str) -> bool {
     })
 }
 
-/// A ManagedCluster's label as the fleet reads it: a member can write its identity labels, but not these fields.
+/// Returns a ManagedCluster's label. A member can edit its own identity labels, so their values are taken from
+/// `spec.clusterId` and the name instead.
 fn cluster_label<'a>(cluster: &'a Value, key: &str) -> Option<&'a str> {
     match key {
         "clusters.clusternet.io/cluster-id" => cluster["spec"]["clusterId"].as_str(),
@@ -102,7 +103,7 @@ fn cluster_label<'a>(cluster: &'a Value, key: &str) -> Option<&'a str> {
 }
 
 /// Returns the user's grant from a Team; `None` if the Team has no valid selector.
-fn team_grant(user: &UserInfo, team: &Value, managed: &[Value], all: &Directory) -> Option<Grant> {
+fn team_grant(user: &UserInfo, team: &Value, managed: &[Value], directory: &Directory) -> Option<Grant> {
     let selector = team["spec"].get("clusterSelector").filter(|it| it.is_object())?;
     let selector = LabelSelector::from_value(selector).ok()?;
     let selected: BTreeSet<_> = managed
@@ -110,11 +111,14 @@ fn team_grant(user: &UserInfo, team: &Value, managed: &[Value], all: &Directory)
         .filter(|it| selector.matches(|key| cluster_label(it, key)))
         .map(|it| [meta::namespace(it), meta::name(it)])
         .collect();
-    let clusters = all.0.iter().filter(|it| selected.contains(&it.member_key()));
+    let clusters = directory
+        .0
+        .iter()
+        .filter(|it| selected.contains(&it.member_key()));
     let mut resources = Vec::new();
-    // Kubernetes' `view` role has no Secrets either.
+    // Viewers cannot read Secrets, as with Kubernetes' `view` role.
     if !matches_any_subject(user, team, "members") {
-        let readable = all
+        let readable = directory
             .resources()
             .into_keys()
             .filter(|it| qualified_name(&it.resource, &it.group) != "secrets");
@@ -136,15 +140,15 @@ fn team_grant(user: &UserInfo, team: &Value, managed: &[Value], all: &Directory)
 
 /// Rejects a query outside the caller's Teams, since an empty result would be misleading.
 pub(super) fn check_teams(grants: &[Grant], directory: &Directory, query: &Query) -> Result<(), ApiError> {
-    let own: BTreeSet<&str> = grants
+    let team_namespaces: BTreeSet<&str> = grants
         .iter()
         .flat_map(|it| it.namespaces.iter().flatten())
         .map(String::as_str)
         .collect();
     let mut requested = directory.resources();
     requested.retain(|gvr, _| query.includes_resource(gvr));
-    let is_readable = requested.iter().any(|(gvr, it)| {
-        it.namespaced
+    let is_readable = requested.iter().any(|(gvr, synced)| {
+        synced.namespaced
             && grants
                 .iter()
                 .any(|grant| ResourceFilter::any(&grant.resources, gvr))
@@ -154,13 +158,13 @@ pub(super) fn check_teams(grants: &[Grant], directory: &Directory, query: &Query
             .named_namespaces()
             .iter()
             .flatten()
-            .all(|it| own.contains(it))
+            .all(|it| team_namespaces.contains(it))
     {
         return Ok(());
     }
     let text = format!(
         "your Teams can search only objects in the namespaces {:?}, and their viewers no Secrets",
-        Vec::from_iter(own)
+        Vec::from_iter(team_namespaces)
     );
     Err(ApiError::new(Reason::Forbidden, text))
 }
@@ -199,18 +203,18 @@ impl Access {
     /// Restricts a user to its Teams, unless another RBAC rule also allows the request.
     pub(super) async fn caller(&self, user: UserInfo, request: &RequestInfo) -> Result<Caller, ApiError> {
         let requested = Attributes::from_request(request);
-        let [unnamed, marked] = ["", TEAM_MARKER].map(|other| {
+        let [without_name, with_team_marker] = ["", TEAM_MARKER].map(|resource_name| {
             let mut attributes = requested.clone();
             if let Target::Resource { name, .. } = &mut attributes.target {
-                *name = other.into();
+                *name = resource_name.into();
             }
             attributes
         });
         // The request is reviewed again, because a Team's binding may have been removed since it authorized the
         // request.
         let has_other_rule = async {
-            Ok(self.review(&user, &unnamed).await?
-                || !self.review(&user, &marked).await? && self.review(&user, &requested).await?)
+            Ok(self.review(&user, &without_name).await?
+                || !self.review(&user, &with_team_marker).await? && self.review(&user, &requested).await?)
         };
         let is_confined = !self
             .cached_decision(&user, format!("unconfined {requested:?}"), has_other_rule)
@@ -282,10 +286,10 @@ impl Access {
             .await
     }
 
-    /// The objects of a query that a user may list; `None` for all in the directory.
+    /// Returns the grants that limit a query to the objects the user may list; `None` if the user may list everything.
     ///
     /// # Errors
-    /// 403 if there are none.
+    /// 403 if the user may list none of the requested objects.
     pub(super) async fn grants(
         &self,
         user: &UserInfo,

@@ -28,8 +28,8 @@ impl Server {
         })
     }
 
-    /// The labels of each PediaCluster, merged over those of its ManagedCluster; nothing unless the request selects by
-    /// them.
+    /// Returns the labels of each PediaCluster, merged over the labels of its ManagedCluster. The result is empty
+    /// unless the request selects clusters by label.
     pub(super) async fn cluster_labels(
         &self,
         parameters: &[(String, String)],
@@ -56,7 +56,7 @@ impl Server {
     }
 }
 
-/// Returns the kinds' schemas; `None` for a kind whose CRD could not be read, whose schema is empty.
+/// Returns the kinds' schemas. A kind whose CRD could not be read has an empty schema, and yields `None`.
 fn schemas(kinds: &[Kind]) -> Vec<Option<&Schema>> {
     let has_fields = |schema: &&Schema| {
         schema
@@ -75,7 +75,7 @@ fn schemas(kinds: &[Kind]) -> Vec<Option<&Schema>> {
 }
 
 impl Call {
-    /// Refuses a field or a value that neither the schemas of the query's kinds nor their stored objects have.
+    /// Rejects a field or value that appears neither in the schemas of the queried kinds nor in their stored objects.
     pub(super) async fn check_fields(&self) -> Result<(), ApiError> {
         if self.query.fields.is_empty() {
             return Ok(());
@@ -138,9 +138,10 @@ impl Call {
         )))
     }
 
-    /// The searched custom kinds as the clusters define them, which may differ. Each is read from one cluster at least.
+    /// Reads the queried custom kinds from the clusters' CRDs, which may differ between clusters. Each kind is read
+    /// from at least one cluster.
     async fn custom_kinds(&self) -> Vec<Kind> {
-        let (mut known, mut reads) = (BTreeSet::new(), Vec::new());
+        let (mut scheduled_gvrs, mut reads) = (BTreeSet::new(), Vec::new());
         let mut clusters: Vec<_> = self.directory.0.iter().collect();
         clusters.sort_by_key(|it| (!self.query.includes_cluster(&it.name), it.unhealthy.is_some()));
         for cluster in clusters {
@@ -151,7 +152,7 @@ impl Call {
             for synced in searched
                 .filter(|it| builtin::find(&it.gvr.group, &it.gvr.version, &it.gvr.resource).is_none())
             {
-                if known.insert(&synced.gvr)
+                if scheduled_gvrs.insert(&synced.gvr)
                     || reads.len() < CRD_READS && self.query.includes_cluster(&cluster.name)
                 {
                     let single_cluster = Directory(vec![cluster.clone()]);
@@ -171,7 +172,8 @@ impl Call {
     ) -> Result<Vec<Value>, ApiError> {
         let mut filters = vec![filter];
         if self.query.grants.is_none() {
-            // A request for one cluster's path may be all that the caller is authorized for.
+            // The caller may be authorized only for one cluster's URL path, so sample only the clusters in the
+            // directory.
             let names = self
                 .directory
                 .0

@@ -19,7 +19,7 @@ use super::{API_VERSION, Call, GROUP};
 pub(super) const SEARCHED_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
 const NAMES: [&str; 3] = ["any", "workloads", "kuberesources"];
 
-/// The resources of a collection; `any` has none of its own.
+/// Returns the resources of a collection; empty for `any`, whose resources come from the request.
 fn collection_resources(name: &str) -> Vec<ResourceFilter> {
     let filter = |group: &str, resource: Option<&str>| ResourceFilter {
         group: Some(group.to_owned()),
@@ -31,7 +31,10 @@ fn collection_resources(name: &str) -> Vec<ResourceFilter> {
             .map(|resource| filter("apps", Some(resource)))
             .into(),
         "kuberesources" => {
-            let groups: BTreeSet<&str> = builtin::all().iter().map(|known| known.group.as_str()).collect();
+            let groups: BTreeSet<&str> = builtin::all()
+                .iter()
+                .map(|descriptor| descriptor.group.as_str())
+                .collect();
             groups.into_iter().map(|group| filter(group, None)).collect()
         }
         _ => Vec::new(),
@@ -50,7 +53,7 @@ pub(super) fn resources(
     }
 }
 
-/// The resource of a comparison. Its objects are converted to one version.
+/// Returns the single resource of a `compare` query. Its objects are all converted to that version.
 pub(super) fn compared_resource(query: &Query) -> Option<Gvr> {
     let [only] = &query.resources[..] else { return None };
     let gvr = Gvr {
@@ -83,14 +86,17 @@ pub(super) fn index(accepted: Accepted) -> Value {
         return json!({"kind": "CollectionResourceList", "apiVersion": API_VERSION, "metadata": {}, "items": items});
     }
     let rows = NAMES.iter().zip(&items).map(|(name, item)| {
-        let named = |it: ResourceFilter| {
+        let format_resource = |filter: ResourceFilter| {
             format!(
                 "{}.{}",
-                it.group.unwrap_or_default(),
-                it.resource.as_deref().unwrap_or("*")
+                filter.group.unwrap_or_default(),
+                filter.resource.as_deref().unwrap_or("*")
             )
         };
-        let resources: Vec<String> = collection_resources(name).into_iter().map(named).collect();
+        let resources: Vec<String> = collection_resources(name)
+            .into_iter()
+            .map(format_resource)
+            .collect();
         let resources = if resources.is_empty() {
             "*".to_owned()
         } else {

@@ -68,7 +68,7 @@ pub(super) fn schema_change(gvr: &Gvr) -> Option<&'static SchemaChange> {
         .find(|it| it.group == gvr.group && it.resource == gvr.resource)
 }
 
-/// The versions of a built-in resource that are served if any cluster serves them, although it stores only one.
+/// Returns the versions of a built-in resource that search can serve by converting the one stored version.
 pub(crate) fn converted_versions(gvr: &Gvr) -> &'static [&'static str] {
     match (&*gvr.group, &*gvr.resource) {
         ("autoscaling", "horizontalpodautoscalers") => &["v1", "v2beta2", "v2"],
@@ -102,14 +102,14 @@ pub(super) fn in_version(json: &Bytes, stored: &Gvr, version: Option<&str>) -> B
         json!(format!("{}/{version}", stored.group)),
     );
     match schema_change(stored) {
-        Some(kind) if kind.old_version == version => (kind.convert)(&mut object, To::Old),
-        Some(kind) if kind.old_version == stored.version => (kind.convert)(&mut object, To::New),
+        Some(change) if change.old_version == version => (change.convert)(&mut object, To::Old),
+        Some(change) if change.old_version == stored.version => (change.convert)(&mut object, To::New),
         Some(_) | None => {}
     }
     object.to_string().into()
 }
 
-/// Removes a field; null if there is none.
+/// Removes and returns a field; null if it is absent.
 fn take(value: &mut Value, path: &[&str]) -> Value {
     let taken = path.split_last().and_then(|(last, parents)| {
         let parent = parents.iter().try_fold(value, |value, key| value.get_mut(key))?;
@@ -135,7 +135,7 @@ fn rename(value: &mut Value, to: To, old: &[&str], new: &[&str]) {
     put(value, target, moved);
 }
 
-/// Converts a field that the old version always has, and the new one omits at zero.
+/// Converts a field that is always present in the old version, and omitted in the new version when it is zero.
 fn convert_omitted_zero(value: &mut Value, path: &[&str], zero: Value, to: To) {
     let current = take(value, path);
     match to {
@@ -327,7 +327,7 @@ fn convert_metric(metric: &mut Value, side: &str, to: To) {
     }
 }
 
-/// The annotation of an autoscaler's behavior has Go's field names, which start with a capital, and nulls.
+/// The `behavior` annotation of an autoscaler uses capitalized Go field names, and contains nulls.
 fn convert_key_case(value: &Value, to: To) -> Value {
     if let Some(items) = value.as_array() {
         return items.iter().map(|item| convert_key_case(item, to)).collect();

@@ -30,13 +30,13 @@ pub(super) async fn get(
     coverage: &Coverage,
 ) -> Result<Response<Body>, ApiError> {
     let query = &call.query;
-    let refused = [
+    let incompatible = [
         ("watch", parameters.is_on("watch")),
         ("continue", query.position != Position::default()),
         ("orderby", !query.order.is_empty()),
         ("compare", query.compare),
     ];
-    if let Some((name, _)) = refused.iter().find(|(_, is_set)| *is_set) {
+    if let Some((name, _)) = incompatible.iter().find(|(_, is_set)| *is_set) {
         return Err(ApiError::bad_request(format!(
             "{name} cannot be combined with countBy"
         )));

@@ -50,13 +50,13 @@ pub(super) fn advice(group: &str, resource: &str) -> String {
 pub(super) fn advice_for_kind(word: &str) -> String {
     let word = word.to_ascii_lowercase();
     let (name, group) = word.split_once('.').unwrap_or((&word, "GROUP"));
-    let known = builtin::all().iter().find(|descriptor| {
+    let built_in = builtin::all().iter().find(|descriptor| {
         (group == "GROUP" || descriptor.group == group)
             && (descriptor.plural == name
                 || descriptor.singular == name
                 || descriptor.short_names.iter().any(|short| short == name))
     });
-    known.map_or_else(|| advice(group, name), |it| advice(&it.group, &it.plural))
+    built_in.map_or_else(|| advice(group, name), |it| advice(&it.group, &it.plural))
 }
 
 fn gvr(group: &str, version: &str, resource: &str) -> Gvr {
@@ -88,7 +88,7 @@ fn owner_resources(query: &Query) -> Vec<Gvr> {
         OwnerStart::Uid(_) => None,
         OwnerStart::Name { resource, .. } => Some(resource),
     };
-    let mut all = Vec::from_iter(start.and_then(exact_resource));
+    let mut resources = Vec::from_iter(start.and_then(exact_resource));
     for chain in OWNER_CHAINS
         .iter()
         .flat_map(|chain| chain.windows(usize::from(owner.seniority) + 2))
@@ -102,10 +102,10 @@ fn owner_resources(query: &Query) -> Vec<Gvr> {
         {
             // Children are found by their owner's UID alone.
             let skipped = usize::from(start.is_none() && owner.direction == Direction::Down);
-            all.extend(chain.into_iter().skip(skipped));
+            resources.extend(chain.into_iter().skip(skipped));
         }
     }
-    all
+    resources
 }
 
 /// The data that a query requires from each cluster.
@@ -126,15 +126,15 @@ fn key(gvr: &Gvr) -> (String, String) {
 
 /// Computes the coverage of each cluster that a query includes and is granted.
 pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> Coverage {
-    let known = builtin::all()
+    let built_in = builtin::all()
         .iter()
         .map(|it| gvr(&it.group, &it.version, &it.plural));
     let included: Vec<Gvr> = (directory.resources().into_keys().cloned())
-        .chain(known)
+        .chain(built_in)
         .chain(query.resources.iter().filter_map(exact_resource))
         .filter(|gvr| query.includes_resource(gvr))
         .collect();
-    let ungranted = Query {
+    let without_grants = Query {
         grants: None,
         ..query.clone()
     };
@@ -144,12 +144,12 @@ pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> 
         .flat_map(|filter| filter.test.leaves())
         .collect();
     // Pods are required, and so is any resource requested by name: with `kind:`, or as the only match in its group.
-    let is_required = |it: &&Gvr| {
+    let is_required = |candidate: &&Gvr| {
         tests
             .iter()
-            .any(|test| matches!(test, Test::Resource(kinds) if ResourceFilter::any(kinds, it)))
-            || !ungranted.includes_resource(&gvr(&it.group, &it.version, ""))
-            || it.group.is_empty() && it.resource == "pods"
+            .any(|test| matches!(test, Test::Resource(kinds) if ResourceFilter::any(kinds, candidate)))
+            || !without_grants.includes_resource(&gvr(&candidate.group, &candidate.version, ""))
+            || candidate.group.is_empty() && candidate.resource == "pods"
     };
     let requirements = Requirements {
         directory,
@@ -175,31 +175,31 @@ pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> 
     let incomplete: BTreeSet<String> = gaps.iter().map(|(name, _)| (*name).to_owned()).collect();
     let names = in_scope.iter().map(|it| it.name.clone());
     let complete: Vec<String> = names.filter(|name| !incomplete.contains(name)).collect();
-    let more: Vec<&str> = gaps
+    let overflow: Vec<&str> = gaps
         .drain(gaps.len().min(MAX_WARNINGS)..)
         .map(|(name, _)| name)
         .collect();
-    let more = (!more.is_empty()).then(|| {
+    let overflow = (!overflow.is_empty()).then(|| {
         format!(
             "{} more clusters may be incomplete (see kubectl get pediaclusters): {}",
-            more.len(),
-            more.join(", ")
+            overflow.len(),
+            overflow.join(", ")
         )
     });
-    let cut = |text: String| match text.floor_char_boundary(WARNING_BYTES) {
+    let truncate = |text: String| match text.floor_char_boundary(WARNING_BYTES) {
         end if end < text.len() => format!("{}...", &text[..end]),
         _ => text,
     };
     let warnings = gaps
         .into_iter()
         .map(|(name, gap)| format!("{name} {gap}"))
-        .chain(more);
+        .chain(overflow);
     Coverage {
         in_scope: in_scope.len(),
         searched: complete.len(),
         complete,
         incomplete: incomplete.into_iter().collect(),
-        warnings: warnings.map(cut).collect(),
+        warnings: warnings.map(truncate).collect(),
     }
 }
 
@@ -310,9 +310,9 @@ impl Requirements<'_> {
                 if names.is_empty() { "" } else { ":" }
             ));
         }
-        let tests_value = |it: &Clause| {
-            it.condition != Condition::Exists
-                && matches!(it.path.steps(), [Step::Key(key), ..] if key == "data")
+        let tests_value = |clause: &Clause| {
+            clause.condition != Condition::Exists
+                && matches!(clause.path.steps(), [Step::Key(key), ..] if key == "data")
         };
         if resource == "secrets" && !cluster.has_secret_values && self.query.fields.iter().any(tests_value) {
             return Some(
@@ -341,9 +341,13 @@ impl Requirements<'_> {
                 "does not store the field {path} of {resource}: see pruneFields of its PediaCluster"
             ));
         }
-        let kind = changed_schema?;
-        let is_old = synced.gvr.version == kind.old_version;
-        let missing_fields = if is_old { kind.new_fields } else { kind.old_fields };
+        let change = changed_schema?;
+        let is_old = synced.gvr.version == change.old_version;
+        let missing_fields = if is_old {
+            change.new_fields
+        } else {
+            change.old_fields
+        };
         let named = self.query.named_fields();
         let paths = named
             .iter()

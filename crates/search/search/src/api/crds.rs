@@ -37,12 +37,12 @@ impl Server {
     /// Falls back to [`Synced::default_kind`].
     pub(super) async fn kind_from_crd(&self, directory: &Directory, synced: &Synced) -> Kind {
         let gvr = &synced.gvr;
-        let serves = |it: &Synced| {
-            (&it.gvr.group, &it.gvr.resource) == (&gvr.group, &gvr.resource)
-                && (it.gvr.version == gvr.version || it.extent.served_versions.contains(&gvr.version))
+        let serves = |stored: &Synced| {
+            (&stored.gvr.group, &stored.gvr.resource) == (&gvr.group, &gvr.resource)
+                && (stored.gvr.version == gvr.version || stored.extent.served_versions.contains(&gvr.version))
         };
-        let holders = directory.0.iter().filter(|it| it.resources.iter().any(serves));
-        let cluster = holders.min_by_key(|it| (it.unhealthy.is_some(), &it.name));
+        let candidates = directory.0.iter().filter(|it| it.resources.iter().any(serves));
+        let cluster = candidates.min_by_key(|it| (it.unhealthy.is_some(), &it.name));
         let Some(cluster) = cluster.filter(|_| !is_built_in_group(&gvr.group)) else {
             return synced.default_kind();
         };
@@ -58,7 +58,7 @@ impl Server {
             };
             match tokio::time::timeout(TIMEOUT, read)
                 .await
-                .unwrap_or_else(|late| Err(describe(late)))
+                .unwrap_or_else(|elapsed| Err(describe(elapsed)))
             {
                 Ok(read) => kind = Some(read),
                 Err(error) => tracing::debug!(

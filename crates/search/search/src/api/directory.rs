@@ -20,12 +20,12 @@ use crate::sync::select::{canonical_resource, qualified_name};
 #[derive(Debug, PartialEq)]
 pub(super) struct Cluster {
     pub(super) name: String,
-    /// For a member of the fleet, its id; empty until that is known.
+    /// The cluster ID of a fleet member; empty until the ID is known.
     pub(super) member_id: Option<String>,
     /// The PediaCluster's `spec.managedCluster`.
     pub(super) member: Value,
     pub(super) labels: Value,
-    /// The reason of `ClusterHealthy`, unless that is true.
+    /// The reason of the `ClusterHealthy` condition, if its status is not `True`.
     pub(super) unhealthy: Option<String>,
     /// The PediaCluster's `spec.syncSecretValues`.
     pub(super) has_secret_values: bool,
@@ -161,8 +161,8 @@ impl Directory {
             .flat_map(|cluster| cluster.resources.iter().chain(&cluster.aliases))
     }
 
-    /// Each resource that any cluster synchronizes. It is namespaced if it is in any cluster, so that clients send
-    /// `-n`.
+    /// Returns every resource that any cluster synchronizes. A resource counts as namespaced if it is namespaced in
+    /// any cluster, so that clients honor `-n`.
     pub(super) fn resources(&self) -> BTreeMap<&Gvr, &Synced> {
         let (namespaced, others): (Vec<_>, Vec<_>) = self.served().partition(|it| it.namespaced);
         others
@@ -188,23 +188,23 @@ impl Directory {
         let is_named = |synced: &&Synced| {
             let Gvr { group, resource, .. } = &synced.gvr;
             // Match any version: an old cluster's version may no longer be built in.
-            let mut known =
+            let mut built_in =
                 (builtin::resources().iter()).filter(|it| it.group == group && it.plural == resource);
             name == resource
                 || name.eq_ignore_ascii_case(&synced.kind)
                 || synced.extent.short_names.iter().any(|short| short == name)
-                || known.any(|it| it.short_names.contains(&name))
+                || built_in.any(|it| it.short_names.contains(&name))
         };
-        let found = self
+        let matching = self
             .resources()
             .into_values()
             .filter(is_named)
             .filter(|it| group.is_none_or(|group| it.gvr.group == group));
-        found.map(|synced| ResourceFilter::from(&synced.gvr)).collect()
+        matching.map(|synced| ResourceFilter::from(&synced.gvr)).collect()
     }
 
-    /// The stored version from which a cluster's objects are served as `gvr`. A conversion webhook in any cluster shows
-    /// that the versions of a custom resource differ.
+    /// Returns the stored version from which a cluster's objects are served as `gvr`. If any cluster has a conversion
+    /// webhook for a custom resource, its versions are assumed to have different schemas.
     pub(super) fn source<'a>(&self, cluster: &'a Cluster, gvr: &Gvr) -> Option<&'a Synced> {
         let converts = |stored: &&Synced| {
             let mut all_versions = self.0.iter().flat_map(|it| it.versions(gvr));
@@ -213,7 +213,7 @@ impl Directory {
                 || all_versions.all(|it| !it.extent.served_versions.is_empty())
         };
         let exact = cluster.versions(gvr).find(|it| it.gvr == *gvr);
-        // A version that the cluster no longer serves stays for a while.
+        // A version that the cluster no longer serves stays stored for a while, so prefer a version that is not stale.
         exact.or_else(|| {
             cluster
                 .versions(gvr)
@@ -298,7 +298,7 @@ impl Directory {
         if !has_duplicates {
             return;
         }
-        // Only grants can pair clusters with versions.
+        // Grants are the only part of a query that can select a different version for each cluster.
         let everything = || {
             vec![Grant {
                 clusters: clusters.iter().map(|it| it.name.clone()).collect(),

@@ -26,11 +26,11 @@ pub(super) async fn handle(
     headers: &HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
     if let Some(rest) = path.strip_prefix("/openapi/v3") {
-        let found = openapi_document(api, directory, rest.trim_matches('/')).await;
+        let schema_document = openapi_document(api, directory, rest.trim_matches('/')).await;
         return Ok(document::with_etag(
             headers,
             "application/json",
-            &found.ok_or_else(no_such_path)?,
+            &schema_document.ok_or_else(no_such_path)?,
         ));
     }
     let descriptors = directory.resources().into_values().map(|synced| {
@@ -49,7 +49,7 @@ pub(super) async fn handle(
     });
     let discovery = Discovery::new(descriptors.collect(), Vec::new());
     let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
-    let found = match segments[..] {
+    let body = match segments[..] {
         [root @ ("api" | "apis")] if wants_aggregated(headers) => {
             return Ok(document::with_etag(
                 headers,
@@ -67,7 +67,7 @@ pub(super) async fn handle(
         ["version"] => Some(document::version()),
         _ => None,
     };
-    Ok(respond::json(StatusCode::OK, &found.ok_or_else(no_such_path)?))
+    Ok(respond::json(StatusCode::OK, &body.ok_or_else(no_such_path)?))
 }
 
 /// The OpenAPI v3 document of a group version, such as `apis/apps/v1`, or the index if `path` is empty.

@@ -1,7 +1,7 @@
 //! Proxies a request to one cluster instead of serving it from the catalog.
 //!
-//! The cluster authorizes the request with the credential in the `X-Clusterpedia-Proxy-*` headers. Without
-//! one the request is anonymous, or has the PediaCluster's own credential if the operator allows that.
+//! The cluster authorizes the request with the credential in the `X-Clusterpedia-Proxy-*` headers. Without these
+//! headers the request is anonymous, or uses the PediaCluster's own credential if the operator allows that.
 
 use std::sync::Arc;
 
@@ -35,8 +35,8 @@ pub(super) fn target(request: &Parts, path: &str, options: &Forwarding) -> Optio
         .split('&')
         .map(|pair| match pair.strip_prefix("labelSelector=") {
             Some(selector) if matches!(info.verb.as_str(), "list" | "watch") => {
-                let (rest, found) = take_label(&decode(selector, true), LABEL);
-                is_labelled |= found;
+                let (rest, has_label) = take_label(&decode(selector, true), LABEL);
+                is_labelled |= has_label;
                 k8s_client::query_string(&[("labelSelector", &rest)]).replace('?', "")
             }
             Some(_) | None => pair.to_owned(),
@@ -62,7 +62,7 @@ pub(super) fn target(request: &Parts, path: &str, options: &Forwarding) -> Optio
     })
 }
 
-/// The `user` of a kubeconfig that the headers describe, and the CA that they name.
+/// Builds a kubeconfig `user` entry from the proxy headers, and returns it with the CA from the same headers.
 fn credential_from_headers(headers: &HeaderMap) -> (Option<Value>, Option<&str>) {
     let text = |name: &str| {
         headers
@@ -101,15 +101,16 @@ impl Server {
         self.check_forward(cluster, target, user, &request).await?;
         let (caller_credential, ca) = credential_from_headers(&request.headers);
         // The PediaCluster's credential would give a restricted user too much access.
-        let may_borrow = self.config.forwarding.cluster_credential
+        let may_use_cluster_credential = self.config.forwarding.cluster_credential
             && (!self.config.authorize_objects || self.access.may_list_everything(user).await?);
-        let caller_credential = caller_credential.or_else(|| (!may_borrow).then(|| json!({})));
+        let caller_credential =
+            caller_credential.or_else(|| (!may_use_cluster_credential).then(|| json!({})));
         let client = self
             .client_of(cluster, caller_credential, ca)
             .await
             .map_err(|problem| unavailable(cluster, &problem))?;
         let body = kube_http::read_body(body, &user.name).await?;
-        let caller = request
+        let caller_upgrade = request
             .extensions
             .remove::<OnUpgrade>()
             .filter(|_| relay::requested_upgrade(&request.headers).is_some());
@@ -118,9 +119,9 @@ impl Server {
         *forwarded.uri_mut() = target.parse().map_err(|_| no_such_path())?;
         (*forwarded.method_mut(), *forwarded.headers_mut()) = (request.method, request.headers);
         // An in-process hub handles the connection upgrade itself.
-        caller
+        caller_upgrade
             .clone()
-            .map(|caller| forwarded.extensions_mut().insert(caller));
+            .map(|caller_upgrade| forwarded.extensions_mut().insert(caller_upgrade));
         let mut response = client
             .forward(forwarded)
             .await
@@ -132,12 +133,12 @@ impl Server {
                 "it attempted to redirect this request, which is not permitted",
             ));
         }
-        let backend = response.extensions_mut().remove::<OnUpgrade>();
-        if let Some((caller, backend)) = caller
-            .zip(backend)
+        let backend_upgrade = response.extensions_mut().remove::<OnUpgrade>();
+        if let Some((caller_upgrade, backend_upgrade)) = caller_upgrade
+            .zip(backend_upgrade)
             .filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
         {
-            tokio::spawn(relay::splice(caller, backend));
+            tokio::spawn(relay::splice(caller_upgrade, backend_upgrade));
         }
         relay::filter_response(&mut response);
         Ok(response.map(Body::new))

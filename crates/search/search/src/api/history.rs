@@ -38,7 +38,7 @@ pub(super) async fn get(
     coverage: &mut Coverage,
 ) -> Result<Response<Body>, ApiError> {
     let query = &call.query;
-    let refused = [
+    let incompatible = [
         ("watch", parameters.is_on("watch")),
         ("countBy", !query.count_by.is_empty()),
         ("compare", query.compare),
@@ -46,7 +46,7 @@ pub(super) async fn get(
         ("whereSQL", query.where_sql.is_some()),
         ("orderby", !query.order.is_empty()),
     ];
-    if let Some((name, _)) = refused.iter().find(|(_, is_set)| *is_set) {
+    if let Some((name, _)) = incompatible.iter().find(|(_, is_set)| *is_set) {
         return Err(ApiError::bad_request(format!(
             "{name} cannot be combined with changedSince or changedBefore"
         )));
@@ -133,9 +133,9 @@ fn mark_history_gaps(call: &Call, period: &Period, history: &History, coverage: 
                 };
                 (history.started_at.get(&stream).copied().unwrap_or(i64::MAX), gvr)
             });
-        let mut late = Vec::from_iter(starts.filter(|(start, _)| *start > period.since));
-        late.sort_by_key(|it| std::cmp::Reverse(*it));
-        let late = late.into_iter().map(|(start, gvr)| match start {
+        let mut late_starts = Vec::from_iter(starts.filter(|(start, _)| *start > period.since));
+        late_starts.sort_by_key(|it| std::cmp::Reverse(*it));
+        let late_starts = late_starts.into_iter().map(|(start, gvr)| match start {
             i64::MAX => (gvr, "none".to_owned()),
             _ => (gvr, format!("since {}", format_time(start))),
         });
@@ -144,9 +144,9 @@ fn mark_history_gaps(call: &Call, period: &Period, history: &History, coverage: 
             .iter()
             .filter(|(stream, _)| stream.cluster == cluster.name);
         let dropped = dropped.map(|(stream, at)| (&stream.gvr, format!("dropped at {}", format_time(*at))));
-        let all = Vec::from_iter(late.chain(dropped));
-        let resources = BTreeSet::from_iter(all.iter().map(|(gvr, _)| (&gvr.group, &gvr.resource)));
-        if let Some((gvr, gap)) = all.first() {
+        let cluster_gaps = Vec::from_iter(late_starts.chain(dropped));
+        let resources = BTreeSet::from_iter(cluster_gaps.iter().map(|(gvr, _)| (&gvr.group, &gvr.resource)));
+        if let Some((gvr, gap)) = cluster_gaps.first() {
             let more = match resources.len() - 1 {
                 0 => String::new(),
                 count => format!("; {count} more resources"),

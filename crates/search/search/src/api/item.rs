@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use crate::VERSION_ANNOTATION;
 
-/// The object with the fleet's sequence number as its resourceVersion, and its own in an annotation. Client libraries
-/// resume a watch from the last object that they saw.
+/// Sets the object's resourceVersion to the fleet's sequence number, and moves the member's resourceVersion to an
+/// annotation. Client libraries resume a watch from the resourceVersion of the last object they received.
 pub(super) fn with_sequence(json: &Bytes, sequence: u64) -> Bytes {
     let metadata = Fields::from_json(json).and_then(|object| Fields::from_json(object.text("metadata")));
     let Fields(metadata) = metadata.unwrap_or_default();
@@ -17,7 +17,7 @@ pub(super) fn with_sequence(json: &Bytes, sequence: u64) -> Bytes {
         return json.clone();
     };
     let offset = |part: &str| part.as_ptr().addr() - json.as_ptr().addr();
-    // The annotations are never empty: they name the cluster.
+    // The annotations are never empty: the cluster name annotation is always present.
     let mut edits = [
         (
             offset(annotations) + 1,

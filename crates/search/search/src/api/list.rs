@@ -22,7 +22,7 @@ pub(super) const PAGE: usize = 1_000;
 const BUFFERED_BYTES: usize = 128 << 20;
 const EVENTS_ANNOTATION: &str = "shadow.clusterpedia.io/events";
 
-/// The first page of a query, and those after it if the request has no limit.
+/// Returns the first page of a query and, if the request has no limit, a stream of the remaining pages.
 pub(super) async fn pages(
     call: &Call,
 ) -> Result<

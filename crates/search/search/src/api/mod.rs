@@ -52,7 +52,7 @@ const API_VERSION: &str = "clusterpedia.io/v1beta1";
 const COLLECTIONS: ApiResource =
     ApiResource::cluster(GROUP, VERSION, "collectionresources", "CollectionResource");
 /// The cause is only logged: any user of search may see this message.
-const STORAGE_FAILED: &str = "the search database does not answer";
+const STORAGE_FAILED: &str = "the search database is not responding";
 const RESTORED: &str = "the search database may have been restored or replaced, so recent changes may be missing; try again shortly";
 /// How long a request waits for the first list of PediaClusters.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -189,14 +189,14 @@ fn discovery_document() -> Value {
     ]})
 }
 
-/// Splits what follows `/resources` into the cluster that it names and a Kubernetes path.
+/// Splits the path after `/resources` into an optional cluster name and a Kubernetes API path.
 fn route(path: &str) -> Option<(Option<&str>, &str)> {
     let (_, inner) = path.split_once("/resources")?;
-    let Some(named) = inner.strip_prefix("/clusters") else {
+    let Some(cluster_path) = inner.strip_prefix("/clusters") else {
         return Some((None, inner));
     };
-    let named = named.strip_prefix('/')?;
-    let (cluster, inner) = named.split_at(named.find('/')?);
+    let cluster_path = cluster_path.strip_prefix('/')?;
+    let (cluster, inner) = cluster_path.split_at(cluster_path.find('/')?);
     (!cluster.is_empty() && inner != "/").then_some((Some(cluster), inner))
 }
 
@@ -470,13 +470,13 @@ impl Server {
     ) -> Result<Query, ApiError> {
         let cluster_labels = self.cluster_labels(parameters, directory).await?;
         let gates = self.config.gates;
-        let unknown = std::cell::OnceCell::new();
+        let unknown_kind_advice = std::cell::OnceCell::new();
         let kinds = |word: &str| {
-            let found = directory.kinds(word);
-            if found.is_empty() {
-                unknown.get_or_init(|| coverage::advice_for_kind(word));
+            let resources = directory.kinds(word);
+            if resources.is_empty() {
+                unknown_kind_advice.get_or_init(|| coverage::advice_for_kind(word));
             }
-            found
+            resources
         };
         let context = query::Context {
             now: self.env.now(),
@@ -489,9 +489,11 @@ impl Server {
             cluster_labels: &cluster_labels,
         };
         Query::parse(parameters, &context).map_err(|mut error| {
-            error
-                .message
-                .extend(unknown.get().map(|advice| format!("; to search it, {advice}")));
+            error.message.extend(
+                unknown_kind_advice
+                    .get()
+                    .map(|advice| format!("; to search it, {advice}")),
+            );
             error
         })
     }

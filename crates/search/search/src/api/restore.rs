@@ -12,43 +12,43 @@ use tokio::time::Instant;
 
 use super::storage_error;
 
-/// A larger jump of the sequence number is a restart of the journal, by a writer that detected the restore first.
+/// A larger jump in the sequence number means that a writer detected a restore first and restarted the journal.
 const MAX_SEQUENCE_JUMP: u64 = 100_000;
 
 pub(super) struct RestoreDetector {
     sequence: watch::Receiver<u64>,
     /// The last sequence number seen, and when it last decreased or jumped.
-    seen: Mutex<(u64, Option<Instant>)>,
+    last_observed: Mutex<(u64, Option<Instant>)>,
 }
 
 impl RestoreDetector {
     pub(super) fn follow(mut sequence: watch::Receiver<u64>, shutdown: CancellationToken) -> Arc<Self> {
-        let restores = Arc::new(Self {
+        let detector = Arc::new(Self {
             sequence: sequence.clone(),
-            seen: Mutex::new((*sequence.borrow(), None)),
+            last_observed: Mutex::new((*sequence.borrow(), None)),
         });
-        let followed = restores.clone();
+        let task_detector = detector.clone();
         tokio::spawn(shutdown.run_until_cancelled_owned(async move {
             while sequence.changed().await.is_ok() {
-                followed.observe();
+                task_detector.observe();
             }
         }));
-        restores
+        detector
     }
 
     fn observe(&self) -> (u64, Option<Instant>) {
-        let mut seen = self.seen.locked();
+        let mut last_observed = self.last_observed.locked();
         let newest = *self.sequence.borrow();
-        let is_continuous = (seen.0..=seen.0 + MAX_SEQUENCE_JUMP).contains(&newest);
-        *seen = (
+        let is_continuous = (last_observed.0..=last_observed.0 + MAX_SEQUENCE_JUMP).contains(&newest);
+        *last_observed = (
             newest,
             if is_continuous {
-                seen.1
+                last_observed.1
             } else {
                 Some(Instant::now())
             },
         );
-        *seen
+        *last_observed
     }
 
     /// Whether a restore happened within `period`. Queries the database, because the last poll may predate it.

@@ -146,11 +146,12 @@ impl Reviewer<'_> {
         } else {
             ""
         };
-        let outer_verb = if READ_VERBS.contains(&verb) { "get" } else { verb };
-        self.rbac_denial(outer_verb, gvr, namespace).await
+        let search_verb = if READ_VERBS.contains(&verb) { "get" } else { verb };
+        self.rbac_denial(search_verb, gvr, namespace).await
     }
 
-    /// Why RBAC refuses a resource: on `clusterpedia.io`, by the caller's Teams, or with `--authorize-objects`.
+    /// Returns why the caller may not read a resource, if so. Checks RBAC on `clusterpedia.io`, then the caller's
+    /// Teams or the `--authorize-objects` permissions.
     async fn rbac_denial(&self, verb: &str, gvr: &Gvr, namespace: &str) -> Result<Option<String>, ApiError> {
         let cluster = self
             .cluster
@@ -165,9 +166,9 @@ impl Reviewer<'_> {
             "/apis/{API_VERSION}/resources{cluster}/{group}/{}/{}",
             gvr.version, gvr.resource
         );
-        let mut outer = RequestInfo::parse(&Method::GET, &path, &kube_http::query::Query::default());
-        outer.verb = verb.into();
-        let attributes = Attributes::from_request(&outer);
+        let mut search_request = RequestInfo::parse(&Method::GET, &path, &kube_http::query::Query::default());
+        search_request.verb = verb.into();
+        let attributes = Attributes::from_request(&search_request);
         if !self.api.access.allows(self.user, attributes.clone()).await? {
             return Ok(Some(attributes.forbidden(self.user, "").message));
         }

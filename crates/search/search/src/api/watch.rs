@@ -124,7 +124,7 @@ pub(super) async fn watch(
 }
 
 impl Feed {
-    /// The next frames; there may be none.
+    /// Waits for the next watch frames; the result may be empty.
     async fn next(&mut self) -> Result<Bytes, ApiError> {
         let (watch, now) = (&self.watch, Instant::now());
         let call = &watch.call;
@@ -144,21 +144,21 @@ impl Feed {
             });
         }
         self.newest.mark_unchanged();
-        let read = call
+        let batch = call
             .api
             .catalog
             .events(&call.query.resources, self.after, BATCH)
             .await
             .map_err(storage_error)?;
-        if read.sequence == self.after {
+        if batch.sequence == self.after {
             let changed = tokio::time::timeout_at(self.tick.min(self.deadline), self.newest.changed());
             self.has_ended = matches!(
                 call.api.shutdown.run_until_cancelled(changed).await,
                 Some(Ok(Err(_)))
             );
         }
-        self.after = read.sequence;
-        let frames = read.events.iter().filter_map(|event| {
+        self.after = batch.sequence;
+        let frames = batch.events.iter().filter_map(|event| {
             let (event_type, json) = classify(&call.query, event)?;
             let json = in_version(json, &event.stream.gvr, call.version());
             Some(watch.frame(event_type, &json, event.sequence))
@@ -167,7 +167,7 @@ impl Feed {
     }
 }
 
-/// Maps a change to a watch event: an object that enters or leaves its result is added or deleted.
+/// Maps a change to a watch event. An object that starts or stops matching the query is `ADDED` or `DELETED`.
 fn classify<'a>(query: &Query, event: &'a Event) -> Option<(&'static str, &'a Bytes)> {
     let (cluster, gvr) = (&event.stream.cluster, &event.stream.gvr);
     if !query.includes_cluster(cluster) || !query.includes_resource(gvr) {

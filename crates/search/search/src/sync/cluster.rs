@@ -66,7 +66,10 @@ impl Reporter {
 
     pub(super) fn set_state(&self, gvr: &Gvr, state: State) {
         self.0.send_if_modified(|report| {
-            let resource = report.resources.as_mut().and_then(|all| all.get_mut(gvr));
+            let resource = report
+                .resources
+                .as_mut()
+                .and_then(|resources| resources.get_mut(gvr));
             resource
                 .filter(|resource| resource.state != state)
                 .map(|resource| resource.state = state)
@@ -82,7 +85,10 @@ impl Reporter {
             .map(ToString::to_string)
             .collect();
         self.0.send_if_modified(|report| {
-            let resource = report.resources.as_mut().and_then(|all| all.get_mut(gvr));
+            let resource = report
+                .resources
+                .as_mut()
+                .and_then(|resources| resources.get_mut(gvr));
             resource
                 .map(|resource| &mut resource.extent)
                 .filter(|it| it.unstored_count != count || it.unstored_objects != names)
@@ -121,7 +127,7 @@ impl Session {
     /// The versions of a resource that can be served from one stored version. For a custom resource, that is every
     /// version if its CRD can be read and has no conversion webhook.
     async fn served_versions(&mut self, client: &Client, discovery: &Discovery, gvr: &Gvr) -> Vec<String> {
-        let served = discovery.resources.iter().map(|found| &found.resource);
+        let served = discovery.resources.iter().map(|discovered| &discovered.resource);
         let versions = served
             .filter(|it| it.group == gvr.group && it.plural == gvr.resource)
             .map(|it| it.version.to_string());
@@ -192,12 +198,12 @@ impl Cluster {
                 watched: std::mem::take(&mut watched),
                 ..Session::default()
             };
-            let ended = self.run_session(&mut session, &mut relist_at, &mut backoff).await;
-            if ended.is_err() && !session.syncers.is_empty() {
+            let result = self.run_session(&mut session, &mut relist_at, &mut backoff).await;
+            if result.is_err() && !session.syncers.is_empty() {
                 relist_at = Some(Instant::now());
             }
             session.stop(|_| false).await;
-            let Some(error) = ended.err().filter(|_| !self.stop.is_cancelled()) else {
+            let Some(error) = result.err().filter(|_| !self.stop.is_cancelled()) else {
                 let report = self.reporter.0.borrow();
                 let watching =
                     (report.resources.iter().flatten()).filter(|(_, it)| it.state == State::Watching);
@@ -243,7 +249,7 @@ impl Cluster {
         backoff: &mut Backoff,
     ) -> Result<(), String> {
         let connection = self.unless_stopped(self.connect()).await?;
-        let (client, began) = (&connection.client, Instant::now());
+        let (client, started_at) = (&connection.client, Instant::now());
         let lists = Arc::new(Semaphore::new(MAX_CONCURRENT_LISTS));
         self.unless_stopped(health::check(client)).await?;
         let discovery = self.discover_if_changed(session, &connection, true).await?;
@@ -256,7 +262,10 @@ impl Cluster {
         }
         backoff.reset();
         let (mut failures, mut checks) = (0, 0);
-        while Instant::now() < relist_at && connection.renew_after.is_none_or(|limit| began.elapsed() < limit)
+        while Instant::now() < relist_at
+            && connection
+                .renew_after
+                .is_none_or(|limit| started_at.elapsed() < limit)
         {
             let checked = self.unless_stopped(async {
                 tokio::time::sleep(self.with_jitter(self.shared.config.health_period)).await;
@@ -309,7 +318,7 @@ impl Cluster {
         reported.await.unwrap_or_default()
     }
 
-    /// Returns `None` if the cluster's resources are known to be unchanged, unless the discovery `is_needed` anyway.
+    /// Runs discovery. Returns `None` if the cluster's resources are known to be unchanged and `is_needed` is false.
     async fn discover_if_changed(
         &self,
         session: &mut Session,
@@ -342,8 +351,8 @@ impl Cluster {
             || session.has_pending_changes()
     }
 
-    /// Whether another version replaces this one and has not been listed yet. Until it has, it cannot inherit the
-    /// history.
+    /// Whether `old` is being replaced by another version that has not been listed yet. The new version can inherit
+    /// the history only after its first list.
     fn awaits_successor(&self, old: &Gvr, selected: &Selected) -> bool {
         let report = self.reporter.0.borrow();
         let is_watching = |gvr| {
@@ -422,14 +431,15 @@ impl Cluster {
             .collect()
     }
 
-    /// Reports the selected resources, and keeps the entries of `kept`.
+    /// Reports the selected resources. `retained` are deselected resources that are not purged yet and stay in the
+    /// report.
     async fn report(
         &self,
         session: &mut Session,
         client: &Client,
         discovery: &Discovery,
         selected: &Selected,
-        kept: &BTreeSet<Gvr>,
+        retained: &BTreeSet<Gvr>,
     ) {
         let mut served_versions = BTreeMap::new();
         for gvr in selected.targets.keys() {
@@ -447,7 +457,7 @@ impl Cluster {
             .map(|it| qualified_name("*", split_api_version(it).0));
         self.reporter.update(|report| {
             let mut resources = report.resources.take().unwrap_or_else(|| self.inherited.clone());
-            resources.retain(|gvr, _| kept.contains(gvr) || selected.targets.contains_key(gvr));
+            resources.retain(|gvr, _| retained.contains(gvr) || selected.targets.contains_key(gvr));
             for (gvr, target) in &selected.targets {
                 let pending = || Resource {
                     kind: target.resource.kind.to_string(),
@@ -463,7 +473,7 @@ impl Cluster {
                 let extent = &mut resource.extent;
                 extent.served_versions = served_versions.remove(gvr).unwrap_or_default();
                 if !is_built_in_group(&gvr.group)
-                    && let Some(found) = discovery
+                    && let Some(discovered) = discovery
                         .resources
                         .iter()
                         .find(|it| it.resource == target.resource)
@@ -477,7 +487,7 @@ impl Cluster {
                             .collect()
                     };
                     (extent.short_names, extent.categories) =
-                        (bounded(&found.short_names), bounded(&found.categories));
+                        (bounded(&discovered.short_names), bounded(&discovered.categories));
                 }
                 extent.prune_fields = target
                     .filter
@@ -514,7 +524,7 @@ impl Cluster {
         let served: BTreeSet<Gvr> = discovery
             .resources
             .iter()
-            .map(|found| gvr(&found.resource))
+            .map(|discovered| gvr(&discovered.resource))
             .collect();
         let stored = self.shared.catalog.streams(Some(&self.name)).await.inspect_err(|error| {
             tracing::warn!(cluster = self.name, error = %runtime::Chain(error), "the stored resources cannot be read");
@@ -524,7 +534,7 @@ impl Cluster {
             .into_iter()
             .map(|(stream, cursor)| (stream.gvr, cursor))
             .collect();
-        let is_unknown = |gvr: &Gvr| {
+        let has_failed_discovery = |gvr: &Gvr| {
             discovery
                 .failed
                 .iter()
@@ -534,20 +544,23 @@ impl Cluster {
             .keys()
             .chain(session.syncers.keys())
             .filter(|gvr| !selected.targets.contains_key(gvr));
-        let (purged, kept): (BTreeSet<Gvr>, BTreeSet<Gvr>) = deselected.cloned().partition(|gvr| {
+        let (purged, retained): (BTreeSet<Gvr>, BTreeSet<Gvr>) = deselected.cloned().partition(|gvr| {
             let is_confirmed = served.contains(gvr) || session.vanished.contains(gvr);
-            is_confirmed && !is_unknown(gvr) && !self.awaits_successor(gvr, &selected)
+            is_confirmed && !has_failed_discovery(gvr) && !self.awaits_successor(gvr, &selected)
         });
         let recreated = session.recreated_resources(&selected);
         session
             .stop(|gvr| !purged.contains(gvr) && !recreated.contains(gvr))
             .await;
         cursors.retain(|gvr, _| !recreated.contains(gvr));
-        let reporting = self.report(session, &connection.client, discovery, &selected, &kept);
+        let reporting = self.report(session, &connection.client, discovery, &selected, &retained);
         if self.stop.run_until_cancelled(reporting).await.is_none() {
             return;
         }
-        session.vanished = kept.into_iter().filter(|gvr| !is_unknown(gvr)).collect();
+        session.vanished = retained
+            .into_iter()
+            .filter(|gvr| !has_failed_discovery(gvr))
+            .collect();
         for (gvr, target) in selected.targets {
             if session.syncers.contains_key(&gvr) {
                 continue;

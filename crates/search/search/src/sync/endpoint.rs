@@ -67,7 +67,7 @@ impl Endpoint {
         if spec.kubeconfig.is_empty() {
             return from_fields(&spec).map(Self::Kubeconfig);
         }
-        // A parser's message may quote the text.
+        // The parser's error is dropped, because it may quote credentials from the kubeconfig.
         let kubeconfig = codec::yaml::parse_one(&decode("kubeconfig", &spec.kubeconfig)?)
             .ok()
             .filter(Value::is_object);

@@ -63,8 +63,9 @@ impl Filter {
         })
     }
 
-    /// Identifies these rules at one cluster. It is stored with each cursor, and a change causes a relist, so the text
-    /// that is hashed is a stored format: a new rule adds to it only where it is used.
+    /// Returns a hash of these rules and the cluster's identity. It is stored with each cursor, and a change causes a
+    /// relist. The hashed text is therefore a stored format: a new rule may extend the text only when the rule is in
+    /// use.
     pub(super) fn fingerprint(&self, cluster: &str) -> String {
         let list = |items: Vec<String>| format!("[{}]", items.join(", "));
         let names = |names: &[String]| {
@@ -112,7 +113,7 @@ impl Filter {
         kube_http::document::etag(&text)
     }
 
-    /// No pattern excludes the cluster-scoped objects.
+    /// Whether objects in this namespace are excluded. Cluster-scoped objects never are.
     pub(super) fn excludes(&self, namespace: &str) -> bool {
         !namespace.is_empty() && Pattern::any(&self.excluded, namespace)
     }
@@ -186,18 +187,18 @@ mod tests {
     #[test]
     fn fingerprints_are_stable_across_releases() {
         let fingerprint = |entry| filter(entry, false, "").unwrap().fingerprint("id");
-        let earlier = |rules: &str| {
+        let stored_format = |rules: &str| {
             kube_http::document::etag(&format!(
                 "id Filter {{ {rules}, prune_managed_fields: true, prune_last_applied: true, secret_values: false }}"
             ))
         };
-        let plain = earlier(r#"label_selector: "", exclude_namespaces: [], prune_fields: []"#);
+        let plain = stored_format(r#"label_selector: "", exclude_namespaces: [], prune_fields: []"#);
         assert_eq!(fingerprint(json!({})), plain);
         assert_eq!(
             fingerprint(
                 json!({"labelSelector": "a in (b)", "excludeNamespaces": ["x", "y"], "pruneFields": ["a[].b[1].c", "d"]})
             ),
-            earlier(concat!(
+            stored_format(concat!(
                 r#"label_selector: "a in (b)", exclude_namespaces: ["x", "y"], prune_fields: "#,
                 r#"[FieldPath([Key("a"), Each, Key("b"), Index(1), Key("c")]), FieldPath([Key("d")])]"#
             ))
@@ -205,7 +206,7 @@ mod tests {
         assert_ne!(fingerprint(json!({"includeNamespaces": ["x"]})), plain);
         assert_ne!(
             fingerprint(json!({"excludeNamespaces": ["x*"]})),
-            earlier(r#"label_selector: "", exclude_namespaces: ["x*"], prune_fields: []"#)
+            stored_format(r#"label_selector: "", exclude_namespaces: ["x*"], prune_fields: []"#)
         );
     }
 

@@ -108,6 +108,6 @@ pub(super) async fn check(client: &Client) -> Result<(), String> {
     });
     let result = checked
         .await
-        .map_err(|_| format!("no answer to the health check within {TIMEOUT:?}"))?;
+        .map_err(|_| format!("no response to the health check within {TIMEOUT:?}"))?;
     result.map(drop).map_err(describe)
 }

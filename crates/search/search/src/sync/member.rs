@@ -1,8 +1,8 @@
-//! Connects to a member of the fleet, through the hub where it keeps a tunnel.
+//! Connects to a fleet member, through the hub's proxy if the member has a tunnel.
 //!
-//! The token that its agent publishes has write access. It is exchanged for one of the read-only account that `join`
-//! adds; a member without that account is read with the published token. So is a resource that is selected for all
-//! members and that the account may not read: the hub cannot change a member's RBAC.
+//! The token that the member's agent publishes has write access, so it is exchanged for a token of the read-only
+//! ServiceAccount that `join` creates. The published token is still used if the member lacks that account. It is also
+//! used for a fleet-wide resource that the account may not read, because the hub cannot change a member's RBAC.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ const MIN_TOKEN_LIFETIME: Duration = Duration::from_hours(1);
 /// account may be added.
 const PUBLISHED_TOKEN_RECONNECT: Duration = Duration::from_mins(10);
 
-/// Connects with `token` if there is one; an empty one is anonymous.
+/// Connects to a member, using `token` if given. An empty token connects anonymously.
 pub(crate) async fn connect(
     host: &Client,
     member: &ManagedClusterRef,
@@ -43,7 +43,7 @@ pub(crate) async fn connect(
         .get(&MANAGED_CLUSTERS, namespace, &member.name)
         .await
         .map_err(describe)?;
-    // Trust the Namespace, which a member cannot write, unlike its ManagedCluster.
+    // The cluster ID comes from the Namespace label: a member can edit its ManagedCluster, but not the Namespace.
     let owner = host
         .get(&NAMESPACES, None, &member.namespace)
         .await

@@ -44,7 +44,8 @@ const FINALIZER: &str = "clusterpedia.io/cluster-synchro-controller";
 pub(crate) const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
 /// The maximum number of concurrent lists across all clusters. Each holds a page in memory.
 const MAX_CONCURRENT_LISTS: usize = 32;
-/// Bytes of listed pages that are decoded and being written. The database has one writer, so more would only wait.
+/// The size limit of all list pages that are being decoded and written. The database has one writer, so more pages
+/// would only wait.
 const MAX_IN_FLIGHT_BYTES: u32 = 4 << 20;
 /// Report changes within this delay are coalesced into one status update.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
@@ -60,7 +61,8 @@ struct Shared {
     metrics: Metrics,
     lists: Semaphore,
     writing: Semaphore,
-    /// The stored cursors as last read, by which an idle stream detects that the database was restored from a backup.
+    /// The most recently polled cursors. An idle stream uses them to detect that the database was restored from a
+    /// backup.
     cursors: watch::Sender<BTreeMap<Stream, Cursor>>,
 }
 
@@ -100,14 +102,14 @@ pub fn run(
             Index::new(&clusters, reference_of),
             Index::new(&clusters, secrets_of),
         );
-        let users = |index: &Index<String>, object: &Value| {
+        let referencing_clusters = |index: &Index<String>, object: &Value| {
             Vec::from_iter(index.keys(&[meta::name(object).to_owned()]))
         };
         let controller = Controller::new("pediacluster", &context)
             .workers(5)
             .reconciles(&clusters)
-            .watches(&references, |object| users(&by_reference, object))
-            .watches(&secrets, |object| users(&by_secret, object));
+            .watches(&references, |object| referencing_clusters(&by_reference, object))
+            .watches(&secrets, |object| referencing_clusters(&by_secret, object));
         let (host, env) = (context.client().clone(), context.env().clone());
         let manager = Manager {
             shared: Arc::new(Shared {
@@ -260,13 +262,13 @@ impl Manager {
         }
         let name = &spec.sync_resources_ref_name;
         let entries = |name: &str| {
-            let found = self.references.get(None, name)?;
-            let entries = ClusterSyncResources::view(&found).spec().sync_resources();
+            let object = self.references.get(None, name)?;
+            let entries = ClusterSyncResources::view(&object).spec().sync_resources();
             Some(Vec::<SyncResources>::deserialize(entries.json()).unwrap_or_default())
         };
         let fleet_wide = entries(FLEET_RESOURCES).filter(|_| spec.managed_cluster.is_some());
         let (referred, mut warning) = match entries(name) {
-            Some(found) => (found, String::new()),
+            Some(referenced) => (referenced, String::new()),
             None if name.is_empty() => (Vec::new(), String::new()),
             None => (
                 Vec::new(),
@@ -282,7 +284,8 @@ impl Manager {
         Ok(((endpoint, selection), warning))
     }
 
-    /// Starts the cluster's task unless it runs as desired. A restart is cheap: every resource resumes from its cursor.
+    /// Starts or restarts the cluster's task, unless it already runs with the desired configuration. A restart is
+    /// cheap: every resource resumes from its cursor.
     async fn ensure_running(&self, cluster: &Value, desired: (Endpoint, Selection)) -> Report {
         let name = meta::name(cluster);
         if let Some(running) = self
@@ -292,10 +295,10 @@ impl Manager {
         {
             return running.report.borrow().clone();
         }
-        let before = self.stop_cluster(name).await.unwrap_or_default();
-        let (sender, report) = watch::channel(before.clone());
+        let last_report = self.stop_cluster(name).await.unwrap_or_default();
+        let (sender, report) = watch::channel(last_report.clone());
         let stop = self.stop.child_token();
-        let work = Cluster {
+        let cluster_sync = Cluster {
             shared: self.shared.clone(),
             name: name.to_owned(),
             endpoint: desired.0.clone(),
@@ -316,7 +319,7 @@ impl Manager {
                 queue.add(key.clone());
             }
         });
-        let task = tokio::spawn(work.run());
+        let task = tokio::spawn(cluster_sync.run());
         self.running().insert(
             name.to_owned(),
             ClusterTask {
@@ -326,7 +329,7 @@ impl Manager {
                 task,
             },
         );
-        before
+        last_report
     }
 
     /// Stops a cluster's task and waits for its last write.
@@ -355,7 +358,7 @@ impl Manager {
                 Ok(stored) => self
                     .shared
                     .cursors
-                    .send_modify(|all| *all = BTreeMap::from_iter(stored)),
+                    .send_modify(|cursors| *cursors = BTreeMap::from_iter(stored)),
                 Err(error) => tracing::debug!(error = describe(error), "the stored cursors cannot be read"),
             }
         }
@@ -364,15 +367,15 @@ impl Manager {
     async fn run_maintenance(&self) {
         self.clusters.ready().await;
         for round in 0_u64.. {
-            let mut done = self
+            let mut result = self
                 .shared
                 .catalog
                 .compact(self.shared.config.journal_length)
                 .await;
-            if done.is_ok() && round.is_multiple_of(10) {
-                done = self.purge_orphans().await;
+            if result.is_ok() && round.is_multiple_of(10) {
+                result = self.purge_orphans().await;
             }
-            if let Err(error) = done.and(self.trim_history().await) {
+            if let Err(error) = result.and(self.trim_history().await) {
                 tracing::warn!(error = describe(error), "the search database was not cleaned up");
             }
             tokio::time::sleep(MAINTENANCE_PERIOD).await;

@@ -79,22 +79,22 @@ pub(super) fn status(
     let old = &cluster["status"];
     let mut status = if old.is_object() { old.clone() } else { json!({}) };
     status["shardingName"] = json!(shard);
-    let idle = Report::default();
-    let found = report.unwrap_or(&idle);
+    let empty_report = Report::default();
+    let observed = report.unwrap_or(&empty_report);
     for (field, value) in [
-        ("apiserver", &found.apiserver),
-        ("clusterId", &found.cluster_id),
-        ("version", &found.version),
+        ("apiserver", &observed.apiserver),
+        ("clusterId", &observed.cluster_id),
+        ("version", &observed.version),
     ] {
         if !value.is_empty() {
             status[field] = json!(value);
         }
     }
-    if found.resources.is_some() {
+    if observed.resources.is_some() {
         status["unmatched"] = json!(truncate_message(
-            &[&found.missing[..], &found.unmatched].concat().join(",")
+            &[&observed.missing[..], &observed.unmatched].concat().join(",")
         ));
-        let names = found.unsynchronized.join(" ");
+        let names = observed.unsynchronized.join(" ");
         status["unsynchronizedResources"] = json!(if names.len() > UNSYNCHRONIZED_BYTES {
             "*"
         } else {
@@ -102,13 +102,16 @@ pub(super) fn status(
         });
     }
     // Stored objects stay searchable while the cluster is unreachable.
-    let resources = found.resources.clone().unwrap_or_else(|| paused_resources(old));
+    let resources = observed
+        .resources
+        .clone()
+        .unwrap_or_else(|| paused_resources(old));
     status["syncResources"] = groups(&resources, old, now);
     let mut merged = PediaClusterStatus::view(old).conditions().as_slice().to_vec();
     merged.retain(|condition| condition["type"] != "ClusterSynchroInitialized");
-    for (kind, holds, reason, message) in condition_states(validation, report, &resources) {
+    for (kind, condition_status, reason, message) in condition_states(validation, report, &resources) {
         let condition = json!({
-            "type": kind, "status": holds, "reason": reason, "message": truncate_message(&message),
+            "type": kind, "status": condition_status, "reason": reason, "message": truncate_message(&message),
             "lastTransitionTime": conditions::time(now),
         });
         merged = conditions::merge(&merged, condition);
@@ -151,14 +154,14 @@ fn condition_states(
     };
     let ready = match [&validated, &running, &healthy]
         .into_iter()
-        .find(|verdict| verdict.1 != "True")
+        .find(|condition| condition.1 != "True")
     {
         None => ("Ready", "True", "Ready", String::new()),
-        Some((kind, holds, reason, _)) => (
+        Some((kind, status, reason, _)) => (
             "Ready",
             "False",
             "NotReady",
-            format!("{kind} condition is {holds}, reason is {reason}"),
+            format!("{kind} condition is {status}, reason is {reason}"),
         ),
     };
     let synced = match report.filter(|_| ready.1 == "True") {
@@ -172,7 +175,7 @@ fn condition_states(
 }
 
 fn synced_condition(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> ConditionState {
-    let named = |names: &[String]| names[..names.len().min(MAX_NAMED_RESOURCES)].join(", ");
+    let join_names = |names: &[String]| names[..names.len().min(MAX_NAMED_RESOURCES)].join(", ");
     let failed = resources
         .iter()
         .filter(|(_, it)| matches!(it.state, State::Failed(_) | State::StorageFailed(_)));
@@ -181,16 +184,16 @@ fn synced_condition(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> 
         .map(|(gvr, _)| qualified_name(&gvr.resource, &gvr.group))
         .collect();
     let unknown: Vec<String> = missing.iter().filter(|name| is_mistyped(name)).cloned().collect();
-    let unstored = resources.iter().flat_map(|(gvr, it)| {
+    let unstored = resources.iter().flat_map(|(gvr, resource)| {
         let name = |object| format!("{} {object}", qualified_name(&gvr.resource, &gvr.group));
-        it.extent.unstored_objects.iter().map(name)
+        resource.extent.unstored_objects.iter().map(name)
     });
     let unstored: Vec<String> = unstored.collect();
-    let (holds, reason, message) = match failed.map(|(_, it)| it.state.condition_fields()).next() {
+    let (status, reason, message) = match failed.map(|(_, it)| it.state.condition_fields()).next() {
         Some((_, reason, message)) => (
             "False",
             reason,
-            format!("not synchronized: {}; the first: {message}", named(&names)),
+            format!("not synchronized: {}; the first: {message}", join_names(&names)),
         ),
         None if resources.values().any(|it| it.state != State::Watching) => {
             ("False", "Listing", String::new())
@@ -200,7 +203,7 @@ fn synced_condition(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> 
             "ObjectsNotStored",
             format!(
                 "too large, nested deeper than 128 levels, or with an invalid name or UID: {}",
-                named(&unstored)
+                join_names(&unstored)
             ),
         ),
         None if !unknown.is_empty() => (
@@ -208,17 +211,17 @@ fn synced_condition(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> 
             "UnknownResource",
             format!(
                 "not a resource of Kubernetes: {}; the core group is \"\", and a group has no version",
-                named(&unknown)
+                join_names(&unknown)
             ),
         ),
         None if missing.is_empty() => ("True", "Synced", String::new()),
         None => (
             "True",
             "Synced",
-            format!("not served by the cluster: {}", named(missing)),
+            format!("not served by the cluster: {}", join_names(missing)),
         ),
     };
-    ("ResourcesSynced", holds, reason, message)
+    ("ResourcesSynced", status, reason, message)
 }
 
 /// The resources of a status, each with its sync condition.
@@ -282,7 +285,7 @@ fn groups(resources: &BTreeMap<Gvr, Resource>, old: &Value, now: Timestamp) -> V
             .push(condition);
     }
     let resource = |(name, (resource, conditions)): (&str, (&Resource, Vec<Value>))| json!({"name": name, "kind": resource.kind, "namespaced": resource.namespaced, "syncConditions": conditions});
-    groups.into_iter().map(|(group, all)| json!({"group": group, "resources": all.into_iter().map(resource).collect::<Value>()})).collect()
+    groups.into_iter().map(|(group, by_name)| json!({"group": group, "resources": by_name.into_iter().map(resource).collect::<Value>()})).collect()
 }
 
 #[cfg(test)]
@@ -418,9 +421,9 @@ mod tests {
             plan(Value::Null, report(Ok(()), Some(State::Watching))),
             report(Err("down"), None),
         );
-        let found: Vec<_> = entries(&status)
+        let resource_reasons: Vec<_> = entries(&status)
             .map(|(gvr, _, condition)| (gvr.resource, condition["reason"].clone()))
             .collect();
-        assert_eq!(found, [("pods".to_owned(), json!("Pause"))]);
+        assert_eq!(resource_reasons, [("pods".to_owned(), json!("Pause"))]);
     }
 }

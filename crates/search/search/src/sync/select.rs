@@ -122,10 +122,10 @@ impl Selection {
 
     /// Whether new resources in the cluster can change what is selected.
     pub(super) fn has_wildcards(&self) -> bool {
-        let is_open = |(entry, _): &(SyncResources, Filter)| {
+        let has_wildcard = |(entry, _): &(SyncResources, Filter)| {
             entry.group == "*" || entry.resources.iter().any(|name| name == "*")
         };
-        self.custom.is_some() || self.entries.iter().any(is_open)
+        self.custom.is_some() || self.entries.iter().any(has_wildcard)
     }
 
     pub(super) fn has_fleet_wide(&self) -> bool {
@@ -134,35 +134,35 @@ impl Selection {
 
     /// The names and patterns of namespaces in all entries, each with its field.
     pub(super) fn namespaces(&self) -> BTreeSet<(&'static str, &str)> {
-        let mut all = BTreeSet::new();
+        let mut namespaces = BTreeSet::new();
         for (entry, _) in &self.entries {
-            all.extend(
+            namespaces.extend(
                 entry
                     .include_namespaces
                     .iter()
                     .map(|name| ("includeNamespaces", &**name)),
             );
-            all.extend(
+            namespaces.extend(
                 entry
                     .exclude_namespaces
                     .iter()
                     .map(|name| ("excludeNamespaces", &**name)),
             );
         }
-        all
+        namespaces
     }
 
     /// Selects among the resources that a cluster serves, preferred versions first. The first entry that matches a
     /// resource decides.
     pub(super) fn select(&self, served: &[Discovered]) -> Selected {
         let mut resources: BTreeMap<(&str, &str), Vec<&ApiResource>> = BTreeMap::new();
-        for found in served {
-            let key = (&*found.resource.group, &*found.resource.plural);
+        for discovered in served {
+            let key = (&*discovered.resource.group, &*discovered.resource.plural);
             let is_watchable = ["list", "watch"]
                 .iter()
-                .all(|verb| found.verbs.iter().any(|it| it == verb));
+                .all(|verb| discovered.verbs.iter().any(|it| it == verb));
             if is_watchable && !(self.ignore_leases && key == ("coordination.k8s.io", "leases")) {
-                resources.entry(key).or_default().push(&found.resource);
+                resources.entry(key).or_default().push(&discovered.resource);
             }
         }
         // An old cluster also serves these objects in their current group, and would otherwise have each twice.
@@ -173,29 +173,27 @@ impl Selection {
                     .any(|key| *key == canonical_resource(&gvr(resource)))
         };
         let mut selected = Selected::default();
-        let all = ["*".to_owned()];
-        for offered in resources.values() {
+        let all_versions = ["*".to_owned()];
+        for served_versions in resources.values() {
             let mut chosen = Vec::new();
             for (entry, filter) in self.entries.iter().filter(|(entry, _)| {
-                selects(entry, offered[0]) && !(entry.group == "*" && is_moved(offered[0]))
+                selects(entry, served_versions[0]) && !(entry.group == "*" && is_moved(served_versions[0]))
             }) {
-                let named = if entry.group == "*" {
-                    &all[..]
+                let requested = if entry.group == "*" {
+                    &all_versions[..]
                 } else {
                     &entry.versions
                 };
                 chosen.extend(
-                    versions_to_sync(offered, named)
+                    versions_to_sync(served_versions, requested)
                         .into_iter()
                         .map(|resource| (resource, filter)),
                 );
             }
-            if let Some(filter) = self
-                .custom
-                .as_ref()
-                .filter(|_| !is_built_in_group(&offered[0].group) && offered[0].group != LEGACY_GROUP)
-            {
-                chosen.extend(offered.iter().map(|resource| (*resource, filter)));
+            if let Some(filter) = self.custom.as_ref().filter(|_| {
+                !is_built_in_group(&served_versions[0].group) && served_versions[0].group != LEGACY_GROUP
+            }) {
+                chosen.extend(served_versions.iter().map(|resource| (*resource, filter)));
             }
             for (resource, filter) in chosen {
                 let target = || SyncTarget {
@@ -219,16 +217,16 @@ impl Selection {
             let listed = || {
                 resources
                     .values()
-                    .map(|offered| offered[0])
+                    .map(|served_versions| served_versions[0])
                     .filter(|it| includes(&entry.group, &entry.resources, &[], it))
             };
-            let idle = entry
+            let unused_exclusions = entry
                 .exclude_resources
                 .iter()
                 .filter(|name| !listed().any(|it| is_excluded(it, name)));
             selected
                 .unmatched
-                .extend(idle.map(|name| format!("excludeResources={name}")));
+                .extend(unused_exclusions.map(|name| format!("excludeResources={name}")));
         }
         selected.unsynchronized = served
             .iter()
@@ -260,13 +258,13 @@ pub(crate) fn qualified_name(resource: &str, group: &str) -> String {
     }
 }
 
-/// Whether no cluster could serve this [`qualified_name`]: its group is built in, is `core` or has a version, and has
-/// no such resource.
+/// Whether no cluster could serve this [`qualified_name`]: it is not a built-in resource, although its group is built
+/// in, is the literal `core`, or includes a version.
 pub(super) fn is_mistyped(name: &str) -> bool {
     let (name, group) = name.split_once('.').unwrap_or((name, ""));
-    let mut known = builtin::all().iter().filter(|known| known.group == group);
+    let mut built_in = builtin::all().iter().filter(|built_in| built_in.group == group);
     (group == "core" || group.contains('/') || is_built_in_group(group))
-        && !known.any(|descriptor| {
+        && !built_in.any(|descriptor| {
             name == "*"
                 || name.eq_ignore_ascii_case(&descriptor.plural)
                 || name.eq_ignore_ascii_case(&descriptor.kind)
@@ -278,31 +276,35 @@ fn selects(entry: &SyncResources, resource: &ApiResource) -> bool {
 }
 
 pub(crate) fn is_built_in_group(group: &str) -> bool {
-    builtin::all().iter().any(|known| known.group == group)
+    builtin::all().iter().any(|descriptor| descriptor.group == group)
 }
 
-/// A built-in kind is synchronized in the first version that is known, stable or beta; other kinds in the requested
-/// versions.
-fn versions_to_sync<'a>(offered: &[&'a ApiResource], named: &[String]) -> Vec<&'a ApiResource> {
-    let first = offered[0];
-    let known = || {
+/// Chooses the versions to synchronize. For a built-in kind, this is the first served version that is a known stable
+/// version or its beta. For other kinds, these are the requested versions.
+fn versions_to_sync<'a>(served: &[&'a ApiResource], requested: &[String]) -> Vec<&'a ApiResource> {
+    let first = served[0];
+    let built_in = || {
         builtin::all()
             .iter()
-            .filter(|known| known.group == *first.group && known.plural == *first.plural)
+            .filter(|descriptor| descriptor.group == *first.group && descriptor.plural == *first.plural)
     };
-    let offered = offered.iter().copied();
-    if known().next().is_some() {
+    let served = served.iter().copied();
+    if built_in().next().is_some() {
         let is_known = |resource: &&ApiResource| {
             let stable = resource.version.split("beta").next().unwrap_or_default();
-            known().any(|known| known.version == stable)
+            built_in().any(|descriptor| descriptor.version == stable)
         };
-        return offered.filter(is_known).take(1).collect();
+        return served.filter(is_known).take(1).collect();
     }
-    if named.is_empty() {
-        return offered.take(DEFAULT_VERSIONS).collect();
+    if requested.is_empty() {
+        return served.take(DEFAULT_VERSIONS).collect();
     }
-    offered
-        .filter(|resource| named.iter().any(|name| name == "*" || *name == resource.version))
+    served
+        .filter(|resource| {
+            requested
+                .iter()
+                .any(|name| name == "*" || *name == resource.version)
+        })
         .collect()
 }
 
@@ -318,14 +320,14 @@ mod tests {
         kind: &'static str,
         versions: &'static str,
     ) -> Vec<Discovered> {
-        let found = |version| Discovered {
+        let discovered = |version| Discovered {
             resource: ApiResource::namespaced(group, version, plural, kind),
             verbs: vec!["list".into(), "watch".into()],
             short_names: Vec::new(),
             categories: Vec::new(),
             subresources: Vec::new(),
         };
-        versions.split(',').map(found).collect()
+        versions.split(',').map(discovered).collect()
     }
 
     fn select(spec: Value, gates: &str, served: &[Discovered]) -> Result<Selected, String> {
@@ -341,7 +343,7 @@ mod tests {
     #[test]
     fn chooses_versions_as_clusterpedia_does() {
         const FIVE: &str = "v1,v1beta2,v1beta1,v1alpha2,v1alpha1";
-        for (group, named, offered, expected) in [
+        for (group, requested, offered, expected) in [
             ("apps", "v1", "v1", "v1"),
             ("apps", "v1beta1", "v1,v1beta2,v1beta1", "v1"),
             ("apps", "v1alpha1", "v1beta2,v1beta1", "v1beta2"),
@@ -356,12 +358,11 @@ mod tests {
             ("test.io", "v2beta1,v1alpha2", FIVE, "v1alpha2"),
             ("test.io", "v2beta1", FIVE, ""),
         ] {
-            let named: Vec<&str> = named.split_terminator(',').collect();
-            let spec =
-                json!({"syncResources": [{"group": group, "resources": ["Deployment"], "versions": named}]});
+            let requested: Vec<&str> = requested.split_terminator(',').collect();
+            let spec = json!({"syncResources": [{"group": group, "resources": ["Deployment"], "versions": requested}]});
             let selected = select(spec, "", &served(group, "deployments", "Deployment", offered)).unwrap();
             let versions: Vec<&str> = selected.targets.keys().map(|gvr| gvr.version.as_str()).collect();
-            assert_eq!(versions.join(","), expected, "{group} {named:?} of {offered}");
+            assert_eq!(versions.join(","), expected, "{group} {requested:?} of {offered}");
             assert_eq!(selected.missing.is_empty(), !expected.is_empty());
         }
     }

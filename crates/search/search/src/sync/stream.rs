@@ -1,8 +1,8 @@
 //! Copies one resource of one cluster into the catalog: list, sweep, watch. No object stays in memory.
 //!
-//! The cursor is committed with the changes that it covers, so a restart resumes the watch. After any failure of the
-//! member it lists again: that member may have been restored from a backup. The database may also be restored, so each
-//! write checks that the stored cursor is the last one written.
+//! The cursor is committed together with the changes that it covers, so a restart resumes the watch. Any error from
+//! the member causes a relist, because the member may have been restored from a backup. The database may also be
+//! restored, so each write checks that the stored cursor is the last one written.
 
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -96,19 +96,19 @@ impl Syncer {
         let mut backoff = Backoff::new(period / 6, period * 6 * self.link.interval_multiplier());
         let mut has_switched = false;
         loop {
-            let began = Instant::now();
-            let ended = self.synchronize().await;
-            let is_forbidden = matches!(&ended, Err(Failure::Member(error)) if error.is_forbidden());
+            let started_at = Instant::now();
+            let result = self.synchronize().await;
+            let is_forbidden = matches!(&result, Err(Failure::Member(error)) if error.is_forbidden());
             has_switched &= is_forbidden;
-            if let Some(other) = self.fallback.as_mut().filter(|_| is_forbidden) {
-                std::mem::swap(&mut self.client, other);
+            if let Some(fallback) = self.fallback.as_mut().filter(|_| is_forbidden) {
+                std::mem::swap(&mut self.client, fallback);
                 has_switched = !has_switched;
                 if has_switched {
                     continue;
                 }
             }
-            match ended {
-                Ok(()) if began.elapsed() > period / 5 => continue,
+            match result {
+                Ok(()) if started_at.elapsed() > period / 5 => continue,
                 Ok(()) => {}
                 Err(Failure::Stopped) => return,
                 Err(Failure::Storage(error @ catalog::Error::Diverged)) => {
@@ -135,7 +135,7 @@ impl Syncer {
                     });
                 }
             }
-            if began.elapsed() > period * BACKOFF_RESET_PERIODS {
+            if started_at.elapsed() > period * BACKOFF_RESET_PERIODS {
                 backoff.reset();
             }
             let pause = tokio::time::sleep(backoff.next_delay(self.shared.env.random_u64()));
@@ -196,8 +196,8 @@ impl Syncer {
         Ok(Some(newest).filter(|newest| stored.is_none_or(|stored| stored <= *newest)))
     }
 
-    /// Whether the stored objects are those that the member had at the stored resourceVersions. They are not if it was
-    /// restored from a backup and has passed those versions again.
+    /// Whether the stored objects match the member's objects at the stored resourceVersions. They differ if the member
+    /// was restored from a backup and has since reached those resourceVersions again.
     async fn verify(&self, namespaces: &[Option<String>]) -> Result<bool, Failure> {
         let mut compared = pin!(async {
             let _permits = (self.lists.acquire().await, self.shared.lists.acquire().await);
@@ -223,9 +223,9 @@ impl Syncer {
         let permits = async { Ok((lists.acquire().await, shared.lists.acquire().await)) };
         let _permits = self.call_member(permits).await?;
         (self.versions, self.stored, self.unstored) = Default::default();
-        let (mut seen, hasher, mut versions) = (HashSet::new(), RandomState::new(), Vec::new());
+        let (mut listed_keys, hasher, mut versions) = (HashSet::new(), RandomState::new(), Vec::new());
         for namespace in namespaces {
-            let visit = |key: &ObjectKey| seen.extend([hasher.hash_one((&key.namespace, &key.name))]);
+            let visit = |key: &ObjectKey| listed_keys.extend([hasher.hash_one((&key.namespace, &key.name))]);
             versions.push(self.list_pages(namespace.as_deref(), visit).await?);
         }
         let mut after = None;
@@ -236,7 +236,7 @@ impl Syncer {
                 .keys(&self.stream, after.as_ref(), SWEEP_PAGE_SIZE)
                 .await?;
             after = keys.last().cloned().filter(|_| keys.len() == SWEEP_PAGE_SIZE);
-            keys.retain(|(namespace, name)| !seen.contains(&hasher.hash_one((namespace, name))));
+            keys.retain(|(namespace, name)| !listed_keys.contains(&hasher.hash_one((namespace, name))));
             let deletes = keys
                 .into_iter()
                 .map(|(namespace, name)| Change::Delete { namespace, name })
@@ -293,8 +293,9 @@ impl Syncer {
         }
     }
 
-    /// Returns when the watch of any namespace ends. Changes up to the resourceVersion `missed` precede the watch.
-    async fn watch(&mut self, namespaces: &[Option<String>], missed: u64) -> Result<(), Failure> {
+    /// Watches until the watch of any namespace ends. Events up to resourceVersion `replay_until` happened before the
+    /// watch started.
+    async fn watch(&mut self, namespaces: &[Option<String>], replay_until: u64) -> Result<(), Failure> {
         // The watch of a whole resource can resume from its last event, so it needs no bookmarks.
         let skips_bookmarks = self.link != Link::Unmonitored
             && namespaces == [None]
@@ -312,22 +313,22 @@ impl Syncer {
         let seconds = self.link.watch_timeout().as_secs();
         let timeout = Duration::from_secs(seconds + self.shared.env.random_u64() % seconds);
         let mut events = stream::SelectAll::new();
-        for (at, namespace) in namespaces.iter().enumerate() {
+        for (index, namespace) in namespaces.iter().enumerate() {
             let options = WatchOptions {
                 label_selector: self.target.filter.label_selector.clone(),
-                resource_version: self.versions[at].clone(),
+                resource_version: self.versions[index].clone(),
                 timeout,
                 ..WatchOptions::default()
             };
             let watch = client.watch(&self.target.resource, namespace.as_deref(), &options);
             let next = move |mut watch: k8s_client::WatchStream| async move {
-                Some(((at, watch.next_with_skipped().await), watch))
+                Some(((index, watch.next_with_skipped().await), watch))
             };
             events.push(stream::unfold(self.call_member(watch).await?, next).boxed());
         }
         self.reporter.set_unstored(&self.stream.gvr, &self.unstored);
         self.set_state(State::Watching);
-        let (mut cursors, mut written, mut has_ended) =
+        let (mut cursors, mut last_write, mut has_ended) =
             (self.shared.cursors.subscribe(), Instant::now(), false);
         while !has_ended {
             let mut next = tokio::select! {
@@ -340,15 +341,17 @@ impl Syncer {
                 next.is_none() && cursors.borrow().get(&self.stream) != self.stored.as_ref();
             let (mut changes, mut bytes, mut versions) = (Vec::new(), 0, self.versions.clone());
             let mut is_late = may_have_diverged;
-            while let Some((at, event)) = next.take() {
+            while let Some((index, event)) = next.take() {
                 self.broken_watches +=
                     u32::from(matches!(event, Some(Err(k8s_client::Error::Transport { .. }))));
                 let Some((event, skipped)) = event.transpose().map_err(Failure::Member)? else {
                     has_ended = true;
                     break;
                 };
-                event.resource_version().clone_into(&mut versions[at]);
-                is_late |= versions[at].parse().is_ok_and(|version: u64| version <= missed);
+                event.resource_version().clone_into(&mut versions[index]);
+                is_late |= versions[index]
+                    .parse()
+                    .is_ok_and(|version: u64| version <= replay_until);
                 let change = self.build_change(event, skipped);
                 if let Some(Change::Put(record)) = &change {
                     bytes += record.len();
@@ -360,7 +363,7 @@ impl Syncer {
             }
             // A write also records in history that the stream is up to date.
             let is_due =
-                (skips_bookmarks || versions != self.versions) && written.elapsed() > BOOKMARK_PERIOD;
+                (skips_bookmarks || versions != self.versions) && last_write.elapsed() > BOOKMARK_PERIOD;
             if !changes.is_empty() || may_have_diverged || is_due {
                 let phase = if is_late {
                     Phase::Replaying
@@ -368,7 +371,7 @@ impl Syncer {
                     Phase::Watching
                 };
                 self.write(changes, versions, phase).await?;
-                written = Instant::now();
+                last_write = Instant::now();
             } else {
                 self.versions = versions;
             }
@@ -379,7 +382,8 @@ impl Syncer {
         Ok(())
     }
 
-    /// An object that cannot be stored is deleted, so that no outdated version of it stays.
+    /// Converts a watch event to a change. An object that cannot be stored is deleted, so that no outdated version
+    /// remains.
     fn build_change(&mut self, event: WatchEvent, skipped: Option<ObjectKey>) -> Option<Change> {
         let key = match (skipped, event) {
             (Some(key), _) => {
@@ -471,9 +475,9 @@ impl Syncer {
             after: self.stored.clone(),
             history: self.shared.config.keeps_history().then_some(observed),
         };
-        let began = Instant::now();
+        let started_at = Instant::now();
         let written = self.shared.catalog.write(batch).await?;
-        self.shared.metrics.count(&written, began.elapsed());
+        self.shared.metrics.count(&written, started_at.elapsed());
         self.reporter.set_unstored(&self.stream.gvr, &self.unstored);
         (self.versions, self.stored, self.has_written) = (versions, Some(cursor), true);
         Ok(())
@@ -482,8 +486,8 @@ impl Syncer {
 
 /// Truncates a key for the status: its length may be why the object cannot be stored.
 fn truncate_key(key: &ObjectKey) -> ObjectKey {
-    let cut = |text: &str| text[..text.floor_char_boundary(253)].to_owned();
-    ObjectKey::new(cut(&key.namespace), cut(&key.name))
+    let truncate = |text: &str| text[..text.floor_char_boundary(253)].to_owned();
+    ObjectKey::new(truncate(&key.namespace), truncate(&key.name))
 }
 
 fn invalid_response(path: &str, problem: String) -> Failure {

@@ -80,19 +80,22 @@ async fn a_member_is_hidden_from_users_without_proxy_permission() {
         "a/db/only a/web/same b/web/same"
     );
     for path in [ALL, "collectionresources/any?resources=/configmaps"] {
-        assert_eq!(get(&host, "stranger", path).await.names(), "a/db/only a/web/same");
+        assert_eq!(
+            get(&host, "no-access", path).await.names(),
+            "a/db/only a/web/same"
+        );
     }
     for path in [
         "resources/clusters/b/api/v1/namespaces/web/configmaps/same",
         "resources/clusters/b/api",
         "resources/api/v1/configmaps?clusters=b",
     ] {
-        assert_eq!(get(&host, "stranger", path).await.code, 400, "{path}");
+        assert_eq!(get(&host, "no-access", path).await.code, 400, "{path}");
     }
     assert_count_matches_list(&host, "visitor", "q=kind:cm", Some(3)).await;
-    assert_count_matches_list(&host, "stranger", "q=kind:cm", Some(2)).await;
-    assert_count_matches_list(&host, "stranger", "q=kind:cm&clusters=a,b", Some(2)).await;
-    assert_count_matches_list(&host, "stranger", "clusters=b", None).await;
+    assert_count_matches_list(&host, "no-access", "q=kind:cm", Some(2)).await;
+    assert_count_matches_list(&host, "no-access", "q=kind:cm&clusters=a,b", Some(2)).await;
+    assert_count_matches_list(&host, "no-access", "clusters=b", None).await;
 }
 
 #[tokio::test]

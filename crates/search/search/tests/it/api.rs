@@ -107,23 +107,23 @@ async fn errors_state_their_cause() {
 async fn only_multi_cluster_responses_replace_the_resource_version() {
     let (host, _, b) = two_members().await;
     let live = b.plane().get(&CONFIG_MAPS, Some("web"), "same").await;
-    let own = meta::resource_version(&live);
-    let got = host
+    let member_version = meta::resource_version(&live);
+    let fetched = host
         .get("resources/clusters/b/api/v1/namespaces/web/configmaps/same")
         .await
         .body;
     let single_cluster = host.get("resources/clusters/b/api/v1/configmaps").await.body;
     assert_eq!(
         [
-            meta::resource_version(&got),
+            meta::resource_version(&fetched),
             meta::resource_version(&single_cluster["items"][0])
         ],
-        [own, own]
+        [member_version, member_version]
     );
     let multi_cluster = host.get("resources/api/v1/configmaps").await.body;
     assert_eq!(
         meta::annotation(&multi_cluster["items"][2], VERSION_ANNOTATION),
-        Some(own)
+        Some(member_version)
     );
     let number = |object: &Value| meta::resource_version(object).parse::<u64>().unwrap();
     assert!(number(&multi_cluster["items"][2]) <= number(&multi_cluster));

@@ -176,10 +176,10 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
         .await;
     assert_eq!(compared.names(), "a//new b//old");
     assert_eq!(compared.body["items"][1]["apiVersion"], "example.io/v1");
-    let got = host
+    let fetched = host
         .get("resources/clusters/a/apis/example.io/v1alpha1/widgets/new")
         .await;
-    assert_eq!(got.body["apiVersion"], "example.io/v1alpha1");
+    assert_eq!(fetched.body["apiVersion"], "example.io/v1alpha1");
 
     let path = format!("{API}/resources/apis/example.io/v1/widgets?watch=1&sendInitialEvents=false");
     let watch =
@@ -189,7 +189,7 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
     let mut events = watch.await.unwrap();
     add_widget(&b, "v1beta1", "later").await;
     let Some(Ok(WatchEvent::Added(added))) = events.next().await else {
-        panic!("another event");
+        panic!("expected an ADDED event");
     };
     assert_eq!(
         (key(&added).as_str(), &added["apiVersion"]),
@@ -247,13 +247,13 @@ async fn an_unstorable_object_is_reported_until_fixed_or_deleted() {
     )
     .await;
     host.await_names(WIDGETS, "a//w").await;
-    let mark = async |name: &str, mark: &str| {
+    let set_spec = async |name: &str, spec: &str| {
         member
             .plane()
-            .patch(&widgets("v1"), None, name, &json!({"spec": mark}))
+            .patch(&widgets("v1"), None, name, &json!({"spec": spec}))
             .await
     };
-    mark("w", crate::fleet::TOO_DEEP).await;
+    set_spec("w", crate::fleet::TOO_DEEP).await;
     let warning = ["a has widgets.example.io that cannot be stored (1): w"];
     host.await_warnings(WIDGETS, &warning).await;
     assert_eq!(host.get(WIDGETS).await.names(), "");
@@ -261,7 +261,7 @@ async fn an_unstorable_object_is_reported_until_fixed_or_deleted() {
     // After a restart, a relist finds the unstorable object again.
     host.stop_sync().await;
     add_widget(&member, "v1", "x").await;
-    mark("x", crate::fleet::TOO_DEEP).await;
+    set_spec("x", crate::fleet::TOO_DEEP).await;
     host.start_sync();
     host.await_warnings(
         WIDGETS,
@@ -272,7 +272,7 @@ async fn an_unstorable_object_is_reported_until_fixed_or_deleted() {
         .await;
     member.plane().delete(&widgets("v1"), None, "x").await;
     host.await_warnings(WIDGETS, &warning).await;
-    mark("w", "flat").await;
+    set_spec("w", "flat").await;
     host.await_warnings(WIDGETS, &[]).await;
     host.await_names(WIDGETS, "a//w").await;
 }
@@ -326,9 +326,11 @@ async fn responses_warn_immediately_after_a_restore_despite_new_writes() {
             };
             host.catalog.write(batch).await.unwrap();
         }
-        for more in ["", "&countBy=cluster", "&changedSince=1h"] {
+        for extra_parameters in ["", "&countBy=cluster", "&changedSince=1h"] {
             let response = host
-                .get(&format!("collectionresources/any?groups=*&q=kind:cm{more}"))
+                .get(&format!(
+                    "collectionresources/any?groups=*&q=kind:cm{extra_parameters}"
+                ))
                 .await;
             let searched = meta::annotation(&response.body, "search.tombolo.io/searched-clusters");
             assert!(
@@ -393,8 +395,16 @@ async fn included_namespaces_are_listed_separately_and_unmatched_entries_are_rep
     a.plane().delete(&CONFIG_MAPS, Some("web"), "same").await;
     host.start_sync();
     host.await_names(ALL, "a/db/later a/db/only b/web/same").await;
-    let is_list_or_wide = |uri: &&String| uri.contains("limit=3") || uri.contains("/v1/configmaps");
-    assert_eq!(a.requests.lock().unwrap().iter().find(is_list_or_wide), None);
+    let is_relist_or_all_namespaces =
+        |uri: &&String| uri.contains("limit=3") || uri.contains("/v1/configmaps");
+    assert_eq!(
+        a.requests
+            .lock()
+            .unwrap()
+            .iter()
+            .find(is_relist_or_all_namespaces),
+        None
+    );
     eventually(async || {
         let warnings = host
             .get(&format!("{ALL}?namespaces=other"))
@@ -413,13 +423,13 @@ async fn included_namespaces_are_listed_separately_and_unmatched_entries_are_rep
 async fn field_selectors_match_the_same_objects_as_in_the_member() {
     let (host, member) = (Host::start().await, Member::start().await);
     let pod = json!({"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"});
-    let mut placed = pod.clone();
-    (placed["nodeName"], placed["hostNetwork"]) = (json!("x"), json!(true));
+    let mut scheduled_pod = pod.clone();
+    (scheduled_pod["nodeName"], scheduled_pod["hostNetwork"]) = (json!("x"), json!(true));
     let subject = json!({"namespace": "web"});
     let kinds = [
         (
             ApiResource::namespaced("", "v1", "pods", "Pod"),
-            json!([{"spec": pod}, {"spec": placed}]),
+            json!([{"spec": pod}, {"spec": scheduled_pod}]),
         ),
         (
             ApiResource::cluster("", "v1", "nodes", "Node"),

@@ -47,8 +47,8 @@ pub(crate) async fn eventually<T>(mut poll: impl AsyncFnMut() -> Result<T, Strin
     let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
     loop {
         match poll().await {
-            Ok(found) => return found,
-            Err(last) => assert!(tokio::time::Instant::now() < deadline, "{last}"),
+            Ok(value) => return value,
+            Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -185,7 +185,7 @@ impl kube_http::listen::Handle for Member {
         credential
             .unwrap_or_default()
             .clone_into(&mut self.credential.lock().unwrap());
-        let (plane, fault, cut) = self.state.lock().unwrap().clone();
+        let (plane, fault, disconnect) = self.state.lock().unwrap().clone();
         Box::pin(async move {
             if fault == Fault::Stalled {
                 return std::future::pending().await;
@@ -210,13 +210,16 @@ impl kube_http::listen::Handle for Member {
             let response =
                 apiserver::ApiServer::handle(&plane.server, request, Caller::User(UserInfo::loopback()))
                     .await;
-            let broken = stream::iter([cut.clone()])
-                .filter_map(async |cut| cut.is_cancelled().then(|| Err(BoxError::from("cut"))));
+            let broken = stream::iter([disconnect.clone()]).filter_map(async |disconnect| {
+                disconnect
+                    .is_cancelled()
+                    .then(|| Err(BoxError::from("connection closed by the test")))
+            });
             response.map(|body| {
                 Body::from_stream(
                     body.into_data_stream()
                         .map(|chunk| chunk.map(expand_placeholders))
-                        .take_until(cut.cancelled_owned())
+                        .take_until(disconnect.cancelled_owned())
                         .chain(broken),
                 )
             })
@@ -368,7 +371,7 @@ impl Host {
         connection.unwrap().execute_batch(sql).unwrap();
     }
 
-    /// Replaces the API by a new one with the present configuration.
+    /// Restarts the search API with the current configuration.
     pub(crate) fn serve(&self, rules: Rules) {
         let (config, catalog, client) = (
             self.config.clone(),
@@ -438,8 +441,8 @@ impl Host {
         eventually(async || {
             let cluster = self.plane.get(&PEDIA_CLUSTERS, None, name).await;
             let mut conditions = machinery::json::list(&cluster["status"]["conditions"]).iter();
-            let holds = conditions.any(|it| it["type"] == condition && it["reason"] == reason);
-            holds
+            let has_reason = conditions.any(|it| it["type"] == condition && it["reason"] == reason);
+            has_reason
                 .then(|| cluster.clone())
                 .ok_or_else(|| cluster["status"].to_string())
         })

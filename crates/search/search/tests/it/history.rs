@@ -53,15 +53,16 @@ async fn delete(member: &Member, namespace: &str, name: &str) {
 async fn changes_are_listed_with_their_time_bounds() {
     let (mut host, a, b) = two_members().await;
     let path = format!("{ANY}&q=kind:cm&changedSince={}", Env::system().now());
-    let hour = host.get(&format!("{ANY}&q=kind:cm&changedSince=1h")).await;
+    let last_hour = host.get(&format!("{ANY}&q=kind:cm&changedSince=1h")).await;
     assert_eq!(
-        (&*changes(&hour), searched_annotation(&hour)),
+        (&*changes(&last_hour), searched_annotation(&last_hour)),
         ("", &json!("0/2")),
-        "{hour:?}"
+        "{last_hour:?}"
     );
     assert!(
-        hour.warnings[0].starts_with("history does not cover the whole period in a (configmaps: since 20"),
-        "{hour:?}"
+        last_hour.warnings[0]
+            .starts_with("history does not cover the whole period in a (configmaps: since 20"),
+        "{last_hour:?}"
     );
 
     a.put("web", "new", "front").await;
@@ -111,7 +112,7 @@ async fn changes_are_listed_with_their_time_bounds() {
     ]]));
     let team = get(&host, "team", &format!("{path}&namespaces=web,db")).await;
     assert_eq!(changes(&team), "Deleted a/db/only", "{team:?}");
-    assert_eq!(get(&host, "stranger", &path).await.code, 403);
+    assert_eq!(get(&host, "no-access", &path).await.code, 403);
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ async fn await_convergence(host: &Host, member: &Member, context: &str) {
         let stored = host.get(ALL).await.contents();
         (stored == live)
             .then_some(())
-            .ok_or_else(|| format!("{context}: {stored:?} is stored of {live:?}"))
+            .ok_or_else(|| format!("{context}: stored {stored:?}, live {live:?}"))
     })
     .await;
 }
@@ -47,7 +47,7 @@ async fn the_stored_set_equals_the_live_set_after_random_faults() {
                 4 | 5 => member.switch_to(member.plane(), Fault::None),
                 6 if !is_stopped => {
                     member.switch_to(member.plane(), Fault::None);
-                    // The second write arrives by the watch, unless a list is repeated.
+                    // The second write is delivered by the watch, unless a relist happens first.
                     for tier in ["one", "two"] {
                         member.put("db", "marker", &format!("{tier}-{step}")).await;
                         await_convergence(&host, &member, &format!("seed {seed} before step {step}")).await;
@@ -217,7 +217,7 @@ async fn deselected_objects_are_purged() {
             .get_opt(&PEDIA_CLUSTERS, None, "b")
             .await
             .unwrap()
-            .map_or(Ok(()), |left| Err(left.to_string()))
+            .map_or(Ok(()), |cluster| Err(cluster.to_string()))
     })
     .await;
 }

@@ -14,11 +14,11 @@ use crate::fleet::{API, CRDS, Host, Rules, key, two_members};
 
 const ALL: &str = "resources/api/v1/configmaps";
 const FIND: &str = "collectionresources/any?groups=*";
-const OWN: &str = "a/web/key a/web/same";
+const TEAM_OBJECTS: &str = "a/web/key a/web/same";
 const ROBOT: &str = "system:serviceaccount:web:robot";
 
-/// The Team `shop` owns `web` in `a`, and only requests `db`. `b` is a member with other labels, and `c` is not a
-/// member.
+/// Starts a hub with the Team `shop`, which owns the namespace `web` in cluster `a`. Its spec also lists `db`, but its
+/// status does not. Cluster `b` is a fleet member with other labels, and `c` is not a fleet member.
 async fn start_hub() -> Host {
     let (mut host, a, b) = two_members().await;
     host.import("c", &b).await;
@@ -37,11 +37,13 @@ async fn start_hub() -> Host {
     )
     .await;
     host.stop_sync().await;
-    for (it, scope) in [(TEAMS, "Cluster"), (MANAGED_CLUSTERS, "Namespaced")] {
+    for (resource, scope) in [(TEAMS, "Cluster"), (MANAGED_CLUSTERS, "Namespaced")] {
         let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-        let crd = json!({"metadata": {"name": format!("{}.{}", it.plural, it.group)}, "spec": {
-            "group": it.group, "scope": scope, "names": {"plural": it.plural, "kind": it.kind},
-            "versions": [{"name": it.version, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+        let crd = json!({"metadata": {"name": format!("{}.{}", resource.plural, resource.group)}, "spec": {
+            "group": resource.group, "scope": scope, "names": {"plural": resource.plural, "kind": resource.kind},
+            "versions": [{
+                "name": resource.version, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema},
+            }],
         }});
         host.plane.create(&CRDS, None, &crd).await;
     }
@@ -85,8 +87,8 @@ async fn a_team_sees_its_namespaces_in_its_clusters() {
         for (user, path, code, names) in [
             ("admin", ALL, 200, "a/db/only a/web/same b/web/same c/web/same"),
             ("member", ALL, 200, "a/web/same"),
-            ("member", FIND, 200, OWN),
-            (ROBOT, FIND, 200, OWN),
+            ("member", FIND, 200, TEAM_OBJECTS),
+            (ROBOT, FIND, 200, TEAM_OBJECTS),
             ("viewer", FIND, 200, "a/web/same"),
             (
                 "viewer",
@@ -121,8 +123,8 @@ async fn a_team_sees_its_namespaces_in_its_clusters() {
             );
         }
     }
-    for more in ["countBy=cluster,name", "changedSince=1h", "compare=true"] {
-        let response = get(&host, "member", &format!("{FIND}&q=kind:cm&{more}")).await;
+    for parameter in ["countBy=cluster,name", "changedSince=1h", "compare=true"] {
+        let response = get(&host, "member", &format!("{FIND}&q=kind:cm&{parameter}")).await;
         let has = |name| response.body.to_string().contains(&format!("{name:?}"));
         assert!(
             has("same") && !["only", "b", "c"].into_iter().any(has),
@@ -154,11 +156,11 @@ async fn watches_are_team_scoped_and_team_changes_apply_immediately() {
         .watch_path(&path, ResponseFormat::Objects, Duration::from_mins(1))
         .await
         .unwrap();
-    let mut seen = Vec::new();
+    let mut added = Vec::new();
     while let Some(Ok(WatchEvent::Added(object))) = events.next().await {
-        seen.push(key(&object));
+        added.push(key(&object));
     }
-    assert_eq!(seen, ["a/web/same"]);
+    assert_eq!(added, ["a/web/same"]);
     for (spec, names) in [
         (
             json!({"clusterSelector": {"matchLabels": {"site": null, "clusters.clusternet.io/cluster-name": "b"}}}),

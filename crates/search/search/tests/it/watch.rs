@@ -19,13 +19,13 @@ async fn watch(host: &Host, query: &str) -> WatchStream {
 /// Returns a summary of the next event, and its resourceVersion.
 async fn next_event(events: &mut WatchStream) -> (String, String) {
     let event = events.next().await.unwrap().unwrap();
-    let words = match &event {
+    let summary = match &event {
         WatchEvent::Added(object) => format!("+{}", key(object)),
         WatchEvent::Modified(object) => format!("~{}", key(object)),
         WatchEvent::Deleted(object) => format!("-{}", key(object)),
         WatchEvent::Bookmark(_) => "bookmark".to_owned(),
     };
-    (words, event.resource_version().to_owned())
+    (summary, event.resource_version().to_owned())
 }
 
 #[tokio::test]
@@ -39,8 +39,8 @@ async fn watches_same_named_objects_in_two_clusters_and_resumes_after_a_restart(
     b.put("web", "same", "front").await;
     assert_eq!(next_event(&mut events).await.0, "+b/web/same");
     a.put("web", "same", "back").await;
-    let (left, version) = next_event(&mut events).await;
-    assert_eq!(left, "-a/web/same");
+    let (removal, version) = next_event(&mut events).await;
+    assert_eq!(removal, "-a/web/same");
 
     host.stop_sync().await;
     b.plane()
