@@ -112,11 +112,11 @@ impl StorageConfig {
             return Err(format!("{key} is not valid UTF-8: save the file as UTF-8"));
         }
         for key in parse_mapping(&file, "the file")?.map(|(key, _)| key.as_str()) {
-            let mut known = OTHER_KEYS.into_iter().chain(FIELDS.map(|(known, ..)| known));
-            match known.find(|known| known.eq_ignore_ascii_case(key)) {
-                Some(known) if known == key => {}
+            let mut known_keys = OTHER_KEYS.into_iter().chain(FIELDS.map(|(name, ..)| name));
+            match known_keys.find(|name| name.eq_ignore_ascii_case(key)) {
+                Some(spelling) if spelling == key => {}
                 // Ignoring `sslmode` would connect without TLS.
-                Some(known) => return Err(format!("key {key:?} is unknown: write {known}")),
+                Some(spelling) => return Err(format!("key {key:?} is unknown: write {spelling}")),
                 None => tracing::warn!(key, "unknown key in the storage configuration"),
             }
         }
@@ -155,7 +155,7 @@ impl StorageConfig {
             Some(kind @ "mysql") => {
                 let mut fields = fields(kind)?;
                 for (key, value) in parse_mapping(&file["mysql"], "mysql")? {
-                    if let Some((_, name)) = MYSQL_KEYS.iter().find(|(known, _)| known == key) {
+                    if let Some((_, name)) = MYSQL_KEYS.iter().find(|(supported, _)| supported == key) {
                         fields.extend(
                             parse_scalar(value, &format!("mysql.{key}"))?
                                 .map(|value| ((*name).to_owned(), value)),

@@ -51,7 +51,7 @@ impl<'a> CountsBuilder<'a> {
         let lists: Vec<Vec<String>> = lists.collect::<Result<_, _>>()?;
         let combinations = lists
             .iter()
-            .fold(1_usize, |all, list| all.saturating_mul(list.len().max(1)));
+            .fold(1_usize, |product, list| product.saturating_mul(list.len().max(1)));
         self.counts.total += count.cast_unsigned();
         for mut number in 0..combinations {
             let pick = |list: &Vec<String>| {

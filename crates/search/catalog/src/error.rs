@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use machinery::ApiError;
 
-/// An error of the catalog. Causes are text, because all batches of a commit get a copy.
+/// An error of the catalog. Causes are stored as text so that the error can be cloned for each batch of a commit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The sequence number is outside the journal's range: relist.

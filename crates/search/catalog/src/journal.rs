@@ -1,6 +1,6 @@
-//! Reconstructs change events from stored object versions. The object that change N wrote is in `search_objects` under
-//! `sequence`, or, once replaced, in `search_journal` under `previous`; the one that it replaced is in `search_journal`
-//! under `sequence`.
+//! Reconstructs change events from stored object versions. The version that change N wrote is the `search_objects` row
+//! with `sequence = N` or, once replaced, the `search_journal` row with `previous = N`. The version that change N
+//! replaced is the `search_journal` row with `sequence = N`.
 
 use bytes::Bytes;
 use query::ResourceFilter;
@@ -98,7 +98,10 @@ impl<'a> EventsBuilder<'a> {
                 new: None,
             });
         }
-        let event = self.events.last_mut().expect("the change has an event by now");
+        let event = self
+            .events
+            .last_mut()
+            .expect("an event for this change was pushed above");
         let side = if version.is_new {
             &mut event.new
         } else {

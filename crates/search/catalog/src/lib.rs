@@ -79,7 +79,8 @@ pub struct Batch {
     pub changes: Vec<Change>,
     /// The stream's new cursor; `None` keeps the stored one.
     pub cursor: Option<Cursor>,
-    /// The cursor that the changes continue from. If another is stored, the batch fails with [`Error::Diverged`].
+    /// The cursor that the changes continue from. If the stored cursor differs, the batch fails with
+    /// [`Error::Diverged`].
     pub after: Option<Cursor>,
     /// How the changes were observed; `None` ends the stream's history.
     pub history: Option<Observed>,
@@ -173,13 +174,13 @@ pub trait Catalog: Send + Sync + Debug {
     /// One page from one snapshot. Whatever the limit, a page ends at 10,000 objects or about 16 MiB, with a token.
     fn list(&self, query: &Query) -> BoxFuture<'_, Result<Page, Error>>;
 
-    /// Counts a query's objects by [`Query::count_by`], whatever its limit. Fails with [`Error::Query`] rather than
-    /// leave out a group.
+    /// Counts a query's objects by [`Query::count_by`], ignoring its limit. Fails with [`Error::Query`] if there are
+    /// too many groups, instead of omitting some.
     fn count(&self, query: &Query) -> BoxFuture<'_, Result<Counts, Error>>;
 
-    /// Examines up to `limit` changes after a sequence number, and returns those of the resources (of all, if there is
-    /// no filter). A reader has caught up when [`Events::sequence`] reaches [`Catalog::sequence`], however few events
-    /// it gets. Fails with [`Error::Expired`] if `after` is compacted or newer than the database.
+    /// Examines up to `limit` changes after a sequence number, and returns the changes to `resources` (to any
+    /// resource, if that is empty). A reader has caught up when [`Events::sequence`] reaches [`Catalog::sequence`],
+    /// however few events it gets. Fails with [`Error::Expired`] if `after` is compacted or newer than the database.
     fn events(
         &self,
         resources: &[ResourceFilter],
@@ -282,8 +283,8 @@ impl Backfill {
     }
 }
 
-/// A new database's sequence starts at the time in microseconds. That is beyond any number of an earlier database, so a
-/// watch that resumes from one expires instead of missing changes.
+/// A new database's sequence starts at the current time in microseconds. That exceeds every sequence number of an
+/// earlier database, so a watch that resumes from such a number expires instead of missing changes.
 fn first_sequence(env: &clock::Env) -> i64 {
     env.now().as_microsecond().max(2)
 }

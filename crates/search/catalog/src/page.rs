@@ -39,12 +39,12 @@ impl Snapshot {
     /// Returns a row's stream, reusing the previous row's if they are equal.
     pub(crate) fn stream(
         &self,
-        before: Option<&Arc<Stream>>,
+        previous: Option<&Arc<Stream>>,
         cluster: &str,
         type_id: i64,
     ) -> Result<Arc<Stream>, Error> {
         let gvr = self.gvr(type_id)?;
-        let same = before
+        let same = previous
             .filter(|stream| stream.cluster == cluster && stream.gvr == *gvr)
             .cloned();
         Ok(same.unwrap_or_else(|| {
@@ -102,11 +102,11 @@ impl<'a> PageBuilder<'a> {
             self.has_more = true;
             return Ok(false);
         }
-        let before = self.rows.last();
+        let previous = self.rows.last();
         let stream = self
             .snapshot
-            .stream(before.map(|row| &row.stream), stored.cluster, stored.type_id)?;
-        let kind = before
+            .stream(previous.map(|row| &row.stream), stored.cluster, stored.type_id)?;
+        let kind = previous
             .map(|row| &row.kind)
             .filter(|kind| ***kind == *stored.kind)
             .cloned();

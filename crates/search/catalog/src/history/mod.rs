@@ -110,11 +110,11 @@ pub(crate) trait Cells {
 pub(crate) trait Session {
     const DIALECT: Dialect;
 
-    /// Passes each row to `take` until it returns false.
+    /// Passes each row to `on_row` until it returns false.
     async fn each_row(
         &mut self,
         statement: Statement,
-        take: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+        on_row: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
     ) -> Result<(), Error>;
 
     async fn execute(&mut self, statement: Statement) -> Result<(), Error>;
@@ -139,7 +139,7 @@ async fn query_integers<const N: usize>(
     text: String,
 ) -> Result<Vec<[i64; N]>, Error> {
     let mut rows = Vec::new();
-    let take = |row: &dyn Cells| {
+    let on_row = |row: &dyn Cells| {
         let mut cells = [0; N];
         for (column, cell) in cells.iter_mut().enumerate() {
             *cell = row.integer(column)?;
@@ -147,14 +147,14 @@ async fn query_integers<const N: usize>(
         rows.push(cells);
         Ok(true)
     };
-    session.each_row(plain_statement(text), take).await?;
+    session.each_row(plain_statement(text), on_row).await?;
     Ok(rows)
 }
 
-/// A snapshot whose journal is the changes after `compacted` up to `sequence`.
+/// Builds a [`Snapshot`] whose journal holds the changes after `compacted`, up to `sequence`.
 async fn snapshot(session: &mut impl Session, compacted: i64, sequence: i64) -> Result<Snapshot, Error> {
     let mut types = BTreeMap::new();
-    let take = |row: &dyn Cells| {
+    let on_row = |row: &dyn Cells| {
         let gvr = Gvr {
             group: row.text(1)?.to_owned(),
             version: row.text(2)?.to_owned(),
@@ -164,7 +164,7 @@ async fn snapshot(session: &mut impl Session, compacted: i64, sequence: i64) -> 
         Ok(true)
     };
     session
-        .each_row(plain_statement(sql::TYPES.to_owned()), take)
+        .each_row(plain_statement(sql::TYPES.to_owned()), on_row)
         .await?;
     Ok(Snapshot {
         sequence,
@@ -173,9 +173,9 @@ async fn snapshot(session: &mut impl Session, compacted: i64, sequence: i64) -> 
     })
 }
 
-/// A row of `search_history_streams`. Once it has ended, its `rules` are empty and `seen_at` is when it ended; once its
-/// entries are deleted, `started_at` is 0. The row then stays for the retention period, so that responses can report
-/// the gap.
+/// A row of `search_history_streams`. When a recording ends, `rules` becomes empty and `seen_at` is the end time. When
+/// its entries have been deleted, `started_at` becomes 0. The row then stays for the retention period, so that
+/// responses can report the gap.
 struct Recording {
     id: i64,
     rules: String,
@@ -198,8 +198,8 @@ async fn active_recordings<S: Session>(
         let names = Vec::from_iter(clusters.into_iter().map(|name| sql.bind(Param::Text(name))));
         text += &format!(" AND cluster IN ({})", names.join(", "));
     }
-    let mut found = BTreeMap::new();
-    let take = |row: &dyn Cells| {
+    let mut recordings = BTreeMap::new();
+    let on_row = |row: &dyn Cells| {
         let recording = Recording {
             id: row.integer(2)?,
             rules: row.text(3)?.to_owned(),
@@ -207,9 +207,9 @@ async fn active_recordings<S: Session>(
             seen_at: row.integer(5)?,
         };
         let stream = snapshot.stream(None, row.text(0)?, row.integer(1)?)?;
-        found.insert(Arc::unwrap_or_clone(stream), recording);
+        recordings.insert(Arc::unwrap_or_clone(stream), recording);
         Ok(true)
     };
-    session.each_row(sql.finish(text), take).await?;
-    Ok(found)
+    session.each_row(sql.finish(text), on_row).await?;
+    Ok(recordings)
 }

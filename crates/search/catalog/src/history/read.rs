@@ -21,7 +21,7 @@ fn filters_by_name(filter: &Filter) -> bool {
     matches!(filter.test, Test::Namespace(_) | Test::Name(_))
 }
 
-/// The changes of the objects that a query matches before or after the change.
+/// Reads a page of changes to objects that match the query before or after the change.
 pub(crate) async fn read<S: Session>(
     session: &mut S,
     query: &Query,
@@ -53,15 +53,15 @@ pub(crate) async fn read<S: Session>(
         .await?
         .first()
         .map_or(0, |[time]| *time);
-    let is_decided = |filter: &&Filter| {
+    let is_evaluated_in_sql = |filter: &&Filter| {
         filters_by_name(filter) || matches!(filter.test, Test::Cluster(_) | Test::Resource(_))
     };
-    let residual = Vec::from_iter(query.filters.iter().filter(|filter| !is_decided(filter)));
+    let residual = Vec::from_iter(query.filters.iter().filter(|filter| !is_evaluated_in_sql(filter)));
     let limit = query.limit.unwrap_or(MAX_EXAMINED).min(MAX_EXAMINED);
     let rows = if residual.is_empty() { limit } else { MAX_EXAMINED };
     let statement = select_changes(S::DIALECT, &snapshot, query, period, (&streams, &classes), rows);
     let (mut examined, mut bytes) = (0, 0);
-    let take = |row: &dyn Cells| {
+    let on_row = |row: &dyn Cells| {
         let (stream, namespace) = (&streams[&row.integer(2)?], row.text(5)?);
         let Stream { cluster, gvr } = &**stream;
         let versions = [row.text(6)?, row.text(7)?];
@@ -69,8 +69,8 @@ pub(crate) async fn read<S: Session>(
             serde_json::from_str(json)
                 .is_ok_and(|object| residual.iter().all(|it| it.matches(cluster, gvr, &object)))
         };
-        let is_granted =
-            (query.grants.as_ref()).is_none_or(|all| all.iter().any(|it| it.allows(cluster, gvr, namespace)));
+        let is_granted = (query.grants.as_ref())
+            .is_none_or(|grants| grants.iter().any(|it| it.allows(cluster, gvr, namespace)));
         let is_match = |json: &str| is_granted && !json.is_empty() && (residual.is_empty() || matches(&json));
         let [matched_before, matches_after] = versions.map(is_match);
         if matched_before || matches_after {
@@ -94,7 +94,7 @@ pub(crate) async fn read<S: Session>(
         }
         Ok(history.continue_token.is_none())
     };
-    session.each_row(statement, take).await?;
+    session.each_row(statement, on_row).await?;
     Ok(history)
 }
 
@@ -108,19 +108,20 @@ async fn dropped_streams(
         "SELECT cluster, type, seen_at FROM search_history_streams WHERE rules = '' AND seen_at >= {} ORDER BY seen_at",
         period.since
     );
-    let mut found = BTreeMap::new();
-    let take = |row: &dyn Cells| {
+    let mut dropped = BTreeMap::new();
+    let on_row = |row: &dyn Cells| {
         let stream = snapshot.stream(None, row.text(0)?, row.integer(1)?)?;
         if query.includes_cluster(&stream.cluster) && query.includes_history_of(&stream.gvr) {
-            found.insert(Arc::unwrap_or_clone(stream), row.integer(2)?);
+            dropped.insert(Arc::unwrap_or_clone(stream), row.integer(2)?);
         }
         Ok(true)
     };
-    session.each_row(plain_statement(text), take).await?;
-    Ok(found)
+    session.each_row(plain_statement(text), on_row).await?;
+    Ok(dropped)
 }
 
-/// A change that was detected late is selected if it may have happened in the period.
+/// Builds the statement that selects a page of changes. A change that was detected late is included if it may have
+/// happened in the period.
 fn select_changes(
     dialect: Dialect,
     snapshot: &Snapshot,
@@ -135,7 +136,8 @@ fn select_changes(
         format!("noticed_at >= {time} AND (noticed_at > {time} OR sequence > {sequence})"),
         format!("earliest_at < {}", period.before),
         format!("stream IN ({})", join_numbers(streams.keys().copied())),
-        // The index on the class is sorted only within one class; the addition stops the planner from using it.
+        // The class index is in time order only within one class, so with several classes `+ 0` stops the planner from
+        // using it.
         format!(
             "class {} ({})",
             if classes.len() == 1 { "=" } else { "+ 0 IN" },

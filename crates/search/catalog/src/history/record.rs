@@ -35,8 +35,8 @@ struct Span {
     is_partial: bool,
 }
 
-/// Adds the changes of a commit to history. `batches` are those that were written, in order, after the sequence number
-/// `before`.
+/// Adds the changes of a commit to history. `batches` are the written batches, in order, and `before` is the sequence
+/// number before the commit.
 pub(crate) async fn record<S: Session>(
     session: &mut S,
     batches: &[(&Batch, Written)],
@@ -49,7 +49,7 @@ pub(crate) async fn record<S: Session>(
     let mut snapshot = snapshot(session, before, before).await?;
     let clusters = BTreeSet::from_iter(batches.iter().map(|(batch, _)| batch.stream.cluster.clone()));
     let mut recordings = active_recordings(session, &snapshot, Vec::from_iter(clusters)).await?;
-    let (mut spans, mut seen) = (Vec::new(), Vec::new());
+    let (mut spans, mut up_to_date) = (Vec::new(), Vec::new());
     for (batch, written) in batches {
         let first = snapshot.sequence + 1;
         snapshot.sequence += to_signed(written.added + written.updated + written.deleted);
@@ -84,7 +84,7 @@ pub(crate) async fn record<S: Session>(
         if matches!(observed.phase, Phase::Listed | Phase::Watching)
             && now.abs_diff(recording.seen_at) > SEEN_LAG.cast_unsigned()
         {
-            seen.push(recording.id);
+            up_to_date.push(recording.id);
         }
         spans.extend((first <= snapshot.sequence).then(|| Span {
             sequences: first..=snapshot.sequence,
@@ -97,10 +97,10 @@ pub(crate) async fn record<S: Session>(
             is_partial: observed.is_partial,
         }));
     }
-    if !seen.is_empty() {
+    if !up_to_date.is_empty() {
         let text = format!(
             "UPDATE search_history_streams SET seen_at = {now} WHERE id IN ({})",
-            join_numbers(seen)
+            join_numbers(up_to_date)
         );
         session.execute(plain_statement(text)).await?;
     }
@@ -114,9 +114,9 @@ fn recording_in_other_version<'a>(
     ended: &Recording,
 ) -> Option<&'a Recording> {
     let key = |it: &Stream| [it.cluster.clone(), it.gvr.group.clone(), it.gvr.resource.clone()];
-    let mut others = recordings
-        .iter()
-        .filter(|(other, it)| it.id != ended.id && it.rules == ended.rules && key(other) == key(stream));
+    let mut others = recordings.iter().filter(|(other, recording)| {
+        recording.id != ended.id && recording.rules == ended.rules && key(other) == key(stream)
+    });
     others.next().map(|(_, recording)| recording)
 }
 

@@ -9,8 +9,8 @@ use crate::{Error, TRANSACTION_ROWS, to_signed};
 const SHARES: [(Class, i64); 3] = [(Class::Content, 70), (Class::Status, 20), (Class::Event, 10)];
 /// The maximum number of bytes deleted per transaction.
 const TRANSACTION_BYTES: i64 = 16 << 20;
-/// Ages are measured by a stored clock that follows the real one by at most this many microseconds per trim run, so
-/// that a clock that is set far ahead by mistake does not erase history.
+/// Ages are measured against a stored clock, which advances towards the system clock by at most this many microseconds
+/// per trim run. A system clock that is set far ahead by mistake therefore does not erase history.
 const CLOCK_STEP: i64 = 300_000_000;
 
 /// Performs one bounded step of a trim run; true if another step is needed.
@@ -59,14 +59,15 @@ pub(crate) async fn trim(
         ));
     }
     let expired = now.saturating_sub(to_signed(retention.age.as_micros()));
-    let forget = format!("DELETE FROM search_history_streams WHERE started_at = 0 AND seen_at < {expired}");
-    for text in clocks.into_iter().chain([forget]) {
+    let delete_recordings =
+        format!("DELETE FROM search_history_streams WHERE started_at = 0 AND seen_at < {expired}");
+    for text in clocks.into_iter().chain([delete_recordings]) {
         session.execute(plain_statement(text)).await?;
     }
     Ok(false)
 }
 
-/// The sequence number, class, time and size of as many entries as one transaction deletes.
+/// Selects the entries to delete in one transaction: the sequence number, class, time and size of each.
 async fn select_deletion_batch(session: &mut impl Session, condition: &str) -> Result<Vec<[i64; 4]>, Error> {
     let text = format!(
         "SELECT sequence, class, noticed_at, bytes FROM search_history WHERE {condition} LIMIT {TRANSACTION_ROWS}"

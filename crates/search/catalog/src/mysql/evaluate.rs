@@ -92,7 +92,7 @@ impl<'a> Candidate<'a> {
             Operand::Lower(text) => Scalar::Text(self.text(text)?.to_ascii_lowercase()),
             Operand::Upper(text) => Scalar::Text(self.text(text)?.to_ascii_uppercase()),
             Operand::Length(text) => Scalar::Number(self.text(text)?.chars().count() as f64),
-            Operand::Coalesce(all) => all.iter().find_map(|it| self.value(it))?,
+            Operand::Coalesce(operands) => operands.iter().find_map(|it| self.value(it))?,
         })
     }
 
@@ -131,12 +131,12 @@ pub(super) fn reads_object(operand: &Operand) -> bool {
         Operand::Column(column) => *column == Column::Object,
         Operand::Field(_) => true,
         Operand::Text(_) | Operand::Number(_) | Operand::Time(_) | Operand::Null => false,
-        Operand::ToNumber(it)
-        | Operand::SortText(it)
-        | Operand::Lower(it)
-        | Operand::Upper(it)
-        | Operand::Length(it) => reads_object(it),
-        Operand::Coalesce(all) => all.iter().any(reads_object),
+        Operand::ToNumber(inner)
+        | Operand::SortText(inner)
+        | Operand::Lower(inner)
+        | Operand::Upper(inner)
+        | Operand::Length(inner) => reads_object(inner),
+        Operand::Coalesce(operands) => operands.iter().any(reads_object),
     }
 }
 
@@ -153,7 +153,7 @@ pub(super) fn predicate_reads_object(predicate: &Predicate) -> bool {
 
 /// The order of two rows by the values of their sort keys. NULL comes last in both directions.
 pub(super) fn compare(order: &[Order], left: &[Option<Scalar>], right: &[Option<Scalar>]) -> Ordering {
-    let each = order
+    let orderings = order
         .iter()
         .zip(left.iter().zip(right))
         .map(|(key, values)| match values {
@@ -161,7 +161,10 @@ pub(super) fn compare(order: &[Order], left: &[Option<Scalar>], right: &[Option<
             (Some(left), Some(right)) => left.partial_cmp(right),
             (left, right) => Some(left.is_none().cmp(&right.is_none())),
         });
-    each.flatten().find(|it| it.is_ne()).unwrap_or(Ordering::Equal)
+    orderings
+        .flatten()
+        .find(|it| it.is_ne())
+        .unwrap_or(Ordering::Equal)
 }
 
 /// SQL's `OR`.
@@ -177,7 +180,7 @@ fn sql_or(parts: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     result
 }
 
-/// After a mismatch only the last `%` takes one more character, which bounds the work.
+/// SQL's `LIKE`. On a mismatch it backtracks only to the last `%`, which bounds the work.
 fn matches_like(text: &str, pattern: &str) -> bool {
     let (mut text, mut pattern, mut retry) = (text.chars(), pattern.chars(), None);
     loop {
@@ -190,7 +193,7 @@ fn matches_like(text: &str, pattern: &str) -> bool {
             }
             Some('_') => text.next().is_some(),
             Some('\\') => pattern.next().is_some_and(|it| text.next() == Some(it)),
-            wanted => text.next() == wanted,
+            literal => text.next() == literal,
         };
         if !matches {
             let Some(retry) = &mut retry else { return false };

@@ -47,9 +47,9 @@ impl Session for Client {
     async fn each_row(
         &mut self,
         statement: Statement,
-        mut take: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+        mut on_row: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
     ) -> Result<(), Error> {
-        Client::each_row(self, &statement.text, &statement.params, |row| take(row)).await
+        Client::each_row(self, &statement.text, &statement.params, |row| on_row(row)).await
     }
 
     async fn execute(&mut self, statement: Statement) -> Result<(), Error> {

@@ -1,6 +1,6 @@
-//! The catalog in MySQL or MariaDB. Every text is binary, so that case and trailing spaces count. The servers' JSON
-//! functions are not used: they limit nesting, and read paths and numbers differently from the other databases. SQL
-//! prefilters the rows, and [`scan`] evaluates the remaining conditions.
+//! The catalog in MySQL or MariaDB. All text columns are binary, so that case and trailing spaces are significant. The
+//! servers' JSON functions are not used: they limit nesting, and read paths and numbers differently from the other
+//! databases. SQL prefilters the rows, and [`scan`] evaluates the remaining conditions.
 
 mod evaluate;
 pub(crate) mod history;
@@ -45,7 +45,7 @@ pub(crate) async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64
         .await
     {
         Err(_) if client.last_error() == NO_SUCH_TABLE => 0,
-        found => found?.pop().unwrap_or(0),
+        result => result?.pop().unwrap_or(0),
     };
     let pending = crate::pending_migrations(&MIGRATIONS, version)?;
     if is_read_only && !pending.is_empty() {
@@ -55,9 +55,9 @@ pub(crate) async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64
         .iter()
         .flat_map(|migration| migration.split_terminator(";\n"))
     {
-        let done = client.run(statement, &[]).await;
+        let result = client.run(statement, &[]).await;
         if client.last_error() != TABLE_EXISTS {
-            done?;
+            result?;
         }
     }
     // Insert the state row last: without it the schema counts as missing.
@@ -84,7 +84,7 @@ pub(crate) async fn state(client: &mut Client) -> Result<(u64, bool), Error> {
         .await
 }
 
-/// Refuses an object that would fail the batches that share its commit.
+/// Rejects an oversized object up front, because it would fail every batch in the same commit.
 pub(crate) fn check_object_sizes(batch: &Batch) -> Result<(), Error> {
     batch.changes.iter().try_for_each(|change| match change {
         Change::Put(record) if record.len() > MAX_OBJECT_BYTES => Err(Error::Object(format!(
@@ -95,11 +95,12 @@ pub(crate) fn check_object_sizes(batch: &Batch) -> Result<(), Error> {
 }
 
 /// The parameters of the statements that address a stream: its four key parts, then any extra strings.
-fn stream_params(stream: &Stream, more: &[&str]) -> Vec<Param> {
+fn stream_params(stream: &Stream, extra: &[&str]) -> Vec<Param> {
     let Stream { cluster, gvr } = stream;
-    let own = [&*gvr.group, &gvr.version, &gvr.resource, cluster];
-    own.iter()
-        .chain(more)
+    let key_parts = [&*gvr.group, &gvr.version, &gvr.resource, cluster];
+    key_parts
+        .iter()
+        .chain(extra)
         .map(|text| Param::Text((*text).to_owned()))
         .collect()
 }

@@ -55,8 +55,8 @@ fn gvr(row: &wire::Row<'_>) -> Result<Gvr, Error> {
 }
 
 pub(super) async fn types(client: &mut Client) -> Result<BTreeMap<i64, Gvr>, Error> {
-    let all = client.all(sql::TYPES, &[], |row| Ok((row.integer(0)?, gvr(row)?)));
-    Ok(all.await?.into_iter().collect())
+    let rows = client.all(sql::TYPES, &[], |row| Ok((row.integer(0)?, gvr(row)?)));
+    Ok(rows.await?.into_iter().collect())
 }
 
 pub(crate) async fn keys(

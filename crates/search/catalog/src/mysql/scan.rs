@@ -16,13 +16,13 @@ use crate::{Error, to_signed};
 /// How many objects of a sorted page one statement fetches.
 const FETCH_ROWS: usize = 500;
 
-/// Passes each matching object to `take` until it returns false.
+/// Passes each matching object to `on_match` until it returns false.
 async fn each_match(
     client: &mut Client,
     snapshot: &Snapshot,
     query: &Query,
     mut scan: Scan,
-    mut take: impl FnMut(&Candidate<'_>) -> Result<bool, Error>,
+    mut on_match: impl FnMut(&Candidate<'_>) -> Result<bool, Error>,
 ) -> Result<(), Error> {
     let residual: Vec<_> = query
         .filters
@@ -34,15 +34,15 @@ async fn each_match(
     let check = |row: &Row<'_>| {
         let stored = decode_row(row)?;
         let gvr = snapshot.gvr(stored.type_id)?;
-        let found = Candidate::new(row, stored, gvr)?;
+        let candidate = Candidate::new(row, stored, gvr)?;
         let passes = query
             .where_sql
             .as_ref()
-            .is_none_or(|it| found.evaluate_predicate(it) == Some(true))
+            .is_none_or(|it| candidate.evaluate_predicate(it) == Some(true))
             && residual
                 .iter()
-                .all(|it| it.matches(found.stored.cluster, gvr, found.object()));
-        Ok(!passes || take(&found)?)
+                .all(|it| it.matches(candidate.stored.cluster, gvr, candidate.object()));
+        Ok(!passes || on_match(&candidate)?)
     };
     client.each_row(&select.text, &select.params, check).await
 }
@@ -59,11 +59,11 @@ pub(super) async fn fill_page(
         needs_object: true,
         is_ordered: true,
     };
-    let take = |found: &Candidate<'_>| {
+    let on_match = |candidate: &Candidate<'_>| {
         count += 1;
-        Ok(count <= page::sql_offset(query) || page.push(&found.stored)? || query.with_remaining_count)
+        Ok(count <= page::sql_offset(query) || page.push(&candidate.stored)? || query.with_remaining_count)
     };
-    each_match(client, snapshot, query, scan, take).await?;
+    each_match(client, snapshot, query, scan, on_match).await?;
     Ok(count)
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn fill_sorted_page(
     type Entry = (Vec<Option<Scalar>>, [String; 3], i64, i64);
     let skipped = usize::try_from(page::sql_offset(query)).unwrap_or(0);
     let row_limit = skipped.saturating_add(page::rows_to_select(query));
-    let cut = |entries: &mut Vec<Entry>| {
+    let sort_and_truncate = |entries: &mut Vec<Entry>| {
         entries.sort_by(|a, b| compare(&query.order, &a.0, &b.0).then_with(|| (&a.1, a.2).cmp(&(&b.1, b.2))));
         entries.truncate(row_limit);
     };
@@ -86,27 +86,30 @@ pub(super) async fn fill_sorted_page(
         needs_object: query.order.iter().any(|key| reads_object(&key.by)),
         is_ordered: false,
     };
-    let take = |found: &Candidate<'_>| {
-        let (values, it) = (query.order.iter().map(|key| found.value(&key.by)), &found.stored);
-        let key = [it.cluster, it.namespace, it.name].map(str::to_owned);
-        entries.push((values.collect(), key, it.type_id, it.sequence));
+    let on_match = |candidate: &Candidate<'_>| {
+        let (values, stored) = (
+            query.order.iter().map(|key| candidate.value(&key.by)),
+            &candidate.stored,
+        );
+        let key = [stored.cluster, stored.namespace, stored.name].map(str::to_owned);
+        entries.push((values.collect(), key, stored.type_id, stored.sequence));
         if entries.len() / 2 > row_limit {
-            cut(&mut entries);
+            sort_and_truncate(&mut entries);
         }
         count += 1;
         Ok(true)
     };
-    each_match(client, snapshot, query, scan, take).await?;
-    cut(&mut entries);
+    each_match(client, snapshot, query, scan, on_match).await?;
+    sort_and_truncate(&mut entries);
     let text = format!(
         "SELECT {COLUMNS} FROM search_objects o WHERE o.sequence IN ($1) ORDER BY field(o.sequence, $1)"
     );
-    let mut has_room = true;
-    for some in entries.get(skipped..).unwrap_or_default().chunks(FETCH_ROWS) {
-        let sequences = Param::Integers(some.iter().map(|entry| entry.3).collect());
-        let push = |row: &Row<'_>| page.push(&decode_row(row)?).inspect(|more| has_room = *more);
+    let mut accepts_more = true;
+    for chunk in entries.get(skipped..).unwrap_or_default().chunks(FETCH_ROWS) {
+        let sequences = Param::Integers(chunk.iter().map(|entry| entry.3).collect());
+        let push = |row: &Row<'_>| page.push(&decode_row(row)?).inspect(|more| accepts_more = *more);
         client.each_row(&text, &[sequences], push).await?;
-        if !has_room {
+        if !accepts_more {
             break;
         }
     }
@@ -123,11 +126,11 @@ pub(super) async fn count_matches(
         needs_object: true,
         is_ordered: false,
     };
-    let take = |found: &Candidate<'_>| {
+    let on_match = |candidate: &Candidate<'_>| {
         let column = |attribute: &Attribute| {
-            let values = || attribute.values(found.stored.cluster, found.object());
+            let values = || attribute.values(candidate.stored.cluster, candidate.object());
             match attribute {
-                Attribute::Kind => found.stored.kind.to_owned(),
+                Attribute::Kind => candidate.stored.kind.to_owned(),
                 Attribute::Field(_) => json!(values()).to_string(),
                 Attribute::Cluster
                 | Attribute::Namespace
@@ -141,5 +144,5 @@ pub(super) async fn count_matches(
             .push(1, &Vec::from_iter(columns.iter().map(|it| Some(it.as_str()))))
             .map(|()| true)
     };
-    each_match(client, snapshot, query, scan, take).await
+    each_match(client, snapshot, query, scan, on_match).await
 }

@@ -14,7 +14,7 @@ use crate::Error;
 use crate::sql::Param;
 
 /// Session settings that override the server's defaults. Backslashes must escape in `LIKE`, and the shared SQL quotes
-/// names with `"`. MariaDB would turn a long list into a table without an index.
+/// names with `"`. By default MariaDB converts a long `IN` list into a temporary table without an index.
 const SETTINGS: &str = "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,ANSI_QUOTES,NO_ENGINE_SUBSTITUTION', autocommit = 1,
     completion_type = 0, max_sort_length = 1024, sql_safe_updates = 0, sql_big_selects = 1, sql_select_limit = 18446744073709551615
     /*M! , in_predicate_conversion_threshold = 0 */";
@@ -55,7 +55,11 @@ impl Pool {
         let Shared {
             server, tls, permits, ..
         } = &*self.0;
-        let permit = permits.clone().acquire_owned().await.expect("it is never closed");
+        let permit = permits
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed");
         let client = |connection| Client {
             connection,
             pool: self.clone(),
@@ -149,16 +153,17 @@ impl Client {
         self.run("START TRANSACTION", &[]).await.map(drop)
     }
 
-    /// Sends a statement, and counts the rows that it changed. `$1` stands for the first parameter, which is sent in
-    /// hexadecimal if it is a text, so that no setting of the server allows SQL injection. An empty list is NULL.
+    /// Sends a statement and returns the number of changed rows. `$1` stands for the first parameter. Text parameters
+    /// are sent as hexadecimal literals, so that no server setting allows SQL injection. An empty list is sent as
+    /// NULL.
     pub(super) async fn run(&mut self, text: &str, params: &[Param]) -> Result<u64, Error> {
         let (mut literals, mut inline, mut variables) = (Vec::new(), 0, Vec::new());
         for param in params {
-            let list = |all: Vec<String>| {
-                if all.is_empty() {
+            let list = |values: Vec<String>| {
+                if values.is_empty() {
                     "NULL".into()
                 } else {
-                    all.join(",")
+                    values.join(",")
                 }
             };
             literals.push(match param {
@@ -174,8 +179,8 @@ impl Client {
                 }
                 Param::Integer(number) => number.to_string(),
                 Param::Real(number) => format!("{number:e}"),
-                Param::Texts(all) => list(all.iter().map(|text| hex(text.as_bytes())).collect()),
-                Param::Integers(all) => list(all.iter().map(i64::to_string).collect()),
+                Param::Texts(values) => list(values.iter().map(|text| hex(text.as_bytes())).collect()),
+                Param::Integers(values) => list(values.iter().map(i64::to_string).collect()),
             });
         }
         let mut parts = text.split('$');
@@ -194,7 +199,7 @@ impl Client {
         Ok(changed)
     }
 
-    /// Sets a variable in several statements.
+    /// Stores a long text in a user variable, in several statements.
     async fn upload(&mut self, name: &str, text: &str) -> Result<(), Error> {
         let mut start = "_binary''";
         for piece in text.as_bytes().chunks(2 * STATEMENT_BYTES) {
@@ -206,12 +211,12 @@ impl Client {
         Ok(())
     }
 
-    /// Passes each row to `take` until it returns false.
+    /// Passes each row to `on_row` until it returns false.
     pub(super) async fn each_row(
         &mut self,
         text: &str,
         params: &[Param],
-        mut take: impl FnMut(&Row<'_>) -> Result<bool, Error>,
+        mut on_row: impl FnMut(&Row<'_>) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         let limit = self.limit;
         let text = match limit {
@@ -231,7 +236,7 @@ impl Client {
         let read = async {
             self.run(&text, params).await?;
             while let Some(row) = self.connection.next().await?
-                && take(&row)?
+                && on_row(&row)?
             {
                 if let Some((timeout, _)) = limit.filter(|(_, end)| *end < Instant::now()) {
                     return Err(Error::Timeout(timeout));
@@ -252,10 +257,10 @@ impl Client {
         params: &[Param],
         mut read: impl FnMut(&Row<'_>) -> Result<T, Error>,
     ) -> Result<Vec<T>, Error> {
-        let mut all = Vec::new();
-        let take = |row: &Row<'_>| read(row).map(|it| all.push(it)).map(|()| true);
-        self.each_row(text, params, take).await?;
-        Ok(all)
+        let mut rows = Vec::new();
+        let on_row = |row: &Row<'_>| read(row).map(|it| rows.push(it)).map(|()| true);
+        self.each_row(text, params, on_row).await?;
+        Ok(rows)
     }
 
     /// Runs a query that must return a row, and maps that row with `read`.
@@ -277,7 +282,7 @@ impl Client {
 fn hex(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let (mut digits, mut at) = (vec![0; 2 * bytes.len()], 0);
-    // Without iterators this is quick in a debug build too.
+    // An index loop keeps this fast in debug builds, where iterators are slow.
     let slots = digits.as_mut_slice();
     while at < bytes.len() {
         slots[2 * at] = DIGITS[bytes[at] as usize >> 4];

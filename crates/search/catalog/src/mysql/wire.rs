@@ -1,5 +1,5 @@
-//! A connection in MySQL's text protocol. `mysql_common` has the packets and the authentication methods; the complete
-//! drivers on top of it cannot take our certificate verifier.
+//! A connection that speaks MySQL's text protocol. `mysql_common` provides the packets and the authentication methods.
+//! The full drivers built on it are not used, because they do not accept a custom certificate verifier.
 
 use std::sync::Arc;
 
@@ -85,7 +85,7 @@ pub(super) struct Connection {
 }
 
 fn malformed_packet() -> Error {
-    Error::Unavailable("its answer is not valid in MySQL's protocol".into())
+    Error::Unavailable("it sent a malformed MySQL packet".into())
 }
 
 fn connection_error(error: impl std::error::Error) -> Error {
@@ -155,7 +155,7 @@ impl Connection {
         greeting: &HandshakePacket<'_>,
         flags: Flags,
     ) -> Result<(), Error> {
-        let refused =
+        let login_error =
             |error: &dyn std::error::Error| Error::Config(format!("cannot log in to MySQL: {error}"));
         let start = |plugin: &AuthPlugin<'_>, login: &Login<'_>| {
             let is_weak = *plugin == AuthPlugin::MysqlOldPassword
@@ -166,8 +166,10 @@ impl Connection {
                     String::from_utf8_lossy(plugin.as_bytes())
                 )));
             }
-            let mut method = AuthProc::init(plugin).map_err(|error| refused(&error))?;
-            let response = method.run(login, &login.nonce).map_err(|error| refused(&error))?;
+            let mut method = AuthProc::init(plugin).map_err(|error| login_error(&error))?;
+            let response = method
+                .run(login, &login.nonce)
+                .map_err(|error| login_error(&error))?;
             Ok((method, response))
         };
         let mut login = Login {
@@ -205,7 +207,7 @@ impl Connection {
                 MORE_DATA => {
                     response = method
                         .run(&login, &self.packet[1..])
-                        .map_err(|error| refused(&error))?
+                        .map_err(|error| login_error(&error))?
                 }
                 _ => return Err(malformed_packet()),
             }
@@ -238,7 +240,7 @@ impl Connection {
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Row<'_>>, Error> {
-        // A row starts with this byte too if its first cell has 16 MiB.
+        // A row also starts with the `END` byte if its first cell is 16 MiB or longer, so check the packet length.
         if self.is_busy && self.read().await? == END && self.packet.len() < 9 {
             self.is_busy = false;
         }
@@ -301,7 +303,7 @@ fn server_error(number: u16, message: &str) -> Error {
         1036 | 1290 | 1792 | 1836 => Error::ReadOnly,
         // A refused login or privilege, an unknown database, a bad system variable, or a server that needs TLS.
         1044 | 1045 | 1049 | 1130 | 1142 | 1193 | 1227..=1232 | 1238 | 1698 | 3159 => {
-            Error::Config(format!("MySQL answers: {message}"))
+            Error::Config(format!("MySQL error: {message}"))
         }
         // A syntax error quotes the statement, which may hold an object.
         _ => Error::Unavailable(message.split(" near '").next().unwrap_or_default().to_owned()),

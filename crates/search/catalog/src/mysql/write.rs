@@ -150,20 +150,20 @@ impl<'a, const N: usize> Inserter<'a, N> {
 
 /// Creates types and streams, and stores cursors; returns each batch's type.
 async fn write_streams(client: &mut Client, batches: &[Batch]) -> Result<Vec<i64>, Error> {
-    let mut known: BTreeMap<_, _> = read::types(client)
+    let mut type_ids: BTreeMap<_, _> = read::types(client)
         .await?
         .into_iter()
         .map(|(id, gvr)| (gvr, id))
         .collect();
     let mut types = Vec::new();
     for Batch { stream, .. } in batches {
-        if !known.contains_key(&stream.gvr) {
-            let id = known.values().max().unwrap_or(&0) + 1;
+        if !type_ids.contains_key(&stream.gvr) {
+            let id = type_ids.values().max().unwrap_or(&0) + 1;
             let add = format!("INSERT INTO search_types VALUES ({id}, $1, $2, $3)");
             client.run(&add, &stream_params(stream, &[])).await?;
-            known.insert(stream.gvr.clone(), id);
+            type_ids.insert(stream.gvr.clone(), id);
         }
-        types.push(known[&stream.gvr]);
+        types.push(type_ids[&stream.gvr]);
     }
     let (cursors, empty) = (plan::cursors(batches, &types), Cursor::default());
     for (head, has_cursor) in [
@@ -197,28 +197,28 @@ async fn read_stored_versions<'a>(
     client: &mut Client,
     keys: Vec<Key<'a>>,
 ) -> Result<HashMap<Key<'a>, Version<'a>>, Error> {
-    let mut found = HashMap::new();
-    for some in Vec::from_iter(BTreeSet::from_iter(keys)).chunks(LIST_KEYS) {
+    let mut versions = HashMap::new();
+    for chunk in Vec::from_iter(BTreeSet::from_iter(keys)).chunks(LIST_KEYS) {
         let select = format!(
             "SELECT type, cluster, namespace, name, sequence, digest FROM search_objects FORCE INDEX (search_objects_key)
              WHERE (type, cluster, namespace, name) IN ({})",
-            placeholder_tuples(some.len(), 4)
+            placeholder_tuples(chunk.len(), 4)
         );
         let params = |key: &Key<'_>| [Param::Integer(key.0), text(key.1), text(key.2), text(key.3)];
-        let params = Vec::from_iter(some.iter().flat_map(params));
-        let take = |row: &Row<'_>| {
+        let params = Vec::from_iter(chunk.iter().flat_map(params));
+        let on_row = |row: &Row<'_>| {
             let key = (row.integer(0)?, row.text(1)?, row.text(2)?, row.text(3)?);
             let version = Version {
                 sequence: row.integer(4)?,
                 digest: row.integer(5)?,
                 content: None,
             };
-            found.extend(some.binary_search(&key).ok().map(|at| (some[at], version)));
+            versions.extend(chunk.binary_search(&key).ok().map(|at| (chunk[at], version)));
             Ok(true)
         };
-        client.each_row(&select, &params, take).await?;
+        client.each_row(&select, &params, on_row).await?;
     }
-    Ok(found)
+    Ok(versions)
 }
 
 /// Moves replaced rows to the journal, and adds the versions superseded within this commit.
@@ -235,8 +235,8 @@ async fn move_to_journal(client: &mut Client, plan: &Plan<'_>) -> Result<(), Err
             .await?;
     }
     journal.flush().await?;
-    for some in moved.chunks(LIST_KEYS) {
-        let (previous, sequences) = some.iter().copied().unzip();
+    for chunk in moved.chunks(LIST_KEYS) {
+        let (previous, sequences) = chunk.iter().copied().unzip();
         let params = [previous, sequences].map(Param::Integers);
         for statement in [
             "INSERT search_journal SELECT elt(field(sequence, $1), $2), sequence, type, cluster, object

@@ -21,15 +21,15 @@ pub(super) async fn run(client: &mut Client) -> Result<(), Error> {
         let Some(after) = state.try_get(0)? else {
             return Ok(transaction.commit().await?);
         };
-        let done = backfill_batch(&transaction, after).await?;
+        let processed = backfill_batch(&transaction, after).await?;
         transaction
             .execute_typed(
                 "UPDATE search_state SET backfill = $1",
-                &[(&done.last(), Type::INT8)],
+                &[(&processed.last(), Type::INT8)],
             )
             .await?;
         transaction.commit().await?;
-        progress.add(done.len());
+        progress.add(processed.len());
     }
 }
 
@@ -39,10 +39,10 @@ async fn backfill_batch(transaction: &Transaction<'_>, after: i64) -> Result<Vec
     let rows = transaction
         .query_typed(select, &[(&after, Type::INT8), (&to_signed(ROWS), Type::INT8)])
         .await?;
-    let (mut done, mut derived) = (Vec::new(), Vec::new());
+    let (mut processed, mut derived) = (Vec::new(), Vec::new());
     for row in rows {
         let sequence: i64 = row.try_get(0)?;
-        done.push(sequence);
+        processed.push(sequence);
         if let Some(new) = Columns::from_stored(row.try_get(1)?) {
             let terms: Vec<String> = new.terms().iter().map(i64::to_string).collect();
             derived.push((
@@ -67,5 +67,5 @@ async fn backfill_batch(transaction: &Transaction<'_>, after: i64) -> Result<Vec
         (&unhealthy, Type::BOOL_ARRAY),
     ];
     transaction.execute_typed(update, &params).await?;
-    Ok(done)
+    Ok(processed)
 }

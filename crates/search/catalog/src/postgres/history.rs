@@ -53,9 +53,9 @@ impl Session for Reader<'_> {
     async fn each_row(
         &mut self,
         statement: Statement,
-        mut take: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+        mut on_row: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
     ) -> Result<(), Error> {
-        Reader::each_row(self, statement, |row| take(row)).await
+        Reader::each_row(self, statement, |row| on_row(row)).await
     }
 
     async fn execute(&mut self, statement: Statement) -> Result<(), Error> {

@@ -61,8 +61,8 @@ fn startup_error(error: tokio_postgres::Error) -> Error {
         SqlState::CANT_CHANGE_RUNTIME_PARAM,
     ];
     match error.as_db_error() {
-        Some(refusal) if permanent.contains(refusal.code()) => {
-            Error::Config(format!("PostgreSQL answers: {}", refusal.message()))
+        Some(db_error) if permanent.contains(db_error.code()) => {
+            Error::Config(format!("PostgreSQL error: {}", db_error.message()))
         }
         _ => error.into(),
     }
@@ -74,17 +74,17 @@ pub(crate) async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64
     transaction
         .batch_execute(&format!("SELECT pg_advisory_xact_lock({MIGRATION_LOCK})"))
         .await?;
-    let facts = "SELECT current_setting('server_encoding'),
+    let database_info = "SELECT current_setting('server_encoding'),
         EXISTS (SELECT FROM pg_tables WHERE tablename = 'search_state' AND schemaname = ANY(current_schemas(false)))";
-    let facts = transaction.query_typed_one(facts, &[]).await?;
-    let encoding: &str = facts.try_get(0)?;
+    let database_info = transaction.query_typed_one(database_info, &[]).await?;
+    let encoding: &str = database_info.try_get(0)?;
     if encoding != "UTF8" {
         return Err(Error::Config(format!(
             "the database's encoding is {encoding}: create it with ENCODING 'UTF8'"
         )));
     }
     let mut version = 0;
-    if facts.try_get(1)? {
+    if database_info.try_get(1)? {
         version = transaction
             .query_typed_one("SELECT version FROM search_state", &[])
             .await
@@ -110,8 +110,8 @@ pub(crate) async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64
     Ok(sequence.cast_unsigned())
 }
 
-/// The newest sequence number, and whether the server is read-only. It fails for a schema that needs [`migrate`], such
-/// as that of a restored backup.
+/// Returns the newest sequence number, and whether the server is read-only. Fails if the schema needs [`migrate`], for
+/// example after a backup was restored.
 pub(crate) async fn state(client: &mut Client) -> Result<(u64, bool), Error> {
     let text = "SELECT sequence, current_setting('transaction_read_only')::boolean FROM search_state WHERE backfill IS NULL";
     let row = client.query_typed(text, &[]).await?.pop();

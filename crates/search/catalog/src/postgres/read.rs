@@ -100,8 +100,8 @@ pub(crate) async fn get(
 }
 
 pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -> Result<Page, Error> {
-    // Without a label, a status or an owner to start from, an index has the default order. Right after a first sync
-    // the planner has no statistics, and would sort a whole resource for each page.
+    // Unless the query filters by label, status or owner, an index already provides the default order. Sorting is then
+    // disabled: right after a first sync the planner has no statistics, and would sort a whole resource for each page.
     let has_label = query
         .filters
         .iter()
@@ -120,12 +120,12 @@ pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -
         .await?;
     let mut count = None;
     if page.needs_count() {
-        let take = |row: &tokio_postgres::Row| {
+        let on_row = |row: &tokio_postgres::Row| {
             count = row.try_get(0)?;
             Ok(true)
         };
         reader
-            .each_row(sql::count(Dialect::Postgres, &snapshot, &query, None), take)
+            .each_row(sql::count(Dialect::Postgres, &snapshot, &query, None), on_row)
             .await?;
     }
     Ok(page.finish(count))
@@ -217,13 +217,13 @@ impl<'a> Reader<'a> {
         Ok((Self { transaction, timeout }, snapshot))
     }
 
-    /// Passes each row to `take` until it returns false.
+    /// Passes each row to `on_row` until it returns false.
     pub(super) async fn each_row(
         &self,
         statement: Statement,
-        mut take: impl FnMut(&tokio_postgres::Row) -> Result<bool, Error>,
+        mut on_row: impl FnMut(&tokio_postgres::Row) -> Result<bool, Error>,
     ) -> Result<(), Error> {
-        let failed = |error: tokio_postgres::Error| match error.as_db_error() {
+        let to_error = |error: tokio_postgres::Error| match error.as_db_error() {
             Some(error) if *error.code() == SqlState::QUERY_CANCELED => Error::Timeout(self.timeout),
             // Class 54: the statement exceeds one of the server's limits.
             Some(error) if error.code().code().starts_with("54") => Error::Query(
@@ -235,10 +235,10 @@ impl<'a> Reader<'a> {
             .transaction
             .query_typed_raw(&statement.text, params(&statement))
             .await
-            .map_err(failed)?;
+            .map_err(to_error)?;
         let mut rows = std::pin::pin!(rows);
-        while let Some(row) = rows.try_next().await.map_err(failed)? {
-            if !take(&row)? {
+        while let Some(row) = rows.try_next().await.map_err(to_error)? {
+            if !on_row(&row)? {
                 break;
             }
         }

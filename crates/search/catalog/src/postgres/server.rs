@@ -143,11 +143,11 @@ impl Server {
             needs_tls13,
             ..Tls::new(verify, root, certificate, key)?
         };
-        let (known, settings) = fields
+        let (driver_fields, settings) = fields
             .into_iter()
             .partition(|(key, _)| DRIVER_KEYS.contains(&key.as_str()));
         Ok(Self {
-            config: driver_config(&known)?,
+            config: driver_config(&driver_fields)?,
             settings: super::session::set_local_statements(&settings),
             tls,
             max_connections,
@@ -192,11 +192,11 @@ fn translate_parameters(fields: &mut Fields) -> Result<(), String> {
     if fields.remove("requiressl").is_some_and(|value| value == "1") {
         fields.entry("sslmode".into()).or_insert_with(|| "require".into());
     }
-    if let Some(wanted) = fields.get_mut("target_session_attrs") {
-        match wanted.as_str() {
-            "primary" => "read-write".clone_into(wanted),
-            "standby" => "read-only".clone_into(wanted),
-            "prefer-standby" => "any".clone_into(wanted),
+    if let Some(attributes) = fields.get_mut("target_session_attrs") {
+        match attributes.as_str() {
+            "primary" => "read-write".clone_into(attributes),
+            "standby" => "read-only".clone_into(attributes),
+            "prefer-standby" => "any".clone_into(attributes),
             _ => {}
         }
     }
@@ -220,7 +220,7 @@ fn password_from_file(passfile: &str, fields: &Fields) -> Option<String> {
     let host = first("host")
         .or(first("hostaddr"))
         .filter(|host| !host.starts_with('/'));
-    let wanted = [
+    let expected = [
         Some(host.unwrap_or("localhost")),
         Some(first("port").unwrap_or("5432")),
         get("dbname").or(get("user")),
@@ -236,21 +236,21 @@ fn password_from_file(passfile: &str, fields: &Fields) -> Option<String> {
             }
         }
         parts.push(part);
-        let matches = wanted
+        let matches = expected
             .iter()
             .zip(&parts)
-            .all(|(wanted, part)| part == "*" || *wanted == Some(part));
+            .all(|(expected, part)| part == "*" || *expected == Some(part));
         parts.into_iter().nth(4).filter(|_| matches)
     })
 }
 
-fn driver_config(known: &Fields) -> Result<tokio_postgres::Config, String> {
+fn driver_config(fields: &Fields) -> Result<tokio_postgres::Config, String> {
     let quoted = |(key, value): (&String, &String)| {
         format!("{key}='{}' ", value.replace('\\', "\\\\").replace('\'', "\\'"))
     };
-    let text: String = known.iter().map(quoted).collect();
+    let text: String = fields.iter().map(quoted).collect();
     let mut config: tokio_postgres::Config = text.parse().map_err(|error| crate::error::chain(&error))?;
-    let unset = |key: &str| !known.contains_key(key);
+    let unset = |key: &str| !fields.contains_key(key);
     if unset("application_name") {
         config.application_name("tombolo");
     }

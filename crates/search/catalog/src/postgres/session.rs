@@ -1,5 +1,5 @@
-//! Connections whose session settings, such as `search_path`, are set in each transaction. PgBouncer refuses them at
-//! the start of a connection, and may run each transaction on another one.
+//! Connections whose session settings, such as `search_path`, are applied in each transaction. PgBouncer rejects them
+//! as startup parameters, and may run each transaction on a different server connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -14,7 +14,8 @@ use crate::{Batch, Error, Stream, TRANSACTION_ROWS, Written, sql, to_signed};
 /// earlier writers' commits.
 pub(super) async fn lock(client: &mut Client) -> Result<(Transaction<'_>, i64), Error> {
     let transaction = client.begin_write().await?;
-    // A process that hangs loses the lock. Without statistics the planner would scan a table that has just grown.
+    // The timeouts release the lock if a process hangs. Sequential scans are disabled because, without statistics, the
+    // planner would scan a table that has just grown.
     let settings =
         "SET LOCAL idle_in_transaction_session_timeout = '30s'; SET LOCAL statement_timeout = '50s';
         SET LOCAL enable_seqscan = off; SET LOCAL jit = off";
@@ -95,20 +96,20 @@ pub(crate) async fn commit(
 
 /// Creates types and streams, and stores cursors; returns each batch's type.
 async fn write_streams(transaction: &Transaction<'_>, batches: &[Batch]) -> Result<Vec<i64>, Error> {
-    let mut known = BTreeMap::new();
+    let mut type_ids = BTreeMap::new();
     for row in transaction.query_typed(sql::TYPES, &[]).await? {
-        known.insert(read::gvr(&row)?, row.try_get::<_, i64>(0)?);
+        type_ids.insert(read::gvr(&row)?, row.try_get::<_, i64>(0)?);
     }
     let mut types = Vec::new();
     for Batch { stream, .. } in batches {
-        if !known.contains_key(&stream.gvr) {
+        if !type_ids.contains_key(&stream.gvr) {
             let add = "INSERT INTO search_types SELECT coalesce(max(id), 0) + 1, $1, $2, $3 FROM search_types RETURNING id";
             let added = transaction
                 .query_typed_one(add, &stream_params(stream)[..3])
                 .await?;
-            known.insert(stream.gvr.clone(), added.try_get(0)?);
+            type_ids.insert(stream.gvr.clone(), added.try_get(0)?);
         }
-        types.push(known[&stream.gvr]);
+        types.push(type_ids[&stream.gvr]);
     }
     let cursors = plan::cursors(batches, &types);
     let (clusters, ids): (Vec<&str>, Vec<i64>) = cursors.keys().copied().unzip();
@@ -152,10 +153,10 @@ async fn read_stored_versions<'a>(
         (&namespaces, Type::TEXT_ARRAY),
         (&names, Type::TEXT_ARRAY),
     ];
-    let mut found = HashMap::new();
+    let mut versions = HashMap::new();
     for row in transaction.query_typed(find, &params).await? {
         let position = row.try_get::<_, i64>(0)? as usize - 1;
-        found.insert(
+        versions.insert(
             keys[position],
             Version {
                 sequence: row.try_get(1)?,
@@ -164,7 +165,7 @@ async fn read_stored_versions<'a>(
             },
         );
     }
-    Ok(found)
+    Ok(versions)
 }
 
 /// Moves replaced rows to the journal, and adds the versions superseded within this commit.

@@ -1,5 +1,5 @@
 //! The catalog in a database server, which several processes may write at once: the code shared by PostgreSQL and
-//! MySQL. Both modules provide the functions that `on!` calls.
+//! MySQL. Both modules provide the functions that `dispatch!` calls.
 
 pub(crate) mod plan;
 pub(crate) mod tls;
@@ -40,7 +40,7 @@ enum Client {
 }
 
 /// Builds a closure that dispatches to the named function of the client's database module.
-macro_rules! on {
+macro_rules! dispatch {
     ($($name:ident)::+($($argument:expr),*)) => {
         move |client| match client {
             Client::Postgres(client) => Box::pin(async move { postgres::$($name)::+(client, $($argument),*).await }),
@@ -111,16 +111,16 @@ impl Remote {
         env: clock::Env,
     ) -> Result<Self, Error> {
         // The writer and the poller have connections of their own, so that slow queries delay neither.
-        let own = new_pool(2).map_err(Error::Config)?;
+        let background = new_pool(2).map_err(Error::Config)?;
         let pool = new_pool(max_connections.saturating_sub(2).max(1)).map_err(Error::Config)?;
-        let (mut client, copy) = (own.get(SERVER_TIMEOUT).await?, env.clone());
-        let (sender, sequence) = watch::channel(client.run(on!(migrate(&copy))).await?);
+        let (mut client, migration_env) = (background.get(SERVER_TIMEOUT).await?, env.clone());
+        let (sender, sequence) = watch::channel(client.run(dispatch!(migrate(&migration_env))).await?);
         client.finish(true);
         let (writes, queue) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
-        tasks.spawn(write(own.clone(), queue, sender.clone(), env.clone()));
-        let (polled, health) = watch::channel(Ok(()));
-        tasks.spawn(poll(own, pool.clone(), sender, polled, env));
+        tasks.spawn(write(background.clone(), queue, sender.clone(), env.clone()));
+        let (health_sender, health) = watch::channel(Ok(()));
+        tasks.spawn(poll(background, pool.clone(), sender, health_sender, env));
         Ok(Self {
             pool,
             timeout,
@@ -146,7 +146,7 @@ impl Remote {
 }
 
 pub(crate) fn unresponsive_error(limit: Duration) -> Error {
-    Error::Unavailable(format!("no answer within {} s", limit.as_secs()))
+    Error::Unavailable(format!("no response within {} s", limit.as_secs()))
 }
 
 async fn with_client<T>(
@@ -155,21 +155,21 @@ async fn with_client<T>(
     work: impl FnOnce(&mut Client) -> Work<'_, T>,
 ) -> Result<T, Error> {
     // After startup, errors that would have been fatal are reported as an outage.
-    let outage = |error| {
+    let as_outage = |error| {
         if let Error::Config(text) = error {
             Error::Unavailable(text)
         } else {
             error
         }
     };
-    let mut client = pool.get(limit).await.map_err(outage)?;
-    let finished = tokio::time::timeout(limit, client.run(work)).await;
-    let finished = finished
+    let mut client = pool.get(limit).await.map_err(as_outage)?;
+    let result = tokio::time::timeout(limit, client.run(work)).await;
+    let result = result
         .unwrap_or_else(|_| Err(unresponsive_error(limit)))
-        .map_err(outage);
+        .map_err(as_outage);
     // After a switchover the address may lead to another server.
-    client.finish(!matches!(finished, Err(Error::Unavailable(_) | Error::ReadOnly)));
-    finished
+    client.finish(!matches!(result, Err(Error::Unavailable(_) | Error::ReadOnly)));
+    result
 }
 
 /// The writer task. Batches queued during a commit are grouped into the next one.
@@ -194,12 +194,14 @@ async fn write(
         let result = with_client(
             &pool,
             SERVER_TIMEOUT,
-            on!(write::commit(batches, last_commit, now)),
+            dispatch!(write::commit(batches, last_commit, now)),
         )
         .await;
         if let Ok((_, newest)) = result {
             last_commit = newest;
-            sequence.send_if_modified(|known| newest > *known && std::mem::replace(known, newest) != newest);
+            sequence.send_if_modified(|current| {
+                newest > *current && std::mem::replace(current, newest) != newest
+            });
         }
         for (at, reply) in replies.into_iter().enumerate() {
             // The caller may have stopped waiting.
@@ -211,7 +213,7 @@ async fn write(
 
 /// Polls the sequence number and the server's health, and recreates a missing schema.
 async fn poll(
-    own: Pool,
+    background: Pool,
     readers: Pool,
     sequence: watch::Sender<u64>,
     health: watch::Sender<Result<(), Error>>,
@@ -220,24 +222,24 @@ async fn poll(
     for round in 1_u64.. {
         tokio::time::sleep(POLL_INTERVAL).await;
         let before = *sequence.borrow();
-        match with_client(&own, SERVER_TIMEOUT, on!(state())).await {
+        match with_client(&background, SERVER_TIMEOUT, dispatch!(state())).await {
             Ok((newest, is_read_only)) => {
                 // A decrease of the sequence number since before the poll means that the database was restored from a
                 // backup.
-                sequence.send_if_modified(|known| {
-                    (newest > *known || newest < before) && std::mem::replace(known, newest) != newest
+                sequence.send_if_modified(|current| {
+                    (newest > *current || newest < before) && std::mem::replace(current, newest) != newest
                 });
-                let found = if is_read_only {
+                let status = if is_read_only {
                     Err(Error::ReadOnly)
                 } else {
                     Ok(())
                 };
-                if *health.borrow() != found {
+                if *health.borrow() != status {
                     readers.disconnect();
-                    health.send_modify(|health| *health = found);
+                    health.send_modify(|health| *health = status);
                 }
                 if is_read_only && round.is_multiple_of(STANDBY_POLLS) {
-                    own.disconnect();
+                    background.disconnect();
                 }
             }
             Err(error) => {
@@ -245,7 +247,7 @@ async fn poll(
                 health.send_modify(|health| *health = Err(error));
                 tokio::time::sleep(POLL_INTERVAL * 4).await;
                 let env = env.clone();
-                let migrated = with_client(&own, SERVER_TIMEOUT, on!(migrate(&env)));
+                let migrated = with_client(&background, SERVER_TIMEOUT, dispatch!(migrate(&env)));
                 if let Err(error) = migrated.await {
                     tracing::debug!(%error, "cannot check the schema of the search database");
                 }
@@ -278,7 +280,7 @@ impl Catalog for Remote {
 
     fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(Stream, Cursor)>, Error>> {
         let cluster = cluster.map(str::to_owned);
-        self.with_connection(on!(read::streams(cluster)))
+        self.with_connection(dispatch!(read::streams(cluster)))
     }
 
     fn keys(
@@ -288,30 +290,31 @@ impl Catalog for Remote {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<(String, String)>, Error>> {
         let (stream, after) = (stream.clone(), after.cloned().unwrap_or_default());
-        self.with_connection(on!(read::keys(stream, after, limit)))
+        self.with_connection(dispatch!(read::keys(stream, after, limit)))
     }
 
     fn remove(&self, stream: &Stream) -> BoxFuture<'_, Result<(), Error>> {
         let stream = stream.clone();
         Box::pin(async move {
             crate::clear_stream(self, &stream).await?;
-            self.with_connection(on!(write::delete_stream(stream))).await
+            self.with_connection(dispatch!(write::delete_stream(stream)))
+                .await
         })
     }
 
     fn get(&self, stream: &Stream, namespace: &str, name: &str) -> BoxFuture<'_, Result<Option<Row>, Error>> {
         let (stream, namespace, name) = (Arc::new(stream.clone()), namespace.to_owned(), name.to_owned());
-        self.with_connection(on!(read::get(stream, namespace, name)))
+        self.with_connection(dispatch!(read::get(stream, namespace, name)))
     }
 
     fn list(&self, query: &Query) -> BoxFuture<'_, Result<Page, Error>> {
         let (query, timeout) = (query.clone(), self.timeout);
-        self.with_connection(on!(read::list(query, timeout)))
+        self.with_connection(dispatch!(read::list(query, timeout)))
     }
 
     fn count(&self, query: &Query) -> BoxFuture<'_, Result<Counts, Error>> {
         let (query, timeout) = (query.clone(), self.timeout);
-        self.with_connection(on!(read::count(query, timeout)))
+        self.with_connection(dispatch!(read::count(query, timeout)))
     }
 
     fn events(
@@ -321,25 +324,25 @@ impl Catalog for Remote {
         limit: usize,
     ) -> BoxFuture<'_, Result<Events, Error>> {
         let (resources, timeout) = (resources.to_vec(), self.timeout);
-        self.with_connection(on!(read::events(resources, after, limit, timeout)))
+        self.with_connection(dispatch!(read::events(resources, after, limit, timeout)))
     }
 
     fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.with_connection(on!(write::raise_compacted(to_signed(keep))))
+            self.with_connection(dispatch!(write::raise_compacted(to_signed(keep))))
                 .await?;
-            while self.with_connection(on!(write::trim_journal())).await? > 0 {}
+            while self.with_connection(dispatch!(write::trim_journal())).await? > 0 {}
             Ok(())
         })
     }
 
     fn history(&self, query: &Query, period: &Period) -> BoxFuture<'_, Result<History, Error>> {
         let (query, period, timeout) = (query.clone(), *period, self.timeout);
-        self.with_connection(on!(history::read(query, period, timeout)))
+        self.with_connection(dispatch!(history::read(query, period, timeout)))
     }
 
     fn trim_history(&self, retention: Retention, now: jiff::Timestamp) -> BoxFuture<'_, Result<bool, Error>> {
-        self.with_connection(on!(history::trim(retention, now)))
+        self.with_connection(dispatch!(history::trim(retention, now)))
     }
 
     fn sequence(&self) -> watch::Receiver<u64> {

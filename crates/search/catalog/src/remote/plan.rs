@@ -30,16 +30,16 @@ pub(crate) fn drop_diverged(
     mut cursors: BTreeMap<Stream, Cursor>,
     mut batches: Vec<Batch>,
 ) -> (Vec<Batch>, Vec<bool>) {
-    let mut all = Vec::new();
+    let mut continued = Vec::new();
     batches.retain(|batch| {
         let continues = batch.after.is_none() || batch.after.as_ref() == cursors.get(&batch.stream);
         if let Some(cursor) = batch.cursor.as_ref().filter(|_| continues) {
             cursors.insert(batch.stream.clone(), cursor.clone());
         }
-        all.push(continues);
+        continued.push(continues);
         continues
     });
-    (batches, all)
+    (batches, continued)
 }
 
 /// The new cursor of each cluster and type; `None` keeps the stored one.
@@ -58,14 +58,14 @@ pub(crate) fn cursors<'a>(
 }
 
 pub(crate) fn keys<'a>(batches: &'a [Batch], types: &[i64]) -> Vec<Key<'a>> {
-    let of = |(batch, type_id): (&'a Batch, &i64)| {
+    let batch_keys = |(batch, type_id): (&'a Batch, &i64)| {
         let type_id = *type_id;
         batch
             .changes
             .iter()
             .map(move |change| key(batch, type_id, change))
     };
-    batches.iter().zip(types).flat_map(of).collect()
+    batches.iter().zip(types).flat_map(batch_keys).collect()
 }
 
 /// One version of an object.

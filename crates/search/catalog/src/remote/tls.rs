@@ -117,7 +117,9 @@ fn explain_unverifiable(certificate: &X509Certificate<'_>, verify: Verify) -> Op
 
 fn load_certificates(key: &str, file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     match CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-        Ok(all) if all.is_empty() => Err(format!("{key} {file:?} holds no PEM certificate")),
+        Ok(certificates) if certificates.is_empty() => {
+            Err(format!("{key} {file:?} holds no PEM certificate"))
+        }
         read => read.map_err(|error| format!("{key} {file:?}: {error}")),
     }
 }

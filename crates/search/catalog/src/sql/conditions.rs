@@ -77,10 +77,10 @@ impl Builder<'_> {
                 )
             }
             (None, Dialect::Mysql) => {
-                let each = patterns
+                let conditions = patterns
                     .iter()
                     .map(|it| format!("{text} LIKE {}", self.text(&like_pattern(it))));
-                any(&each.collect::<Vec<_>>())
+                any(&conditions.collect::<Vec<_>>())
             }
         }
     }
@@ -132,8 +132,11 @@ impl Builder<'_> {
             Dialect::Sqlite | Dialect::Mysql => "instr",
             Dialect::Postgres => "strpos",
         };
-        let holds = |piece: &String| format!("{function}({DOCUMENT}, {}) > 0", self.text(piece));
-        let pieces: Vec<String> = required_substrings(path, condition).iter().map(holds).collect();
+        let contains = |piece: &String| format!("{function}({DOCUMENT}, {}) > 0", self.text(piece));
+        let pieces: Vec<String> = required_substrings(path, condition)
+            .iter()
+            .map(contains)
+            .collect();
         if pieces.is_empty() {
             exact
         } else {
@@ -205,8 +208,8 @@ impl Builder<'_> {
                     let mut namespaces: Option<Vec<String>> = grant
                         .namespaces
                         .as_ref()
-                        .map(|all| all.iter().filter(storable).cloned().collect());
-                    namespaces.iter_mut().for_each(|all| all.sort());
+                        .map(|names| names.iter().filter(storable).cloned().collect());
+                    namespaces.iter_mut().for_each(|names| names.sort());
                     indexed.rules.push(Rule {
                         types: (!grant.resources.is_empty()).then(types),
                         namespaces,

@@ -36,8 +36,8 @@ pub(crate) fn groups(
         let source = sql.source(query, driver, false);
         return sql.finish(format!("SELECT count(*){columns} {source} GROUP BY {prefix}"));
     }
-    let each = Vec::from_iter(attributes.iter().map(|it| sql.column(it, "o")));
-    let columns: String = each.iter().map(|it| format!(", {it}")).collect();
+    let expressions = Vec::from_iter(attributes.iter().map(|it| sql.column(it, "o")));
+    let columns: String = expressions.iter().map(|it| format!(", {it}")).collect();
     let source = sql.source(query, driver, true);
     sql.finish(match dialect {
         // SQLite groups by sorting, and would write every object to a temporary file for that.
@@ -48,8 +48,8 @@ pub(crate) fn groups(
         }
         // MySQL may group long strings by a prefix only.
         Dialect::Mysql => {
-            let columns: String = each.iter().map(|it| format!(", min({it})")).collect();
-            let digests: String = each
+            let columns: String = expressions.iter().map(|it| format!(", min({it})")).collect();
+            let digests: String = expressions
                 .iter()
                 .map(|it| format!(", unhex(sha2({it}, 256))"))
                 .collect();

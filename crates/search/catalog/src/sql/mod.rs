@@ -81,7 +81,7 @@ pub(crate) struct Rule {
     pub(crate) namespaces: Option<Vec<String>>,
 }
 
-/// Grants, arranged so that checking a row does not depend on how many there are.
+/// Grants, indexed so that the cost of checking a row does not depend on their number.
 #[derive(Debug, Default)]
 pub(crate) struct Grants {
     /// Indexes into `rules`, by cluster.

@@ -91,14 +91,14 @@ impl Builder<'_> {
                 .unwrap_or_default()
         };
         let words: BTreeSet<&str> = patterns.iter().map(longest).collect();
-        let holds = |word: &str| match word {
+        let contains = |word: &str| match word {
             "" => format!("{column} IS NOT NULL"),
             word => format!("instr({column}, {}) > 0", self.text(word)),
         };
-        any(&words.into_iter().map(holds).collect::<Vec<_>>())
+        any(&words.into_iter().map(contains).collect::<Vec<_>>())
     }
 
-    /// The servers cannot plan thousands of alternatives, so small rules are expanded into a few `IN` lists.
+    /// MySQL and MariaDB cannot plan thousands of `OR` branches, so small rules are expanded into a few `IN` lists.
     pub(super) fn mysql_grants(&mut self, grants: &Grants, key: &str) -> String {
         let mut clusters = BTreeMap::<usize, Vec<String>>::new();
         for (cluster, positions) in &grants.clusters {
@@ -112,7 +112,7 @@ impl Builder<'_> {
             let types = rule
                 .types
                 .as_ref()
-                .map(|all| all.iter().map(i64::to_string).collect());
+                .map(|ids| ids.iter().map(i64::to_string).collect());
             let lists = [
                 ("cluster", Some(clusters)),
                 ("type", types),
@@ -122,7 +122,11 @@ impl Builder<'_> {
                 .into_iter()
                 .filter_map(|(column, list)| Some((format!("{key}.{column}"), list?)))
                 .unzip();
-            if lists.iter().fold(1, |all, list| list.len().saturating_mul(all)) > MAX_EXPANDED_COMBINATIONS {
+            if lists
+                .iter()
+                .fold(1, |product, list| list.len().saturating_mul(product))
+                > MAX_EXPANDED_COMBINATIONS
+            {
                 let tests = columns
                     .iter()
                     .zip(lists)
@@ -130,7 +134,7 @@ impl Builder<'_> {
                 alternatives.push(all(&tests.collect::<Vec<_>>()));
                 continue;
             }
-            // No stored name holds a NUL.
+            // NUL is a safe separator, because no stored name contains one.
             let combine = |starts: Vec<String>, ends: Vec<String>| {
                 starts
                     .iter()

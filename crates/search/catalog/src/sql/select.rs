@@ -1,5 +1,5 @@
-//! The statements that select and count a query's objects. SQLite has no statistics here, so the statements specify an
-//! index.
+//! The statements that select and count a query's objects. The SQLite database has no planner statistics, so the
+//! statements name the index to use.
 
 use query::{Direction, Key, OwnerSearch, OwnerStart, Query, Test};
 
@@ -18,7 +18,8 @@ pub(crate) struct Driver {
     pub(crate) is_summary: bool,
 }
 
-/// Selects the terms of SQLite's summaries that are of the query's resources and pass the filters at these positions.
+/// Selects the terms of the SQLite summaries that belong to the query's resources and pass the filters at these
+/// positions.
 pub(crate) fn summaries(snapshot: &Snapshot, query: &Query, filters: &[usize]) -> Statement {
     let mut sql = Builder::new(Dialect::Sqlite, snapshot);
     let types = snapshot.type_ids(|gvr| query.includes_resource(gvr));
@@ -80,7 +81,8 @@ pub(crate) fn count(
 }
 
 impl Builder<'_> {
-    /// `FROM` and `WHERE`. With a driver, the rest of the statement sees `o` only if it `reads_objects`.
+    /// Builds the `FROM` and `WHERE` clauses. With a driver, the alias `o` is available to the rest of the statement
+    /// only if `reads_objects` is set.
     pub(super) fn source(&mut self, query: &Query, driver: Option<&Driver>, reads_objects: bool) -> String {
         let key = if driver.is_some() { "p" } else { "o" };
         let mut on_key = self.key_conditions(query, key);
@@ -149,15 +151,16 @@ impl Builder<'_> {
             Dialect::Postgres | Dialect::Mysql => false,
         };
         for filter in &query.filters {
-            // SQLite seeks by a list or by the position, not by both; a unary plus stops it from using the index for
-            // the list.
+            // SQLite can seek in the index by an `IN` list or by the page position, but not by both. A unary plus
+            // stops it from using the index for the list.
             let position = [
                 matches!(filter.test, Test::Cluster(_)),
                 matches!(filter.test, Test::Namespace(_)),
             ];
-            let is_hidden = needs_hints && after.is_some() && !position[..fixed].contains(&true);
+            let disables_index = needs_hints && after.is_some() && !position[..fixed].contains(&true);
             if reads_only_key(&filter.test) && !matches!(filter.test, Test::Resource(_)) {
-                conditions.push(self.filter(filter, &format!("{}{key}", if is_hidden { "+" } else { "" })));
+                conditions
+                    .push(self.filter(filter, &format!("{}{key}", if disables_index { "+" } else { "" })));
             }
         }
         if needs_hints {
@@ -176,8 +179,8 @@ impl Builder<'_> {
         conditions
     }
 
-    /// The condition for rows after a key. Its first `fixed` parts are the same in every row, and would keep an index
-    /// from seeking.
+    /// Builds the condition for rows after a key. The first `fixed` parts of the key are omitted: they are equal in
+    /// every row, and comparing them would prevent an index seek.
     fn after_key_condition(&mut self, after: &Key, fixed: usize, key: &str) -> String {
         let parts = [
             ("cluster", &after.cluster),
@@ -206,7 +209,7 @@ impl Builder<'_> {
         format!("({columns}) >= ({values}) AND NOT (({columns}) = ({values}) AND {key}.type <= {resource})")
     }
 
-    /// One subquery for each generation, each confined to the cluster and the grants.
+    /// Builds an owner search: one subquery per level of ownership, each restricted to the cluster and the grants.
     fn owner(&mut self, query: &Query, owner: &OwnerSearch) -> String {
         let (previous_column, next_column) = owner_join_columns(owner.direction);
         let mut scope = vec![format!("o.cluster = {}", self.text(&owner.cluster))];

@@ -35,8 +35,8 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
         Callback::Status(patterns) => text()?
             .map(|status| query::status_words(status).any(|word| Pattern::any(patterns, word)))
             .into(),
-        Callback::Labels(wanted) => terms_of(argument.as_blob()?)
-            .any(|term| wanted.contains(&term))
+        Callback::Labels(terms) => terms_of(argument.as_blob()?)
+            .any(|term| terms.contains(&term))
             .into(),
         Callback::Field(path, condition) => descend(argument.as_str()?, path)
             .is_some_and(|(value, rest)| condition.holds(rest, &value))
@@ -91,9 +91,10 @@ fn is_granted(grants: &Grants, cluster: &str, type_id: i64, namespace: &str) -> 
         rule.types
             .as_ref()
             .is_none_or(|types| types.binary_search(&type_id).is_ok())
-            && rule
-                .namespaces
-                .as_ref()
-                .is_none_or(|all| all.binary_search_by_key(&namespace, String::as_str).is_ok())
+            && rule.namespaces.as_ref().is_none_or(|namespaces| {
+                namespaces
+                    .binary_search_by_key(&namespace, String::as_str)
+                    .is_ok()
+            })
     })
 }

@@ -10,7 +10,7 @@ use crate::{Error, Retention};
 
 /// Returns the output of a session's future. SQLite calls block, so it is never pending.
 pub(super) fn expect_ready<T>(work: impl Future<Output = T>) -> T {
-    work.now_or_never().expect("a session of SQLite never waits")
+    work.now_or_never().expect("SQLite futures are always ready")
 }
 
 pub(super) fn trim(
@@ -40,9 +40,9 @@ impl Session for &Connection {
     async fn each_row(
         &mut self,
         statement: Statement,
-        mut take: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+        mut on_row: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
     ) -> Result<(), Error> {
-        read::each_row(self, statement, |row| take(row))
+        read::each_row(self, statement, |row| on_row(row))
     }
 
     async fn execute(&mut self, statement: Statement) -> Result<(), Error> {

@@ -61,8 +61,8 @@ struct Readers {
 impl Sqlite {
     pub(crate) async fn open(path: &Path, timeout: Duration, env: clock::Env) -> Result<Self, Error> {
         let (jobs, queue) = mpsc::channel();
-        let (owned, start) = (path.to_owned(), crate::start_sequence(&env));
-        let (connection, sequence) = run_blocking(move || open_and_migrate(&owned, &start)).await?;
+        let (owned_path, start) = (path.to_owned(), crate::start_sequence(&env));
+        let (connection, sequence) = run_blocking(move || open_and_migrate(&owned_path, &start)).await?;
         let (sender, sequence) = watch::channel(sequence);
         let thread = std::thread::Builder::new().name("search-writer".into());
         let started = thread.spawn(move || write::run(connection, &queue, &sender, &env));

@@ -124,8 +124,8 @@ pub(super) fn list(connection: &Connection, query: &Query) -> Result<Page, Error
     each_row(
         connection,
         sql::select(Dialect::Sqlite, &snapshot, query, driver.as_ref()),
-        |found| {
-            let mut rows = fetch.query([found.get::<_, i64>(0)?])?;
+        |id_row| {
+            let mut rows = fetch.query([id_row.get::<_, i64>(0)?])?;
             let row = rows.next()?.ok_or(rusqlite::Error::QueryReturnedNoRows)?;
             page.push(&Stored {
                 cluster: row.get_ref(0)?.as_str()?,
@@ -248,16 +248,16 @@ pub(super) fn events(
     Ok(events.finish())
 }
 
-/// Passes each row to `take` until it returns false.
+/// Passes each row to `on_row` until it returns false.
 pub(super) fn each_row(
     connection: &Connection,
     statement: Statement,
-    mut take: impl FnMut(&rusqlite::Row<'_>) -> Result<bool, Error>,
+    mut on_row: impl FnMut(&rusqlite::Row<'_>) -> Result<bool, Error>,
 ) -> Result<(), Error> {
     let (mut prepared, params) = prepare(connection, statement)?;
     let mut rows = prepared.query(params_from_iter(params))?;
     while let Some(row) = rows.next()?
-        && take(row)?
+        && on_row(row)?
     {}
     Ok(())
 }

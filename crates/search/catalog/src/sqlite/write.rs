@@ -65,7 +65,7 @@ pub(super) fn run(
         let last_commit = *sequence.borrow();
         let result = commit(&mut connection, &batches, last_commit, env.now().as_microsecond());
         if let Ok((_, newest)) = result {
-            sequence.send_if_modified(|known| std::mem::replace(known, newest) != newest);
+            sequence.send_if_modified(|current| std::mem::replace(current, newest) != newest);
         }
         for (at, reply) in replies.into_iter().enumerate() {
             let outcome = result.as_ref().map_err(Clone::clone);
@@ -208,7 +208,7 @@ impl<'a> Writer<'a> {
     fn write_batch(&mut self, batch: &Batch) -> rusqlite::Result<Option<Written>> {
         let (cluster, gvr) = (batch.stream.cluster.as_str(), &batch.stream.gvr);
         let resource = [&gvr.group, &gvr.version, &gvr.resource];
-        let known: Option<i64> = self.find_type.query_row(resource, |row| row.get(0))?;
+        let stored_type_id: Option<i64> = self.find_type.query_row(resource, |row| row.get(0))?;
         if batch.after.is_some() {
             let read = |row: &rusqlite::Row<'_>| {
                 Ok(Cursor {
@@ -216,11 +216,16 @@ impl<'a> Writer<'a> {
                     fingerprint: row.get(1)?,
                 })
             };
-            if self.find_cursor.query_row((cluster, known), read).optional()? != batch.after {
+            if self
+                .find_cursor
+                .query_row((cluster, stored_type_id), read)
+                .optional()?
+                != batch.after
+            {
                 return Ok(None);
             }
         }
-        let type_id = known.map_or_else(|| self.add_type.insert(resource), Ok)?;
+        let type_id = stored_type_id.map_or_else(|| self.add_type.insert(resource), Ok)?;
         match &batch.cursor {
             Some(cursor) => {
                 self.set_cursor

@@ -162,8 +162,8 @@ fn parsing_never_panics() {
     );
 }
 
-async fn connection_result(server: &Server, more: &Value) -> String {
-    let opened = catalog::open(&server.config("postgres", more), clock::Env::system()).await;
+async fn connection_result(server: &Server, overrides: &Value) -> String {
+    let opened = catalog::open(&server.config("postgres", overrides), clock::Env::system()).await;
     opened.map_or_else(|error| error.to_string(), |_| "connected".to_owned())
 }
 
@@ -209,15 +209,15 @@ async fn certificates_without_extensions_work_only_without_verification() {
     );
     // OpenSSL 3.2 and later no longer write X.509 version 1.
     let is_v1 = openssl(files.path(), "x509 -in server.crt -text").contains("Version: 1");
-    let plain = if is_v1 {
+    let without_extensions = if is_v1 {
         ["X.509 version 1"; 2]
     } else {
         ["connected", "no subjectAltName"]
     };
     let installed = folder.unwrap().join("server.crt");
     for (certificate, root, protocol, verified) in [
-        ("server.crt", "root.crt", "TLSv1.3", plain),
-        ("server.crt", "root.crt", "TLSv1.2", plain),
+        ("server.crt", "root.crt", "TLSv1.3", without_extensions),
+        ("server.crt", "root.crt", "TLSv1.2", without_extensions),
         (
             "self-signed.crt",
             "self-signed.crt",
@@ -242,12 +242,12 @@ async fn certificates_without_extensions_work_only_without_verification() {
         assert!(server.run("down").status.success() && server.run("up").status.success());
         let verifying =
             |mode: &str| json!({"sslMode": mode, "sslRootCertFile": file(root), "host": "localhost"});
-        let newest = if protocol == "TLSv1.3" {
+        let tls13_only_outcome = if protocol == "TLSv1.3" {
             "connected"
         } else {
             "TLS handshake"
         };
-        for (more, expected) in [
+        for (overrides, expected) in [
             (json!({"sslMode": "prefer"}), "connected"),
             (
                 json!({"sslMode": "require", "params": {"channel_binding": "require"}}),
@@ -255,15 +255,15 @@ async fn certificates_without_extensions_work_only_without_verification() {
             ),
             (
                 json!({"sslMode": "require", "params": {"ssl_min_protocol_version": "TLSv1.3"}}),
-                newest,
+                tls13_only_outcome,
             ),
             (verifying("verify-ca"), verified[0]),
             (verifying("verify-full"), verified[1]),
         ] {
-            let found = connection_result(&server, &more).await;
+            let outcome = connection_result(&server, &overrides).await;
             assert!(
-                found.contains(expected),
-                "{certificate} {protocol} {more}: {found}"
+                outcome.contains(expected),
+                "{certificate} {protocol} {overrides}: {outcome}"
             );
         }
     }
@@ -305,12 +305,12 @@ async fn libpqs_parameters_are_honoured_or_ignored() {
         ("password=postgres requiressl=1", "does not support TLS"),
         (
             "password=postgres serch_path=x",
-            "invalid storage configuration: PostgreSQL answers: unrecognized configuration parameter \"serch_path\"",
+            "invalid storage configuration: PostgreSQL error: unrecognized configuration parameter \"serch_path\"",
         ),
     ] {
         let dsn = format!("host=127.0.0.1 port={port} user=postgres dbname=libpq {parameters}");
-        let found = connection_result(&server, &json!({"dsn": dsn, "password": null})).await;
-        assert!(found.contains(expected), "{parameters}: {found}");
+        let outcome = connection_result(&server, &json!({"dsn": dsn, "password": null})).await;
+        assert!(outcome.contains(expected), "{parameters}: {outcome}");
     }
 }
 
@@ -349,8 +349,9 @@ async fn session_settings_apply_to_every_statement_behind_a_pooler() {
     let direct = server.client("pooled").await;
     direct.batch_execute(r#"CREATE SCHEMA "it's\odd""#).await.unwrap();
     let params = json!({"search_path": r#""it's\odd", absent"#, "TimeZone": "Asia/Shanghai"});
-    let more = json!({"port": start_mock_pooler(server.port).await, "sslMode": "disable", "params": params});
-    let catalog = open(&server.config("pooled", &more)).await;
+    let overrides =
+        json!({"port": start_mock_pooler(server.port).await, "sslMode": "disable", "params": params});
+    let catalog = open(&server.config("pooled", &overrides)).await;
     let nodes = stream("a", "nodes");
     catalog
         .write(batch("a", "nodes", [put(&object("", "n", json!({})))]))

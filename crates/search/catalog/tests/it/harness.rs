@@ -52,12 +52,12 @@ impl Server {
         self.process.sql(text)
     }
 
-    /// A configuration in which `more` may override any key.
-    pub(crate) fn config(&self, database: &str, more: &Value) -> StorageConfig {
+    /// A configuration in which `overrides` may replace any key.
+    pub(crate) fn config(&self, database: &str, overrides: &Value) -> StorageConfig {
         let mut file: Value = serde_json::from_str(&self.process.config(database)).unwrap();
         file.as_object_mut()
             .unwrap()
-            .extend(more.as_object().cloned().unwrap_or_default());
+            .extend(overrides.as_object().cloned().unwrap_or_default());
         StorageConfig::parse(&file.to_string(), &|_| None).unwrap()
     }
 
@@ -75,10 +75,10 @@ impl Server {
     }
 }
 
-/// Waits until the catalog's health satisfies `holds`.
-pub(crate) async fn await_health(catalog: &dyn Catalog, holds: fn(&Result<(), Error>) -> bool) {
+/// Waits until the catalog's health satisfies `condition`.
+pub(crate) async fn await_health(catalog: &dyn Catalog, condition: fn(&Result<(), Error>) -> bool) {
     let polling = async {
-        while !holds(&catalog.check()) {
+        while !condition(&catalog.check()) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };

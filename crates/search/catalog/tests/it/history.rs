@@ -137,13 +137,13 @@ pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn C
         delete("web", "z"),
     ];
     write(catalog, "a/pods", Phase::Listing, relisted).await;
-    let all = read(catalog, &query(""), ALL_TIME).await;
+    let history = read(catalog, &query(""), ALL_TIME).await;
     assert_eq!(
-        describe(&all),
+        describe(&history),
         "Created n, Changed n, Deleted n, Recreated y, Deleted z"
     );
-    let late = &all.entries[3];
-    assert!((all.started_at[&stream("a", "pods")]..late.noticed_at).contains(&late.earliest_at));
+    let late = &history.entries[3];
+    assert!((history.started_at[&stream("a", "pods")]..late.noticed_at).contains(&late.earliest_at));
     // A change detected late belongs to every period that it may have happened in.
     let before = |before| Period { before, ..ALL_TIME };
     assert_eq!(
@@ -215,7 +215,7 @@ pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn C
 pub(crate) async fn separates_content_from_status_and_heartbeats(catalog: &dyn Catalog) {
     let versions = |n: i64| {
         let lease = |spec| json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": spec});
-        let all = [
+        let objects = [
             ("version", json!({"metadata": {"managedFields": [n]}})),
             ("renewed", lease(json!({"renewTime": n}))),
             (
@@ -235,7 +235,7 @@ pub(crate) async fn separates_content_from_status_and_heartbeats(catalog: &dyn C
                 json!({"apiVersion": "v1", "kind": "Secret", "data": {"key": ""}}),
             ),
         ];
-        Vec::from(all.map(|(name, mut rest)| {
+        Vec::from(objects.map(|(name, mut rest)| {
             rest["metadata"]["resourceVersion"] = n.to_string().into();
             web(name, rest)
         }))
@@ -337,12 +337,12 @@ pub(crate) async fn trims_each_class_by_size_and_by_age(catalog: &dyn Catalog) {
         .await
             > 3
     );
-    let kept = read(catalog, &query(""), ALL_TIME).await;
-    assert_eq!((&*describe(&kept), kept.trimmed_at), ("Created real", 0));
-    let kept = read(catalog, &query(""), WITH_STATUS).await;
+    let retained = read(catalog, &query(""), ALL_TIME).await;
+    assert_eq!((&*describe(&retained), retained.trimmed_at), ("Created real", 0));
+    let retained = read(catalog, &query(""), WITH_STATUS).await;
     assert!(
-        (2..10).contains(&kept.entries.len()) && kept.trimmed_at > 0,
-        "{kept:?}"
+        (2..10).contains(&retained.entries.len()) && retained.trimmed_at > 0,
+        "{retained:?}"
     );
     let events = changes(catalog, "q=kind:events", ALL_TIME).await;
     assert_eq!(events, "Created e2097, Created e2098, Created e2099");
@@ -351,17 +351,17 @@ pub(crate) async fn trims_each_class_by_size_and_by_age(catalog: &dyn Catalog) {
         age: Duration::from_hours(1),
         ..AMPLE
     };
-    for wrong in [24 * 365, -24 * 365 * 50] {
-        trim(catalog, hour, now + SignedDuration::from_hours(wrong)).await;
+    for clock_error_hours in [24 * 365, -24 * 365 * 50] {
+        trim(catalog, hour, now + SignedDuration::from_hours(clock_error_hours)).await;
     }
     assert_eq!(changes(catalog, "", ALL_TIME).await, "Created real");
     for (minutes, expected) in [(50, "Created real"), (61, "")] {
         for _ in 0..12 {
             trim(catalog, hour, now + SignedDuration::from_mins(minutes)).await;
         }
-        let kept = read(catalog, &query(""), ALL_TIME).await;
+        let retained = read(catalog, &query(""), ALL_TIME).await;
         assert_eq!(
-            (&*describe(&kept), kept.trimmed_at > 0),
+            (&*describe(&retained), retained.trimmed_at > 0),
             (expected, expected.is_empty())
         );
     }

@@ -267,7 +267,7 @@ pub(crate) async fn sorts_by_orderby(catalog: &dyn Catalog) {
     )
     .await;
 
-    // Neighbours round to the same float, and the names are in the opposite order.
+    // Adjacent sizes round to the same `f64`, and the names sort in the opposite order.
     let large = 10_i64.pow(17);
     let sizes = [
         i64::MIN,

@@ -1,6 +1,6 @@
 //! One conformance suite for all databases, and database-specific tests.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod config;
 mod counts;

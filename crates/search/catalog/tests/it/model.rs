@@ -88,11 +88,13 @@ const ATTRIBUTES: [(&str, Values); 7] = [
     ("name", |pod| vec![pod.name.clone()]),
     ("status", |pod| vec![STATUSES[pod.status].into()]),
     ("image", |pod| {
-        let tag = |it: &Container| {
-            it.version
-                .map_or("latest".into(), |it| format!("{}-alpine", VERSIONS[it]))
+        let tag = |container: &Container| {
+            container
+                .version
+                .map_or("latest".into(), |index| format!("{}-alpine", VERSIONS[index]))
         };
-        let image = |it: &Container| format!("{}:{}", REPOSITORIES[it.repository][1], tag(it));
+        let image =
+            |container: &Container| format!("{}:{}", REPOSITORIES[container.repository][1], tag(container));
         pod.containers.iter().map(image).collect()
     }),
     ("spec.containers.name", |pod| {
@@ -122,13 +124,13 @@ fn term(random: &mut SplitMix) -> (String, Predicate) {
         (">=", usize::ge),
         ("", usize::eq),
     ];
-    let (sign, holds) = operators[random.below(5)];
+    let (sign, compare) = operators[random.below(5)];
     let (n, cpu, version, spelling) = (random.below(3), random.below(5), random.below(4), random.below(2));
     let (repository, limit) = (
         REPOSITORIES[n][spelling],
         format!("resources.limits.cpu:{sign}{}", AMOUNTS[cpu][spelling]),
     );
-    let has_cpu = move |it: &Container| it.cpu.is_some_and(|it| holds(&it, &cpu));
+    let has_cpu = move |it: &Container| it.cpu.is_some_and(|it| compare(&it, &cpu));
     match random.below(12) {
         0 => (
             format!("status:{}", STATUSES[n]),
@@ -138,7 +140,7 @@ fn term(random: &mut SplitMix) -> (String, Predicate) {
         2 => ("cluster:env=prod".into(), Box::new(|pod| pod.cluster == "b")),
         3 => (
             format!("status.startTime:{sign}{}", TIMES[n][spelling]),
-            Box::new(move |pod| holds(&pod.started, &n)),
+            Box::new(move |pod| compare(&pod.started, &n)),
         ),
         4 => any_container(format!("image:{repository}"), move |it| it.repository == n),
         5 => any_container(format!("image:!{repository}"), move |it| it.repository != n),
@@ -147,7 +149,7 @@ fn term(random: &mut SplitMix) -> (String, Predicate) {
         }),
         7 if !sign.is_empty() => any_container(
             format!("image:{repository}:{sign}{}", VERSIONS[version]),
-            move |it| it.repository == n && it.version.is_some_and(|it| holds(&it, &version)),
+            move |it| it.repository == n && it.version.is_some_and(|it| compare(&it, &version)),
         ),
         8 => any_container(format!("spec.containers[].{limit}"), has_cpu),
         9 => any_container(
@@ -213,14 +215,17 @@ pub(crate) async fn agrees_with_a_naive_evaluation(catalog: &dyn Catalog) {
             expected,
             "{text}"
         );
-        let by: Vec<_> = (0..=random.below(2))
+        let attributes: Vec<_> = (0..=random.below(2))
             .map(|_| ATTRIBUTES[random.below(7)])
             .collect();
-        query.count_by = by.iter().map(|it| Attribute::parse(it.0).unwrap()).collect();
+        query.count_by = attributes
+            .iter()
+            .map(|it| Attribute::parse(it.0).unwrap())
+            .collect();
         let counted = pods.iter().filter(|pod| predicate(pod));
         assert_eq!(
             catalog.count(&query).await.unwrap(),
-            expected_counts(counted.map(|pod| by.iter().map(|it| it.1(pod)).collect())),
+            expected_counts(counted.map(|pod| attributes.iter().map(|it| it.1(pod)).collect())),
             "{text} by {:?}",
             query.count_by
         );

@@ -51,7 +51,7 @@ async fn finishes_an_interrupted_migration_beside_clusterpedias_table_and_refuse
         return;
     };
     let config = server.database("schema_1").await;
-    server.sql("USE schema_1; CREATE TABLE resources (name text); INSERT resources VALUES ('theirs')");
+    server.sql("USE schema_1; CREATE TABLE resources (name text); INSERT resources VALUES ('legacy')");
     drop(open(&config).await);
     server
         .sql("USE schema_1; DELETE FROM search_state; DROP TABLE search_journal; DROP VIEW search_resources");
@@ -63,7 +63,7 @@ async fn finishes_an_interrupted_migration_beside_clusterpedias_table_and_refuse
         .unwrap();
     let both = "USE schema_1; SELECT name FROM resources; SELECT name FROM search_resources
         WHERE json_unquote(json_extract(object, '$.metadata.labels.app')) = 'web' AND created_at = '2022-03-04'";
-    assert_eq!(server.sql(both), "theirs\nweb");
+    assert_eq!(server.sql(both), "legacy\nweb");
     server.sql("UPDATE schema_1.search_state SET version = 99");
     let newer = Error::Version {
         found: 99,
@@ -76,7 +76,7 @@ async fn finishes_an_interrupted_migration_beside_clusterpedias_table_and_refuse
     );
 }
 
-/// The row of history has more than 16 MiB, which is MariaDB's `max_allowed_packet` and the maximum frame size.
+/// The history row exceeds 16 MiB, which is MariaDB's `max_allowed_packet` and the maximum frame size.
 #[tokio::test]
 async fn stores_objects_larger_than_a_packet() {
     let Some(server) = Server::of(Engine::Mysql) else {
@@ -104,14 +104,14 @@ async fn stores_objects_larger_than_a_packet() {
         .await
         .unwrap();
     let entry = &history.entries[0];
-    let found =
+    let stored =
         [&entry.old, &entry.new].map(|json| serde_json::from_slice::<Value>(json.as_ref().unwrap()).unwrap());
-    assert!(found == versions);
+    assert!(stored == versions);
     assert!(matches!(
         write(&large("z", 16 << 20)).await,
         Err(Error::Object(_))
     ));
-    // A page that is full leaves most of the result unread, and the next statement must not get the rest.
+    // A full page leaves most of the result set unread. The next statement must not receive those rows.
     let more = (0..4).map(|n| put(&object("", &n.to_string(), json!({"data": "x".repeat(1 << 20)}))));
     catalog.write(batch("a", "nodes", more)).await.unwrap();
     assert_eq!(
@@ -124,12 +124,16 @@ async fn stores_objects_larger_than_a_packet() {
 /// These checks share one test, because they need a dedicated server, which is slow to start.
 #[tokio::test]
 async fn logins_settings_and_outages() {
-    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let server_certificate = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let started = DatabaseServer::start(Engine::Mysql, |folder| {
         let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         std::fs::write(folder.join("other.crt"), other.cert.pem()).unwrap();
-        std::fs::write(folder.join("server.crt"), own.cert.pem()).unwrap();
-        std::fs::write(folder.join("server.key"), own.signing_key.serialize_pem()).unwrap();
+        std::fs::write(folder.join("server.crt"), server_certificate.cert.pem()).unwrap();
+        std::fs::write(
+            folder.join("server.key"),
+            server_certificate.signing_key.serialize_pem(),
+        )
+        .unwrap();
     });
     let Some(process) = started.map(Arc::new) else {
         return;
@@ -144,12 +148,12 @@ async fn logins_settings_and_outages() {
          GLOBAL sql_select_limit = 1, GLOBAL sql_safe_updates = 1, GLOBAL default_storage_engine = MyISAM,
          GLOBAL completion_type = 2, GLOBAL max_sort_length = 64",
     );
-    // The privileges are those that the manual grants.
+    // Grant only the privileges that the documentation lists.
     server.sql(
-        "CREATE DATABASE s CHARACTER SET latin1; CREATE USER least IDENTIFIED BY 'tombolo';
-         GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, CREATE VIEW ON s.* TO least",
+        "CREATE DATABASE s CHARACTER SET latin1; CREATE USER minimal IDENTIFIED BY 'tombolo';
+         GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, CREATE VIEW ON s.* TO minimal",
     );
-    crate::lists::filters_by_metadata(&*open(&server.config("s", &json!({"user": "least"}))).await).await;
+    crate::lists::filters_by_metadata(&*open(&server.config("s", &json!({"user": "minimal"}))).await).await;
     let catalog = open(&config).await;
     survives_a_crash(&server, &*catalog).await;
     recovers_from_standby_restore_and_recreation(&server, &*catalog).await;
@@ -162,28 +166,31 @@ async fn logins_settings_and_outages() {
 }
 
 async fn checks_certificates(server: &Server, folder: &std::path::Path) {
-    let (right, wrong) = (folder.join("server.crt"), folder.join("other.crt"));
+    let (trusted_ca, other_ca) = (folder.join("server.crt"), folder.join("other.crt"));
     server.sql("CREATE USER secure IDENTIFIED BY 'hunter2' REQUIRE SSL; GRANT ALL ON d.* TO secure");
     let dsn = |tls: &str| json!(format!("secure@tcp(localhost:{})/d?tls={tls}", server.port));
-    for (mut more, expected) in [
+    for (mut overrides, expected) in [
         (json!({"sslMode": "skip-verify"}), "Ok"),
-        (json!({}), "Config(\"MySQL answers: Access denied"),
-        (json!({"sslMode": "verify-ca", "sslRootCertFile": right}), "Ok"),
+        (json!({}), "Config(\"MySQL error: Access denied"),
         (
-            json!({"sslMode": "verify-full", "sslRootCertFile": right}),
+            json!({"sslMode": "verify-ca", "sslRootCertFile": trusted_ca}),
+            "Ok",
+        ),
+        (
+            json!({"sslMode": "verify-full", "sslRootCertFile": trusted_ca}),
             "not valid for name",
         ),
         (
-            json!({"sslMode": "require", "sslRootCertFile": wrong}),
+            json!({"sslMode": "require", "sslRootCertFile": other_ca}),
             "invalid peer certificate",
         ),
-        (json!({"dsn": dsn("true"), "sslRootCertFile": right}), "Ok"),
+        (json!({"dsn": dsn("true"), "sslRootCertFile": trusted_ca}), "Ok"),
         (json!({"dsn": dsn("true")}), "invalid peer certificate"),
         (json!({"dsn": dsn("preferred")}), "Ok"),
     ] {
-        (more["user"], more["password"]) = ("secure".into(), "hunter2".into());
-        let debug_text = connection_result(&server.config("d", &more)).await;
-        assert!(debug_text.contains(expected), "{more}: {debug_text}");
+        (overrides["user"], overrides["password"]) = ("secure".into(), "hunter2".into());
+        let debug_text = connection_result(&server.config("d", &overrides)).await;
+        assert!(debug_text.contains(expected), "{overrides}: {debug_text}");
     }
 }
 
@@ -193,7 +200,7 @@ async fn checks_logins(server: &Server, folder: &std::path::Path) {
         "CREATE USER plain IDENTIFIED BY 'hunter2:@/', reader IDENTIFIED BY 'hunter2', nobody;
          GRANT ALL ON d.* TO plain, nobody; CREATE DATABASE e; GRANT SELECT ON e.* TO reader",
     );
-    // MySQL 8.4 has turned `mysql_native_password` off, which is MariaDB's default.
+    // MySQL 8.4 disables `mysql_native_password`, which is MariaDB's default method.
     if !server.sql("SELECT version()").contains("MariaDB") {
         server.sql("ALTER USER reader IDENTIFIED WITH sha256_password BY 'hunter2'");
     }
@@ -211,19 +218,19 @@ async fn checks_logins(server: &Server, folder: &std::path::Path) {
         ),
         (
             format!("plain:hunter2@{tcp}/d"),
-            "Config(\"MySQL answers: Access denied",
+            "Config(\"MySQL error: Access denied",
         ),
         (
             format!("tombolo:tombolo@{tcp}/absent"),
-            "Config(\"MySQL answers: Unknown database",
+            "Config(\"MySQL error: Unknown database",
         ),
         (
             format!("tombolo:tombolo@{tcp}/d?absent=1"),
-            "Config(\"MySQL answers: Unknown system variable",
+            "Config(\"MySQL error: Unknown system variable",
         ),
         (
             format!("reader:hunter2@{tcp}/e"),
-            "Config(\"MySQL answers: CREATE command denied",
+            "Config(\"MySQL error: CREATE command denied",
         ),
     ] {
         let debug_text = connection_result(&server.config("d", &json!({"dsn": dsn, "password": null}))).await;

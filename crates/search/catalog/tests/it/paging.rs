@@ -67,16 +67,16 @@ pub(crate) async fn pages_through_concurrent_writes(catalog: &dyn Catalog) {
                 .await
                 .unwrap();
         }
-        let (mut query, mut seen, mut sequences) = (query(url), Table::new(), Vec::new());
+        let (mut query, mut listed, mut sequences) = (query(url), Table::new(), Vec::new());
         let (mut at_start, start) = (table(catalog).await, *catalog.sequence().borrow());
         for round in 1.. {
             let page = catalog.list(&query).await.unwrap();
             sequences.push(page.sequence);
             for row in page.rows {
                 assert_eq!(
-                    seen.insert(((*row.stream).clone(), key_of(&row.json)), row.json),
+                    listed.insert(((*row.stream).clone(), key_of(&row.json)), row.json),
                     None,
-                    "repeated"
+                    "an object was listed twice"
                 );
             }
             let Some(token) = page.continue_token else { break };
@@ -89,7 +89,7 @@ pub(crate) async fn pages_through_concurrent_writes(catalog: &dyn Catalog) {
                 catalog.write(batch(cluster, resource, changes)).await.unwrap();
             }
         }
-        let stable = seen
+        let stable = listed
             .keys()
             .filter(|(_, (_, name))| name.ends_with(['0', '2', '4', '6', '8']));
         assert_eq!(stable.count(), 45);

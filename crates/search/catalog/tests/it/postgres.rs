@@ -171,7 +171,7 @@ async fn leaves_clusterpedias_table_alone() {
     let config = server.database("clusterpedia").await;
     let direct = server.client("clusterpedia").await;
     direct
-        .batch_execute("CREATE TABLE resources (name text); INSERT INTO resources VALUES ('theirs')")
+        .batch_execute("CREATE TABLE resources (name text); INSERT INTO resources VALUES ('legacy')")
         .await
         .unwrap();
     crate::lists::evaluates_where_sql(&*open(&config).await).await;
@@ -181,7 +181,7 @@ async fn leaves_clusterpedias_table_alone() {
             .await
             .unwrap()
             .get::<_, &str>(0),
-        "theirs"
+        "legacy"
     );
 }
 
@@ -195,29 +195,36 @@ async fn a_slow_query_times_out() {
 #[tokio::test]
 async fn checks_logins_and_certificates() {
     let certificate = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let (own, files) = (certificate(), tempfile::tempdir().unwrap());
-    let (right, wrong) = (files.path().join("right.crt"), files.path().join("wrong.crt"));
-    std::fs::write(&right, own.cert.pem()).unwrap();
-    std::fs::write(&wrong, certificate().cert.pem()).unwrap();
+    let (server_certificate, files) = (certificate(), tempfile::tempdir().unwrap());
+    let (trusted_ca, other_ca) = (files.path().join("right.crt"), files.path().join("wrong.crt"));
+    std::fs::write(&trusted_ca, server_certificate.cert.pem()).unwrap();
+    std::fs::write(&other_ca, certificate().cert.pem()).unwrap();
     let Some(server) = Server::start(|folder| {
-        std::fs::write(folder.join("server.crt"), own.cert.pem()).unwrap();
-        std::fs::write(folder.join("server.key"), own.signing_key.serialize_pem()).unwrap();
+        std::fs::write(folder.join("server.crt"), server_certificate.cert.pem()).unwrap();
+        std::fs::write(
+            folder.join("server.key"),
+            server_certificate.signing_key.serialize_pem(),
+        )
+        .unwrap();
     }) else {
         return;
     };
     let cases: [(Value, &str); 9] = [
         (json!({"sslMode": "require"}), "Ok"),
-        (json!({"sslMode": "verify-ca", "sslRootCertFile": right}), "Ok"),
         (
-            json!({"sslMode": "verify-full", "sslRootCertFile": right, "host": "localhost"}),
+            json!({"sslMode": "verify-ca", "sslRootCertFile": trusted_ca}),
             "Ok",
         ),
         (
-            json!({"sslMode": "verify-full", "sslRootCertFile": right}),
+            json!({"sslMode": "verify-full", "sslRootCertFile": trusted_ca, "host": "localhost"}),
+            "Ok",
+        ),
+        (
+            json!({"sslMode": "verify-full", "sslRootCertFile": trusted_ca}),
             "not valid for name",
         ),
         (
-            json!({"sslMode": "require", "sslRootCertFile": wrong}),
+            json!({"sslMode": "require", "sslRootCertFile": other_ca}),
             "invalid peer certificate",
         ),
         (
@@ -226,25 +233,25 @@ async fn checks_logins_and_certificates() {
         ),
         (
             json!({"password": "hunter2"}),
-            "Config(\"PostgreSQL answers: password authentication failed",
+            "Config(\"PostgreSQL error: password authentication failed",
         ),
         (
             json!({"database": "absent"}),
-            "Config(\"PostgreSQL answers: database",
+            "Config(\"PostgreSQL error: database",
         ),
         (
             json!({"params": {"search_path": "absent"}}),
-            "Config(\"PostgreSQL answers: no schema",
+            "Config(\"PostgreSQL error: no schema",
         ),
     ];
-    for (more, expected) in cases {
+    for (overrides, expected) in cases {
         let debug_text = format!(
             "{:?}",
-            catalog::open(&server.config("postgres", &more), clock::Env::system()).await
+            catalog::open(&server.config("postgres", &overrides), clock::Env::system()).await
         );
         assert!(
             debug_text.contains(expected) && !debug_text.contains("hunter2"),
-            "{more}: {debug_text}"
+            "{overrides}: {debug_text}"
         );
     }
 }

@@ -42,8 +42,8 @@ const WORDS: [&str; 14] = [
     "b",
 ];
 
-fn pick<T: Clone>(random: &mut SplitMix, all: &[T]) -> T {
-    all[random.below(all.len())].clone()
+fn pick<T: Clone>(random: &mut SplitMix, choices: &[T]) -> T {
+    choices[random.below(choices.len())].clone()
 }
 
 fn value(random: &mut SplitMix, depth: usize) -> Value {
@@ -234,12 +234,12 @@ pub(crate) async fn sql_agrees_with_in_memory_matching(catalog: &dyn Catalog) {
         );
         let expected: Vec<_> = matching.map(|(key, _)| key.clone()).collect();
         let rows = list_all(catalog, query).await;
-        let found: Vec<_> = rows
+        let listed: Vec<_> = rows
             .iter()
             .map(|row| (&*row.stream.cluster, key_of(&row.json), &*row.stream.gvr.resource))
             .collect();
-        assert_eq!(found, expected, "round {round}: {terms:?}");
-        non_empty += usize::from(!found.is_empty());
+        assert_eq!(listed, expected, "round {round}: {terms:?}");
+        non_empty += usize::from(!listed.is_empty());
     }
     assert!(non_empty > 200, "only {non_empty} queries select anything");
 }
@@ -253,7 +253,7 @@ pub(crate) async fn executes_every_valid_query(catalog: &dyn Catalog) {
         1_500,
         |bytes| {
             let parsed = query::fuzz::parse_lines(bytes).map(|query| (format!("{query:?}"), query));
-            PARSED.with_borrow_mut(|all| all.extend(parsed));
+            PARSED.with_borrow_mut(|queries| queries.extend(parsed));
         },
     );
     let queries = PARSED.take();

@@ -278,7 +278,7 @@ async fn populate(catalog: &dyn Catalog) -> Vec<Value> {
 
 pub(crate) async fn returns_matches_or_an_error(catalog: &dyn Catalog) {
     let objects = populate(catalog).await;
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (text, expected) in CASES.trim().lines().map(|line| line.split_once(" |").unwrap()) {
         let result = run_query(catalog, text, &objects).await;
         let is_expected = match (expected.strip_prefix(" ! "), &result) {
@@ -286,18 +286,18 @@ pub(crate) async fn returns_matches_or_an_error(catalog: &dyn Catalog) {
             (None, Ok(names)) => names == expected.trim(),
             _ => false,
         };
-        wrong.extend((!is_expected).then(|| format!("{text}: {result:?}, expected{expected}")));
+        failures.extend((!is_expected).then(|| format!("{text}: {result:?}, expected{expected}")));
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    let shown: Vec<String> = objects
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    let statuses: Vec<String> = objects
         .iter()
         .map(|it| query::status(it).unwrap_or("-".into()))
         .collect();
     assert_eq!(
-        shown.join(" | "),
+        statuses.join(" | "),
         "NotReady | Ready,SchedulingDisabled | CrashLoopBackOff | Completed | 0/2 ready | Evicted | Running | \
          Init:CrashLoopBackOff | Lost | OOMKilled | Pending | 2/2 ready | NotReady | -",
-        "these are stored: see catalog::SCHEMA_VERSION"
+        "statuses are stored, so changing them needs a migration: see catalog::SCHEMA_VERSION"
     );
 }
 
@@ -316,17 +316,17 @@ pub(crate) async fn pages_and_counts_by_health(catalog: &dyn Catalog) {
         .write(batch("a", "pods", (0..600).map(pod)))
         .await
         .unwrap();
-    for (more, expected, remaining) in [
+    for (parameters, expected, remaining) in [
         ("limit=3", "p000 p100 p200", 3),
         ("limit=2&continue=1&orderby=name desc", "p400 p300", 3),
         ("limit=9&continue=4", "p400 p500", 0),
     ] {
-        let query = crate::harness::query(&format!("q=is:unhealthy&withRemainingCount=true&{more}"));
+        let query = crate::harness::query(&format!("q=is:unhealthy&withRemainingCount=true&{parameters}"));
         let page = catalog.list(&query).await.unwrap();
         assert_eq!(
             (&*names(&page.rows), page.remaining, page.continue_token.is_some()),
             (expected, Some(remaining), remaining > 0),
-            "{more}"
+            "{parameters}"
         );
     }
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::harness::{Table, batch, list_all, names, object, open, put, query, replay, stream, table};
 use crate::writes::cursor;
 
-/// Checks a database that was restored from `tests/data`, where a release wrote it.
+/// Checks a database loaded from a dump in `tests/data`, which a released version wrote.
 pub(crate) async fn check_fixture(catalog: &dyn Catalog) {
     assert_eq!(
         catalog.streams(None).await.unwrap(),
@@ -61,9 +61,9 @@ async fn opens_version_1_and_refuses_a_newer_one() {
     direct
         .execute_batch("UPDATE search_state SET version = 99")
         .unwrap();
-    let refused = catalog::open(&StorageConfig::sqlite(&path), clock::Env::system()).await;
+    let result = catalog::open(&StorageConfig::sqlite(&path), clock::Env::system()).await;
     assert_eq!(
-        refused.unwrap_err(),
+        result.unwrap_err(),
         Error::Version {
             found: 99,
             supported: SCHEMA_VERSION
@@ -77,7 +77,7 @@ async fn leaves_clusterpedias_table_alone() {
     let path = folder.path().join("search.db");
     let direct = Connection::open(&path).unwrap();
     direct
-        .execute_batch("CREATE TABLE resources (name TEXT); INSERT INTO resources VALUES ('theirs')")
+        .execute_batch("CREATE TABLE resources (name TEXT); INSERT INTO resources VALUES ('legacy')")
         .unwrap();
     crate::lists::evaluates_where_sql(&*open(&StorageConfig::sqlite(&path)).await).await;
     assert_eq!(
@@ -85,7 +85,7 @@ async fn leaves_clusterpedias_table_alone() {
             .query_row("SELECT group_concat(name) FROM resources", [], |row| row
                 .get::<_, String>(0))
             .unwrap(),
-        "theirs"
+        "legacy"
     );
 }
 

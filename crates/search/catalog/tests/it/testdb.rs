@@ -164,7 +164,7 @@ impl DatabaseServer {
             Engine::Postgres => {
                 let url = format!("postgres://postgres:postgres@127.0.0.1:{}/{database}", self.port);
                 let connected = tokio_postgres::connect(&url, tokio_postgres::NoTls).await;
-                let (client, connection) = connected.expect("PostgreSQL answers");
+                let (client, connection) = connected.expect("PostgreSQL accepts the connection");
                 tokio::spawn(connection);
                 client.batch_execute(text).await.expect("the SQL is valid");
             }

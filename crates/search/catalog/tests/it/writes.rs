@@ -114,12 +114,12 @@ pub(crate) async fn stores_any_string(catalog: &dyn Catalog) {
     let long: String = (0..800)
         .map(|_| char::from(b'!' + random.below(90) as u8))
         .collect();
-    let odd = object(
+    let unusual = object(
         &long,
         &long,
         json!({"metadata": {"labels": {"a\0": "\0"}, "resourceVersion": "\0"}, "data": {"k\0": "\\\0", "text": "\\u0000", "v": "😀'"}}),
     );
-    let changes = [put(&odd), delete("\0", "\0")];
+    let changes = [put(&unusual), delete("\0", "\0")];
     catalog
         .write(Batch {
             kind: "\0".into(),
@@ -131,20 +131,20 @@ pub(crate) async fn stores_any_string(catalog: &dyn Catalog) {
     for url in ["", "q=data.v:😀\\'", "q=data.text:\\\\u0000", "orderby=data.v"] {
         assert_eq!(
             list_all(catalog, query(url)).await[0].json,
-            odd.to_string(),
+            unusual.to_string(),
             "{url}"
         );
     }
     assert_eq!(catalog.streams(None).await.unwrap()[0].1, cursor("\0"));
-    for refused in [
+    for invalid in [
         json!([]),
         object("", "", json!({})),
         object("", "a\0", json!({})),
         object(&format!("{long}x"), "a", json!({})),
     ] {
         assert!(
-            matches!(Record::new(&refused), Err(Error::Object(_))),
-            "{refused}"
+            matches!(Record::new(&invalid), Err(Error::Object(_))),
+            "{invalid}"
         );
     }
     assert!(matches!(
@@ -179,7 +179,7 @@ pub(crate) async fn replaying_the_journal_reproduces_the_table(catalog: &dyn Cat
         let until = after
             + written
                 .iter()
-                .map(|one| one.added + one.updated + one.deleted)
+                .map(|result| result.added + result.updated + result.deleted)
                 .sum::<u64>();
         assert_eq!(*catalog.sequence().borrow(), until);
         replay(catalog, &mut replayed, after, until).await;
@@ -203,11 +203,11 @@ pub(crate) async fn compacts_the_journal(catalog: &dyn Catalog) {
     let versions = (0..2_500).map(|n| put(&object("", "a", json!({"n": n}))));
     catalog.write(batch("a", "nodes", versions)).await.unwrap();
     let newest = *catalog.sequence().borrow();
-    let kept = catalog.events(&[], newest - 3, 10).await.unwrap();
-    assert_eq!(kept.events.len(), 3);
+    let retained = catalog.events(&[], newest - 3, 10).await.unwrap();
+    assert_eq!(retained.events.len(), 3);
     for keep in [u64::MAX, 3, 100] {
         catalog.compact(keep).await.unwrap();
-        assert_eq!(catalog.events(&[], newest - 3, 10).await.as_ref(), Ok(&kept));
+        assert_eq!(catalog.events(&[], newest - 3, 10).await.as_ref(), Ok(&retained));
     }
     for requested in [0, newest - 4, newest + 1, u64::MAX] {
         assert_eq!(
@@ -284,7 +284,7 @@ pub(crate) async fn refuses_a_batch_that_continues_from_another_cursor(catalog: 
     };
     assert_eq!(write("a", Some("1"), "2").await, Err(Error::Diverged));
     write("a", None, "1").await.unwrap();
-    let seen = *catalog.sequence().borrow();
+    let before_divergence = *catalog.sequence().borrow();
     // These batches may share a commit.
     let outcomes = futures::future::join_all([
         write("a", Some("1"), "2"),
@@ -304,7 +304,7 @@ pub(crate) async fn refuses_a_batch_that_continues_from_another_cursor(catalog: 
         ["1", "2", "3"]
     );
     assert!(matches!(
-        catalog.events(&[], seen, 10).await,
+        catalog.events(&[], before_divergence, 10).await,
         Err(Error::Expired { .. })
     ));
 }
