@@ -1,5 +1,6 @@
-//! Finds the fields and values of a query that look mistaken, and suggests corrections. Stored objects override the
-//! schemas, because a cluster may be newer than the schemas: the server looks for one with [`SuspectTerm::evidence`].
+//! Finds the fields and values of a query that look mistaken, and suggests corrections. A cluster may be newer than
+//! the schemas, so a stored object can prove a term valid: the server searches for such an object with
+//! [`SuspectTerm::evidence`].
 
 use std::collections::BTreeSet;
 
@@ -59,12 +60,12 @@ impl Query {
             } else {
                 schemas
             };
-            let (free, nodes): (Vec<&Schema>, Vec<&Schema>) = schemas
+            let (free_form, nodes): (Vec<&Schema>, Vec<&Schema>) = schemas
                 .iter()
                 .flatten()
                 .filter_map(|schema| field_schema(schema, &keys))
                 .partition(|node| is_free_form(node));
-            let lacks_schema = !free.is_empty() || schemas.iter().all(Option::is_none);
+            let lacks_schema = !free_form.is_empty() || schemas.iter().all(Option::is_none);
             let mut suspect = |test: Test, problem| {
                 suspect_terms.push(SuspectTerm {
                     evidence: test.into(),
@@ -76,7 +77,7 @@ impl Query {
             let field = |condition| Test::Field(path.clone(), condition);
             let is_closed = !keys.is_empty()
                 && !nodes.is_empty()
-                && free.is_empty()
+                && free_form.is_empty()
                 && schemas.iter().all(Option::is_some);
             if nodes.is_empty() && !keys.is_empty() {
                 suspect(field(Condition::Exists), None);
@@ -116,15 +117,15 @@ impl SuspectTerm {
             Some(problem) if path.is_empty() => return invalid_parameter("q term", "status", problem),
             Some(problem) => problem.clone(),
             None => {
-                let mut known = BTreeSet::new();
+                let mut known_paths = BTreeSet::new();
                 for schema in schemas.iter().flatten() {
-                    schema_paths(schema, &mut Vec::new(), &mut Vec::new(), &mut known);
+                    schema_paths(schema, &mut Vec::new(), &mut Vec::new(), &mut known_paths);
                 }
                 samples
                     .iter()
-                    .for_each(|object| object_paths(object, &mut Vec::new(), &mut known));
-                let hint = match suggest_path(&keys(&self.path), &known) {
-                    Some(meant) => format!("; did you mean {meant}?"),
+                    .for_each(|object| object_paths(object, &mut Vec::new(), &mut known_paths));
+                let hint = match suggest_path(&keys(&self.path), &known_paths) {
+                    Some(suggestion) => format!("; did you mean {suggestion}?"),
                     None => format!("; for a label write label:{}=VALUE.", keys(&self.path).join(".")),
                 };
                 format!("neither the schema nor any stored object of the searched kinds has this field{hint}")
@@ -201,11 +202,11 @@ fn type_problem(nodes: &[&Schema], condition: &Condition) -> Option<String> {
             format!(", such as {}", fields.join(", "))
         };
         Some(format!("it is not a single value; name a field in it{examples}."))
-    } else if matches!(condition, Condition::Compare(all) if all.iter().any(|it| it.time.is_none()))
+    } else if matches!(condition, Condition::Compare(comparisons) if comparisons.iter().any(|it| it.time.is_none()))
         && nodes.iter().all(is_time)
     {
         Some("it is a time; compare it with one such as 2026-01-31T12:00:00Z, or use age:.".into())
-    } else if matches!(condition, Condition::OneOf(all) if all.iter().filter_map(Pattern::as_exact).any(|it| crate::number(it).is_none()))
+    } else if matches!(condition, Condition::OneOf(patterns) if patterns.iter().filter_map(Pattern::as_exact).any(|it| crate::number(it).is_none()))
         && nodes.iter().all(|node| node.kind == Kind::Integer)
     {
         Some("it is a number; for a range, use two terms such as :>=1 and :<=3.".into())
@@ -214,8 +215,8 @@ fn type_problem(nodes: &[&Schema], condition: &Condition) -> Option<String> {
     }
 }
 
-/// Checks a value against its schemas. `is_closed` says that `nodes` describe the field in every searched kind that has
-/// it.
+/// Checks a value against the field's schemas, `nodes`. `is_closed` is true if they describe the field in every
+/// searched kind that has it.
 fn value_problem(keys: &[&str], nodes: &[&Schema], pattern: &Pattern, is_closed: bool) -> Option<String> {
     let allowed = |node: &&Schema| match (
         node.kind,
@@ -265,51 +266,53 @@ fn value_problem(keys: &[&str], nodes: &[&Schema], pattern: &Pattern, is_closed:
     })
 }
 
-/// `types` are the named types along the current path, which may be recursive.
+/// Collects every field path of a schema into `paths`. `types` are the named types along the current path, and stop
+/// the recursion in recursive types.
 fn schema_paths<'a>(
     schema: &'a Schema,
     path: &mut Vec<&'a str>,
     types: &mut Vec<&'a str>,
-    all: &mut BTreeSet<Vec<&'a str>>,
+    paths: &mut BTreeSet<Vec<&'a str>>,
 ) {
     let schema = element_schema(schema);
     if path.len() == MAX_DEPTH || !schema.name.is_empty() && types.contains(&schema.name.as_str()) {
         return;
     }
     types.push(&schema.name);
-    let free = schema.property(ANY_KEY).map(|values| (ANY_KEY, values));
+    let map_values = schema.property(ANY_KEY).map(|values| (ANY_KEY, values));
     for (key, inner) in schema
         .properties
         .iter()
         .map(|(key, link)| (key.as_str(), &**link))
-        .chain(free)
+        .chain(map_values)
     {
         path.push(key);
-        all.insert(path.clone());
-        schema_paths(inner, path, types, all);
+        paths.insert(path.clone());
+        schema_paths(inner, path, types, paths);
         path.pop();
     }
     types.pop();
 }
 
-fn object_paths<'a>(value: &'a Value, path: &mut Vec<&'a str>, all: &mut BTreeSet<Vec<&'a str>>) {
+fn object_paths<'a>(value: &'a Value, path: &mut Vec<&'a str>, paths: &mut BTreeSet<Vec<&'a str>>) {
     let objects = crate::path::elements(value).iter().filter_map(Value::as_object);
     for (key, inner) in objects.flatten() {
         path.push(key);
-        all.insert(path.clone());
+        paths.insert(path.clone());
         if path.len() < MAX_DEPTH {
-            object_paths(inner, path, all);
+            object_paths(inner, path, paths);
         }
         path.pop();
     }
 }
 
-/// Suggests the known path with the same ending that misses the fewest of the written keys. Ties go to the shortest.
-fn suggest_path(written: &[&str], known: &BTreeSet<Vec<&str>>) -> Option<FieldPath> {
-    let candidates = known.iter().filter_map(|path| {
+/// Suggests the known path that ends like the written one and lacks the fewest of its keys. Ties go to the shortest
+/// path.
+fn suggest_path(written: &[&str], known_paths: &BTreeSet<Vec<&str>>) -> Option<FieldPath> {
+    let candidates = known_paths.iter().filter_map(|path| {
         let (last, parents) = path.split_last()?;
         let (key, before) = if *last == ANY_KEY {
-            // Whatever follows the name of a map is one key, whose dots were not quoted.
+            // Treat everything after the name of a map as one key, whose dots the user did not quote.
             let map = written
                 .iter()
                 .position(|key| parents.last().is_some_and(|map| is_similar(key, map)))?;

@@ -41,7 +41,7 @@ impl Comparison {
         }).and_then(Self::checked))
     }
 
-    /// Checks that the quantity is an [`check_exact_bound`].
+    /// Checks the quantity with [`check_exact_bound`].
     pub(crate) fn checked(self) -> Result<Self, String> {
         self.quantity.map(check_exact_bound).transpose().map(|_| self)
     }
@@ -65,9 +65,9 @@ impl Comparison {
 
     pub(crate) fn holds(&self, text: &str) -> bool {
         let as_version = |bound: &Vec<i64>| {
-            let mut found = version(text)?;
-            found.resize(bound.len(), 0);
-            Some(found.cmp(bound))
+            let mut components = version(text)?;
+            components.resize(bound.len(), 0);
+            Some(components.cmp(bound))
         };
         let ordering = (self
             .quantity
@@ -84,8 +84,8 @@ impl Comparison {
     }
 }
 
-/// Refuses a bound that a float cannot distinguish from the next integer. Integers of any size compare exactly with the
-/// others, because rounding keeps their order.
+/// Rejects a bound that a float cannot distinguish from the next integer. Integers of any size compare exactly with an
+/// accepted bound, because rounding preserves their order.
 pub(crate) fn check_exact_bound(bound: f64) -> Result<f64, String> {
     if bound.abs() < 2_f64.powi(53) {
         return Ok(bound);
@@ -97,26 +97,27 @@ pub(crate) fn compile_regex(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the patterns above are valid")
 }
 
-/// Rounds once, so that equal amounts give equal floats however they are written.
+/// Parses a quantity. It rounds only once, so that equal amounts give equal floats however they are written.
 pub(crate) fn quantity(text: &str) -> Option<f64> {
     static REGEX: LazyLock<Regex> = LazyLock::new(|| compile_regex(QUANTITY));
-    let found = REGEX.captures(text)?;
-    let position = |group, letters: &str| i32::try_from(letters.find(found.get(group)?.as_str())?).ok();
-    let number = match (found.get(2), position(3, "num_kMGTPE")) {
-        (None, Some(position)) => format!("{}e{}", &found[1], 3 * (position - 3)),
-        (exponent, _) => format!("{}{}", &found[1], exponent.map_or("", |it| it.as_str())),
+    let captures = REGEX.captures(text)?;
+    let position = |group, letters: &str| i32::try_from(letters.find(captures.get(group)?.as_str())?).ok();
+    let number = match (captures.get(2), position(3, "num_kMGTPE")) {
+        (None, Some(position)) => format!("{}e{}", &captures[1], 3 * (position - 3)),
+        (exponent, _) => format!("{}{}", &captures[1], exponent.map_or("", |it| it.as_str())),
     };
     Some(number.parse::<f64>().ok()? * 1024_f64.powi(position(4, "_KMGTPE").unwrap_or(0)))
 }
 
 pub(crate) fn version(text: &str) -> Option<Vec<i64>> {
     static REGEX: LazyLock<Regex> = LazyLock::new(|| compile_regex(VERSION));
-    let found = REGEX.captures(text)?;
-    let numbers = found.get(1).or(found.get(2))?.as_str();
+    let captures = REGEX.captures(text)?;
+    let numbers = captures.get(1).or(captures.get(2))?.as_str();
     numbers.split('.').map(|number| number.parse().ok()).collect()
 }
 
-/// Days are added to the first of the month: in SQL, casting a date that does not exist would fail the whole query.
+/// Parses a timestamp into microseconds. Like the SQL version, it adds the days to the first of the month, because
+/// casting a nonexistent date would fail the whole SQL query.
 pub(crate) fn timestamp(text: &str) -> Option<i64> {
     static REGEX: LazyLock<Regex> = LazyLock::new(|| compile_regex(TIMESTAMP));
     let (_, [month, day, clock, offset]) = REGEX.captures(text)?.extract();

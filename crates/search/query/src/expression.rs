@@ -45,7 +45,7 @@ impl Column {
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         COLUMNS
             .iter()
-            .find(|(known, _)| *known == name)
+            .find(|(column_name, _)| *column_name == name)
             .map(|(_, column)| *column)
     }
 
@@ -112,7 +112,7 @@ impl Operand {
                 Type::Time
             }
             Self::Column(Column::Id) | Self::Number(_) | Self::ToNumber(_) | Self::Length(_) => Type::Number,
-            Self::Coalesce(all) => all.first().map_or(Type::Text, Self::type_of),
+            Self::Coalesce(operands) => operands.first().map_or(Type::Text, Self::type_of),
             Self::Column(_)
             | Self::Field(_)
             | Self::Text(_)
@@ -123,7 +123,8 @@ impl Operand {
         }
     }
 
-    /// Converts the operand to another type: any text converts to a number, and a literal one to a time.
+    /// Converts the operand to another type. Any text converts to a number, but only a text literal converts to a
+    /// time.
     pub(crate) fn convert(self, to: Type) -> Result<Self, String> {
         match (self.type_of(), to, self) {
             (from, to, same) if from == to => Ok(same),

@@ -75,12 +75,12 @@ impl Pattern {
         let inner = text
             .strip_prefix(first.as_str())
             .and_then(|rest| rest.strip_suffix(last.as_str()));
-        let found = inner.and_then(|inner| {
+        let remainder = inner.and_then(|inner| {
             middle
                 .iter()
                 .try_fold(inner, |rest, part| Some(rest.split_once(part.as_str())?.1))
         });
-        found.is_some()
+        remainder.is_some()
     }
 }
 
@@ -145,7 +145,9 @@ impl Condition {
             Self::Greater(bound) => texts.any(|text| number(&text).is_some_and(|number| number > *bound)),
             Self::Less(bound) => texts.any(|text| number(&text).is_some_and(|number| number < *bound)),
             Self::Other(patterns) => texts.any(|text| !Pattern::any(patterns, &text)),
-            Self::Compare(all) => texts.any(|text| all.iter().any(|comparison| comparison.holds(&text))),
+            Self::Compare(comparisons) => {
+                texts.any(|text| comparisons.iter().any(|comparison| comparison.holds(&text)))
+            }
             Self::Element(clauses) => values.iter().flat_map(|value| elements(value)).any(|element| {
                 clauses
                     .iter()
@@ -159,7 +161,7 @@ impl Condition {
         match self {
             Self::Exists | Self::Greater(_) | Self::Less(_) => (1, 0),
             Self::OneOf(patterns) | Self::Other(patterns) => (1, patterns.len()),
-            Self::Compare(all) => (all.len(), 0),
+            Self::Compare(comparisons) => (comparisons.len(), 0),
             Self::Element(clauses) => clauses
                 .iter()
                 .map(|it| it.condition.size())
@@ -186,7 +188,7 @@ pub enum Test {
     Image(Images),
     /// Any field.
     Field(FieldPath, Condition),
-    /// The object's [`status()`], or a part of that.
+    /// The object's [`status()`], or one of its comma-separated parts.
     Status(Vec<Pattern>),
     /// The object [`is_unhealthy`].
     Unhealthy,
@@ -212,8 +214,8 @@ impl Test {
             Self::Before(bound) => created().is_some_and(|created| created < *bound),
             Self::Label(key, values) => metadata["labels"][key]
                 .as_str()
-                .is_some_and(|value| values.iter().any(|one| one == value)),
-            Self::Image(wanted) => images(object).iter().any(|image| wanted.matches(image)),
+                .is_some_and(|value| values.iter().any(|expected| expected == value)),
+            Self::Image(filter) => images(object).iter().any(|image| filter.matches(image)),
             Self::Field(path, condition) => condition.holds(path.steps(), object),
             Self::Status(patterns) => status(object).is_some_and(|status| {
                 status_words(&without_nul(&status)).any(|word| Pattern::any(patterns, word))
@@ -292,7 +294,7 @@ impl Filter {
     }
 
     pub(crate) fn all(filters: Vec<Self>) -> Self {
-        <[Self; 1]>::try_from(filters).map_or_else(|all| Test::All(all).into(), |[one]| one)
+        <[Self; 1]>::try_from(filters).map_or_else(|filters| Test::All(filters).into(), |[only]| only)
     }
 
     /// The test, unless it is negated.
@@ -312,13 +314,13 @@ impl Filter {
         Vec::from_iter((!is_negated).then_some(&self.test))
     }
 
-    /// Evaluates the filter from the `known` test results; `None` if they do not determine it.
-    pub(crate) fn evaluate_partially(&self, known: &dyn Fn(&Test) -> Option<bool>) -> Option<bool> {
+    /// Evaluates the filter from the test results that `known_result` provides; `None` if they do not determine it.
+    pub(crate) fn evaluate_partially(&self, known_result: &dyn Fn(&Test) -> Option<bool>) -> Option<bool> {
         let holds = if let Test::Any(filters) | Test::All(filters) = &self.test {
             let short_circuit_value = matches!(self.test, Test::Any(_));
             let results: Vec<_> = filters
                 .iter()
-                .map(|filter| filter.evaluate_partially(known))
+                .map(|filter| filter.evaluate_partially(known_result))
                 .collect();
             let otherwise = (!results.contains(&None)).then_some(!short_circuit_value);
             results
@@ -326,13 +328,13 @@ impl Filter {
                 .then_some(short_circuit_value)
                 .or(otherwise)
         } else {
-            known(&self.test)
+            known_result(&self.test)
         };
         holds.map(|holds| holds != self.negated)
     }
 }
 
-/// The text with U+FFFD for each NUL, which PostgreSQL cannot hold. Searches see strings this way.
+/// Replaces each NUL, which PostgreSQL cannot store, with U+FFFD. Searches compare strings in this form.
 pub fn without_nul(text: &str) -> Cow<'_, str> {
     if text.contains('\0') {
         text.replace('\0', "\u{fffd}").into()

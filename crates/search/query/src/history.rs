@@ -47,7 +47,8 @@ impl Period {
             with_status: first_value(parameters, "statusChanges").is_some_and(is_true),
             after: None,
         };
-        // A period that was given as an age stays that of the first page.
+        // Later pages take the period from the token, so that a relative period such as `2h` does not move between
+        // pages.
         if let Some(token) = first_value(parameters, "continue").filter(|token| !token.is_empty()) {
             let numbers = token.strip_prefix(PREFIX).unwrap_or_default().split('.');
             let numbers: Result<Vec<i64>, _> = numbers.map(str::parse).collect();
@@ -108,7 +109,7 @@ impl Query {
     }
 }
 
-/// Removes the fields that change with every write or heartbeat, and the status unless it is wanted.
+/// Removes the fields that change with every write or heartbeat, and also the status unless `with_status` is set.
 pub fn remove_noise(object: &mut Value, with_status: bool) {
     let is_lease =
         meta::kind(object) == "Lease" && meta::api_version(object).starts_with("coordination.k8s.io/");

@@ -23,18 +23,18 @@ pub struct Images {
 pub struct ImagePattern {
     /// Alternative patterns for the image; one must match.
     pub forms: Vec<Pattern>,
-    /// Whether the patterns are matched against the [`normalized_image`]. True only if they spell out a default, or
-    /// `*test*` would find every image without a tag.
+    /// Whether the patterns are matched against the [`normalized_image`]. True only if they spell out a default such
+    /// as `docker.io` or `:latest`; otherwise `*test*` would match every image without a tag.
     pub is_normalized: bool,
     /// A version constraint on the tag.
     pub tag: Option<Comparison>,
-    /// An image without a version as its tag passes `tag` too.
+    /// Whether an image whose tag is not a version also passes the `tag` constraint.
     pub admits_unversioned: bool,
 }
 
 impl Query {
-    /// Returns a query for one object that this query skips only because an image tag is not a version. `None` if that
-    /// is impossible, and after the first page.
+    /// Returns a query for one object that this query skips only because an image tag is not a version. Returns `None`
+    /// if no object can be skipped that way, or if this is not the first page.
     pub fn unversioned_tag_query(&self) -> Option<Self> {
         let mut filters = self.filters.clone();
         admit_unversioned(&mut filters, false);

@@ -160,25 +160,25 @@ impl Query {
 
     /// Whether an object of this cluster could be in the response.
     pub fn includes_cluster(&self, name: &str) -> bool {
-        let known = |test: &Test| {
+        let known_result = |test: &Test| {
             let Test::Cluster(patterns) = test else {
                 return None;
             };
             Some(Pattern::any(patterns, name))
         };
-        self.may_match(&known) && self.is_granted(|grant| grant.clusters.iter().any(|c| c == name))
+        self.may_match(&known_result) && self.is_granted(|grant| grant.clusters.iter().any(|c| c == name))
     }
 
     /// Whether an object of this resource could be in the response.
     pub fn includes_resource(&self, gvr: &Gvr) -> bool {
-        let known = |test: &Test| {
+        let known_result = |test: &Test| {
             let Test::Resource(resources) = test else {
                 return None;
             };
             Some(ResourceFilter::any(resources, gvr))
         };
         ResourceFilter::any(&self.resources, gvr)
-            && self.may_match(&known)
+            && self.may_match(&known_result)
             && self.is_granted(|grant| ResourceFilter::any(&grant.resources, gvr))
     }
 
@@ -187,13 +187,13 @@ impl Query {
     /// # Errors
     /// 400 for an owner search and for `whereSQL`.
     pub fn check_watchable(&self) -> Result<(), ApiError> {
-        let refused = match (&self.owner, &self.where_sql) {
+        let unsupported = match (&self.owner, &self.where_sql) {
             (None, None) => return Ok(()),
             (Some(_), _) => "an owner search (ownerUID, ownerName, ownerOfUID, ownerOfName)",
             (None, Some(_)) => "whereSQL",
         };
         Err(ApiError::bad_request(format!(
-            "{refused} cannot be watched: list instead"
+            "{unsupported} cannot be watched: list instead"
         )))
     }
 
@@ -225,10 +225,10 @@ impl Query {
             .flat_map(|filter| filter.positive_leaves(false))
     }
 
-    fn may_match(&self, known: &dyn Fn(&Test) -> Option<bool>) -> bool {
+    fn may_match(&self, known_result: &dyn Fn(&Test) -> Option<bool>) -> bool {
         self.filters
             .iter()
-            .all(|filter| filter.evaluate_partially(known) != Some(false))
+            .all(|filter| filter.evaluate_partially(known_result) != Some(false))
     }
 
     fn cluster_lists(&self) -> impl Iterator<Item = &[Pattern]> {
@@ -252,6 +252,6 @@ fn intersection<'a>(lists: impl Iterator<Item = &'a [Pattern]>) -> Option<Vec<&'
 /// Returns a 400 for an invalid parameter value, truncating long values.
 fn invalid_parameter(parameter: &str, value: &str, problem: impl std::fmt::Display) -> ApiError {
     let truncated = &value[..value.floor_char_boundary(200)];
-    let cut = if truncated.len() < value.len() { "..." } else { "" };
-    ApiError::bad_request(format!("invalid {parameter} {truncated:?}{cut}: {problem}"))
+    let ellipsis = if truncated.len() < value.len() { "..." } else { "" };
+    ApiError::bad_request(format!("invalid {parameter} {truncated:?}{ellipsis}: {problem}"))
 }

@@ -63,8 +63,8 @@ pub(crate) fn parse(entries: &[(&str, bool)]) -> Result<Vec<Order>, String> {
     Ok(order)
 }
 
-/// Returns a text as it is, or an integer of 16 to 30 digits in a form that sorts bytewise among those of its sign.
-/// This orders the integers that round to the same 64-bit float.
+/// Returns the text unchanged, unless it is an integer of 16 to 30 digits. Such an integer is rewritten to sort
+/// bytewise among integers of the same sign, which orders those that round to the same 64-bit float.
 pub fn sort_text(text: &str) -> String {
     let digits = text.strip_prefix('-').unwrap_or(text);
     if !(16..=30).contains(&digits.len()) || !digits.bytes().all(|it| it.is_ascii_digit()) {

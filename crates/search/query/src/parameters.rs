@@ -55,10 +55,10 @@ impl Query {
     pub fn parse(parameters: &[(String, String)], context: &Context<'_>) -> Result<Self, ApiError> {
         let path = [("cluster", context.cluster), ("namespace", context.namespace)];
         let path = path.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        let all = parameters
+        let pairs = parameters
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()));
-        if let Some((name, value)) = all.chain(path).find(|(_, value)| value.contains('\0')) {
+        if let Some((name, value)) = pairs.chain(path).find(|(_, value)| value.contains('\0')) {
             return Err(invalid_parameter(name, value, "it holds a NUL character"));
         }
         let selector = first_value(parameters, "labelSelector").unwrap_or_default();
@@ -147,11 +147,12 @@ impl<'a> Options<'a> {
         (!value.is_empty()).then_some(OptionValue { name, value })
     }
 
-    /// Clusterpedia ignores its own labels that it does not know, so a mistyped one selects everything.
+    /// Warns about unknown search labels. They are ignored, as in Clusterpedia, so a mistyped one would silently
+    /// select everything.
     fn unknown_labels(&self) -> Vec<String> {
         let is_known = |key: &str| {
             let name = key.strip_prefix(SEARCH_LABEL);
-            key == FUZZY_NAME || SEARCH_LABELS.split(' ').any(|known| Some(known) == name)
+            key == FUZZY_NAME || SEARCH_LABELS.split(' ').any(|label| Some(label) == name)
         };
         let keys = self.labels.iter().map(|label| label.key);
         keys.filter(|key| key.contains("clusterpedia.io") && !is_known(key))
@@ -162,12 +163,12 @@ impl<'a> Options<'a> {
 
     /// The requirements on a label that have values, in written order.
     fn label_requirements(&self, key: &str) -> Result<Vec<&Requirement<'a>>, ApiError> {
-        let found: Vec<_> = self
+        let requirements: Vec<_> = self
             .labels
             .iter()
             .filter(|label| label.key == key && !label.values.is_empty())
             .collect();
-        if found
+        if requirements
             .iter()
             .any(|label| matches!(label.op, LabelOp::GreaterThan | LabelOp::LessThan))
         {
@@ -177,22 +178,22 @@ impl<'a> Options<'a> {
                 format!("{key} takes neither > nor <"),
             ));
         }
-        Ok(found)
+        Ok(requirements)
     }
 
     /// The values of a search label that cannot be negated.
     fn label_values(&self, label: &str) -> Result<Vec<OptionValue<'a>>, ApiError> {
         let mut values = Vec::new();
-        for found in self.label_requirements(&format!("{SEARCH_LABEL}{label}"))? {
-            if found.is_negated() {
+        for requirement in self.label_requirements(&format!("{SEARCH_LABEL}{label}"))? {
+            if requirement.is_negated() {
                 return Err(invalid_parameter(
                     "labelSelector",
                     self.selector,
-                    format!("{} takes neither != nor notin", found.key),
+                    format!("{} takes neither != nor notin", requirement.key),
                 ));
             }
-            values.extend(found.values.iter().map(|value| OptionValue {
-                name: found.key,
+            values.extend(requirement.values.iter().map(|value| OptionValue {
+                name: requirement.key,
                 value,
             }));
         }
@@ -296,8 +297,8 @@ impl<'a> Options<'a> {
                 .collect()
         });
         let chosen = path
-            .filter(|one| !one.is_empty())
-            .map(|one| vec![Pattern::exact(one)])
+            .filter(|value| !value.is_empty())
+            .map(|value| vec![Pattern::exact(value)])
             .or(listed);
         let labels = self.label_requirements(&format!("{SEARCH_LABEL}{name}"))?;
         let labels = labels

@@ -37,11 +37,12 @@ pub struct ResourceFilter {
 
 impl ResourceFilter {
     pub fn matches(&self, gvr: &Gvr) -> bool {
-        let fits =
-            |wanted: &Option<String>, part: &str| wanted.as_deref().is_none_or(|wanted| wanted == part);
-        fits(&self.resource, &gvr.resource)
-            && fits(&self.group, &gvr.group)
-            && fits(&self.version, &gvr.version)
+        let part_matches = |expected: &Option<String>, part: &str| {
+            expected.as_deref().is_none_or(|expected| expected == part)
+        };
+        part_matches(&self.resource, &gvr.resource)
+            && part_matches(&self.group, &gvr.group)
+            && part_matches(&self.version, &gvr.version)
     }
 
     /// Whether any filter matches the resource. An empty list matches everything.
@@ -87,8 +88,8 @@ impl Grant {
             && self
                 .namespaces
                 .as_ref()
-                .is_none_or(|all| all.iter().any(|one| one == namespace))
-            && self.clusters.iter().any(|one| one == cluster)
+                .is_none_or(|namespaces| namespaces.iter().any(|name| name == namespace))
+            && self.clusters.iter().any(|name| name == cluster)
     }
 }
 

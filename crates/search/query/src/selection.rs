@@ -1,5 +1,5 @@
-//! Which resources an entry of `syncResources` selects. The synchronization and the RBAC rules for it must agree on
-//! that.
+//! Which resources an entry of `syncResources` selects. The sync controller and the generated RBAC rules share this
+//! code, so that they agree.
 
 use machinery::ApiResource;
 

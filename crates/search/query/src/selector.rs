@@ -64,7 +64,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Requirement<'_>>, String> {
     Ok(requirements)
 }
 
-/// The text that is left, without leading blanks.
+/// The remaining input, without leading whitespace.
 struct Input<'a>(&'a str);
 
 impl<'a> Input<'a> {

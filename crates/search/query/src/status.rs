@@ -19,7 +19,7 @@ const NEGATIVE_CONDITIONS: &str =
 const AUTOSCALER_CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 
 fn is_one_of(words: &str, word: &str) -> bool {
-    words.split(' ').any(|one| one == word)
+    words.split(' ').any(|candidate| candidate == word)
 }
 
 /// The object's kind, if its group is built in. Custom groups may reuse the name.
@@ -62,7 +62,7 @@ pub fn status(object: &Value) -> Option<String> {
 
 /// The fields that [`status`] reads in a kind.
 pub(crate) fn status_fields(kind: &str) -> Vec<String> {
-    let own = match kind {
+    let kind_fields = match kind {
         "Pod" => {
             "status.phase status.reason status.conditions.reason spec.initContainers.name spec.initContainers.restartPolicy \
             status.initContainerStatuses.name status.initContainerStatuses.started status.containerStatuses.ready"
@@ -74,7 +74,7 @@ pub(crate) fn status_fields(kind: &str) -> Vec<String> {
         }
     };
     let common = "metadata.deletionTimestamp status.conditions.type status.conditions.status";
-    let mut fields: Vec<String> = own
+    let mut fields: Vec<String> = kind_fields
         .split_whitespace()
         .chain(common.split(' '))
         .map(str::to_owned)
@@ -97,7 +97,8 @@ pub(crate) fn health_fields(kind: &str) -> Vec<String> {
     [status_fields(kind), vec!["status.conditions.reason".to_owned()]].concat()
 }
 
-/// The values by which `status:` finds a STATUS: itself, its parts between commas, and an init container's reason.
+/// Returns the words that `status:` matches against: the whole STATUS, its comma-separated parts, and an init
+/// container's reason.
 pub fn status_words(status: &str) -> impl Iterator<Item = &str> {
     [status]
         .into_iter()
@@ -118,20 +119,23 @@ pub fn is_unhealthy(object: &Value) -> bool {
             return true;
         }
     }
-    let is_wrong = |condition: &Value| match (condition["type"].as_str(), condition["status"].as_str()) {
-        (Some("Ready"), _) if is_pod && phase == "Pending" => false,
-        (Some("Ready"), Some("Unknown")) => true,
-        (Some("Progressing"), Some("False")) => condition["reason"] == "ProgressDeadlineExceeded",
-        (Some(kind), Some("False")) => is_one_of(POSITIVE_CONDITIONS, kind),
-        (Some(kind), Some("True")) => is_one_of(NEGATIVE_CONDITIONS, kind),
-        _ => false,
-    };
+    let indicates_failure =
+        |condition: &Value| match (condition["type"].as_str(), condition["status"].as_str()) {
+            (Some("Ready"), _) if is_pod && phase == "Pending" => false,
+            (Some("Ready"), Some("Unknown")) => true,
+            (Some("Progressing"), Some("False")) => condition["reason"] == "ProgressDeadlineExceeded",
+            (Some(kind), Some("False")) => is_one_of(POSITIVE_CONDITIONS, kind),
+            (Some(kind), Some("True")) => is_one_of(NEGATIVE_CONDITIONS, kind),
+            _ => false,
+        };
     let annotated =
         meta::annotation(object, AUTOSCALER_CONDITIONS).and_then(|text| text.parse::<Value>().ok());
     is_one_of("Failed Error Lost Degraded", phase)
-        || annotated.is_some_and(|conditions| list(&conditions).iter().any(is_wrong))
+        || annotated.is_some_and(|conditions| list(&conditions).iter().any(indicates_failure))
         || replicas(object).is_some_and(|(ready, desired)| ready < desired)
-        || list(&object["status"]["conditions"]).iter().any(is_wrong)
+        || list(&object["status"]["conditions"])
+            .iter()
+            .any(indicates_failure)
 }
 
 #[cfg(test)]

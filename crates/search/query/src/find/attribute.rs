@@ -69,15 +69,15 @@ impl Attribute {
         if entries.len() > MAX_ATTRIBUTES {
             return Err(format!("{} fields, the limit is {MAX_ATTRIBUTES}", entries.len()));
         }
-        let mut all = Vec::new();
+        let mut attributes = Vec::new();
         for entry in entries {
             let attribute = Self::read(entry, fields)?;
-            if all.contains(&attribute) {
+            if attributes.contains(&attribute) {
                 return Err(format!("{entry} is named twice"));
             }
-            all.push(attribute);
+            attributes.push(attribute);
         }
-        Ok(all)
+        Ok(attributes)
     }
 
     fn read(text: &str, fields: &mut Vec<Clause>) -> Result<Self, String> {
@@ -130,12 +130,12 @@ impl Attribute {
             Self::Status => Vec::from_iter(status(object).map(|it| crate::without_nul(&it).into_owned())),
             Self::Field(hops) => {
                 let values = hops.iter().fold(vec![object], |values, hop| {
-                    let found = values.into_iter().flat_map(|it| select(hop.path.steps(), it));
+                    let selected = values.into_iter().flat_map(|it| select(hop.path.steps(), it));
                     let is_selected = |value: &&Value| {
                         let mut clauses = hop.selector.iter();
                         clauses.all(|it| it.condition.holds(it.path.steps(), value) != it.negated)
                     };
-                    found.flat_map(elements).filter(is_selected).collect()
+                    selected.flat_map(elements).filter(is_selected).collect()
                 });
                 let texts: BTreeSet<_> = values.into_iter().filter_map(text_of).collect();
                 texts.into_iter().map(Into::into).collect()

@@ -111,18 +111,18 @@ impl Field {
 
     /// The full path of each field that the term references.
     pub(super) fn referenced_fields(&self) -> Vec<Clause> {
-        let mut named = Vec::new();
+        let mut fields = Vec::new();
         for (at, part) in self.parts.iter().enumerate() {
             if let Part::Selector(clauses) = part {
-                named.extend(
+                fields.extend(
                     clauses
                         .iter()
                         .map(|it| it.clone().below(&plain_steps(&self.parts[..at]))),
                 );
             }
         }
-        named.push(Clause::new(FieldPath::root(), self.condition.clone()).below(&plain_steps(&self.parts)));
-        named
+        fields.push(Clause::new(FieldPath::root(), self.condition.clone()).below(&plain_steps(&self.parts)));
+        fields
     }
 
     pub(super) fn is_condition_type(&self) -> bool {
@@ -193,22 +193,23 @@ fn typed_equality(path: &FieldPath, condition: Condition) -> Result<Condition, S
         ));
     }
     let equal = |pattern: &Pattern| {
-        let it = Comparison::new("=", pattern.as_exact()?)?;
+        let comparison = Comparison::new("=", pattern.as_exact()?)?;
         if RESOURCE_LISTS.contains(&parent.as_str()) {
-            it.quantity
-                .is_some()
-                .then_some(Comparison { version: None, ..it })
+            comparison.quantity.is_some().then_some(Comparison {
+                version: None,
+                ..comparison
+            })
         } else if parent == "nodeInfo" && key.ends_with("Version") {
-            it.version.is_some().then_some(it)
+            comparison.version.is_some().then_some(comparison)
         } else {
-            (is_time && it.time.is_some()).then_some(it)
+            (is_time && comparison.time.is_some()).then_some(comparison)
         }
     };
     patterns
         .iter()
         .map(|pattern| equal(pattern).map(Comparison::checked))
         .collect::<Option<Result<_, _>>>()
-        .map_or(Ok(condition), |all| all.map(Condition::Compare))
+        .map_or(Ok(condition), |comparisons| comparisons.map(Condition::Compare))
 }
 
 /// Builds a clause that requires one element at the path `parts` to match all `clauses`.
@@ -233,9 +234,9 @@ pub(super) fn filters(fields: Vec<Field>) -> Result<Vec<Filter>, String> {
         .collect())
 }
 
-/// Terms with a common path prefix apply to the same element of each list in that prefix, unless they say `[]`. That
-/// needs no schema, because a non-list value counts as a list of one. `maps` are keys that are known not to hold a
-/// list.
+/// Groups terms with a common path prefix, so that they apply to the same element of each list in that prefix, unless
+/// the path has `[]`. This needs no schema, because a non-list value counts as a list of one. `maps` are keys that are
+/// known not to hold a list.
 fn group_by_element(fields: Vec<Field>, maps: &[&str]) -> Result<Vec<Clause>, String> {
     let mut groups: Vec<(Vec<Part>, Vec<Field>)> = Vec::new();
     for mut field in fields {
@@ -288,7 +289,8 @@ fn group_by_element(fields: Vec<Field>, maps: &[&str]) -> Result<Vec<Clause>, St
     Ok(clauses)
 }
 
-/// A counter that is omitted at zero counts as 0 in the kinds that have it.
+/// Converts a clause to a filter. A status counter that Kubernetes omits at zero counts as 0 in the kinds that have
+/// it.
 fn filter(Clause { path, condition, .. }: Clause) -> Filter {
     let mut resources = Vec::new();
     if let [Step::Key(section), Step::Key(key)] = path.steps()

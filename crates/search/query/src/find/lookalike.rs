@@ -12,15 +12,15 @@ use crate::compare::compile_regex;
 /// Returns at most one regex warning and one CIDR warning, each for the first such term.
 pub(crate) fn lookalike_warnings(text: &str) -> Vec<String> {
     let tokens = tokenize(text).unwrap_or_default();
-    let warning = |detect: fn(&Term<'_>) -> bool, what: &str, advice: &str| {
+    let warning = |detect: fn(&Term<'_>) -> bool, syntax: &str, advice: &str| {
         tokens.iter().find_map(|token| {
             let Token::Term(term) = token else { return None };
             detect(term).then(|| {
-                format!("{:.100} is not read as {what}: {advice}; quote the value to match it as text without this warning", term.text)
+                format!("{:.100} is not read as {syntax}: {advice}; quote the value to match it as text without this warning", term.text)
             })
         })
     };
-    let all = [
+    let warnings = [
         warning(
             has_regex,
             "a regular expression",
@@ -28,7 +28,7 @@ pub(crate) fn lookalike_warnings(text: &str) -> Vec<String> {
         ),
         warning(has_cidr, "an address range", "write a prefix such as 10.1.*"),
     ];
-    all.into_iter().flatten().collect()
+    warnings.into_iter().flatten().collect()
 }
 
 /// The term's values and those in the brackets of its path, with `_` for each quoted character.
@@ -103,10 +103,10 @@ mod tests {
             ),
         ] {
             for term in terms.split(' ') {
-                let found = lookalike_warnings(term).concat();
+                let warnings = lookalike_warnings(term).concat();
                 assert!(
-                    found.contains(expected) && found.is_empty() == expected.is_empty(),
-                    "{term}: {found}"
+                    warnings.contains(expected) && warnings.is_empty() == expected.is_empty(),
+                    "{term}: {warnings}"
                 );
             }
         }

@@ -64,7 +64,7 @@ enum Item {
 
 impl Item {
     fn is_kind(&self) -> bool {
-        matches!(self, Self::Filters(all) if all.iter().any(|it| matches!(it.required(), Some(Test::Resource(_)))))
+        matches!(self, Self::Filters(filters) if filters.iter().any(|it| matches!(it.required(), Some(Test::Resource(_)))))
     }
 }
 
@@ -147,7 +147,7 @@ fn combine_and(items: Vec<Item>) -> Result<Vec<Filter>, String> {
     let (mut filters, mut fields) = (Vec::new(), Vec::new());
     for item in items {
         match item {
-            Item::Filters(all) => filters.extend(all),
+            Item::Filters(group) => filters.extend(group),
             Item::Field(field) => fields.push(field),
         }
     }
@@ -160,13 +160,13 @@ fn combine_and(items: Vec<Item>) -> Result<Vec<Filter>, String> {
     }
     filters.extend(field::filters(fields)?);
     let required: Vec<&Test> = filters.iter().filter_map(Filter::required).collect();
-    for (at, one) in required.iter().enumerate() {
-        if let Some((what, example)) = required[..at]
+    for (at, test) in required.iter().enumerate() {
+        if let Some((attribute, example)) = required[..at]
             .iter()
-            .find_map(|other| find_contradiction(one, other))
+            .find_map(|other| find_contradiction(test, other))
         {
             return Err(format!(
-                "an object has one {what}: list alternatives as {example}"
+                "an object has one {attribute}: list alternatives as {example}"
             ));
         }
     }
@@ -174,19 +174,21 @@ fn combine_and(items: Vec<Item>) -> Result<Vec<Filter>, String> {
 }
 
 /// If two tests contradict each other, returns the conflicting attribute and the syntax for matching either value.
-fn find_contradiction(one: &Test, other: &Test) -> Option<(&'static str, &'static str)> {
+fn find_contradiction(test: &Test, other: &Test) -> Option<(&'static str, &'static str)> {
     let are_disjoint = |a: &[Pattern], b: &[Pattern]| {
         Pattern::all_exact(a).is_some_and(|names| !names.iter().any(|name| Pattern::any(b, name)))
             && Pattern::all_exact(b).is_some()
     };
-    match (one, other) {
+    match (test, other) {
         (Test::Resource(_), Test::Resource(_)) => Some(("kind", "kind:pod,service")),
         (Test::Cluster(a), Test::Cluster(b)) if are_disjoint(a, b) => {
             Some(("cluster, and none matches every cluster: term", "cluster:a,b"))
         }
         (Test::Namespace(a), Test::Namespace(b)) if are_disjoint(a, b) => Some(("namespace", "ns:a,b")),
         (Test::Name(a), Test::Name(b)) if are_disjoint(a, b) => Some(("name", "name:a,b")),
-        (Test::Label(key, a), Test::Label(same, b)) if key == same && !a.iter().any(|it| b.contains(it)) => {
+        (Test::Label(key, a), Test::Label(other_key, b))
+            if key == other_key && !a.iter().any(|it| b.contains(it)) =>
+        {
             Some(("value of a label", "label:app=a,b"))
         }
         _ => None,

@@ -73,11 +73,12 @@ impl Term<'_> {
 
     /// Translates the term, and adds the fields that it names to `fields`.
     pub(super) fn item(&self, context: &Context<'_>, fields: &mut Vec<Clause>) -> Result<Item, String> {
-        let done = |negated, filter: Filter| Ok(Item::Filters(vec![if negated { !filter } else { filter }]));
+        let to_item =
+            |negated, filter: Filter| Ok(Item::Filters(vec![if negated { !filter } else { filter }]));
         if let Ok(address) = self.text[usize::from(self.negated)..].parse::<IpAddr>() {
             let address = Pattern::exact(&address.to_string());
             let name = Test::Name(vec![address.as_substring()]);
-            return done(self.negated, any_field(name, &ADDRESSES, &address)?);
+            return to_item(self.negated, any_field(name, &ADDRESSES, &address)?);
         }
         let is_quoted_empty = self.key.is_some() && self.text.ends_with(['\'', '"']);
         let (negated, value) = match &self.value[..] {
@@ -152,7 +153,7 @@ impl Term<'_> {
                 Filter::all(super::field::filters(vec![field])?)
             }
         };
-        done(negated, filter)
+        to_item(negated, filter)
     }
 }
 
@@ -228,13 +229,13 @@ fn bare_word_filter(value: &[Symbol]) -> Result<Filter, String> {
 fn kind_test(value: &[Symbol], context: &Context<'_>) -> Result<Test, String> {
     let mut resources = Vec::new();
     for word in symbols_to_string(value).split(',') {
-        let found = (context.kinds)(word);
-        if found.is_empty() {
+        let matching = (context.kinds)(word);
+        if matching.is_empty() {
             return Err(format!(
                 "no synchronized resource is called {word:?}, or you may not list it"
             ));
         }
-        resources.extend(found);
+        resources.extend(matching);
     }
     Ok(Test::Resource(resources))
 }
@@ -282,8 +283,9 @@ fn label_filter(value: &[Symbol]) -> Result<Filter, String> {
 fn clusters_by_label(value: &[Symbol], negated: bool, context: &Context<'_>) -> Result<Filter, String> {
     let selector = label_filter(value)?;
     let matching = |test: &Test| -> Vec<Pattern> {
-        let all = context.cluster_labels.iter();
-        all.filter(|(_, labels)| test.holds("", None, &json!({"metadata": {"labels": labels}})))
+        let clusters = context.cluster_labels.iter();
+        clusters
+            .filter(|(_, labels)| test.holds("", None, &json!({"metadata": {"labels": labels}})))
             .map(|(name, _)| Pattern::exact(name))
             .collect()
     };
@@ -317,16 +319,18 @@ fn image_filter(value: &[Symbol]) -> Result<Filter, String> {
     let rest = value.strip_prefix(&[('!', false)]);
     let (is_other, value) = (rest.is_some(), rest.unwrap_or(value));
     let test = |patterns| Test::Image(Images { patterns, is_other });
-    let (mut named, mut running) = (Vec::new(), Vec::new());
-    for one in alternatives(value) {
-        let text = symbols_to_string(one);
-        let operator = one.iter().position(|symbol| matches!(symbol, ('<' | '>', false)));
+    let (mut image_patterns, mut digest_filters) = (Vec::new(), Vec::new());
+    for alternative in alternatives(value) {
+        let text = symbols_to_string(alternative);
+        let operator = alternative
+            .iter()
+            .position(|symbol| matches!(symbol, ('<' | '>', false)));
         let digest = ["sha256:", "sha512:"]
             .iter()
             .find_map(|algorithm| text.find(algorithm));
         if let Some(at) = operator {
-            let tag = comparison(&one[at..])?.filter(|tag| tag.version.is_some());
-            let (Some(tag), [name @ .., (':', _)]) = (tag, &one[..at]) else {
+            let tag = comparison(&alternative[at..])?.filter(|tag| tag.version.is_some());
+            let (Some(tag), [name @ .., (':', _)]) = (tag, &alternative[..at]) else {
                 return Err("expected an image, a colon and a version, such as image:nginx:<1.26".into());
             };
             let tag = Comparison {
@@ -334,7 +338,7 @@ fn image_filter(value: &[Symbol]) -> Result<Filter, String> {
                 time: None,
                 ..tag
             };
-            named.push(ImagePattern::new(&pattern(name), Some(tag)));
+            image_patterns.push(ImagePattern::new(&pattern(name), Some(tag)));
         } else if let Some((name, digest)) = digest
             .map(|at| text.split_at(at))
             .filter(|(_, digest)| is_digest(digest))
@@ -343,37 +347,37 @@ fn image_filter(value: &[Symbol]) -> Result<Filter, String> {
             let name = if name.is_empty() {
                 &[('*', false)]
             } else {
-                &one[..name.chars().count()]
+                &alternative[..name.chars().count()]
             };
             let image = ImagePattern::new(&pattern(name), None);
-            named.extend([
+            image_patterns.extend([
                 image.clone().with_digest(digest),
-                ImagePattern::new(&pattern(one), None),
+                ImagePattern::new(&pattern(alternative), None),
             ]);
-            let runs = any_field(
+            let has_image_id = any_field(
                 Test::Any(Vec::new()),
                 &IMAGE_IDS,
                 &Pattern::exact(digest).as_substring(),
             )?;
-            running.push(Filter::all(vec![test(vec![image]).into(), runs]));
+            digest_filters.push(Filter::all(vec![test(vec![image]).into(), has_image_id]));
         } else {
             if symbols_to_string(value).contains(':')
-                && !named.is_empty()
+                && !image_patterns.is_empty()
                 && !text.contains(':')
                 && crate::compare::version(&text).is_some()
             {
                 return Err("a comma separates images, not tags: write image:nginx:1.26,nginx:1.27".into());
             }
-            named.push(ImagePattern::new(&pattern(one), None));
+            image_patterns.push(ImagePattern::new(&pattern(alternative), None));
         }
     }
-    if running.is_empty() {
-        return Ok(test(named).into());
+    if digest_filters.is_empty() {
+        return Ok(test(image_patterns).into());
     } else if is_other {
         return Err("! cannot go before a digest; write -image: for objects without it".into());
     }
-    running.insert(0, test(named).into());
-    Ok(Test::Any(running).into())
+    digest_filters.insert(0, test(image_patterns).into());
+    Ok(Test::Any(digest_filters).into())
 }
 
 /// Refuses a field path that looks like a mistyped keyword or section. A leading dot turns that check off.

@@ -37,10 +37,10 @@ pub(crate) fn rounding_warning(predicate: &Predicate) -> Option<String> {
             || matches!(it, Operand::Coalesce(_)) && it.type_of() == Type::Number
     };
     let rounds = match predicate {
-        Predicate::And(all) | Predicate::Or(all) => return all.iter().find_map(rounding_warning),
+        Predicate::And(parts) | Predicate::Or(parts) => return parts.iter().find_map(rounding_warning),
         Predicate::Not(inner) => return rounding_warning(inner),
         Predicate::Compare(left, _, right) => is_stored(left) && is_stored(right),
-        Predicate::In(left, all) => is_stored(left) && all.iter().any(is_stored),
+        Predicate::In(left, values) => is_stored(left) && values.iter().any(is_stored),
         Predicate::Like(..) | Predicate::IsNull(_) => false,
     };
     rounds.then(|| format!("{RAW} compares two stored numbers, which is exact only below 2^53"))

@@ -93,9 +93,10 @@ impl Node {
                 return Err("a parameter holds a NUL character".into());
             }
             Value::String(text) => Self::Operand(Operand::Text(text)),
-            Value::Array(all) => Self::List(
-                all.into_iter()
-                    .map(|one| Self::of(one)?.into_operand())
+            Value::Array(items) => Self::List(
+                items
+                    .into_iter()
+                    .map(|item| Self::of(item)?.into_operand())
                     .collect::<Parsed<_>>()?,
             ),
             Value::Object(_) => return Err("a parameter is a JSON object".into()),
@@ -190,16 +191,16 @@ impl Parser {
     }
 
     fn in_list(&mut self, left: Operand) -> Parsed<Predicate> {
-        let mut all = match self.primary()? {
-            Node::List(all) => all,
-            one @ (Node::Predicate(_) | Node::Operand(_) | Node::Boolean(_)) => vec![one.into_operand()?],
+        let mut operands = match self.primary()? {
+            Node::List(operands) => operands,
+            node @ (Node::Predicate(_) | Node::Operand(_) | Node::Boolean(_)) => vec![node.into_operand()?],
         };
-        if all.is_empty() {
+        if operands.is_empty() {
             return Ok(Predicate::Or(Vec::new()));
         }
-        all.insert(0, left);
-        let mut all = unify(all)?;
-        Ok(Predicate::In(all.remove(0), all))
+        operands.insert(0, left);
+        let mut operands = unify(operands)?;
+        Ok(Predicate::In(operands.remove(0), operands))
     }
 
     fn pattern(&mut self) -> Parsed<String> {
@@ -281,12 +282,12 @@ impl Parser {
 
     /// The values up to a closing parenthesis.
     fn list(&mut self, first: Node) -> Parsed<Vec<Operand>> {
-        let mut all = vec![first.into_operand()?];
+        let mut operands = vec![first.into_operand()?];
         while self.take(",") {
-            all.push(self.or()?.into_operand()?);
+            operands.push(self.or()?.into_operand()?);
         }
         self.expect(")")?;
-        Ok(all)
+        Ok(operands)
     }
 
     fn column_or_call(&mut self, mut word: String) -> Parsed<Node> {
@@ -360,10 +361,10 @@ fn negate(negated: bool, predicate: Predicate) -> Predicate {
 fn call(name: &str, arguments: Vec<Operand>) -> Parsed<Operand> {
     let text = |operand: &Operand| operand.clone().convert(Type::Text).map(Box::new);
     match (name, arguments.as_slice()) {
-        ("lower", [one]) => text(one).map(Operand::Lower),
-        ("upper", [one]) => text(one).map(Operand::Upper),
-        ("length", [one]) => text(one).map(Operand::Length),
-        ("json_unquote", [one]) => Ok(one.clone()),
+        ("lower", [argument]) => text(argument).map(Operand::Lower),
+        ("upper", [argument]) => text(argument).map(Operand::Upper),
+        ("length", [argument]) => text(argument).map(Operand::Length),
+        ("json_unquote", [argument]) => Ok(argument.clone()),
         ("json_extract", [json, path]) => descend(json.clone(), arrow_steps(path.clone())?),
         ("coalesce", [_, _, ..]) if arguments.len() <= MAX_ARGUMENTS => {
             unify(arguments).map(Operand::Coalesce)

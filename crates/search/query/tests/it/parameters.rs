@@ -427,7 +427,7 @@ fn the_any_collection_is_the_union_of_groups_and_resources() {
 
 #[test]
 fn warns_about_ignored_and_mistyped_options() {
-    let closed = Context {
+    let gates_disabled = Context {
         raw_sql: false,
         parameterized_sql: false,
         ..ALL_GATES
@@ -444,12 +444,12 @@ fn warns_about_ignored_and_mistyped_options() {
         ("whereSQL=name = 'a'", "AllowRawSQLQuery"),
         ("whereSQLStatement=name = 'a'", "AllowParameterizedSQLQuery"),
     ] {
-        let ignored = Query::parse(&pairs(url), &closed).unwrap().warnings;
+        let ignored = Query::parse(&pairs(url), &gates_disabled).unwrap().warnings;
         assert!(ignored.concat().contains(expected), "{url}: {ignored:?}");
     }
-    let known =
+    let valid_options =
         "whereSQL=name = 'a'&labelSelector=@clusters=a,@with-remaining-count=true,@inject-events=1,a=b";
-    assert_eq!(parse(known).unwrap().warnings, [""; 0]);
+    assert_eq!(parse(valid_options).unwrap().warnings, [""; 0]);
 }
 
 #[test]
