@@ -1,5 +1,5 @@
 //! `adminKubeConfig`: a read-only ServiceAccount in the member, and the credential that the PediaCluster gets for it.
-//! Pure; `shell::provision` talks to the member. No type here has `Debug`.
+//! Pure; `shell::provision` sends the requests to the member. No type here has `Debug`, because they hold credentials.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,10 +72,10 @@ pub(crate) fn keep_only_auth_errors(cluster: &mut Value) {
         .unwrap_or_default();
     let status = PediaClusterStatus::view(&status);
     let resources = status.sync_resources().iter().flat_map(|it| it.resources());
-    let of_resources = resources
+    let resource_messages = resources
         .flat_map(|it| it.sync_conditions())
         .map(|it| it.message());
-    let auth_errors: BTreeSet<&str> = of_resources
+    let auth_errors: BTreeSet<&str> = resource_messages
         .chain(status.conditions().iter().filter_map(|it| it["message"].as_str()))
         .filter(|it| it.contains("Unauthorized") || it.contains("forbidden"))
         .collect();
@@ -84,7 +84,8 @@ pub(crate) fn keep_only_auth_errors(cluster: &mut Value) {
     }
 }
 
-/// After [`keep_only_auth_errors`]: whether the account may have been deleted, or lack permission for a new resource.
+/// Whether the member reported an auth error, so that the account may have been deleted or may lack permission for a
+/// new resource. `cluster` must have passed through [`keep_only_auth_errors`].
 pub(crate) fn has_auth_errors(cluster: &Value) -> bool {
     cluster["status"]["refusals"].is_array()
 }

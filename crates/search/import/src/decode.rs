@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 static CLUSTER_SPEC: LazyLock<Value> = LazyLock::new(|| spec_schema(&PEDIA_CLUSTERS));
 
-/// The schema of the spec of one of our kinds.
+/// Returns the spec schema of one of the search CRDs.
 pub(crate) fn spec_schema(resource: &ApiResource) -> Value {
     let mut crds = search_api::crds().into_iter();
     let crd = crds
@@ -121,7 +121,7 @@ fn validate_and_prune(value: &Value, schema: &Value, path: &str) -> Result<Value
             items.iter().enumerate().map(item).collect()
         }
         ("object", Value::Object(fields)) => {
-            let mut known = Map::new();
+            let mut pruned = Map::new();
             for (name, value) in fields {
                 let Some(inner) = schema["properties"].get(name) else {
                     continue;
@@ -129,14 +129,14 @@ fn validate_and_prune(value: &Value, schema: &Value, path: &str) -> Result<Value
                 let value = validate_and_prune(value, inner, &format!("{path}.{name}"))?;
                 let required = schema["required"]
                     .as_array()
-                    .is_some_and(|all| all.contains(&json!(name)));
+                    .is_some_and(|required_fields| required_fields.contains(&json!(name)));
                 let is_empty = value == "" || value == json!(false) || value == json!([]);
-                known.insert(
+                pruned.insert(
                     name.clone(),
                     if is_empty && !required { Value::Null } else { value },
                 );
             }
-            Ok(Value::Object(known))
+            Ok(Value::Object(pruned))
         }
         (expected, _) => Err(format!("{path} must be of type {expected}")),
     }

@@ -82,13 +82,13 @@ pub fn explain(
         .cloned()
         .partition(|it| is_of_resource(it, group, name));
     for other in others {
-        let (kind, key, wanted) = (
+        let (kind, key, source_resource) = (
             meta::kind(&other),
             ObjectKey::from_object(&other),
             policy::qualified_name(group, name),
         );
         out.fail(&format!(
-            "\n{kind} {key} of {} is not one of the policy's {wanted}.",
+            "\n{kind} {key} of {} is not one of the policy's {source_resource}.",
             meta::api_version(&other)
         ));
     }
@@ -104,10 +104,10 @@ pub fn explain(
         references: &references,
     };
     let plan = policy::plan(&policy, &sources, &[], options.now);
-    for (key, verdict) in &plan.outcomes {
+    for (key, outcome) in &plan.outcomes {
         out.write_line(&format!("\nSource {key}"));
-        match verdict {
-            SourceOutcome::Skipped(why) => out.write_line(&format!("  Not selected: {why}")),
+        match outcome {
+            SourceOutcome::Skipped(reason) => out.write_line(&format!("  Not selected: {reason}")),
             SourceOutcome::Failed(problem) => out.fail(&format!("  Failed: {}", describe(problem))),
             SourceOutcome::Selected(name) => {
                 out.write_line(&format!("  Selected: lifecycle {name}"));
@@ -137,12 +137,13 @@ impl Explanation {
 
     fn explain_lifecycle(&mut self, lifecycle: &Value, objects: &[Arc<Value>], options: ExplainOptions) {
         let spec: LifecycleSpec = serde_json::from_value(lifecycle["spec"].clone()).unwrap_or_default();
-        let find = |wanted: &ObjectRef| {
-            let key = ObjectKey::new(&wanted.namespace, &wanted.name);
+        let find = |reference: &ObjectRef| {
+            let key = ObjectKey::new(&reference.namespace, &reference.name);
             objects
                 .iter()
-                .find(|it| {
-                    ObjectKey::from_object(it) == key && is_of_resource(it, &wanted.group, &wanted.resource)
+                .find(|object| {
+                    ObjectKey::from_object(object) == key
+                        && is_of_resource(object, &reference.group, &reference.resource)
                 })
                 .cloned()
         };

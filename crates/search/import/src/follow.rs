@@ -51,8 +51,8 @@ pub(crate) fn apply_changes(lifecycle: &Value, cluster: &Value, template: &Value
     let Ok(before) = BTreeSet::<RenderedField>::deserialize(rendered.json()) else {
         return cluster;
     };
-    let (now, fields) = (BTreeSet::from_iter(field_hashes(template)), fields(template));
-    for RenderedField { path, .. } in before.symmetric_difference(&now) {
+    let (current, fields) = (BTreeSet::from_iter(field_hashes(template)), fields(template));
+    for RenderedField { path, .. } in before.symmetric_difference(&current) {
         let Some((map, key)) = parent_and_key(&mut cluster, path) else {
             continue;
         };

@@ -136,9 +136,9 @@ pub(crate) fn display_name(object: &ObjectRef) -> String {
     format!("{} {key}", qualified_name(&object.group, &object.resource))
 }
 
-/// Resolves the source and the references, and records each lookup in `named`. Continues after a missing one only for a
-/// `deletionCondition`, which may need a later one.
-fn resolve<'a>(snapshot: &Snapshot<'a>, named: &mut Vec<ObjectRef>) -> Result<Resolved<'a>, Problem> {
+/// Resolves the source and the references, and records each reference in `lookups`. It continues after a missing
+/// reference only if there is a `deletionCondition`, which may need a later reference.
+fn resolve<'a>(snapshot: &Snapshot<'a>, lookups: &mut Vec<ObjectRef>) -> Result<Resolved<'a>, Problem> {
     let find = |object: &ObjectRef, reason| {
         (snapshot.find)(object)
             .ok_or_else(|| Problem::new(reason, format!("{} is not found", display_name(object))))
@@ -175,17 +175,17 @@ fn resolve<'a>(snapshot: &Snapshot<'a>, named: &mut Vec<ObjectRef>) -> Result<Re
                 name: part("nameTemplate", &target.name_template)?,
             })
         });
-        // `named` is read by position, so it has no gaps.
-        if named.len() == index {
-            named.extend(object.clone());
+        // `lookups` is read by position, so it has no gaps.
+        if lookups.len() == index {
+            lookups.extend(object.clone());
         }
         let object = object.map_err(Problem::of("FailedReferenceResourceParse"));
         match object.and_then(|it| find(&it, REFERENCE_NOT_FOUND)) {
-            Ok(found) => scope.add_reference(&target.key, &found),
-            Err(why) if snapshot.spec.rules.deletion_condition.is_empty() => return Err(why),
-            Err(why) => {
+            Ok(referenced) => scope.add_reference(&target.key, &referenced),
+            Err(error) if snapshot.spec.rules.deletion_condition.is_empty() => return Err(error),
+            Err(error) => {
                 missing.push(target.key.as_str());
-                problem.get_or_insert(why);
+                problem.get_or_insert(error);
             }
         }
     }
@@ -277,12 +277,12 @@ fn plan_update(
     let desired = if rules.updation_template.is_empty() {
         let template = render_template(rules, scope)?;
         *rendered = Some(follow::field_hashes(&template));
-        let followed = follow::apply_changes(snapshot.lifecycle, cluster, &template);
+        let updated = follow::apply_changes(snapshot.lifecycle, cluster, &template);
         if rules.update_with_template {
-            with_merge_patch(&followed, &template)
+            with_merge_patch(&updated, &template)
         } else {
             let fields = connection_fields().map(|field| (field, template["spec"][field].clone()));
-            with_merge_patch(&followed, &json!({"spec": fields.collect::<Value>()}))
+            with_merge_patch(&updated, &json!({"spec": fields.collect::<Value>()}))
         }
     } else {
         with_merge_patch(

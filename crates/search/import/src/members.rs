@@ -9,13 +9,13 @@ use search_api::{IMPORT_LABEL, PEDIA_CLUSTERS, PediaCluster};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// With the value `true`, marks the PediaClusters that are created here. No others are deleted.
+/// With the value `true`, marks the PediaClusters that this controller creates. It deletes no others.
 const AUTOMATIC_LABEL: &str = "search.tombolo.io/automatic";
 
 /// Reduces a ManagedCluster to the fields used here. Heartbeats change none of them, so the informer reports no change.
 pub(crate) fn strip_unused_fields(member: Value) -> Value {
     let desired = meta::label(&member, IMPORT_LABEL) != Some("false") && !meta::is_deleting(&member);
-    json!({"metadata": {"namespace": meta::namespace(&member), "name": meta::name(&member)}, "wanted": desired})
+    json!({"metadata": {"namespace": meta::namespace(&member), "name": meta::name(&member)}, "shouldImport": desired})
 }
 
 /// The member that a PediaCluster represents, if any.
@@ -36,7 +36,7 @@ pub(crate) fn plan(
     clusters: &[Arc<Value>],
     by_name: impl Fn(&str) -> Option<Arc<Value>>,
 ) -> Plan {
-    if member.is_none_or(|it| it["wanted"] != true) {
+    if member.is_none_or(|it| it["shouldImport"] != true) {
         let auto_imported = clusters
             .iter()
             .filter(|it| meta::label(it, AUTOMATIC_LABEL) == Some("true") && !meta::is_deleting(it));
@@ -49,9 +49,9 @@ pub(crate) fn plan(
     }
     let mut name = key.name.clone();
     let mut hash = key.to_string();
-    while let Some(holder) = by_name(&name) {
+    while let Some(existing) = by_name(&name) {
         // The PediaCluster appeared after `clusters` was read.
-        if member_of(&holder).contains(key) {
+        if member_of(&existing).contains(key) {
             return Plan::default();
         }
         hash = digest(&hash);

@@ -148,10 +148,11 @@ impl PolicyPlan {
     }
 
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        let failed = self.outcomes.iter().filter_map(|(key, verdict)| match verdict {
-            SourceOutcome::Failed(it) => {
-                Some(Problem::new(it.reason, format!("source {key}: {}", it.message)))
-            }
+        let failed = self.outcomes.iter().filter_map(|(key, outcome)| match outcome {
+            SourceOutcome::Failed(problem) => Some(Problem::new(
+                problem.reason,
+                format!("source {key}: {}", problem.message),
+            )),
             SourceOutcome::Skipped(_) | SourceOutcome::Selected(_) => None,
         });
         failed.collect()
@@ -179,41 +180,41 @@ pub(crate) fn plan(
     }
     let owned_by = |key: &ObjectKey| owned.get(&Some(key.clone())).into_iter().flatten().copied();
     // The source that owns each name. Failed sources keep their names.
-    let mut holders: BTreeMap<String, ObjectKey> = BTreeMap::new();
+    let mut name_owners: BTreeMap<String, ObjectKey> = BTreeMap::new();
     for (key, _) in outcomes
         .iter()
         .filter(|(_, it)| matches!(it, SourceOutcome::Failed(_)))
     {
-        holders.extend(owned_by(key).map(|it| (meta::name(it).to_owned(), key.clone())));
+        name_owners.extend(owned_by(key).map(|it| (meta::name(it).to_owned(), key.clone())));
     }
     let mut writes: BTreeMap<Option<ObjectKey>, Vec<Action>> = BTreeMap::new();
-    for (key, verdict) in &mut outcomes {
-        let SourceOutcome::Selected(name) = &*verdict else {
+    for (key, outcome) in &mut outcomes {
+        let SourceOutcome::Selected(name) = &*outcome else {
             continue;
         };
-        let write = match holders.get(name) {
-            Some(holder) => Err(format!("the name {name:?} is taken by source {holder}")),
+        let write = match name_owners.get(name) {
+            Some(owner) => Err(format!("the name {name:?} is taken by source {owner}")),
             None => policy.plan_write(name, key, existing.get(name.as_str()).copied()),
         };
         match write {
             Ok(action) => {
-                holders.insert(name.clone(), key.clone());
+                name_owners.insert(name.clone(), key.clone());
                 writes.entry(Some(key.clone())).or_default().extend(action);
             }
             Err(message) => {
                 for lifecycle in owned_by(key) {
-                    holders
+                    name_owners
                         .entry(meta::name(lifecycle).to_owned())
                         .or_insert_with(|| key.clone());
                 }
-                *verdict = SourceOutcome::Failed(Problem::new(FAILED_RECONCILE, message));
+                *outcome = SourceOutcome::Failed(Problem::new(FAILED_RECONCILE, message));
             }
         }
     }
     for (key, lifecycles) in &owned {
         let unwanted = lifecycles
             .iter()
-            .filter(|it| !holders.contains_key(meta::name(it)));
+            .filter(|it| !name_owners.contains_key(meta::name(it)));
         writes
             .entry(key.clone())
             .or_default()
@@ -242,8 +243,8 @@ impl Policy<'_> {
             let name = name.as_ref().map_err(String::clone)?.render(&scope)?;
             Ok(match names::is_dns1123_subdomain(name.trim()) {
                 Ok(()) => SourceOutcome::Selected(name.trim().to_owned()),
-                Err(why) => {
-                    let message = format!("spec.nameTemplate renders an invalid name: {why}");
+                Err(error) => {
+                    let message = format!("spec.nameTemplate renders an invalid name: {error}");
                     SourceOutcome::Failed(Problem::new("InvalidLifecycleName", message))
                 }
             })
@@ -253,10 +254,10 @@ impl Policy<'_> {
         let failed = |message: String| SourceOutcome::Failed(Problem::new(FAILED_RECONCILE, message));
         sources
             .into_iter()
-            .map(|it| {
+            .map(|source| {
                 (
-                    ObjectKey::from_object(it),
-                    evaluate_source(it).unwrap_or_else(failed),
+                    ObjectKey::from_object(source),
+                    evaluate_source(source).unwrap_or_else(failed),
                 )
             })
             .collect()

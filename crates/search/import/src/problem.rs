@@ -10,7 +10,7 @@ const MAX_LISTED: usize = 5;
 /// The maximum number of characters of a condition's message.
 const MAX_MESSAGE: usize = 4_096;
 
-/// A condition's reason and message. The reasons that Clusterpedia has are spelled as it spells them.
+/// A condition's reason and message. Reasons that also exist in Clusterpedia keep Clusterpedia's spelling.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problem {
     pub(crate) reason: &'static str,
@@ -31,17 +31,17 @@ impl Problem {
     }
 
     /// Merges several problems, with the reason of the first.
-    pub(crate) fn join(all: &[Self]) -> Option<Self> {
-        let listed: Vec<&str> = all
+    pub(crate) fn join(problems: &[Self]) -> Option<Self> {
+        let listed: Vec<&str> = problems
             .iter()
             .take(MAX_LISTED)
             .map(|it| it.message.as_str())
             .collect();
         let mut message = listed.join("; ");
-        if all.len() > MAX_LISTED {
-            message += &format!("; and {} more", all.len() - MAX_LISTED);
+        if problems.len() > MAX_LISTED {
+            message += &format!("; and {} more", problems.len() - MAX_LISTED);
         }
-        Some(Self::new(all.first()?.reason, message))
+        Some(Self::new(problems.first()?.reason, message))
     }
 }
 
@@ -56,25 +56,25 @@ pub(crate) fn status_patch(
     mut status: Value,
     now: Timestamp,
 ) -> Option<Action> {
-    let mut all = object["status"]["conditions"]
+    let mut merged = object["status"]["conditions"]
         .as_array()
         .cloned()
         .unwrap_or_default();
-    all.retain(|old| desired.iter().any(|(kind, _)| old["type"] == *kind));
+    merged.retain(|old| desired.iter().any(|(kind, _)| old["type"] == *kind));
     for (kind, outcome) in desired {
-        let (holds, reason, message) = match outcome {
+        let (condition_status, reason, message) = match outcome {
             Ok(reason) => ("True", reason, String::new()),
             Err(Problem { reason, message }) => {
                 ("False", reason, message.chars().take(MAX_MESSAGE).collect())
             }
         };
         let condition = json!({
-            "type": kind, "status": holds, "reason": reason, "message": message,
+            "type": kind, "status": condition_status, "reason": reason, "message": message,
             "observedGeneration": meta::generation(object), "lastTransitionTime": conditions::time(now),
         });
-        all = conditions::merge(&all, condition);
+        merged = conditions::merge(&merged, condition);
     }
-    status["conditions"] = json!(all);
+    status["conditions"] = json!(merged);
     let mut fields = status.as_object().into_iter().flatten();
     let differs = fields.any(|(name, value)| object["status"][name] != *value);
     differs.then(|| Action::patch_status(resource, object, status))

@@ -15,7 +15,8 @@ pub(crate) struct Scope {
 
 impl Scope {
     pub(crate) fn new(source: &Value, now: Timestamp) -> Self {
-        // With fractional seconds, a template that prints the time would be patched in again after each patch.
+        // Truncate to whole seconds. Otherwise a template that prints the time would cause another patch after each
+        // patch.
         let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
         Self {
             data: json!({"source": source, "references": {}}),
@@ -29,9 +30,9 @@ impl Scope {
 
     /// Renders a field although some references are missing; `None` if it fails or depends on one of them.
     ///
-    /// A missing key renders as nothing, which a condition could mistake for a real value. So the field is rendered
-    /// again with a scalar for each missing reference: reading below it then fails, and testing for it gives another
-    /// result.
+    /// A missing key renders as an empty string, which a condition could mistake for a real value. So the field is
+    /// rendered a second time with a scalar in place of each missing reference. If the field depends on the reference,
+    /// reading a key below the scalar fails, or testing for its presence gives a different result.
     pub(crate) fn render_without(&self, missing: &[&str], path: &str, text: &str) -> Option<String> {
         let mut probe = self.clone();
         for key in missing {
@@ -65,7 +66,7 @@ impl<'a> Field<'a> {
         self.template
             .render_missing_as_empty(&scope.data, inputs)
             .map_err(|mut error| {
-                // Only `fail` can put data into an error.
+                // Only the template function `fail` can put object data, which may be a credential, into an error.
                 if error
                     .message
                     .strip_prefix("fail: ")

@@ -39,8 +39,8 @@ struct Dependency {
     key: ObjectKey,
 }
 
-/// The source and the references. A reference that appears before the status names it is found by the reconcile that
-/// the status write causes.
+/// Returns the objects that a lifecycle reads: its source and its references. If a reference appears before the status
+/// lists it, the reconcile triggered by the status write picks it up.
 fn dependencies(lifecycle: &Value) -> Vec<Dependency> {
     let lifecycle = PediaClusterLifecycle::view(lifecycle);
     let references = lifecycle.status().references().iter();
@@ -65,7 +65,7 @@ struct Lifecycles<'a> {
     shared_resources: Cache,
     dependents: Arc<Index<Dependency, ()>>,
     watches: Mutex<BTreeMap<ApiResource, Weak<SharedWatch>>>,
-    held: Mutex<BTreeMap<ObjectKey, Vec<Arc<SharedWatch>>>>,
+    watches_in_use: Mutex<BTreeMap<ObjectKey, Vec<Arc<SharedWatch>>>>,
 }
 
 pub(super) async fn run(host: &SharedState) {
@@ -96,7 +96,7 @@ pub(super) async fn run(host: &SharedState) {
         shared_resources,
         dependents,
         watches: Mutex::default(),
-        held: Mutex::default(),
+        watches_in_use: Mutex::default(),
     };
     controller.run(|key| lifecycles.reconcile(key)).await;
 }
@@ -113,10 +113,10 @@ fn keys(informer: &Cache, matches: impl Fn(&Value) -> bool) -> Vec<ObjectKey> {
 impl Lifecycles<'_> {
     async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
         self.dependents.catch_up();
-        let found = self.host.lifecycles.get_key(&key);
-        let Some(object) = found.clone().filter(|it| !meta::is_deleting(it)) else {
-            self.held.locked().remove(&key);
-            return Ok(plan_finalizer_removal(&LIFECYCLES, found, FINALIZER));
+        let cached = self.host.lifecycles.get_key(&key);
+        let Some(object) = cached.clone().filter(|it| !meta::is_deleting(it)) else {
+            self.watches_in_use.locked().remove(&key);
+            return Ok(plan_finalizer_removal(&LIFECYCLES, cached, FINALIZER));
         };
         let cluster = self.host.clusters.get_key(&key);
         let (cluster, now) = (cluster.as_deref(), self.host.context.env().now());
@@ -131,7 +131,7 @@ impl Lifecycles<'_> {
             .and_then(|it| self.host.policies.get_key(&it))
             .is_none()
         {
-            self.held.locked().remove(&key);
+            self.watches_in_use.locked().remove(&key);
             return stop(
                 Problem::new(
                     "OrphanLifecycle",
@@ -146,7 +146,7 @@ impl Lifecycles<'_> {
         };
         let watches = match self.watch(&key, &spec).await? {
             Ok(watches) => watches,
-            Err(why) => return stop(Problem::new(NOT_SYNCED, why), RETRY),
+            Err(message) => return stop(Problem::new(NOT_SYNCED, message), RETRY),
         };
         if let Some(waiting) = watches.iter().find(|it| !it.watch.informer().is_ready()) {
             if waiting.started_at.elapsed() < RETRY {
@@ -186,13 +186,13 @@ impl Lifecycles<'_> {
         if let Step::NeedsToken(request, current) = &planned.step {
             match provision::provision_token(request, current.as_ref(), now).await {
                 Ok(token) => planned = plan(Some(&token)),
-                Err(why) => {
+                Err(message) => {
                     return self
                         .fail(
                             &object,
                             cluster,
                             planned,
-                            Problem::new("FailedCreateAccount", why),
+                            Problem::new("FailedCreateAccount", message),
                         )
                         .await;
                 }
@@ -213,22 +213,22 @@ impl Lifecycles<'_> {
                 .iter()
                 .map(|it| (&it.target.group, &it.target.resource, &it.version)),
         );
-        let mut held = Vec::new();
+        let mut watches = Vec::new();
         for (group, name, version) in desired {
             match self
                 .host
                 .resolve_resource(group, name, std::slice::from_ref(version))
                 .await?
             {
-                Ok(resource) => held.push(self.shared_watch(resource)),
-                Err(why) => {
-                    self.held.locked().remove(key);
-                    return Ok(Err(why));
+                Ok(resource) => watches.push(self.shared_watch(resource)),
+                Err(message) => {
+                    self.watches_in_use.locked().remove(key);
+                    return Ok(Err(message));
                 }
             }
         }
-        self.held.locked().insert(key.clone(), held.clone());
-        Ok(Ok(held))
+        self.watches_in_use.locked().insert(key.clone(), watches.clone());
+        Ok(Ok(watches))
     }
 
     fn shared_watch(&self, resource: ApiResource) -> Arc<SharedWatch> {
@@ -269,7 +269,7 @@ impl Lifecycles<'_> {
     ) -> Result<Plan, Error> {
         let context = &self.host.context;
         if let Some(action) = plan.action(cluster) {
-            let (done, failed) = match plan.step {
+            let (success_reason, failure_reason) = match plan.step {
                 Step::Create(_) => ("PediaClusterCreated", "CreationFailure"),
                 Step::Delete => ("PediaClusterDeleted", "FailedDeletePediaCluster"),
                 Step::Update(_) | Step::NeedsToken(..) | Step::Wait(_) | Step::Stop(_) => {
@@ -280,18 +280,21 @@ impl Lifecycles<'_> {
                 if is_stale(&failure.error) {
                     return Err(failure.error);
                 }
-                let problem = Problem::new(failed, write_failure_message(&failure.error, &failure.action));
+                let problem = Problem::new(
+                    failure_reason,
+                    write_failure_message(&failure.error, &failure.action),
+                );
                 return self.fail(object, cluster, plan, problem).await;
             }
             tracing::info!(
                 cluster = meta::name(object),
-                reason = done,
+                reason = success_reason,
                 "import changed a PediaCluster"
             );
             context.record(
                 object,
                 EventKind::Normal,
-                done,
+                success_reason,
                 &format!("PediaCluster {}", meta::name(object)),
             );
         }

@@ -62,13 +62,13 @@ pub(crate) async fn run(config: Config, context: Context) {
 /// Waits for the CRD of ManagedClusters; `false` on shutdown. Search runs without a fleet too, and an informer would
 /// warn about the missing resource.
 async fn fleet_is_installed(context: &Context) -> bool {
-    let one = k8s_client::ListOptions {
+    let first_page = k8s_client::ListOptions {
         limit: 1,
         ..k8s_client::ListOptions::default()
     };
     let installed = async {
         loop {
-            match context.client().list(&MANAGED_CLUSTERS, None, &one).await {
+            match context.client().list(&MANAGED_CLUSTERS, None, &first_page).await {
                 Err(error) if error.api().is_none_or(|it| it.code == 404) => tokio::time::sleep(RETRY).await,
                 Ok(_) | Err(_) => return,
             }
@@ -131,21 +131,21 @@ impl SharedState {
         };
         let mut cached = self.discovery.lock().await;
         if let Some((read_at, discovery)) = &*cached {
-            let found = find(discovery);
-            let trusted = if found.is_ok() { CACHE_TTL } else { RETRY };
-            if read_at.elapsed() < trusted {
-                return Ok(found);
+            let resolved = find(discovery);
+            let ttl = if resolved.is_ok() { CACHE_TTL } else { RETRY };
+            if read_at.elapsed() < ttl {
+                return Ok(resolved);
             }
         }
         let discovery = self.context.client().discover().await?;
-        let found = find(&discovery);
+        let resolved = find(&discovery);
         *cached = Some((Instant::now(), discovery));
-        Ok(found)
+        Ok(resolved)
     }
 }
 
-/// Plans the cleanup of an object that is gone or being deleted. Clusterpedia's finalizer guards nothing: it is
-/// removed, and never added.
+/// Plans the cleanup of an object that is gone or being deleted. Clusterpedia's finalizer is not needed here, so it is
+/// removed if present, and never added.
 fn plan_finalizer_removal(resource: &ApiResource, object: Option<Arc<Value>>, finalizer: &str) -> Plan {
     Plan::from_iter(object.and_then(|it| Action::remove_finalizer(resource, &it, finalizer)))
 }

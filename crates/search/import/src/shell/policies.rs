@@ -45,7 +45,7 @@ enum Outcome {
     Reconciled {
         selected: usize,
         problems: Vec<Problem>,
-        again: Duration,
+        requeue_after: Duration,
     },
 }
 
@@ -81,10 +81,10 @@ pub(super) async fn run(host: &SharedState) {
 
 impl Policies<'_> {
     async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
-        let found = self.host.policies.get_key(&key);
-        let Some(object) = found.clone().filter(|it| !meta::is_deleting(it)) else {
+        let cached = self.host.policies.get_key(&key);
+        let Some(object) = cached.clone().filter(|it| !meta::is_deleting(it)) else {
             self.bindings.locked().remove(&key);
-            return Ok(plan_finalizer_removal(&IMPORT_POLICIES, found, FINALIZER));
+            return Ok(plan_finalizer_removal(&IMPORT_POLICIES, cached, FINALIZER));
         };
         let outcome = match policy::validate(&object) {
             Ok(spec) => self.watch_and_apply(&key, &object, &spec).await?,
@@ -95,7 +95,7 @@ impl Policies<'_> {
         let valid = |reconciling| -> Vec<Condition> {
             vec![("Validated", Ok("Success")), ("Reconciling", reconciling)]
         };
-        let (conditions, status, again) = match outcome {
+        let (conditions, status, requeue_after) = match outcome {
             Outcome::Requeue(delay) => {
                 return Ok(Plan {
                     actions: Vec::new(),
@@ -110,11 +110,11 @@ impl Policies<'_> {
             Outcome::Reconciled {
                 selected,
                 problems,
-                again,
+                requeue_after,
             } => {
                 let reconciling =
                     Problem::join(&problems).map_or(Ok("ReconcileSourceResourceAndLifecycle"), Err);
-                (valid(reconciling), json!({"selected": selected}), again)
+                (valid(reconciling), json!({"selected": selected}), requeue_after)
             }
         };
         let patch = status_patch(
@@ -126,7 +126,7 @@ impl Policies<'_> {
         );
         Ok(Plan {
             actions: Vec::from_iter(patch),
-            next: Next::RequeueAfter(again),
+            next: Next::RequeueAfter(requeue_after),
         })
     }
 
@@ -150,15 +150,15 @@ impl Policies<'_> {
                 index.checked_sub(1),
             ) {
                 (Ok(resource), _) => resources.push(resource),
-                (Err(why), None) => {
-                    let message = format!("spec.source: {why}");
+                (Err(error), None) => {
+                    let message = format!("spec.source: {error}");
                     return Ok(Outcome::Invalid(Problem::new(
                         "FailedNegotiateSourceResource",
                         message,
                     )));
                 }
-                (Err(why), Some(index)) => {
-                    let message = format!("spec.references[{index}]: {why}");
+                (Err(error), Some(index)) => {
+                    let message = format!("spec.references[{index}]: {error}");
                     return Ok(Outcome::Invalid(Problem::new(
                         "FailedNegotiateReferenceResource",
                         message,
@@ -182,7 +182,8 @@ impl Policies<'_> {
         self.apply(&policy, &sources).await
     }
 
-    /// Watches the source, after checking that every resource may be listed and watched: an informer fails silently.
+    /// Watches the source resource. First checks that every resource may be listed and watched, because an informer
+    /// would fail silently.
     async fn ensure_watch(&self, key: &ObjectKey, resources: &[ApiResource]) -> Result<(), Problem> {
         let is_current = |it: &PolicyWatch| it.resources == resources && it.checked_at.elapsed() < CACHE_TTL;
         if self.bindings.locked().get(key).is_some_and(is_current) {
@@ -263,7 +264,7 @@ impl Policies<'_> {
                 return Ok(Outcome::Requeue(RETRY));
             }
         }
-        let (mut stale, mut again) = (None, CACHE_TTL);
+        let (mut stale, mut requeue_after) = (None, CACHE_TTL);
         for actions in plan.writes {
             if context.stop().is_cancelled() {
                 return Ok(Outcome::Requeue(RETRY));
@@ -273,7 +274,7 @@ impl Policies<'_> {
                 Err(error) if is_stale(&error) => stale = Some(error),
                 Err(error) => {
                     problems.push(Problem::new(FAILED_RECONCILE, Chain(&error).to_string()));
-                    again = RETRY;
+                    requeue_after = RETRY;
                 }
             }
         }
@@ -281,7 +282,7 @@ impl Policies<'_> {
             Ok(Outcome::Reconciled {
                 selected,
                 problems,
-                again,
+                requeue_after,
             }),
             Err,
         )

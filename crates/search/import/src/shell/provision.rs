@@ -14,7 +14,7 @@ use crate::account::{NAMESPACE, Request, SERVICE_ACCOUNTS, TOKEN_SECONDS, Token}
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum size of a member's response, in bytes.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
-/// Whatever expiry the member states, its token is not renewed sooner than this.
+/// The minimum time until a token is renewed, whatever expiry the member reports.
 const MIN_RENEWAL_SECONDS: i64 = 60;
 
 /// Applies the account. `current` is kept if the member still accepts it, so that repeated repairs are idempotent. The
@@ -25,17 +25,17 @@ pub(super) async fn provision_token(
     now: Timestamp,
 ) -> Result<Token, String> {
     let provisioned = tokio::time::timeout(TIMEOUT, provision(request, current, now)).await;
-    provisioned.map_err(|_| format!("the cluster did not answer within {TIMEOUT:?}"))?
+    provisioned.map_err(|_| format!("the cluster did not respond within {TIMEOUT:?}"))?
 }
 
 async fn provision(request: &Request, current: Option<&Token>, now: Timestamp) -> Result<Token, String> {
-    // The errors of a credential plugin hold its output.
+    // The errors of a credential plugin include its output, which may be a secret.
     let has_plugin = check_kubeconfig(&request.kubeconfig).is_err();
     let failed = |operation: &str, error: Error| {
-        let why = match &error {
+        let cause = match &error {
             Error::Api(api_error) => {
                 format!(
-                    "the cluster answers {} {}",
+                    "the cluster responded with {} {}",
                     api_error.code,
                     api_error.reason.as_str()
                 )
@@ -47,14 +47,14 @@ async fn provision(request: &Request, current: Option<&Token>, now: Timestamp) -
             | Error::TooLarge { .. }
             | Error::InvalidResponse { .. } => error.to_string(),
         };
-        format!("cannot {operation} with spec.adminKubeConfig: {why}")
+        format!("cannot {operation} with spec.adminKubeConfig: {cause}")
     };
     let kubeconfig =
-        Kubeconfig::from_value(request.kubeconfig.clone()).map_err(|it| failed("connect", it))?;
+        Kubeconfig::from_value(request.kubeconfig.clone()).map_err(|error| failed("connect", error))?;
     let target = kubeconfig
         .resolve(&ConfigOverrides::default())
         .await
-        .map_err(|it| failed("connect", it))?;
+        .map_err(|error| failed("connect", error))?;
     let bounds = || Bounds {
         response_bytes: MAX_RESPONSE_BYTES,
         ..Bounds::default()
@@ -63,7 +63,7 @@ async fn provision(request: &Request, current: Option<&Token>, now: Timestamp) -
     let discovery = client
         .discover()
         .await
-        .map_err(|it| failed("discover resources", it))?;
+        .map_err(|error| failed("discover resources", error))?;
     for (resource, object) in request.manifests(&discovery) {
         let key = ObjectKey::from_object(&object);
         let apply = Patch::Apply {
@@ -73,7 +73,7 @@ async fn provision(request: &Request, current: Option<&Token>, now: Timestamp) -
         let applied = client
             .patch(&resource, key.namespace(), &key.name, None, apply, &object)
             .await;
-        applied.map_err(|it| failed(&format!("apply {} {key}", resource.kind), it))?;
+        applied.map_err(|error| failed(&format!("apply {} {key}", resource.kind), error))?;
     }
     if let Some(current) = current {
         let probe = async {
@@ -91,10 +91,10 @@ async fn provision(request: &Request, current: Option<&Token>, now: Timestamp) -
     let response = client
         .create_subresource(&SERVICE_ACCOUNTS, Some(NAMESPACE), &request.name, "token", &body)
         .await;
-    let response = response.map_err(|it| failed("request a token", it))?;
+    let response = response.map_err(|error| failed("request a token", error))?;
     let token = response["status"]["token"].as_str().filter(|it| !it.is_empty());
     let token = token
-        .ok_or("the cluster's answer to the token request has no token")?
+        .ok_or("the cluster's TokenRequest response has no token")?
         .to_owned();
     let expires = response["status"]["expirationTimestamp"]
         .as_str()

@@ -148,8 +148,10 @@ async fn an_admin_kubeconfig_yields_a_read_only_token_that_is_renewed() {
             })
             .await
     };
-    let more = json!({"metadata": {"name": "more"}, "spec": {"syncResources": [{"group": "", "resources": ["nodes"]}]}});
-    fixture.create(&CLUSTER_SYNC_RESOURCES, None, &more).await;
+    let extra_resources = json!({"metadata": {"name": "more"}, "spec": {"syncResources": [{"group": "", "resources": ["nodes"]}]}});
+    fixture
+        .create(&CLUSTER_SYNC_RESOURCES, None, &extra_resources)
+        .await;
     let second = changed(&first).await;
     assert!(may_list(&second, &NODES).await);
 

@@ -179,7 +179,7 @@ impl Fixture {
 
     async fn await_condition(&self, resource: &ApiResource, name: &str, expected: &str) -> String {
         let message = |object: &Value| {
-            let found = object["status"]["conditions"]
+            let matching = object["status"]["conditions"]
                 .as_array()?
                 .iter()
                 .find(|condition| {
@@ -187,7 +187,7 @@ impl Fixture {
                     format!("{}={}/{}", text("type"), text("status"), text("reason")) == expected
                         && condition["observedGeneration"] == meta::generation(object)
                 });
-            Some(found?["message"].as_str()?.to_owned())
+            Some(matching?["message"].as_str()?.to_owned())
         };
         message(
             &self
@@ -217,14 +217,14 @@ impl Fixture {
             .collect()
     }
 
-    /// All of our objects, once the controllers are idle.
+    /// All policies, lifecycles and PediaClusters, once the controllers are idle.
     pub(crate) async fn all_objects(&self) -> Vec<Value> {
         advance_past_resync().await;
-        let mut all = Vec::new();
+        let mut objects = Vec::new();
         for resource in [IMPORT_POLICIES, LIFECYCLES, PEDIA_CLUSTERS] {
-            all.extend(self.list(&resource, None).await);
+            objects.extend(self.list(&resource, None).await);
         }
-        all
+        objects
     }
 }
 

@@ -1,6 +1,6 @@
 //! The integration tests of `import`.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests panic where a test would")]
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod account;
 mod explain;

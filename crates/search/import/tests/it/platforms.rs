@@ -1,4 +1,4 @@
-//! The policies that Clusterpedia ships, unchanged, and ours for Clusternet.
+//! Tests of the import policies that Clusterpedia ships, unchanged, and of Tombolo's example policy for Clusternet.
 
 use machinery::{ApiResource, meta};
 use search_api::{LIFECYCLES, MANAGED_CLUSTERS, PEDIA_CLUSTERS};

@@ -32,10 +32,10 @@ async fn only_fields_whose_rendering_changes_are_updated() {
     );
     let fixture = fixture_with(first).await;
     fixture.all_objects().await;
-    let own = json!([{"group": "apps", "resources": ["deployments"]}]);
+    let edited_resources = json!([{"group": "apps", "resources": ["deployments"]}]);
     let edit = json!({
         "metadata": {"labels": {"kept": "mine", "added": "mine"}},
-        "spec": {"syncResources": own, "tokenData": base64("mine"), "keyData": base64("mine")},
+        "spec": {"syncResources": edited_resources, "tokenData": base64("mine"), "keyData": base64("mine")},
     });
     fixture.patch(&PEDIA_CLUSTERS, None, "p-a", &edit).await;
     fixture
@@ -52,7 +52,7 @@ async fn only_fields_whose_rendering_changes_are_updated() {
     let cluster = fixture.all_objects().await.pop().unwrap();
     assert_eq!(
         cluster["spec"],
-        json!({"apiserver": "https://a", "tokenData": base64("one"), "syncResources": own, "shardingName": "east"})
+        json!({"apiserver": "https://a", "tokenData": base64("one"), "syncResources": edited_resources, "shardingName": "east"})
     );
     assert_eq!(
         cluster["metadata"]["labels"],
@@ -151,9 +151,13 @@ async fn a_deletion_condition_ignores_missing_unused_references() {
     for name in ["a", "kept"] {
         fixture.edit_secret(name, labels(json!({"gone": "true"}))).await;
     }
-    let left = fixture.names(&PEDIA_CLUSTERS).await;
+    let remaining = fixture.names(&PEDIA_CLUSTERS).await;
     for (index, (condition, is_deleted)) in cases.into_iter().enumerate() {
-        assert_eq!(!left.contains(&format!("p{index}-a")), is_deleted, "{condition}");
+        assert_eq!(
+            !remaining.contains(&format!("p{index}-a")),
+            is_deleted,
+            "{condition}"
+        );
     }
     fixture
         .await_lifecycle_condition("p0-a", "Created=False/DeletionConditionMet")
@@ -225,9 +229,9 @@ async fn a_deletion_condition_deletes_the_cluster_and_blocks_creation() {
 #[tokio::test(start_paused = true)]
 async fn an_existing_cluster_gets_credentials_and_is_deleted_only_by_opt_in() {
     let fixture = Fixture::start().await;
-    let own =
+    let existing =
         json!({"metadata": {"name": "p-a"}, "spec": {"tokenData": base64("mine"), "syncResources": []}});
-    fixture.create(&PEDIA_CLUSTERS, None, &own).await;
+    fixture.create(&PEDIA_CLUSTERS, None, &existing).await;
     fixture
         .add_policy(&policy("p", json!({"deletionCondition": "true"})))
         .await;
