@@ -1,4 +1,4 @@
-//! The four CRDs. Clusterpedia's printer columns come first, ours after them.
+//! The four CRDs. Clusterpedia's printer columns come first, followed by Tombolo's additions.
 
 use crd::{Column, Conversion, Crd, Scope, Version};
 use machinery::ApiResource;

@@ -95,7 +95,7 @@ pub fn roles() -> Vec<Value> {
             &["impersonate"],
         ),
     ]);
-    let own = [
+    let namespace_rules = [
         rule("", &["secrets"], &["get", "list", "watch", "create"]),
         rule(
             "coordination.k8s.io",
@@ -108,7 +108,7 @@ pub fn roles() -> Vec<Value> {
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata()}),
         cluster_role(NAME, &rules),
         binding(NAME, None),
-        json!({"apiVersion": format!("{RBAC}/v1"), "kind": "Role", "metadata": metadata(), "rules": own}),
+        json!({"apiVersion": format!("{RBAC}/v1"), "kind": "Role", "metadata": metadata(), "rules": namespace_rules}),
         binding(NAME, Some(NAMESPACE)),
     ]
 }

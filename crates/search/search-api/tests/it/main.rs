@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "the facts are files, and written when a variable asks for it"
+    reason = "the tests read the facts files, and write them if UPDATE_FACTS is set"
 )]
 
 use std::path::{Path, PathBuf};
