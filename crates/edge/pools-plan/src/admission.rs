@@ -74,7 +74,7 @@ impl Operation {
 /// A `failurePolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// The write is rejected. Only for our own kinds.
+    /// The write is rejected. Used only for custom resources.
     Fail,
     /// The write is admitted: a cluster must work without the webhook server.
     Ignore,
@@ -173,14 +173,14 @@ impl Webhook {
             Operation::Create | Operation::Update => &request.object,
             Operation::Delete => &request.old_object,
         };
-        let (expected, found) = (
+        let (expected, actual) = (
             (&*self.resource.api_version(), &*self.resource.kind),
             (meta::api_version(subject), meta::kind(subject)),
         );
-        if found != expected {
+        if actual != expected {
             return Err(ApiError::bad_request(format!(
                 "webhook {} expects a {} {}, but got {:?} {:?}",
-                self.name, expected.0, expected.1, found.0, found.1
+                self.name, expected.0, expected.1, actual.0, actual.1
             )));
         }
         let mut object = request.object.clone();

@@ -1,5 +1,5 @@
-//! Node autonomy: the Pods of an edge node survive the loss of its link to the cloud. [`Autonomy::of`] is the one rule,
-//! which [`binding`], [`lifecycle`] and the [`endpoints`] webhooks apply.
+//! Node autonomy: the Pods of an edge node survive the loss of its link to the cloud. [`Autonomy::of`] decides whether
+//! a node is autonomous, for [`binding`], [`lifecycle`] and the [`endpoints`] webhooks alike.
 
 pub mod binding;
 pub mod endpoints;

@@ -28,15 +28,15 @@ pub fn convert(object: Value, api_version: &str) -> Result<Value, String> {
     }
     let (group, version) = split_api_version(api_version);
     let kind = meta::kind(&object);
-    let about = format!(
+    let context = format!(
         "{kind} {:?} cannot be converted to {api_version}",
         meta::name(&object)
     );
-    let found = CONVERSIONS
+    let entry = CONVERSIONS
         .iter()
-        .find(|(its, _)| *its == kind && [APPS_GROUP, edge_api::raven::GROUP].contains(&group));
-    let (_, convert) = found.ok_or_else(|| format!("{about}: unknown kind"))?;
-    let mut converted = convert(object, version).map_err(|why| format!("{about}: {why}"))?;
+        .find(|(entry_kind, _)| *entry_kind == kind && [APPS_GROUP, edge_api::raven::GROUP].contains(&group));
+    let (_, convert) = entry.ok_or_else(|| format!("{context}: unknown kind"))?;
+    let mut converted = convert(object, version).map_err(|why| format!("{context}: {why}"))?;
     converted["apiVersion"] = json!(api_version);
     Ok(converted)
 }
@@ -59,7 +59,8 @@ pub fn stash(object: &mut Value, data: Value) {
     meta::set_annotation(object, CONVERSION_ANNOTATION, &data.to_string());
 }
 
-/// Removes the annotation of [`stash`], and returns its data if that is JSON. Clients can edit it: check what it holds.
+/// Removes the annotation of [`stash`], and returns its data if that is JSON. Clients can edit the annotation, so the
+/// caller must validate the data.
 pub fn take_stash(object: &mut Value) -> Option<Value> {
     let text = remove_annotation(object, CONVERSION_ANNOTATION)?;
     serde_json::from_str(text.as_str()?).ok()

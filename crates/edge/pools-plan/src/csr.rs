@@ -96,7 +96,7 @@ pub fn plan(csr: &Value, snapshot: &Snapshot<'_>) -> Plan {
     let Some((kind, request)) = request.and_then(|request| Some((classify(csr, &request)?, request))) else {
         return Plan::default();
     };
-    let (what, checked) = match kind {
+    let (purpose, validation) = match kind {
         Kind::NodeClient => (
             "the edge proxy's client certificate",
             check_node_client(csr, &request),
@@ -111,20 +111,20 @@ pub fn plan(csr: &Value, snapshot: &Snapshot<'_>) -> Plan {
             check_raven(csr, &request, snapshot),
         ),
     };
-    if let Err(problem) = checked {
-        let note = format!("not approved as {what}: {problem}");
+    if let Err(problem) = validation {
+        let note = format!("not approved as {purpose}: {problem}");
         return Plan::from_iter([Action::warning(csr, "NotAutoApproved", note)]);
     }
     let approved = json!({
-        "type": "Approved", "status": "True", "reason": "AutoApproved", "message": format!("Approved as {what}."),
+        "type": "Approved", "status": "True", "reason": "AutoApproved", "message": format!("Approved as {purpose}."),
         "lastUpdateTime": conditions::time(snapshot.now),
     });
-    let all: Vec<&Value> = items(&csr["status"]["conditions"]).chain([&approved]).collect();
+    let merged: Vec<&Value> = items(&csr["status"]["conditions"]).chain([&approved]).collect();
     Plan::from_iter([Action::Patch {
         resource: CSRS,
         target: Target::from_object(csr),
         subresource: Some("approval"),
-        patch: json!({"metadata": {"resourceVersion": meta::resource_version(csr)}, "status": {"conditions": all}}),
+        patch: json!({"metadata": {"resourceVersion": meta::resource_version(csr)}, "status": {"conditions": merged}}),
     }])
 }
 
@@ -168,7 +168,7 @@ fn is_in_group(csr: &Value, group: &str) -> bool {
     items(&csr["spec"]["groups"]).any(|it| it == group)
 }
 
-/// The node that the subject names, if it is the requester.
+/// Returns the node named in the CSR's subject, if that node is the requester.
 fn subject_node<'a>(csr: &'a Value, request: &Request) -> Result<&'a str, String> {
     let user = &csr["spec"]["username"];
     let node = requesting_node(csr).filter(|_| *user == request.common_name);
@@ -188,8 +188,8 @@ fn check_node_client(csr: &Value, request: &Request) -> Result<(), String> {
         .organizations
         .iter()
         .filter(|it| it.starts_with(TENANT_GROUP_PREFIX));
-    let new = tenants.find(|tenant| !is_in_group(csr, tenant));
-    new.map_or(Ok(()), |tenant| {
+    let missing_group = tenants.find(|tenant| !is_in_group(csr, tenant));
+    missing_group.map_or(Ok(()), |tenant| {
         Err(format!("the requester is not in the group {tenant:?}"))
     })
 }
@@ -211,15 +211,15 @@ fn check_node_server(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) ->
     };
     let mut unknown = request.addresses.iter().filter(|ip| !is_known(ip));
     // A kubelet behind the proxy cannot register before the proxy has its certificate. So until then the node may claim
-    // one address. Sites reuse private ranges, so that of another edge node is no conflict.
+    // one address. Sites reuse private ranges, so an address shared with another edge node is not a conflict.
     if node_addresses.is_empty()
         && let Some(ip) = unknown.next()
     {
-        let mut cloud = snapshot
+        let mut cloud_nodes = snapshot
             .nodes
             .iter()
             .filter(|it| meta::label(it, EDGE_WORKER_LABEL) != Some("true"));
-        if let Some(other) = cloud.find(|it| has_ip(addresses(it), *ip)) {
+        if let Some(other) = cloud_nodes.find(|it| has_ip(addresses(it), *ip)) {
             return Err(format!("{ip} is the address of Node {:?}", meta::name(other)));
         }
     }
@@ -250,14 +250,14 @@ fn check_raven(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) -> Resul
         .addresses
         .iter()
         .find(|ip| has_ip(api_addresses(snapshot), **ip));
-    let taken = request
+    let reserved_name = request
         .dns_names
         .iter()
         .find(reserved)
         .cloned()
         .or(address.map(IpAddr::to_string));
-    taken.map_or(Ok(()), |name| {
-        Err(format!("{name:?} could stand for the API server"))
+    reserved_name.map_or(Ok(()), |name| {
+        Err(format!("{name:?} could be used to impersonate the API server"))
     })
 }
 
@@ -267,7 +267,7 @@ fn check_raven_node(node: &str, request: &Request, snapshot: &Snapshot<'_>) -> R
     if request.common_name == raven::AGENT_USER {
         let other = request.dns_names.iter().find(|name| *name != node);
         return other.map_or(Ok(()), |name| {
-            Err(format!("the agent on Node {node:?} asks for the name {name:?}"))
+            Err(format!("the agent on Node {node:?} requests the name {name:?}"))
         });
     }
     let mut gateways = snapshot.gateways.iter().filter_map(crate::gateway::read);

@@ -32,7 +32,7 @@ pub fn selector(service: &Value) -> Option<&str> {
         .filter(|text| is_eligible && !text.trim().is_empty())
 }
 
-/// Projects a Service for the informer cache. One without PoolServices keeps only its name and topology.
+/// Projects a Service for the informer cache. A Service without PoolServices keeps only its name and topology.
 pub fn project(service: Value) -> Value {
     if selector(&service).is_some() || meta::has_finalizer(&service, POOL_SERVICE_FINALIZER) {
         return crate::project::object(service);

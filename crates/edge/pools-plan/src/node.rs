@@ -11,8 +11,8 @@ pub fn pool(node: &Value) -> Option<&str> {
 
 /// Returns the Node's `Ready` condition, or null.
 pub fn ready_condition(node: &Value) -> &Value {
-    let found = items(&node["status"]["conditions"]).find(|condition| condition["type"] == "Ready");
-    found.unwrap_or(&Value::Null)
+    let ready = items(&node["status"]["conditions"]).find(|condition| condition["type"] == "Ready");
+    ready.unwrap_or(&Value::Null)
 }
 
 /// Returns whether the Node's `Ready` condition is `True`.
@@ -22,6 +22,6 @@ pub fn is_ready(node: &Value) -> bool {
 
 /// Returns the Node's first InternalIP.
 pub fn internal_ip(node: &Value) -> Option<&str> {
-    let found = items(&node["status"]["addresses"]).find(|address| address["type"] == "InternalIP");
-    found?["address"].as_str().filter(|address| !address.is_empty())
+    let entry = items(&node["status"]["addresses"]).find(|address| address["type"] == "InternalIP");
+    entry?["address"].as_str().filter(|address| !address.is_empty())
 }

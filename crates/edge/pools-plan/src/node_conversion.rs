@@ -1,5 +1,6 @@
-//! Converts a node into an edge node when it gets a pool label, and reverts it when it loses it. The host steps run in a
-//! Job; this module cordons the node meanwhile, and reports in its condition `YurtNodeConversionFailed`.
+//! Converts a node into an edge node when it gets a pool label, and reverts it when the label is removed. The host
+//! steps run in a Job; this module cordons the node meanwhile, and reports in its condition
+//! `YurtNodeConversionFailed`.
 
 mod job;
 
@@ -34,7 +35,8 @@ pub struct Snapshot<'a> {
     pub pools: &'a [Arc<Value>],
     /// The namespace of the Job.
     pub namespace: &'a str,
-    /// The image of the Job. Its entry point is `tombolo` or `tombolo-node`. Without one, nothing is started.
+    /// The image of the Job. Its entry point is `tombolo` or `tombolo-node`. Without an image, no conversion is
+    /// started.
     pub image: Option<&'a str>,
     pub now: Timestamp,
 }
@@ -78,14 +80,14 @@ fn requested_direction(node: &Value) -> Option<Direction> {
     }
 }
 
-/// The conversion that has cordoned the node and not yet released it.
+/// Returns the conversion that has cordoned the node and not yet uncordoned it.
 fn unfinished_direction(node: &Value) -> Option<Direction> {
     let condition =
         items(&node["status"]["conditions"]).find(|it| it["type"] == NODE_CONVERSION_FAILED_CONDITION)?;
-    let has = |direction: Direction, stage| condition["reason"] == direction.reason(stage);
+    let is_in_stage = |direction: Direction, stage| condition["reason"] == direction.reason(stage);
     [Direction::Convert, Direction::Revert]
         .into_iter()
-        .find(|&it| has(it, Stage::Running) || has(it, Stage::Failed))
+        .find(|&it| is_in_stage(it, Stage::Running) || is_in_stage(it, Stage::Failed))
 }
 
 /// Whether a node without a Job needs a plan at all.
@@ -152,7 +154,7 @@ impl Conversion<'_> {
                 self.finish(direction)
             }
             (None, Some(_)) => {
-                self.uncordon_and_report(json!({}), "Canceled", "the labels no longer ask for a change")
+                self.uncordon_and_report(json!({}), "Canceled", "the labels no longer request a conversion")
             }
             (None, None) => Plan::default(),
         }
@@ -167,16 +169,16 @@ impl Conversion<'_> {
                 next: Next::Blocked(format!("{name} neither converts nor reverts")),
             };
         };
-        // The finalizer keeps the Job until its result is in the Node.
-        let is_unread = meta::has_finalizer(job, NODE_CONVERSION_FINALIZER);
+        // The finalizer keeps the Job until its result is recorded in the Node.
+        let is_unrecorded = meta::has_finalizer(job, NODE_CONVERSION_FINALIZER);
         let mut plan = match job::stage(job) {
-            Stage::Succeeded if is_unread => self.finish(direction),
+            Stage::Succeeded if is_unrecorded => self.finish(direction),
             Stage::Succeeded if needs_reconcile(self.node) => return delete_job(job).collect(),
             Stage::Succeeded => Plan::default(),
             Stage::Running | Stage::Failed if meta::is_deleting(job) => Plan::default(),
             Stage::Running => return self.cordon(direction, Stage::Running, RUNNING),
             Stage::Failed if self.desired_direction() != Some(direction) => return delete_job(job).collect(),
-            Stage::Failed if is_unread => {
+            Stage::Failed if is_unrecorded => {
                 let message = format!(
                     "{name} failed ({}); read its log, and delete it to try again",
                     job::failure(job)
@@ -199,11 +201,11 @@ impl Conversion<'_> {
     /// then cordon.
     fn cordon(&self, direction: Direction, stage: Stage, message: &str) -> Plan {
         let is_cordoned = self.node["spec"]["unschedulable"] == true;
-        let note =
+        let cordon_annotation =
             json!({"metadata": {"annotations": {WAS_CORDONED_ANNOTATION: is_cordoned.then_some("true")}}});
         let status = if stage == Stage::Failed { "True" } else { "False" };
         let actions = [
-            self.patch(&note)
+            self.patch(&cordon_annotation)
                 .filter(|_| unfinished_direction(self.node).is_none()),
             self.set_condition(status, direction.reason(stage), message),
             self.patch(&json!({"spec": {"unschedulable": true}})),

@@ -28,14 +28,14 @@ pub fn node(mut node: Value) -> Value {
         ),
     ] {
         if let Some(Value::Array(entries)) = status.get_mut(list) {
-            entries.retain(|entry| types.iter().any(|kept| entry["type"] == *kept));
+            entries.retain(|entry| types.iter().any(|kept_type| entry["type"] == *kept_type));
             entries.shrink_to_fit();
         }
     }
     object(node)
 }
 
-/// Removes all but some fields of an object.
+/// Removes every field of an object except `fields`.
 fn keep(value: &mut Value, fields: &[&str]) {
     match value {
         Value::Object(map) => map.retain(|field, _| fields.contains(&field.as_str())),

@@ -1,4 +1,4 @@
-//! Templates of built-in kinds inside our own: their canonical form, defaults, validation and digests.
+//! Templates of built-in kinds embedded in custom resources: their canonical form, defaults, validation and digests.
 
 use builtin_kinds::Problems;
 use codec::protobuf::{self, Quantities, Stage};
@@ -18,15 +18,11 @@ const QUANTITIES: Quantities = Quantities {
 /// them. Unknown fields stay. Fails for a value of the wrong type.
 pub(crate) fn normalize(object: &mut Value) -> Result<(), Cause> {
     protobuf::normalize(object, QUANTITIES, Stage::Stored).map_err(|error| {
-        if let protobuf::Error::Field {
-            path,
-            expected: wanted,
-        } = &error
-        {
+        if let protobuf::Error::Field { path, expected } = &error {
             let pointer = format!("/{}", path.replace(['.', '['], "/").replace(']', ""));
             match object.pointer(&pointer) {
-                Some(value) => Cause::invalid(path, value, wanted),
-                None => Cause::forbidden(path, wanted),
+                Some(value) => Cause::invalid(path, value, expected),
+                None => Cause::forbidden(path, expected),
             }
         } else {
             Cause::forbidden("spec", &error.to_string())
@@ -34,7 +30,7 @@ pub(crate) fn normalize(object: &mut Value) -> Result<(), Cause> {
     })
 }
 
-/// An object as the API server would store it. One that cannot be normalized is returned as it is.
+/// An object as the API server would store it. An object that cannot be normalized is returned as it is.
 pub(crate) fn with_defaults(resource: &ApiResource, mut object: Value) -> Value {
     if normalize(&mut object).is_ok()
         && let Some(default) = builtin_kinds::for_resource(&resource.group, &resource.plural).default
@@ -103,12 +99,12 @@ pub(crate) fn name_within(limit: usize, stem: &str, suffix: &str) -> String {
     format!("{}-{suffix}", stem.trim_end_matches(['-', '.']))
 }
 
-/// Problems as one line for a condition.
+/// Formats validation errors as a one-line condition message.
 pub(crate) fn describe(causes: &[Cause]) -> String {
-    let each = causes
+    let messages = causes
         .iter()
         .map(|cause| format!("{}: {}", cause.field, cause.message));
-    summarize(each)
+    summarize(messages)
 }
 
 /// Joins the first few items, followed by the count of the rest.

@@ -20,8 +20,8 @@ impl Strategy {
     pub(crate) const NAMES: [&str; 2] = ["OTA", "AdvancedRollingUpdate"];
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let mut known = Self::NAMES.into_iter().zip([Self::Ota, Self::Rolling]);
-        known.find_map(|(name, strategy)| name.eq_ignore_ascii_case(text).then_some(strategy))
+        let mut strategies = Self::NAMES.into_iter().zip([Self::Ota, Self::Rolling]);
+        strategies.find_map(|(name, strategy)| name.eq_ignore_ascii_case(text).then_some(strategy))
     }
 }
 
@@ -42,8 +42,8 @@ pub(crate) fn max_unavailable(amount: &Value, total: usize) -> Option<usize> {
 
 /// An object's condition of a type, or null.
 pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
-    let found = items(&object["status"]["conditions"]).find(|condition| condition["type"] == kind);
-    found.unwrap_or(&Value::Null)
+    let matching = items(&object["status"]["conditions"]).find(|condition| condition["type"] == kind);
+    matching.unwrap_or(&Value::Null)
 }
 
 pub(crate) fn is_condition_true(object: &Value, kind: &str) -> bool {
@@ -73,7 +73,7 @@ pub(crate) fn set_pod_condition(pod: &Value, condition: Value) -> Option<Action>
 /// conditions.
 pub(crate) fn project_pod(pod: &mut Value, keys: &[&str]) -> Value {
     let metadata = meta::ensure_metadata(pod);
-    let kept = [
+    let metadata_fields = [
         "name",
         "namespace",
         "uid",
@@ -81,7 +81,7 @@ pub(crate) fn project_pod(pod: &mut Value, keys: &[&str]) -> Value {
         "deletionTimestamp",
         "ownerReferences",
     ];
-    let mut projected: Map<String, Value> = kept
+    let mut projected: Map<String, Value> = metadata_fields
         .iter()
         .filter_map(|key| metadata.remove_entry(*key))
         .collect();

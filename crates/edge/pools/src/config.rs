@@ -7,7 +7,7 @@ use pools_plan::autonomy::monitor;
 
 use crate::{CONTROLLERS, Registration};
 
-/// Yurt-Manager's controllers that are not built here, by alias and name. `--controllers` may name them.
+/// Yurt-Manager's controllers that Tombolo does not implement, by alias and name. `--controllers` may name them.
 const UNIMPLEMENTED_CONTROLLERS: &[(&str, &str)] = &[("delegatelease", "delegate-lease-controller")];
 /// The names that `--disable-independent-webhooks` takes.
 const INDEPENDENT_WEBHOOKS: [&str; 5] = ["*", "node", "pod", "endpoints", "endpointslice"];
@@ -22,7 +22,7 @@ pub struct Config {
     pub controllers: Vec<String>,
     /// How many objects a controller reconciles at a time, by its alias. Default 3.
     pub workers: BTreeMap<&'static str, usize>,
-    /// The webhooks for built-in kinds that are off: `node`, `pod`, `endpoints`, `endpointslice` or `*`.
+    /// The webhooks for built-in kinds that are disabled: `node`, `pod`, `endpoints`, `endpointslice` or `*`.
     pub disabled_webhooks: Vec<String>,
     /// Whether nodes get the labels, annotations and taints of their pool. Default true.
     pub sync_node_attributes: bool,
@@ -78,11 +78,11 @@ impl Config {
     pub fn validate(&self) -> Result<(), ConfigError> {
         for item in self.controllers.iter().filter(|item| *item != "*") {
             let item_name = item.strip_prefix('-').unwrap_or(item);
-            let mut known = CONTROLLERS
+            let mut known_names = CONTROLLERS
                 .iter()
                 .map(|it| (it.alias, it.name))
                 .chain(UNIMPLEMENTED_CONTROLLERS.iter().copied());
-            if !known.any(|(alias, name)| item_name == alias || item_name == name) {
+            if !known_names.any(|(alias, name)| item_name == alias || item_name == name) {
                 return Err(ConfigError::Controller(item_name.to_owned()));
             }
         }
@@ -98,7 +98,7 @@ impl Config {
     }
 
     /// Returns the Yurt-Manager controllers that are enabled by name but not implemented here.
-    pub fn absent_controllers(&self) -> impl Iterator<Item = &str> {
+    pub fn unimplemented_controllers(&self) -> impl Iterator<Item = &str> {
         let named = self.controllers.iter().map(String::as_str);
         named.filter(|item| {
             UNIMPLEMENTED_CONTROLLERS

@@ -29,7 +29,7 @@ pub const METRICS_PORT: u16 = 10_271;
 pub const HEALTH_PORT: u16 = 10_272;
 /// The default port of the webhooks.
 pub const WEBHOOK_PORT: u16 = 10_273;
-/// The Lease in OpenYurt's chart: while Yurt-Manager holds it, the controllers here wait.
+/// The Lease in OpenYurt's chart: while Yurt-Manager holds it, Tombolo's controllers do not run.
 const LEASE: &str = "cloud-yurt-manager";
 /// `--controllers` in OpenYurt's chart, which leaves the node lifecycle to kube-controller-manager.
 pub const DEFAULT_CONTROLLERS: [&str; 2] = ["-nodelifecycle", "*"];
@@ -70,7 +70,7 @@ const NODE_RULES: &[Rule] = &[
     Rule::new("", &["configmaps"], &["get", "list", "watch"]).in_working_namespace(),
 ];
 
-/// Everything that a real cluster needs, in an order in which it can be created. With an image, the workloads too.
+/// Returns the manifests for a cluster, in creation order. The workloads are included only if `image` is set.
 pub fn manifests(image: Option<&str>) -> Vec<Value> {
     let config = Config::default();
     let mut objects = edge_api::crds();

@@ -18,7 +18,8 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
 pub struct ManifestUpgrade {
     /// The hash annotation of the new manifest.
     pub hash: String,
-    /// The new manifest. It may hold an older one for a while, as ConfigMap volumes do.
+    /// The new manifest. The file may hold an older manifest for a while, because ConfigMap volumes update with a
+    /// delay.
     pub source: PathBuf,
     /// The manifest that the kubelet reads. It must exist, and describe the same pod.
     pub target: PathBuf,
@@ -38,7 +39,7 @@ pub enum UpgradeError {
         source: io::Error,
     },
     /// The source never had the hash. Nothing was changed.
-    #[error("{} is no manifest with the hash {hash}", path.display())]
+    #[error("{} is not a manifest with the hash {hash}", path.display())]
     Source {
         path: PathBuf,
         /// The expected hash.
@@ -90,26 +91,26 @@ impl ManifestUpgrade {
             self.replace(&backup, &old)?;
         }
         self.replace(&self.target, &new)?;
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let confirms = |text: &[u8]| text.trim_ascii() == self.hash.as_bytes();
         if self.wait_for(&self.confirmation, confirms, stop).await.is_some() {
             return fs::remove_file(&backup).map_err(file_error("remove", &backup));
         }
         self.rename(&backup, &self.target)
             .map_err(file_error("restore", &self.target))?;
-        Err(UpgradeError::RolledBack(began.elapsed()))
+        Err(UpgradeError::RolledBack(started.elapsed()))
     }
 
     async fn wait_for(
         &self,
         path: &Path,
-        holds: impl Fn(&[u8]) -> bool,
+        predicate: impl Fn(&[u8]) -> bool,
         stop: &CancellationToken,
     ) -> Option<Vec<u8>> {
         let poll = async {
             loop {
                 match fs::read(path) {
-                    Ok(text) if holds(&text) => return text,
+                    Ok(text) if predicate(&text) => return text,
                     Ok(_) | Err(_) => tokio::time::sleep(POLL_PERIOD).await,
                 }
             }
@@ -146,8 +147,8 @@ impl ManifestUpgrade {
 
 /// Parses a manifest. Returns null if it is invalid.
 fn parse(text: &[u8]) -> Value {
-    let (text, room) = (String::from_utf8_lossy(text), codec::MemoryBudget::default());
-    let documents = codec::yaml::parse_with(&text, codec::yaml::Duplicates::LastWins, &room);
+    let (text, budget) = (String::from_utf8_lossy(text), codec::MemoryBudget::default());
+    let documents = codec::yaml::parse_with(&text, codec::yaml::Duplicates::LastWins, &budget);
     documents
         .unwrap_or_default()
         .into_iter()

@@ -26,10 +26,10 @@ pub enum LookupBy {
     Labels(String),
 }
 
-/// The reads that have been made for one request, and those that its handler still needs.
+/// The completed lookups of one request, and the lookups that its handler still needs.
 #[derive(Debug, Default)]
 pub struct Lookups {
-    found: BTreeMap<Lookup, Vec<Value>>,
+    results: BTreeMap<Lookup, Vec<Value>>,
     misses: RefCell<BTreeSet<Lookup>>,
 }
 
@@ -58,7 +58,7 @@ impl Lookups {
     }
 
     pub fn insert(&mut self, lookup: Lookup, objects: Vec<Value>) {
-        self.found.insert(lookup, objects);
+        self.results.insert(lookup, objects);
     }
 
     /// Returns the lookups that missed since the last call.
@@ -72,7 +72,7 @@ impl Lookups {
             namespace: namespace.to_owned(),
             by,
         };
-        match self.found.get(&lookup) {
+        match self.results.get(&lookup) {
             Some(objects) => objects,
             None => {
                 self.misses.borrow_mut().insert(lookup);

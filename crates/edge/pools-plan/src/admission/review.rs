@@ -56,14 +56,14 @@ fn diff(path: &str, from: &Value, to: &Value, patch: &mut Vec<Value>) {
     let (Some(from), Some(to)) = (from.as_object(), to.as_object()) else {
         return patch.push(json!({"op": "replace", "path": path, "value": to}));
     };
-    let below = |key: &str| format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"));
+    let child_path = |key: &str| format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"));
     for key in from.keys().filter(|key| !to.contains_key(*key)) {
-        patch.push(json!({"op": "remove", "path": below(key)}));
+        patch.push(json!({"op": "remove", "path": child_path(key)}));
     }
     for (key, value) in to {
         match from.get(key) {
-            Some(old) => diff(&below(key), old, value, patch),
-            None => patch.push(json!({"op": "add", "path": below(key), "value": value})),
+            Some(old) => diff(&child_path(key), old, value, patch),
+            None => patch.push(json!({"op": "add", "path": child_path(key), "value": value})),
         }
     }
 }

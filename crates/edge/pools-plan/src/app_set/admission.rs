@@ -97,42 +97,43 @@ fn render_errors(set: &Value, parsed: &ParsedSpec) -> Vec<Cause> {
     };
     let tweaks = &parsed.spec.workload.workload_tweaks;
     let template_errors = render(ANY_POOL, &[]);
-    let mut blames_template = tweaks.is_empty();
+    let mut reports_template_errors = tweaks.is_empty();
     let mut causes = Vec::new();
     for (index, tweak) in tweaks.iter().enumerate() {
         let pool = tweak.target.pools.first().map_or(ANY_POOL, String::as_str);
-        let alone = render(pool, &[index]);
-        if alone.is_empty() {
+        let errors_alone = render(pool, &[index]);
+        if errors_alone.is_empty() {
             continue;
         }
-        let others =
-            (0..tweaks.len()).filter(|at| *at == index || may_overlap(&tweaks[*at].target, &tweak.target));
-        let together = render(pool, &others.collect::<Vec<_>>());
+        let overlapping = (0..tweaks.len()).filter(|other_index| {
+            *other_index == index || may_overlap(&tweaks[*other_index].target, &tweak.target)
+        });
+        let errors_combined = render(pool, &overlapping.collect::<Vec<_>>());
         // An error that appears only in the combination belongs to another tweak.
-        for cause in alone
+        for cause in errors_alone
             .into_iter()
-            .filter(|cause| together.iter().any(|it| it.field == cause.field))
+            .filter(|cause| errors_combined.iter().any(|it| it.field == cause.field))
         {
             if template_errors.iter().any(|it| it.field == cause.field) {
-                blames_template = true;
+                reports_template_errors = true;
             } else if cause.field.starts_with(TWEAKS) {
                 causes.push(cause);
             } else {
-                let why = format!(
+                let message = format!(
                     "the tweaked workload is invalid: {}: {}",
                     cause.field, cause.message
                 );
                 causes.push(Cause::invalid(
                     &format!("{TWEAKS}[{index}].tweaks"),
                     &json!(tweak.tweaks),
-                    &why,
+                    &message,
                 ));
             }
         }
     }
     let in_template = template_errors
         .into_iter()
-        .filter(|_| blames_template)
+        .filter(|_| reports_template_errors)
         .map(|cause| Cause {
             field: format!(
                 "spec.workload.workloadTemplate.{}.{}",

@@ -21,7 +21,7 @@ const TEMPLATES: [(&str, &str); 2] = [
 pub(crate) fn convert(mut set: Value, version: &str) -> Result<Value, String> {
     let stashed = take_stash(&mut set).filter(Value::is_object).unwrap_or_default();
     let spec = set["spec"].clone();
-    let (converted, lost) = match (meta::api_version(&set).rsplit('/').next(), version) {
+    let (converted, to_stash) = match (meta::api_version(&set).rsplit('/').next(), version) {
         (Some("v1alpha1"), "v1beta1") => {
             convert_status(
                 &mut set,
@@ -29,12 +29,12 @@ pub(crate) fn convert(mut set: Value, version: &str) -> Result<Value, String> {
                 json!({"totalWorkloads": 0, "readyWorkloads": 0}),
             );
             let (alpha, beta) = (v1alpha1::Spec::view(&spec), to_beta(&spec, &stashed));
-            let lost = json!({
+            let to_stash = json!({
                 "selector": alpha.selector(), "topology": alpha.topology().json(),
                 "lendsSelector": template(alpha.workload_template().json())["spec"]["selector"].is_null(),
             });
             let is_lossless = to_alpha(&beta, &Value::Null) == spec;
-            (beta, (!is_lossless).then_some(lost))
+            (beta, (!is_lossless).then_some(to_stash))
         }
         (Some("v1beta1"), "v1alpha1") => {
             let beta = AppSetSpec::view(&spec);
@@ -42,19 +42,19 @@ pub(crate) fn convert(mut set: Value, version: &str) -> Result<Value, String> {
             let kind = template_of(workload.workload_template().json()).map_or("", |(_, kind)| kind);
             convert_status(&mut set, [], json!({"templateType": kind, "replicas": 0}));
             let alpha = to_alpha(&spec, &stashed);
-            let lost = json!({
+            let to_stash = json!({
                 "pools": target.pools().json(), "nodepoolSelector": target.nodepool_selector(),
                 "rollout": beta.rollout().json(), "tweaks": workload.workload_tweaks().json(),
             });
             let is_lossless = to_beta(&alpha, &Value::Null) == spec;
-            (alpha, (!is_lossless).then_some(lost))
+            (alpha, (!is_lossless).then_some(to_stash))
         }
         _ => return Err("the versions are v1alpha1 and v1beta1".to_owned()),
     };
     if spec.is_object() {
         set["spec"] = converted;
-        if let Some(lost) = lost {
-            stash(&mut set, lost);
+        if let Some(to_stash) = to_stash {
+            stash(&mut set, to_stash);
         }
     }
     Ok(set)
@@ -96,7 +96,7 @@ fn non_empty(items: Vec<Value>) -> Value {
     }
 }
 
-/// The entry of the topology for a pool of `spec.pools`.
+/// Builds the v1alpha1 topology entry for a pool in `spec.pools`.
 fn topology_entry(pool: &Value, templates: &Value, tweaks: &Value) -> Value {
     let mut matching_tweaks = items(tweaks)
         .map(WorkloadTweak::view)
@@ -115,13 +115,13 @@ fn topology_entry(pool: &Value, templates: &Value, tweaks: &Value) -> Value {
 fn to_alpha(beta: &Value, stashed: &Value) -> Value {
     let spec = AppSetSpec::view(beta);
     let templates = spec.workload().workload_template().json();
-    let with = |selector: &Value, topology: &Value| {
+    let build_spec = |selector: &Value, topology: &Value| {
         without_nulls(json!({
             "selector": selector, "topology": topology, "workloadTemplate": templates,
             "revisionHistoryLimit": spec.revision_history_limit(),
         }))
     };
-    let mut restored = with(&stashed["selector"], &stashed["topology"]);
+    let mut restored = build_spec(&stashed["selector"], &stashed["topology"]);
     if let Some((field, _)) = template_of(templates).filter(|_| stashed["lendsSelector"] == true) {
         set_field(
             ensure_object_at(&mut restored, &["workloadTemplate", field, "spec"]),
@@ -138,7 +138,7 @@ fn to_alpha(beta: &Value, stashed: &Value) -> Value {
         .as_object()
         .cloned()
         .unwrap_or_default();
-    with(
+    build_spec(
         &selector.into(),
         &without_nulls(json!({"pools": non_empty(pools.collect())})),
     )
@@ -171,9 +171,9 @@ fn to_beta(alpha: &Value, stashed: &Value) -> Value {
             && topology_entry(&name, &templates, &stashed["tweaks"]) == *pool.json();
         if !is_unchanged {
             // Drop the tweak left by an earlier edit of this entry's replicas.
-            tweaks.retain(|it| {
-                let replicas = WorkloadTweak::view(it).tweaks().replicas();
-                *it != json!({"pools": names, "tweaks": {"replicas": replicas}})
+            tweaks.retain(|tweak| {
+                let replicas = WorkloadTweak::view(tweak).tweaks().replicas();
+                *tweak != json!({"pools": names, "tweaks": {"replicas": replicas}})
             });
             let changes =
                 json!({"replicas": pool.json()["replicas"], "patches": non_empty(patches(pool, &templates))});
@@ -188,7 +188,7 @@ fn to_beta(alpha: &Value, stashed: &Value) -> Value {
     }))
 }
 
-/// An entry's tolerations and strategic merge patch as the patches of a tweak.
+/// Converts a topology entry's tolerations and strategic merge patch into the patches of a tweak.
 fn patches(pool: v1alpha1::PoolView<'_>, templates: &Value) -> Vec<Value> {
     let Some((field, kind)) = template_of(templates) else {
         return Vec::new();
@@ -231,14 +231,16 @@ fn diff(path: &str, before: &Value, after: &Value, operations: &mut Vec<Value>) 
     match (before, after) {
         _ if before == after => {}
         (Value::Object(before), Value::Object(after)) => {
-            let below = |key: &str| format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"));
+            let child_path = |key: &str| format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"));
             for key in before.keys().filter(|key| !after.contains_key(*key)) {
-                operations.push(json!({"operation": "remove", "path": below(key)}));
+                operations.push(json!({"operation": "remove", "path": child_path(key)}));
             }
             for (key, value) in after {
                 match before.get(key) {
-                    Some(old) => diff(&below(key), old, value, operations),
-                    None => operations.push(json!({"operation": "add", "path": below(key), "value": value})),
+                    Some(old) => diff(&child_path(key), old, value, operations),
+                    None => {
+                        operations.push(json!({"operation": "add", "path": child_path(key), "value": value}))
+                    }
                 }
             }
         }

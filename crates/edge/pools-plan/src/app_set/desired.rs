@@ -63,11 +63,11 @@ impl ParsedSpec {
 pub(super) struct DesiredPool {
     pub(super) name: String,
     tweaks: Vec<usize>,
-    /// The digest of the pool's workload, or why that cannot be rendered.
+    /// The digest of the pool's workload, or its render error.
     pub(super) digest: Result<String, String>,
 }
 
-/// The pools of a set in the order of a rollout, and a digest of the workload of each.
+/// A set's pools in rollout order, each with the digest of its workload.
 #[derive(Debug)]
 pub struct Desired {
     uid: String,
@@ -114,13 +114,13 @@ impl Desired {
 
     /// Returns whether [`Desired::new`] would return the same result.
     pub fn is_fresh(&self, set: &Value, pools: &[Arc<Value>]) -> bool {
-        let known = self
+        let cached_pools = self
             .pools
             .iter()
             .map(|pool| (pool.name.as_str(), pool.tweaks.clone()));
         self.uid == meta::uid(set)
             && self.generation == meta::generation(set)
-            && select(&self.matcher, &self.tweak_matchers, pools).eq(known)
+            && select(&self.matcher, &self.tweak_matchers, pools).eq(cached_pools)
     }
 
     /// Returns the workload resource: Deployments or StatefulSets.
@@ -135,7 +135,7 @@ impl Desired {
     }
 }
 
-/// The selected pools, those of `spec.pools` first, each with the indexes of its tweaks.
+/// Returns the selected pools, each with the indexes of its tweaks. Pools listed in `spec.pools` come first.
 fn select<'a>(
     matcher: &Matcher,
     tweaks: &[Matcher],

@@ -56,7 +56,7 @@ pub enum Verb {
     Create,
     /// The workload's spec is outdated.
     Update,
-    /// The workload's spec is current, but its revision label, record or owner is not.
+    /// The workload's spec is current, but its revision label, last-applied annotation or owner is not.
     Relabel,
     /// The workload's pool is no longer selected, or already has an older workload.
     Delete,
@@ -97,7 +97,7 @@ pub struct Decision<'a> {
     revision: String,
     /// The last revision that was rolled out completely.
     stable: Option<String>,
-    /// The workloads that stay, by pool.
+    /// The workloads that are not deleted, by pool.
     workloads: BTreeMap<String, ObservedWorkload>,
     rollout: Option<Value>,
     requeue_after: Option<Duration>,
@@ -105,15 +105,15 @@ pub struct Decision<'a> {
 
 pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
     let Snapshot { set, desired, .. } = snapshot;
-    let mut all: Vec<ObservedWorkload> = snapshot
+    let mut observed: Vec<ObservedWorkload> = snapshot
         .workloads
         .iter()
         .filter_map(|it| ObservedWorkload::deserialize(&**it).ok())
         .collect();
-    all.retain(|it| !it.pool.is_empty() && it.owner.as_ref().is_none_or(|uid| uid == meta::uid(set)));
-    all.sort_by_cached_key(|it| (it.metadata.creation_timestamp.clone(), it.metadata.name.clone()));
+    observed.retain(|it| !it.pool.is_empty() && it.owner.as_ref().is_none_or(|uid| uid == meta::uid(set)));
+    observed.sort_by_cached_key(|it| (it.metadata.creation_timestamp.clone(), it.metadata.name.clone()));
     let stable = YurtAppSet::view(set).status().common().stable_revision();
-    let mut in_use: Vec<&str> = all.iter().map(|it| it.revision.as_str()).collect();
+    let mut in_use: Vec<&str> = observed.iter().map(|it| it.revision.as_str()).collect();
     in_use.extend(stable.filter(|_| desired.rollout.is_some()));
     let (revision, history) = revision::plan(set, &desired.digest, snapshot.revisions, &in_use);
     let mut decision = Decision {
@@ -127,7 +127,7 @@ pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
         rollout: None,
         requeue_after: None,
     };
-    let (terminating, live): (Vec<_>, Vec<_>) = all
+    let (terminating, live): (Vec<_>, Vec<_>) = observed
         .into_iter()
         .partition(|it| it.metadata.deletion_timestamp.is_some());
     let mut surplus = Vec::new();
@@ -197,7 +197,7 @@ impl Decision<'_> {
 
     /// Returns the earlier ControllerRevision, if any, from which missing workloads are created: a paused or stopped
     /// rollout must not apply the new template to more pools.
-    pub fn held_revision(&self) -> Option<&str> {
+    pub fn fallback_revision(&self) -> Option<&str> {
         let Snapshot {
             desired, revisions, ..
         } = self.snapshot;
@@ -227,7 +227,7 @@ impl Decision<'_> {
             now,
             ..
         } = self.snapshot;
-        let mut stages = Vec::new();
+        let mut rollout_pools = Vec::new();
         for pool in &desired.pools {
             let (Some(workload), Ok(digest)) = (self.workloads.get(&pool.name), &pool.digest) else {
                 continue;
@@ -242,7 +242,7 @@ impl Decision<'_> {
             }
             let has_nodes =
                 |it: &Arc<Value>| meta::name(it) == pool.name && NodePool::view(it).has_ready_node();
-            stages.push(rollout::RolloutPool {
+            rollout_pools.push(rollout::RolloutPool {
                 workload,
                 is_current,
                 has_ready_node: desired.rollout.is_some() && pools.iter().any(has_nodes),
@@ -251,13 +251,14 @@ impl Decision<'_> {
         let update = if let Some(policy) = &desired.rollout {
             let saved = condition(set, ROLLOUT_COMPLETE);
             // The missing workload may be the one that failed, and deleting it must not count as success.
-            if self.has_failed() && stages.len() < desired.pools.len() {
+            if self.has_failed() && rollout_pools.len() < desired.pools.len() {
                 return;
             }
             let since = saved["lastTransitionTime"]
                 .as_str()
                 .filter(|_| saved["status"] == "False");
-            let rollout_step = rollout::advance(policy, &stages, since.and_then(|it| it.parse().ok()), now);
+            let rollout_step =
+                rollout::advance(policy, &rollout_pools, since.and_then(|it| it.parse().ok()), now);
             self.rollout = Some(new_condition(
                 ROLLOUT_COMPLETE,
                 rollout_step.is_complete,
@@ -266,30 +267,30 @@ impl Decision<'_> {
                 now,
             ));
             self.requeue_after = rollout_step.requeue_after;
-            if rollout_step.is_complete && stages.iter().any(|stage| stage.is_current) {
+            if rollout_step.is_complete && rollout_pools.iter().any(|rollout_pool| rollout_pool.is_current) {
                 self.stable = Some(self.revision.clone());
             }
             rollout_step.update
         } else {
             self.stable = Some(self.revision.clone());
-            stages
+            rollout_pools
                 .iter()
-                .filter(|stage| !stage.is_current)
-                .map(|stage| stage.workload)
+                .filter(|rollout_pool| !rollout_pool.is_current)
+                .map(|rollout_pool| rollout_pool.workload)
                 .collect()
         };
         self.steps
             .extend(update.into_iter().map(|workload| step(Verb::Update, workload)));
     }
 
-    /// Whether a failed update ends the updates of this reconcile.
+    /// Returns whether the remaining updates of this reconcile are skipped after one fails.
     pub fn stops_at_failure(&self) -> bool {
         self.snapshot.desired.rollout.is_some()
     }
 
     /// Returns the write for a step. [`Verb::Update`] and [`Verb::Relabel`] need the whole workload as `live`, and
-    /// yield `None` if it now needs a different step. [`Verb::Create`] needs the whole [`Decision::held_revision`], if
-    /// there is one.
+    /// yield `None` if it now needs a different step. [`Verb::Create`] needs the whole
+    /// [`Decision::fallback_revision`], if there is one.
     pub fn action(&self, step: &Step, live: &Value) -> Option<Action> {
         let Snapshot {
             set, desired, now, ..
@@ -301,9 +302,9 @@ impl Decision<'_> {
         let pool = desired.pools.iter().find(|pool| pool.name == step.pool)?;
         let rendered = ParsedSpec::of(set).ok()?.render(set, pool).ok()?;
         if step.verb == Verb::Create {
-            let held = self.held_revision();
-            let held = held.and_then(|name| Some((self.render_revision(live, &step.pool)?, name)));
-            let (rendered, revision) = held.unwrap_or((rendered, &self.revision));
+            let stable = self.fallback_revision();
+            let stable = stable.and_then(|name| Some((self.render_revision(live, &step.pool)?, name)));
+            let (rendered, revision) = stable.unwrap_or((rendered, &self.revision));
             let object = workload::create(set, &step.pool, rendered, revision);
             return Some(Action::Create { resource, object });
         }

@@ -48,8 +48,8 @@ impl Template {
         &self.object
     }
 
-    /// The workload of a pool, normalized, without name, owner and revision. `tweaks` have their indexes in the spec.
-    /// The paths of problems are those of the workload, or for a patch that does not apply, those of the set.
+    /// Renders a pool's normalized workload, without name, owner and revision. Each tweak comes with its index in the
+    /// spec. Error paths refer to the workload, except that the path of a failed patch refers to the set.
     pub(super) fn render(
         &self,
         set: &str,
@@ -112,9 +112,9 @@ fn bind_to_pool(workload: &mut Value, set: &str, pool: &str) {
     meta::set_label(workload, POOL_NAME_LABEL, pool);
     meta::set_annotation(workload, REF_NODE_POOL_ANNOTATION, pool);
     ensure_object_at(workload, &["spec", "selector", "matchLabels"])[POOL_NAME_LABEL] = json!(pool);
-    let pods = ensure_object_at(workload, &["spec", "template"]);
-    meta::set_label(pods, POOL_NAME_LABEL, pool);
-    ensure_object_at(pods, &["spec", "nodeSelector"])[NODE_POOL_LABEL] = json!(pool);
+    let pod_template = ensure_object_at(workload, &["spec", "template"]);
+    meta::set_label(pod_template, POOL_NAME_LABEL, pool);
+    ensure_object_at(pod_template, &["spec", "nodeSelector"])[NODE_POOL_LABEL] = json!(pool);
 }
 
 fn set_replicas_and_images(workload: &mut Value, tweaks: &Tweaks) {

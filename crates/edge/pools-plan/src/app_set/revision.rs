@@ -46,11 +46,16 @@ pub fn project_revision(revision: Value) -> Value {
     })
 }
 
-/// The name of the current revision, and the writes that save it and prune those that are not `in_use`.
-pub(super) fn plan(set: &Value, digest: &str, all: &[Arc<Value>], in_use: &[&str]) -> (String, Vec<Action>) {
+/// Returns the name of the current revision, and the writes that save it and prune old revisions not `in_use`.
+pub(super) fn plan(
+    set: &Value,
+    digest: &str,
+    revisions: &[Arc<Value>],
+    in_use: &[&str],
+) -> (String, Vec<Action>) {
     let spec = YurtAppSet::view(set).spec();
     let number = |revision: &Value| revision["revision"].as_i64().unwrap_or_default();
-    let mut history: Vec<&Value> = all.iter().map(Arc::as_ref).collect();
+    let mut history: Vec<&Value> = revisions.iter().map(Arc::as_ref).collect();
     history.retain(|revision| is_controlled_by(revision, set) || meta::controller(revision).is_none());
     history.sort_by_key(|revision| (number(revision), meta::name(revision)));
     let next = history.last().map_or(1, |newest| number(newest) + 1);

@@ -1,4 +1,4 @@
-//! Which pools are updated next when a set has `spec.rollout`.
+//! Decides which pools are updated next when a set has `spec.rollout`.
 
 use std::time::Duration;
 
@@ -28,48 +28,49 @@ pub(super) struct RolloutStep<'a> {
 }
 
 /// Plans the next rollout step. `started` is when the stored `RolloutComplete` condition became false. No pool is
-/// updated before that is stored: only pools updated since then must become available, and this must survive a restart.
+/// updated until that condition is stored: the rollout waits only for pools updated after that time, so the time must
+/// survive a restart.
 pub(super) fn advance<'a>(
     policy: &PoolRollout,
-    stages: &[RolloutPool<'a>],
+    pools: &[RolloutPool<'a>],
     started: Option<Timestamp>,
     now: Timestamp,
 ) -> RolloutStep<'a> {
     let deadline = i64::from(policy.progress_deadline_seconds.unwrap_or(600));
     // The time left for a pool that was updated in this rollout and is not available yet.
-    let seconds_left = |stage: &RolloutPool| {
-        let since = stage
+    let seconds_left = |pool: &RolloutPool| {
+        let since = pool
             .workload
             .updated_at
             .filter(|at| started.is_some_and(|it| *at >= it.as_second()))?;
-        match stage.workload.progress {
+        match pool.workload.progress {
             Progress::Complete => None,
             Progress::Stalled => Some(0),
             Progress::Updating | Progress::Starting => Some((since + deadline - now.as_second()).max(0)),
         }
     };
     let names =
-        |stages: &[&RolloutPool]| summarize(stages.iter().map(|stage| format!("{:?}", stage.workload.pool)));
-    let (current, outdated): (Vec<&RolloutPool>, Vec<_>) = stages.iter().partition(|stage| stage.is_current);
+        |pools: &[&RolloutPool]| summarize(pools.iter().map(|pool| format!("{:?}", pool.workload.pool)));
+    let (current, outdated): (Vec<&RolloutPool>, Vec<_>) = pools.iter().partition(|pool| pool.is_current);
     let waiting: Vec<&RolloutPool> = current
         .into_iter()
-        .filter(|stage| seconds_left(stage).is_some())
+        .filter(|pool| seconds_left(pool).is_some())
         .collect();
     let failed: Vec<&RolloutPool> = waiting
         .iter()
         .copied()
-        .filter(|stage| seconds_left(stage) == Some(0))
+        .filter(|pool| seconds_left(pool) == Some(0))
         .collect();
     let (mut pending, deferred): (Vec<&RolloutPool>, Vec<_>) = outdated
         .into_iter()
-        .partition(|stage| stage.has_ready_node || seconds_left(stage).is_some());
+        .partition(|pool| pool.has_ready_node || seconds_left(pool).is_some());
     // A fix or a rollback goes first to the pools that the last change broke.
-    pending.sort_by_key(|stage| seconds_left(stage).is_none());
+    pending.sort_by_key(|pool| seconds_left(pool).is_none());
 
     let mut step = RolloutStep {
         requeue_after: waiting
             .iter()
-            .filter_map(|stage| seconds_left(stage))
+            .filter_map(|pool| seconds_left(pool))
             .filter(|remaining| *remaining > 0)
             .min()
             .map(|remaining| Duration::from_secs(remaining.unsigned_abs())),
@@ -95,12 +96,12 @@ pub(super) fn advance<'a>(
             format!("spec.rollout.paused is set; pools left: {}", pending.len()),
         )
     } else {
-        let at_once = usize::try_from(policy.max_concurrent_pools.unwrap_or(1))
+        let max_concurrent = usize::try_from(policy.max_concurrent_pools.unwrap_or(1))
             .unwrap_or(1)
             .max(1);
-        let next = &pending[..at_once.saturating_sub(waiting.len()).min(pending.len())];
+        let next = &pending[..max_concurrent.saturating_sub(waiting.len()).min(pending.len())];
         if started.is_some() {
-            step.update = next.iter().map(|stage| stage.workload).collect();
+            step.update = next.iter().map(|pool| pool.workload).collect();
         }
         let remaining = pending.len() - next.len();
         (

@@ -27,21 +27,25 @@ pub(super) fn warnings(set: &Value, lookups: &Lookups) -> Vec<String> {
         .map(|path| format!("unknown field \"spec.workload.workloadTemplate.{field}.{path}\""))
         .collect();
     for (index, tweak) in parsed.spec.workload.workload_tweaks.iter().enumerate() {
-        let mut found = target_warnings(&parsed, &tweak.target, lookups);
-        found.extend(no_effect_warnings(parsed.template.object(), &tweak.tweaks));
+        let mut tweak_warnings = target_warnings(&parsed, &tweak.target, lookups);
+        tweak_warnings.extend(no_effect_warnings(parsed.template.object(), &tweak.tweaks));
         if !tweak.tweaks.patches.is_empty()
             && let Ok(patched) = parsed
                 .template
                 .render(meta::name(set), ANY_POOL, &parsed.tweaks(&[index]))
         {
             let added = unknown_fields(resource, &patched).into_iter();
-            found.extend(
+            tweak_warnings.extend(
                 added
                     .filter(|path| !unknown_in_template.contains(path))
                     .map(|path| format!(".tweaks.patches: unknown field {path:?}")),
             );
         }
-        warnings.extend(found.iter().map(|warning| format!("{TWEAKS}[{index}]{warning}")));
+        warnings.extend(
+            tweak_warnings
+                .iter()
+                .map(|warning| format!("{TWEAKS}[{index}]{warning}")),
+        );
     }
     warnings
 }
@@ -74,8 +78,9 @@ fn no_effect_warnings(template: &Value, tweaks: &Tweaks) -> Vec<String> {
             .any(|it| it["name"] == name)
     };
     let is_patchable = |path: &str| {
-        let mut rests = PATCHABLE.iter().filter_map(|prefix| path.strip_prefix(prefix));
-        ["", "/metadata"].contains(&path) || rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
+        let mut suffixes = PATCHABLE.iter().filter_map(|prefix| path.strip_prefix(prefix));
+        ["", "/metadata"].contains(&path)
+            || suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with('/'))
     };
     let images = tweaks
         .container_images

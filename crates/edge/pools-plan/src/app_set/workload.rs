@@ -152,12 +152,12 @@ impl ObservedWorkload {
         }
     }
 
-    /// Returns whether the workload has the desired spec. One written by Yurt-Manager has no record, so its revision is
-    /// compared.
+    /// Returns whether the workload has the desired spec. A workload written by Yurt-Manager has no [`LastApplied`]
+    /// record, so its revision is compared instead.
     pub(super) fn is_current(&self, digest: &str, revision: &str) -> bool {
         self.digest
             .as_ref()
-            .map_or(self.revision == revision, |its| its == digest)
+            .map_or(self.revision == revision, |applied| applied == digest)
     }
 
     pub(super) fn is_ready(&self) -> bool {

@@ -18,7 +18,7 @@ use super::{Autonomy, NOT_READY_TAINT, UNREACHABLE_TAINT};
 use crate::node::ready_condition;
 
 /// How long tolerations stay unlimited to cancel a scheduled eviction. kube-controller-manager reads only a Pod's latest
-/// state, so it must get to see that one.
+/// state, so the unlimited tolerations must last long enough for it to observe them.
 const EVICTION_RESET_DELAY: Duration = Duration::from_secs(30);
 
 /// Each taint, and the annotation that saves the Pod's own `tolerationSeconds` for it.
@@ -135,7 +135,7 @@ fn desired_tolerations(pod: &Value, autonomy: Autonomy) -> (Vec<Value>, Map<Stri
             (Autonomy::Unlimited | Autonomy::Invalid, _) => None,
         };
         if saved.is_none() {
-            // A toleration cannot be removed again, but one of 0 seconds means the same as none.
+            // An added toleration cannot be removed later, but a 0-second toleration is equivalent to none.
             let Some(original) = index.map_or(Some(0), |index| {
                 current_tolerations[index]["tolerationSeconds"].as_i64()
             }) else {
@@ -149,7 +149,7 @@ fn desired_tolerations(pod: &Value, autonomy: Autonomy) -> (Vec<Value>, Map<Stri
             tolerations.len() - 1
         });
         let toleration = &mut tolerations[index];
-        // The API allows seconds only with this effect.
+        // The API allows `tolerationSeconds` only with this effect.
         if toleration["effect"] == "NoExecute" {
             machinery::patch::merge_patch(toleration, &json!({"tolerationSeconds": seconds}));
         }

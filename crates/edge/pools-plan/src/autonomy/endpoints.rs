@@ -1,7 +1,8 @@
 //! The webhooks that keep the Pods of an autonomous node in their Services.
 //!
 //! When a node stops reporting, kube-controller-manager sets `Ready` of its Pods to `False` and leaves their other
-//! conditions alone. Those still show whether the kubelet found the Pod ready, and only then does it stay an endpoint.
+//! conditions alone. The other conditions still show whether the kubelet last reported the Pod as ready. Only such a
+//! Pod stays an endpoint.
 
 use edge_api::Rule;
 use edge_api::builtin::{ENDPOINT_SLICES, ENDPOINTS, NODES, PODS};
@@ -42,11 +43,11 @@ pub(crate) const MUTATE_SLICE: Webhook = Webhook {
 fn mutate_endpoints(request: &Request, lookups: &Lookups, object: &mut Value) -> Result<(), ApiError> {
     let namespace = meta::namespace(&request.object);
     for subset in entries(object, "subsets") {
-        let (kept, not_ready): (Vec<Value>, Vec<Value>) = items(&subset["notReadyAddresses"])
+        let (still_serving, not_ready): (Vec<Value>, Vec<Value>) = items(&subset["notReadyAddresses"])
             .cloned()
             .partition(|address| is_still_serving(address, namespace, lookups));
-        if !kept.is_empty() {
-            let addresses = [list(&subset["addresses"]), &kept].concat();
+        if !still_serving.is_empty() {
+            let addresses = [list(&subset["addresses"]), &still_serving].concat();
             let not_ready = Some(not_ready).filter(|rest| !rest.is_empty());
             machinery::patch::merge_patch(
                 subset,
@@ -86,8 +87,10 @@ fn is_still_serving(endpoint: &Value, namespace: &str, lookups: &Lookups) -> boo
     let (Some(node), Some(name)) = (endpoint["nodeName"].as_str(), target["name"].as_str()) else {
         return false;
     };
-    let is_local_pod =
-        target["kind"] == "Pod" && target["namespace"].as_str().is_none_or(|its| its == namespace);
+    let is_local_pod = target["kind"] == "Pod"
+        && target["namespace"]
+            .as_str()
+            .is_none_or(|target_namespace| target_namespace == namespace);
     is_local_pod
         && lookups
             .get(&NODES, "", node)

@@ -1,5 +1,5 @@
-//! The node lifecycle: conditions, taints and the readiness of Pods. It is kube-controller-manager's, except that the
-//! Pods of an autonomous node stay ready.
+//! The node lifecycle: conditions, taints and the readiness of Pods. It behaves like kube-controller-manager's
+//! controller, except that the Pods of an autonomous node stay ready.
 
 use edge_api::builtin::{NODES, PODS};
 use jiff::Timestamp;
@@ -36,7 +36,8 @@ pub fn project(mut node: Value) -> Value {
     crate::project::object(node)
 }
 
-/// Why this controller must not replace kube-controller-manager's, given the API server's `/version`.
+/// Returns the reason, if any, why this controller must not replace kube-controller-manager's, given the API server's
+/// `/version`.
 pub fn version_problem(version: &Value) -> Option<String> {
     // Some distributions write `32+`.
     let minor: u32 = version["minor"].as_str()?.trim_end_matches('+').parse().ok()?;
@@ -51,7 +52,7 @@ pub fn version_problem(version: &Value) -> Option<String> {
 /// The next write to a Node: first its conditions, then its taints.
 pub fn plan(node: &Value, verdict: &Verdict, now: Timestamp) -> Plan {
     let now = conditions::time(now);
-    if verdict.silent_after.is_some() {
+    if verdict.expired_heartbeat.is_some() {
         let conditions = unknown_conditions(node, &now);
         if conditions != list(&node["status"]["conditions"]) {
             let mut plan = Plan::from_iter([Action::patch_status(
@@ -81,21 +82,21 @@ pub fn plan(node: &Value, verdict: &Verdict, now: Timestamp) -> Plan {
 }
 
 fn unknown_conditions(node: &Value, now: &str) -> Vec<Value> {
-    let mut all = list(&node["status"]["conditions"]).to_vec();
+    let mut node_conditions = list(&node["status"]["conditions"]).to_vec();
     for r#type in KUBELET_CONDITIONS {
-        match all.iter_mut().find(|condition| condition["type"] == r#type) {
+        match node_conditions.iter_mut().find(|condition| condition["type"] == r#type) {
             Some(condition) if condition["status"] == "Unknown" => {}
             Some(condition) => merge_patch(condition, &json!({
                 "status": "Unknown", "reason": "NodeStatusUnknown", "lastTransitionTime": now,
                 "message": "The kubelet has stopped reporting the node's status.",
             })),
-            None => all.push(json!({
+            None => node_conditions.push(json!({
                 "type": r#type, "status": "Unknown", "reason": "NodeStatusNeverUpdated", "lastTransitionTime": now,
                 "message": "The kubelet has never reported the node's status.",
             })),
         }
     }
-    all
+    node_conditions
 }
 
 pub(super) fn is_eviction_taint(taint: &Value) -> bool {
@@ -115,17 +116,17 @@ fn desired_taints(node: &Value, eviction: Eviction, now: &str) -> Vec<Value> {
     let no_schedule = by_condition
         .iter()
         .chain([&cordon])
-        .map(|&(key, is_wanted)| (key, "NoSchedule", is_wanted));
+        .map(|&(key, is_desired)| (key, "NoSchedule", is_desired));
     let no_execute = by_condition[..2]
         .iter()
-        .map(|&(key, is_wanted)| (key, "NoExecute", is_wanted && evicts));
+        .map(|&(key, is_desired)| (key, "NoExecute", is_desired && evicts));
 
     let mut taints = current.to_vec();
-    for (key, effect, is_wanted) in no_schedule.chain(no_execute) {
-        let is_it = |taint: &Value| taint["key"] == key && taint["effect"] == effect;
-        if !is_wanted {
-            taints.retain(|taint| !is_it(taint));
-        } else if !taints.iter().any(is_it) {
+    for (key, effect, is_desired) in no_schedule.chain(no_execute) {
+        let is_this_taint = |taint: &Value| taint["key"] == key && taint["effect"] == effect;
+        if !is_desired {
+            taints.retain(|taint| !is_this_taint(taint));
+        } else if !taints.iter().any(is_this_taint) {
             taints.push(json!({"key": key, "effect": effect, "timeAdded": now}));
         }
     }
@@ -147,15 +148,18 @@ pub fn plan_pods(pods: &[Value], now: Timestamp) -> Plan {
         .iter()
         .filter(|pod| condition(pod, "Ready")["status"] == "True");
     let mark = |pod: &Value| {
-        let mut all: Vec<Value> = items(&pod["status"]["conditions"]).cloned().collect();
-        for condition in all.iter_mut().filter(|condition| condition["type"] == "Ready") {
+        let mut pod_conditions: Vec<Value> = items(&pod["status"]["conditions"]).cloned().collect();
+        for condition in pod_conditions
+            .iter_mut()
+            .filter(|condition| condition["type"] == "Ready")
+        {
             merge_patch(
                 condition,
                 &json!({"status": "False", "lastTransitionTime": conditions::time(now)}),
             );
         }
         [
-            Action::patch_status(&PODS, pod, json!({"conditions": all})),
+            Action::patch_status(&PODS, pod, json!({"conditions": pod_conditions})),
             Action::warning(pod, "NodeNotReady", "the node is not ready"),
         ]
     };

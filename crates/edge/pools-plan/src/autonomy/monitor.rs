@@ -1,5 +1,6 @@
-//! Which nodes have stopped their heartbeats, and which of them may get a `NoExecute` taint now. The entry type is
-//! [`Monitor`]. The rules are Kubernetes': <https://kubernetes.io/docs/concepts/architecture/nodes/#node-controller>.
+//! Tracks which nodes have stopped sending heartbeats, and which of them may get a `NoExecute` taint now. The entry
+//! type is [`Monitor`]. The rules are Kubernetes':
+//! <https://kubernetes.io/docs/concepts/architecture/nodes/#node-controller>.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +62,7 @@ pub enum Eviction {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Verdict {
     /// The node's last [`heartbeat`], if that is older than the grace period.
-    pub silent_after: Option<String>,
+    pub expired_heartbeat: Option<String>,
     /// Whether the node is tainted for eviction.
     pub eviction: Eviction,
 }
@@ -70,7 +71,7 @@ pub struct Verdict {
 struct TrackedNode {
     heartbeat: String,
     /// When the heartbeat was first seen. The clocks of nodes are not trusted.
-    seen: Duration,
+    first_seen: Duration,
     verdict: Verdict,
 }
 
@@ -119,12 +120,12 @@ impl Monitor {
         let is_resuming = std::mem::replace(&mut self.is_suspended, is_suspended) && !is_suspended;
         self.refill(settings, &zones);
 
-        let (mut before, mut changed) = (std::mem::take(&mut self.nodes), Vec::new());
+        let (mut previous, mut changed) = (std::mem::take(&mut self.nodes), Vec::new());
         for (node, heartbeat) in nodes {
             let name = meta::name(node);
-            let mut tracked = before.remove(name).unwrap_or_default();
+            let mut tracked = previous.remove(name).unwrap_or_default();
             if tracked.heartbeat != *heartbeat || is_resuming {
-                (tracked.heartbeat, tracked.seen) = (heartbeat.clone(), now);
+                (tracked.heartbeat, tracked.first_seen) = (heartbeat.clone(), now);
             }
             let ready = ready_condition(node);
             let grace = if ready.is_null() {
@@ -132,8 +133,8 @@ impl Monitor {
             } else {
                 settings.monitor_grace
             };
-            let is_silent = now.saturating_sub(tracked.seen) > grace;
-            let is_down = ready["status"] == "False" || (is_silent && ready["status"] == "Unknown");
+            let is_expired = now.saturating_sub(tracked.first_seen) > grace;
+            let is_down = ready["status"] == "False" || (is_expired && ready["status"] == "Unknown");
             let is_tainted = items(&node["spec"]["taints"]).any(is_eviction_taint);
             let eviction = if is_suspended {
                 Eviction::Suspended
@@ -146,7 +147,7 @@ impl Monitor {
                 Eviction::Waiting
             };
             let verdict = Verdict {
-                silent_after: is_silent.then(|| heartbeat.clone()),
+                expired_heartbeat: is_expired.then(|| heartbeat.clone()),
                 eviction,
             };
             if verdict != tracked.verdict {
@@ -161,11 +162,11 @@ impl Monitor {
     fn refill(&mut self, settings: &Settings, zones: &BTreeMap<Zone, Health>) {
         let refilled = zones.iter().map(|(zone, health)| {
             let new_tokens = health.rate(settings) * PERIOD.as_secs_f64();
-            let most = if new_tokens > 0.0 { new_tokens.ceil() } else { 0.0 };
+            let capacity = if new_tokens > 0.0 { new_tokens.ceil() } else { 0.0 };
             let tokens = self
                 .tokens
                 .get(zone)
-                .map_or(most, |left| (left + new_tokens).min(most));
+                .map_or(capacity, |remaining| (remaining + new_tokens).min(capacity));
             (zone.clone(), tokens)
         });
         self.tokens = refilled.collect();

@@ -47,9 +47,9 @@ pub fn plan(node: &Value, now: Timestamp) -> Plan {
         }
     };
     let current = list(&node["status"]["conditions"]);
-    let mut all = current.to_vec();
-    for it in all.iter_mut().filter(|it| it["status"] == "True") {
-        let reason = match it["type"].as_str() {
+    let mut updated = current.to_vec();
+    for entry in updated.iter_mut().filter(|entry| entry["status"] == "True") {
+        let reason = match entry["type"].as_str() {
             Some(OFFLINE_READY_CONDITION) => "OfflineCheckIncomplete",
             Some(AUTONOMY_CONDITION) if is_stale && !is_replaced => "ProxyNotReporting",
             Some(_) | None => continue,
@@ -58,8 +58,8 @@ pub fn plan(node: &Value, now: Timestamp) -> Plan {
             "status": "Unknown", "reason": reason, "lastTransitionTime": conditions::time(now),
             "message": message,
         });
-        merge_patch(it, &expired);
+        merge_patch(entry, &expired);
     }
-    let changed = (all != current).then(|| json!({"conditions": all}));
+    let changed = (updated != current).then(|| json!({"conditions": updated}));
     Plan::from_iter(changed.map(|status| Action::patch_status(&NODES, node, status)))
 }

@@ -23,7 +23,7 @@ use crate::upgrade::{
 const HASH_LABEL: &str = "controller-revision-hash";
 const GENERATION_LABEL: &str = "pod-template-generation";
 const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
-/// How the messages of `PodNeedUpgrade` and `PodImageReady` name a revision. The edge proxy parses it.
+/// The prefix of the revision in the messages of `PodNeedUpgrade` and `PodImageReady`. The edge proxy parses it.
 const REVISION_PREFIX: &str = "controllerrevision: ";
 /// The maximum number of deletions in one plan.
 const BURST: usize = 250;
@@ -54,13 +54,14 @@ pub fn project_revision(mut revision: Value) -> Value {
 }
 
 fn template_digest(owner: &Value) -> String {
-    let pods = &owner["spec"]["template"];
+    let pod_template = &owner["spec"]["template"];
     template::digest(&template::canonical_pod(
-        &json!({"metadata": pods["metadata"], "spec": pods["spec"]}),
+        &json!({"metadata": pod_template["metadata"], "spec": pod_template["spec"]}),
     ))
 }
 
-/// The hash that Kubernetes' DaemonSet controller gave the current template, once it has saved a revision of it.
+/// The hash that Kubernetes' DaemonSet controller gave the current template, if it has saved a ControllerRevision for
+/// that template.
 fn current_hash<'a>(set: &Value, revisions: &'a [Arc<Value>]) -> Option<&'a str> {
     let digest = template_digest(set);
     let matching = revisions
@@ -128,7 +129,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
         !meta::is_deleting(pod) && (is_ota || is_condition_true(pod, POD_NEED_UPGRADE_CONDITION))
     });
     let message = format!("{REVISION_PREFIX}{hash}");
-    let offer = |pod| {
+    let upgrade_condition = |pod| {
         new_condition(
             POD_NEED_UPGRADE_CONDITION,
             is_ota && !is_current(pod),
@@ -138,7 +139,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
         )
     };
     let mut plan: Plan = marked
-        .filter_map(|pod| upgrade::set_pod_condition(pod, offer(pod)))
+        .filter_map(|pod| upgrade::set_pod_condition(pod, upgrade_condition(pod)))
         .collect();
     if !is_ota {
         let rolling = plan_rolling_update(snapshot, owned_pods, is_current);
@@ -218,7 +219,7 @@ fn plan_rolling_update<'a>(
     plan
 }
 
-/// How long a ready pod has yet to stay ready, by `minReadySeconds`. `None` if it is not ready.
+/// Returns the seconds until a ready pod has been ready for `minReadySeconds`. `None` if it is not ready.
 fn seconds_until_available(set: &Value, pod: &Value, now: Timestamp) -> Option<u64> {
     if !is_condition_true(pod, "Ready") {
         return None;

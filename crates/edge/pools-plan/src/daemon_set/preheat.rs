@@ -61,8 +61,8 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
             continue;
         };
         let job = stale_jobs[at];
-        let mut attempts = snapshot.job_pods.iter().filter(|it| is_controlled_by(it, job));
-        let result = if is_condition_true(job, "Complete") || attempts.any(|it| has_all_images(it)) {
+        let mut job_pods = snapshot.job_pods.iter().filter(|it| is_controlled_by(it, job));
+        let result = if is_condition_true(job, "Complete") || job_pods.any(|it| has_all_images(it)) {
             new_condition(POD_IMAGE_READY_CONDITION, true, "PullImageSuccess", &message, now)
         } else if is_condition_true(job, "Failed") {
             let why = format!(
@@ -102,8 +102,8 @@ fn job_name(pod: &Value, hash: &str) -> String {
 
 fn job(set: &Value, pod: &Value, name: &str) -> Value {
     let spec = &set["spec"]["template"]["spec"];
-    let all = items(&spec["containers"]).chain(items(&spec["initContainers"]));
-    let containers = all.enumerate().map(|(index, container)| {
+    let source_containers = items(&spec["containers"]).chain(items(&spec["initContainers"]));
+    let containers = source_containers.enumerate().map(|(index, container)| {
         json!({
             "name": format!("prepull-{index}"), "image": container["image"], "command": ["true"],
             "imagePullPolicy": container["imagePullPolicy"],

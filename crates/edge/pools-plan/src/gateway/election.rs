@@ -1,7 +1,7 @@
 //! The status of a Gateway: its nodes with their subnets, its active endpoints, and its conditions.
 //!
-//! The election is sticky: an active endpoint stays for as long as it is a candidate, its node is ready, and its
-//! agent is not down while another candidate's runs.
+//! The election is sticky: an active endpoint stays elected while it is a candidate and its node is ready, unless its
+//! agent is down and another candidate's agent is running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -170,37 +170,37 @@ fn elect(
     snapshot: &Snapshot<'_>,
 ) -> (Vec<Endpoint>, ConditionResult) {
     let r#type = layer.r#type;
-    let nobody = |reason, message| (Vec::new(), Err((reason, message)));
+    let no_election = |reason, message| (Vec::new(), Err((reason, message)));
     if !is_enabled(snapshot.raven_config, layer.enable_key) {
         let message = format!(
             "{} is not \"true\" in ConfigMap {SWITCHES_CONFIG_MAP}",
             layer.enable_key
         );
-        return nobody(DISABLED_REASON, message);
+        return no_election(DISABLED_REASON, message);
     }
     if replicas == 0 {
-        return nobody(DISABLED_REASON, format!("spec.{}.Replicas is 0", layer.config));
+        return no_election(DISABLED_REASON, format!("spec.{}.Replicas is 0", layer.config));
     }
-    let (mut eligible, mut obstacles, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut eligible, mut rejections, mut candidate_names) = (Vec::new(), Vec::new(), BTreeSet::new());
     for candidate in gateway
         .candidates(r#type)
-        .filter(|it| seen.insert(it.node_name.clone()))
+        .filter(|it| candidate_names.insert(it.node_name.clone()))
     {
         let name = &candidate.node_name;
         match snapshot.members.iter().find(|node| meta::name(node) == name) {
-            None => obstacles.push(format!(
+            None => rejections.push(format!(
                 "no Node {name:?} has the label {GATEWAY_LABEL}={}",
                 gateway.name()
             )),
-            Some(node) if node["ready"] != true => obstacles.push(format!("Node {name:?} is not ready")),
+            Some(node) if node["ready"] != true => rejections.push(format!("Node {name:?} is not ready")),
             Some(_) => eligible.push(candidate.clone()),
         }
     }
-    if seen.is_empty() {
-        obstacles.push(format!("spec.endpoints has no endpoint of type {type}"));
+    if candidate_names.is_empty() {
+        rejections.push(format!("spec.endpoints has no endpoint of type {type}"));
     }
     if eligible.is_empty() {
-        return nobody("NoCandidate", obstacles.join("; "));
+        return no_election("NoCandidate", rejections.join("; "));
     }
     let liveness = |endpoint: &Endpoint| snapshot.agents.liveness(&endpoint.node_name);
     eligible.sort_by_key(|candidate| {
@@ -223,7 +223,7 @@ fn elect(
     let message = format!("active on {}", Vec::from_iter(names).join(", "));
     if eligible.iter().all(|it| liveness(it) == Liveness::Down) {
         let message = format!(
-            "{message}, where the agent has stopped renewing its Lease; no other candidate's agent runs"
+            "{message}, where the agent has stopped renewing its Lease; no other candidate has a live agent"
         );
         return (eligible, Err((AGENT_DOWN_REASON, message)));
     }
@@ -299,14 +299,14 @@ fn node_infos(
                 stored.map(String::as_str).collect()
             }
         };
-        let own = if calico.is_empty() {
+        let cidrs = if calico.is_empty() {
             items(&node["podCIDRs"]).filter_map(Value::as_str).collect()
         } else {
             calico
         };
         let source = format!("the subnets of Node {name:?}");
-        let own = own.into_iter().filter(|cidr| !cidr.is_empty());
-        let mut subnets: Vec<String> = own.filter_map(|cidr| parse(cidr, &source)).collect();
+        let cidrs = cidrs.into_iter().filter(|cidr| !cidr.is_empty());
+        let mut subnets: Vec<String> = cidrs.filter_map(|cidr| parse(cidr, &source)).collect();
         if active
             .iter()
             .any(|it| it.r#type == TUNNEL && it.node_name == name)
@@ -328,14 +328,17 @@ fn valid_condition(
     snapshot: &Snapshot<'_>,
     mut problems: Problems,
 ) -> ConditionResult {
-    let all = nodes.iter().flat_map(|node| &node.subnets);
+    let cidrs = nodes.iter().flat_map(|node| &node.subnets);
     let own = Subnets {
         gateway: gateway.name().to_owned(),
-        networks: all.filter_map(|cidr| cidr.parse().ok()).collect(),
+        networks: cidrs.filter_map(|cidr| cidr.parse().ok()).collect(),
     };
     for other in snapshot.subnets {
-        if let Some((ours, theirs)) = own.overlap(other) {
-            let message = format!("{ours} overlaps {theirs} of Gateway {:?}", other.gateway);
+        if let Some((own_subnet, other_subnet)) = own.overlap(other) {
+            let message = format!(
+                "{own_subnet} overlaps {other_subnet} of Gateway {:?}",
+                other.gateway
+            );
             problems.push(("OverlappingSubnets", message));
         }
     }

@@ -27,9 +27,9 @@ pub struct Snapshot<'a> {
 /// A Node's InternalIP, or else its ExternalIP.
 pub fn address(node: &Value) -> Option<&str> {
     let external = || items(&node["status"]["addresses"]).find(|it| it["type"] == "ExternalIP");
-    let found = crate::node::internal_ip(node).or_else(|| external()?["address"].as_str());
+    let ip = crate::node::internal_ip(node).or_else(|| external()?["address"].as_str());
     // Accept only IPs, so that a node cannot inject hosts entries.
-    found.filter(|address| address.parse::<IpAddr>().is_ok())
+    ip.filter(|address| address.parse::<IpAddr>().is_ok())
 }
 
 /// Keeps the ConfigMap `edge-tunnel-nodes` current. It is not created in a cluster without `raven-cfg`.

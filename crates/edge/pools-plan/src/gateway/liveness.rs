@@ -14,7 +14,7 @@ pub const PERIOD: Duration = Duration::from_millis(500);
 /// The state of one node's agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Liveness {
-    /// The agent has no Lease, or one without a duration, as older agents write it.
+    /// The agent has no Lease, or its Lease has no duration, as with older agents.
     #[default]
     Unknown,
     /// The Lease is being renewed.
@@ -28,7 +28,7 @@ pub enum Liveness {
 #[derive(Debug)]
 struct TrackedLease {
     renew_time: Value,
-    seen: Duration,
+    changed_at: Duration,
     liveness: Liveness,
 }
 
@@ -52,16 +52,16 @@ impl Agents {
 
     /// Records all Leases, and returns the nodes whose agent's state has changed. `now` is monotonic.
     pub fn observe(&mut self, now: Duration, leases: &[Arc<Value>]) -> Vec<String> {
-        let (mut before, mut changed) = (std::mem::take(&mut self.0), Vec::new());
+        let (mut previous, mut changed) = (std::mem::take(&mut self.0), Vec::new());
         for lease in leases {
             let Some(duration) = lease["spec"]["leaseDurationSeconds"].as_u64() else {
                 continue;
             };
             let (node, renew_time) = (meta::name(lease), lease["spec"]["renewTime"].clone());
-            let old = before.remove(node);
+            let old = previous.remove(node);
             let unrenewed = old.as_ref().filter(|it| it.renew_time == renew_time);
-            let seen = unrenewed.map_or(now, |it| it.seen);
-            let liveness = match now.saturating_sub(seen).as_secs() {
+            let changed_at = unrenewed.map_or(now, |it| it.changed_at);
+            let liveness = match now.saturating_sub(changed_at).as_secs() {
                 age if age >= duration => Liveness::Down,
                 age if age > duration / 2 => Liveness::Late,
                 _ => Liveness::Alive,
@@ -71,12 +71,12 @@ impl Agents {
             }
             let tracked = TrackedLease {
                 renew_time,
-                seen,
+                changed_at,
                 liveness,
             };
             self.0.insert(node.to_owned(), tracked);
         }
-        changed.extend(before.into_keys());
+        changed.extend(previous.into_keys());
         changed
     }
 }

@@ -1,4 +1,4 @@
-//! The Services without a selector that lead to active endpoints, and their Endpoints: the [`internal`] one for callers
+//! The selectorless Services that route to active endpoints, and their Endpoints: the [`internal`] Service for callers
 //! of the layer 7 proxy, and the [`public`] load balancers for other regions.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +51,7 @@ struct DesiredService<'a> {
     addresses: BTreeMap<&'a str, &'a str>,
 }
 
-/// The Service in front of the proxy servers, while the proxy is on and a Gateway is exposed.
+/// Plans the Service in front of the proxy servers, which exists while the proxy is enabled and a Gateway is exposed.
 pub fn internal(gateways: &[Arc<Gateway>], raven_config: Option<&Value>, snapshot: &Snapshot<'_>) -> Plan {
     let exposed: Vec<&Gateway> = gateways
         .iter()
@@ -91,11 +91,12 @@ pub fn internal(gateways: &[Arc<Gateway>], raven_config: Option<&Value>, snapsho
     sync(vec![desired], snapshot)
 }
 
-/// Plans one load balancer per active endpoint of a Gateway that requests them, and none for a deleted Gateway. A
-/// Service outlives its endpoint and passes to the successor, so that its address stays.
+/// Plans one load balancer per active endpoint of a Gateway that requests them, and none for a deleted Gateway. After
+/// a failover the Service is reassigned to the new endpoint, so that its address does not change.
 pub fn public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
-    let wants_load_balancer = |it: &&Gateway| {
-        it.spec
+    let wants_load_balancer = |gateway: &&Gateway| {
+        gateway
+            .spec
             .as_ref()
             .is_some_and(|spec| spec.expose_type == EXPOSE_LOAD_BALANCER)
     };
@@ -148,8 +149,8 @@ pub(super) fn load_balancer_address(service: &Value) -> Option<String> {
     Some(address.trim().to_owned())
 }
 
-/// Returns the Services of a type by the node of their endpoint, and the spare ones. An endpoint keeps its Service, or
-/// else takes over a former endpoint's.
+/// Returns the Services of a type, keyed by their endpoint's node, and the unassigned Services. An endpoint keeps its
+/// Service, or else takes over a former endpoint's.
 pub(super) fn assign_services<'a>(
     services: &'a [Arc<Value>],
     r#type: &str,
@@ -177,7 +178,7 @@ fn public_name(gateway: &str, endpoint: &Endpoint, services: &[Arc<Value>]) -> S
     loop {
         let suffix = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
         let name = format!("{prefix:.54}-{suffix:08x}");
-        // The endpoint's earlier Service may have passed to another one.
+        // The endpoint's earlier Service may have been reassigned to another endpoint.
         if services.iter().all(|it| meta::name(it) != name) {
             return name;
         }
@@ -207,10 +208,10 @@ fn sync(desired: Vec<DesiredService<'_>>, snapshot: &Snapshot<'_>) -> Plan {
     for mut desired in desired {
         desired.service["metadata"]["namespace"] = json!(snapshot.namespace);
         let [service, endpoints] = [snapshot.services, snapshot.endpoints].map(|stored| {
-            let found = stored
+            let existing = stored
                 .iter()
                 .find(|it| meta::name(it) == meta::name(&desired.service));
-            found.map(|it| &**it)
+            existing.map(|it| &**it)
         });
         plan.actions.extend(sync_service(&desired, service));
         plan.actions.extend(sync_endpoints(&desired, endpoints));
@@ -245,9 +246,9 @@ fn sync_endpoints(desired: &DesiredService<'_>, stored: Option<&Value>) -> Optio
     let addresses: Vec<Value> = addresses
         .map(|(ip, node)| json!({"ip": ip, "nodeName": node}))
         .collect();
-    let port = |it: &Value| {
-        let mut port = json!({"protocol": it["protocol"], "port": it["targetPort"]});
-        merge_patch(&mut port, &json!({"name": it["name"]}));
+    let port = |service_port: &Value| {
+        let mut port = json!({"protocol": service_port["protocol"], "port": service_port["targetPort"]});
+        merge_patch(&mut port, &json!({"name": service_port["name"]}));
         port
     };
     let ports: Vec<Value> = desired.ports.iter().map(port).collect();

@@ -1,4 +1,4 @@
-//! Which subnets a node has, and whether those of two Gateways overlap.
+//! Finds a node's subnets, and detects overlaps between the subnets of two Gateways.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,9 +74,9 @@ impl Subnets {
             return None;
         }
         self.networks.iter().find_map(|own| {
-            let mut theirs = other.networks.iter();
-            let found = theirs.find(|it| own.contains(*it) || it.contains(own))?;
-            Some((*own, *found))
+            let mut other_networks = other.networks.iter();
+            let overlapping = other_networks.find(|it| own.contains(*it) || it.contains(own))?;
+            Some((*own, *overlapping))
         })
     }
 }

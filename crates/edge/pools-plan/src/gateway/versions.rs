@@ -46,11 +46,11 @@ fn downgrade(original: Value) -> Value {
         let all = endpoints.iter().filter(|it| it.r#type() == TUNNEL);
         all.map(|it| with_common_fields(json!({}), it.json())).collect()
     };
-    let taken = Gateway::view(&to_stash);
+    let removed = Gateway::view(&to_stash);
     if gateway["spec"].is_object() {
-        gateway["spec"]["endpoints"] = json!(tunnels(taken.spec().endpoints()));
+        gateway["spec"]["endpoints"] = json!(tunnels(removed.spec().endpoints()));
     }
-    if let Some(active) = tunnels(taken.status().active_endpoints()).into_iter().next() {
+    if let Some(active) = tunnels(removed.status().active_endpoints()).into_iter().next() {
         gateway["status"]["activeEndpoint"] = active;
     }
     if upgrade(gateway.clone()) != original {
@@ -87,17 +87,19 @@ fn upgrade(mut gateway: Value) -> Value {
     gateway
 }
 
-/// Whether a value fits the schema. Serde alone would also take a list for a struct.
+/// Whether a value fits the schema. Serde alone would also accept a JSON array in place of a struct.
 fn matches_schema(data: &Value) -> bool {
     fn has_shape(value: &Value, typed: &Value) -> bool {
         match typed {
             Value::Object(map) => {
                 value.is_object()
-                    && map
-                        .iter()
-                        .all(|(key, it)| value.get(key).is_none_or(|its| has_shape(its, it)))
+                    && map.iter().all(|(key, expected)| {
+                        value.get(key).is_none_or(|actual| has_shape(actual, expected))
+                    })
             }
-            Value::Array(list) => items(value).zip(list).all(|(its, it)| has_shape(its, it)),
+            Value::Array(list) => items(value)
+                .zip(list)
+                .all(|(actual, expected)| has_shape(actual, expected)),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => true,
         }
     }
@@ -110,28 +112,28 @@ fn merge(stashed: &Value, alpha_endpoints: &Value) -> Vec<Value> {
     let mut unused: Vec<&Value> = items(stashed).filter(|it| is_tunnel(it)).collect();
     let mut tunnels = items(alpha_endpoints).map(|endpoint| {
         let node = Endpoint::view(endpoint).node_name();
-        let known = unused
+        let position = unused
             .iter()
             .position(|it| Endpoint::view(it).node_name() == node);
-        let base = known.map_or_else(
+        let base = position.map_or_else(
             || json!({"type": TUNNEL, "port": TUNNEL_PORT}),
             |at| unused.remove(at).clone(),
         );
         with_common_fields(base, endpoint)
     });
-    let place = |it: &Value| {
-        if is_tunnel(it) {
+    let replace_tunnel = |endpoint: &Value| {
+        if is_tunnel(endpoint) {
             tunnels.next()
         } else {
-            Some(it.clone())
+            Some(endpoint.clone())
         }
     };
-    let mut merged: Vec<Value> = items(stashed).filter_map(place).collect();
+    let mut merged: Vec<Value> = items(stashed).filter_map(replace_tunnel).collect();
     merged.extend(tunnels);
     merged
 }
 
-/// Sets the [`COMMON_FIELDS`] fields of an endpoint to those of another.
+/// Copies the [`COMMON_FIELDS`] of `from` into `endpoint`.
 fn with_common_fields(mut endpoint: Value, from: &Value) -> Value {
     if let Some(map) = endpoint.as_object_mut() {
         for field in COMMON_FIELDS {

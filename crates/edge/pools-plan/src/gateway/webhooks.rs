@@ -122,9 +122,9 @@ fn validate_spec(spec: Field) {
         .iter()
         .filter(|it| Endpoint::view(it).r#type() == PROXY)
         .count();
-    let fits = spec.int_at("proxyConfig.Replicas") <= proxies.max(1) as i64;
+    let has_enough_proxies = spec.int_at("proxyConfig.Replicas") <= proxies.max(1) as i64;
     spec.at("proxyConfig.Replicas").not_negative().must(
-        fits,
+        has_enough_proxies,
         format!("must not exceed the number of proxy endpoints ({proxies})"),
     );
     for path in ["proxyConfig.proxyHTTPPort", "proxyConfig.proxyHTTPSPort"] {

@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 
 use crate::node;
 
-/// Keys that identify a node, decide its membership or record it: a pool cannot set them.
+/// Keys that a pool cannot set, because they identify a node, or determine or record its pool membership.
 pub(super) const RESERVED_KEYS: [&str; 6] = [
     "kubernetes.io/hostname",
     NODE_POOL_LABEL,
@@ -78,7 +78,7 @@ pub fn plan(node: &Value, pool: Option<&Value>) -> Plan {
     let is_unreadable = matches!(recorded, Some(Err(_)));
     if is_unreadable {
         let note = format!(
-            "annotation {PREVIOUS_ATTRIBUTES_ANNOTATION} is not JSON; attributes of an earlier pool stay"
+            "annotation {PREVIOUS_ATTRIBUTES_ANNOTATION} is not JSON; an earlier pool's attributes are not removed"
         );
         plan.push(Action::warning(node, "InvalidPreviousAttributes", note));
     }

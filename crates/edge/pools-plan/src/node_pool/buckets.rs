@@ -1,4 +1,4 @@
-//! The NodeBuckets of a pool: every node in exactly one, and as few writes as possible for a change.
+//! Plans a pool's NodeBuckets. Every node is in exactly one bucket, and a change causes as few writes as possible.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{hash, is_owned_by, owned_by};
 
-/// The pool of a bucket: its owner, or else the one on its label.
+/// The pool of a bucket: its owner, or else the pool named in its label.
 pub fn pool_of(bucket: &Value) -> Option<String> {
     let owner = meta::controller(bucket).filter(|owner| owner.kind == "NodePool");
     owner
@@ -32,16 +32,16 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], buckets: &[Arc<Value>], capacity
     let mut unplaced: BTreeSet<&str> = nodes.iter().map(|node| meta::name(node)).collect();
     let mut contents: Vec<(&Value, Vec<&str>)> = Vec::new();
     for bucket in buckets.iter().filter(|bucket| !meta::is_deleting(bucket)) {
-        let kept = names(bucket).filter(|name| unplaced.remove(name)).take(capacity);
-        contents.push((bucket, kept.collect()));
+        let bucket_nodes = names(bucket).filter(|name| unplaced.remove(name)).take(capacity);
+        contents.push((bucket, bucket_nodes.collect()));
     }
-    contents.sort_by_key(|(_, kept)| Reverse(kept.len()));
-    for (_, kept) in contents.iter_mut().skip(nodes.len().div_ceil(capacity) + 1) {
-        unplaced.extend(kept.drain(..));
+    contents.sort_by_key(|(_, bucket_nodes)| Reverse(bucket_nodes.len()));
+    for (_, bucket_nodes) in contents.iter_mut().skip(nodes.len().div_ceil(capacity) + 1) {
+        unplaced.extend(bucket_nodes.drain(..));
     }
     let mut unplaced = unplaced.into_iter();
-    for (_, kept) in &mut contents {
-        kept.extend(unplaced.by_ref().take(capacity - kept.len()));
+    for (_, bucket_nodes) in &mut contents {
+        bucket_nodes.extend(unplaced.by_ref().take(capacity - bucket_nodes.len()));
     }
 
     // Create buckets first and delete them last, so that a node which moves is always listed.

@@ -17,8 +17,8 @@ use super::hash;
 use crate::node;
 
 const CONDITION: &str = "LeaderReady";
-/// A leader is replaced once it has been not ready, and another node ready, for this long: the nodes of a pool that
-/// loses or regains its link change one after the other.
+/// How long a leader must be not ready, and another node ready, before the leader is replaced. The delay is needed
+/// because the nodes of a pool that loses or regains its link do not all change readiness at once.
 const STABILIZATION_WINDOW: SignedDuration = SignedDuration::from_secs(30);
 
 /// A node that may lead, ready or not.
@@ -81,8 +81,8 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], now: Timestamp) -> Plan {
 }
 
 fn to_candidate<'a>(spec: SpecView<'_>, node: &'a Value, now: Timestamp) -> Option<Candidate<'a>> {
-    let mut marks = spec.leader_node_label_selector().iter();
-    let is_marked = marks.all(|(key, value)| meta::label(node, key) == Some(value));
+    let mut required_labels = spec.leader_node_label_selector().iter();
+    let is_marked = required_labels.all(|(key, value)| meta::label(node, key) == Some(value));
     if meta::is_deleting(node) || (spec.leader_election_strategy() == Some("mark") && !is_marked) {
         return None;
     }
@@ -114,12 +114,12 @@ fn elect<'a>(
         .iter()
         .filter(|it| it.is_ready || (leader_index(it).is_some() && (!is_pool_up || it.stable_in.is_some())))
         .collect();
-    elected.sort_by_key(|it| {
+    elected.sort_by_key(|candidate| {
         (
-            leader_index(it).is_none(),
-            !it.is_ready,
-            leader_index(it),
-            it.stable_in.is_some(),
+            leader_index(candidate).is_none(),
+            !candidate.is_ready,
+            leader_index(candidate),
+            candidate.stable_in.is_some(),
         )
     });
     elected.truncate(leader_count);
@@ -144,7 +144,8 @@ fn condition(pool: &Value, elected: &[&Candidate], leader_count: usize, now: Tim
         (
             "False",
             "LeaderNotReady",
-            "the leaders are not ready; they are replaced once that has lasted, and another node has been ready, for 30 s".to_owned(),
+            "the leaders are not ready; they are replaced after 30 s if another node has been ready for 30 s"
+                .to_owned(),
         )
     } else {
         (

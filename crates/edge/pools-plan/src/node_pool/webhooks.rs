@@ -1,4 +1,4 @@
-//! The defaults and the validation of NodePools.
+//! Defaulting and validation of NodePools.
 
 use std::collections::BTreeSet;
 
@@ -104,7 +104,7 @@ fn validate_spec(spec: Field) {
             entry.forbidden("a pool cannot set this key on its nodes");
         }
     }
-    let (taints, mut seen) = (spec.at("taints"), BTreeSet::new());
+    let (taints, mut seen_taints) = (spec.at("taints"), BTreeSet::new());
     for taint in taints.items() {
         taint.at("key").or_empty().is(qualified_name);
         taint.at("value").is(label_value);
@@ -112,7 +112,7 @@ fn validate_spec(spec: Field) {
             .at("effect")
             .required()
             .one_of(&["NoSchedule", "PreferNoSchedule", "NoExecute"]);
-        if !seen.insert((taint.text_at("key"), taint.text_at("effect"))) {
+        if !seen_taints.insert((taint.text_at("key"), taint.text_at("effect"))) {
             taint.duplicate();
         }
     }

@@ -57,12 +57,12 @@ pub(crate) const VALIDATE: Webhook = Webhook {
 /// may have any of them.
 pub(super) fn unsupported_settings(spec: SpecView<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
-    for (field, given, known) in [
+    for (field, value, supported) in [
         ("spec.version", spec.version(), &VERSIONS[..]),
         ("spec.platform", spec.platform(), &[PLATFORM]),
     ] {
-        if given.is_some_and(|it| !it.is_empty() && !known.contains(&it)) {
-            causes.push(Cause::not_supported(field, &json!(given), known));
+        if value.is_some_and(|it| !it.is_empty() && !supported.contains(&it)) {
+            causes.push(Cause::not_supported(field, &json!(value), supported));
         }
     }
     if spec.security() == Some(true) {

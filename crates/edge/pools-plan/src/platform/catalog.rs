@@ -142,14 +142,14 @@ pub(super) const STANDARD: &[StandardComponent] = &[
 impl StandardComponent {
     /// Returns the component's entry in the framework. The image has no tag, so that it follows the version.
     pub(super) fn entry(&self) -> Value {
-        let own = [
+        let edgex_variables = [
             ("EDGEX_SECURITY_SECRET_STORE", "false"),
             ("SERVICE_HOST", self.name),
         ];
-        let own = own
+        let edgex_variables = edgex_variables
             .iter()
             .filter(|_| self.repository.starts_with("edgexfoundry/"));
-        let variables = own
+        let variables = edgex_variables
             .chain(self.variables)
             .map(|(name, value)| json!({"name": name, "value": value}));
         let mut container = json!({
@@ -193,7 +193,7 @@ impl StandardComponent {
     }
 }
 
-/// The dock's entry in the framework.
+/// Returns the framework entry of the dock (`tombolo iot`, which replaces YurtIoTDock).
 pub(super) fn dock() -> Value {
     let field =
         |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});

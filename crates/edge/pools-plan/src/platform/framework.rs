@@ -11,7 +11,7 @@ use super::catalog::{
     self, BOOTSTRAPPER, BOOTSTRAPPER_ARGS, DOCK, OWN_IMAGE, STANDARD, StandardComponent, VARIABLES,
 };
 
-/// The key of the ConfigMap.
+/// The ConfigMap data key that holds the framework.
 pub(super) const KEY: &str = "framework";
 
 pub(super) struct Framework(Value);
@@ -71,11 +71,12 @@ impl Framework {
     /// Returns the data of each ConfigMap, by name. Always includes [`catalog::VARIABLES`].
     pub(super) fn config_maps(&self) -> Vec<(&str, Value)> {
         let data = |it: &Value| Value::Object(it["data"].as_object().cloned().unwrap_or_default());
-        let mut all = Vec::from_iter(items(&self.0["configMaps"]).map(|it| (meta::name(it), data(it))));
-        if all.iter().all(|(name, _)| *name != VARIABLES) {
-            all.push((VARIABLES, json!({})));
+        let mut config_maps =
+            Vec::from_iter(items(&self.0["configMaps"]).map(|it| (meta::name(it), data(it))));
+        if config_maps.iter().all(|(name, _)| *name != VARIABLES) {
+            config_maps.push((VARIABLES, json!({})));
         }
-        all
+        config_maps
     }
 
     /// Returns a component with resolved images. A standard component need not be in the framework.

@@ -1,5 +1,5 @@
-//! PlatformAdmin: for each component of EdgeX and for the dock, a YurtAppSet over the listed pools and a Service that
-//! stays within each pool. The entry point is [`plan`].
+//! PlatformAdmin: for each EdgeX component and for the dock (`tombolo iot`, which replaces YurtIoTDock), a YurtAppSet
+//! over the listed pools and a Service that stays within each pool. The entry point is [`plan`].
 
 pub(crate) mod admission;
 mod catalog;
@@ -69,12 +69,12 @@ pub fn project(object: Value) -> Value {
     json!({"metadata": {"name": meta::name(&object), "namespace": meta::namespace(&object)}})
 }
 
-/// Projects a Deployment to its set and pool, and its revision if all of its pods run that and are ready.
+/// Projects a Deployment to its set and pool, plus its revision if all of its pods are updated and ready.
 pub fn project_deployment(deployment: Value) -> Value {
     let counts = Counts::from_status(&deployment["status"]).or_zero();
-    let wanted = desired_replicas(&deployment).unwrap_or(1);
+    let replicas = desired_replicas(&deployment).unwrap_or(1);
     let is_ready = counts.observed_generation >= meta::generation(&deployment)
-        && [counts.total, counts.updated, counts.ready] == [wanted; 3];
+        && [counts.total, counts.updated, counts.ready] == [replicas; 3];
     let label = |key| meta::label(&deployment, key);
     json!({
         "metadata": {"name": meta::name(&deployment), "namespace": meta::namespace(&deployment)},
@@ -82,7 +82,7 @@ pub fn project_deployment(deployment: Value) -> Value {
     })
 }
 
-/// The required components, the dock and those that the spec names, each once.
+/// Returns the required components, the dock and the components in the spec, without duplicates.
 fn component_names(admin: &Value) -> Vec<&str> {
     let mut names = Vec::from_iter(
         STANDARD
@@ -107,7 +107,7 @@ fn set_name(admin: &Value, component: &str) -> String {
 /// A reason and a message.
 type Problem = (&'static str, String);
 
-/// The writes for one PlatformAdmin. The status comes first, so that a write which fails does not hold it back.
+/// The writes for one PlatformAdmin. The status comes first, so that it is written even if another write fails.
 pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     let admin = snapshot.admin;
     let frameworks = snapshot.owned(CONFIG_MAPS, "Framework", snapshot.config_maps);
@@ -120,18 +120,18 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     if meta::is_deleting(admin) {
         return Plan::from_iter(Action::remove_finalizer(&PLATFORM_ADMINS, admin, ADMIN_FINALIZER));
     }
-    let stop = |condition, problem| {
+    let report_failure = |condition, problem| {
         Plan::from_iter(snapshot.plan_status_update(json!({"ready": false}), [(condition, Some(problem))]))
     };
     let unsupported = admission::unsupported_settings(PlatformAdmin::view(admin).spec());
     if !unsupported.is_empty() {
-        return stop(COMPONENTS_AVAILABLE, ("Unsupported", describe(&unsupported)));
+        return report_failure(COMPONENTS_AVAILABLE, ("Unsupported", describe(&unsupported)));
     }
     let framework = match stored.map_or_else(|| Ok(Framework::standard()), Framework::parse) {
         Ok(framework) => framework,
         Err(why) => {
             let message = format!("ConfigMap {FRAMEWORK_CONFIG_MAP}, key {}: {why}", framework::KEY);
-            return stop(CONFIG_MAPS_AVAILABLE, ("ConfigmapProvisioningFailed", message));
+            return report_failure(CONFIG_MAPS_AVAILABLE, ("ConfigmapProvisioningFailed", message));
         }
     };
     let fields = stored.map_or_else(
@@ -169,12 +169,12 @@ impl<'a> Snapshot<'a> {
     }
 
     fn config_maps(&self, framework: &Framework, writes: &mut Vec<Action>) -> Option<Problem> {
-        let (owned, wanted) = (
+        let (owned, desired) = (
             self.owned(CONFIG_MAPS, "Configmap", self.config_maps),
             framework.config_maps(),
         );
-        let (before, mut failures) = (writes.len(), Vec::new());
-        for (name, data) in &wanted {
+        let (writes_before, mut failures) = (writes.len(), Vec::new());
+        for (name, data) in &desired {
             match owned.ensure(name, json!({"data": data})) {
                 Ok(_)
                     if data
@@ -189,10 +189,10 @@ impl<'a> Snapshot<'a> {
                 Err(why) => failures.push(why),
             }
         }
-        let is_written = writes.len() == before;
-        writes.extend(owned.release(|name| wanted.iter().any(|(it, _)| *it == name)));
+        let is_up_to_date = writes.len() == writes_before;
+        writes.extend(owned.release(|name| desired.iter().any(|(it, _)| *it == name)));
         if failures.is_empty() {
-            (!is_written).then(|| ("ConfigmapProvisioning", String::new()))
+            (!is_up_to_date).then(|| ("ConfigmapProvisioning", String::new()))
         } else {
             Some(("ConfigmapProvisioningFailed", summarize(failures)))
         }

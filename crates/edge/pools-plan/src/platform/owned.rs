@@ -1,5 +1,5 @@
 //! Creates, updates and releases the objects of a PlatformAdmin. The PlatformAdmins of a namespace share them, and the
-//! garbage collector removes one with its last owner.
+//! garbage collector deletes an object once its last owner is gone.
 
 use std::sync::Arc;
 

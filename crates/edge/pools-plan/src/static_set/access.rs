@@ -22,11 +22,11 @@ pub(super) fn plan(set: &Value, live: &Access, nodes: &[&str]) -> Vec<Action> {
     let name = config_map_name(meta::name(set));
     let live = [ROLES, ROLE_BINDINGS].into_iter().zip(live);
     if nodes.is_empty() {
-        let own = live.filter_map(|(resource, live)| {
-            let own = live.as_ref().filter(|it| is_controlled_by(it, set))?;
-            Some(Action::delete(&resource, own))
+        let owned = live.filter_map(|(resource, live)| {
+            let owned = live.as_ref().filter(|it| is_controlled_by(it, set))?;
+            Some(Action::delete(&resource, owned))
         });
-        return own.collect();
+        return owned.collect();
     }
     let subject = |node| json!({"apiGroup": RBAC, "kind": "User", "name": format!("system:node:{node}")});
     let desired = [

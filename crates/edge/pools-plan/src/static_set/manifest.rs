@@ -39,8 +39,8 @@ fn with_pull_policies_of(saved: &Value, template: &Value) -> Value {
     template
 }
 
-/// The hash of a set's template, and the write that its ConfigMap needs. A ConfigMap that has the same pod keeps its
-/// hash, whoever computed it: taking over from Yurt-Manager upgrades no node.
+/// The hash of a set's template, and the write that its ConfigMap needs. A ConfigMap that already holds the same pod
+/// keeps its hash, even if Yurt-Manager computed it, so that a migration triggers no upgrade.
 pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<Action>) {
     let spec = YurtStaticSet::view(set).spec();
     let pod = spec.template();
@@ -101,7 +101,7 @@ pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<A
 /// fields.
 pub(super) fn is_current(mirror: &Value, set: &Value, hash: &str) -> bool {
     match meta::annotation(mirror, STATIC_POD_HASH_ANNOTATION) {
-        Some(saved_fields) => saved_fields == hash,
+        Some(pod_hash) => pod_hash == hash,
         None => is_subset(
             &comparable_fields(YurtStaticSet::view(set).spec().template()),
             &comparable_fields(&mirror["unhashed"]),

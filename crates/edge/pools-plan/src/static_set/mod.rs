@@ -1,4 +1,5 @@
-//! The YurtStaticSet controller: upgrades a static pod on the nodes that have it. It deploys none.
+//! The YurtStaticSet controller: upgrades a static pod on the nodes that have it. It never adds the pod to other
+//! nodes.
 
 mod access;
 pub(crate) mod admission;
@@ -247,8 +248,8 @@ fn reconcile_workers(by_node: &BTreeMap<&str, NodePods>, hash: &str, plan: &mut 
     failures
 }
 
-/// The nodes that get a worker now. A worker counts against the limit even on a node that is not ready, because it may
-/// be the cause.
+/// The nodes that get a worker now. A worker counts against the limit even on a node that is not ready, because the
+/// worker may have caused that.
 fn next_nodes<'a>(
     by_node: &BTreeMap<&'a str, NodePods>,
     limit: usize,

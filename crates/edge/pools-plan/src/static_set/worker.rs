@@ -1,8 +1,8 @@
 //! The pod that replaces a manifest on one node.
 //!
-//! Our worker waits until the controller, seeing the new static pod ready, confirms the upgrade in an annotation that the
-//! downward API turns into a file. Without that it restores the old manifest. So it needs no credential, and an upgrade that
-//! cuts the node off the cloud is undone.
+//! When the new static pod is ready, the controller confirms the upgrade in an annotation on the worker, which reads
+//! it through the downward API. If no confirmation arrives, the worker restores the old manifest. The worker therefore
+//! needs no credentials, and an upgrade that disconnects the node from the cloud is rolled back.
 
 use edge_api::keys::{STATIC_POD_HASH_ANNOTATION, UPGRADE_CONFIRMED_ANNOTATION};
 use edge_api::static_set::YurtStaticSet;

@@ -92,7 +92,7 @@ impl Cluster {
 
     /// Reconciles until nothing is written, and returns the steps other than relabelling.
     fn converge(&mut self) -> Vec<String> {
-        let mut done = Vec::new();
+        let mut steps = Vec::new();
         for _ in 0..6 {
             let (set, pools) = (self.set(), self.objects.list(&NODE_POOLS));
             let projected =
@@ -120,19 +120,19 @@ impl Cluster {
             });
             let mut plan = Plan::from_iter(decision.history.clone());
             for step in &decision.steps {
-                let live = match decision.held_revision().filter(|_| step.verb == Verb::Create) {
+                let live = match decision.fallback_revision().filter(|_| step.verb == Verb::Create) {
                     Some(name) => self.objects.get(&CONTROLLER_REVISIONS, "shop", name),
                     None => self.objects.get(&DEPLOYMENTS, "shop", &step.target.name),
                 };
                 let live = live.unwrap_or(&Value::Null);
                 plan.push(decision.action(step, live).unwrap());
-                done.extend((step.verb != Verb::Relabel).then(|| format!("{:?} {}", step.verb, step.pool)));
+                steps.extend((step.verb != Verb::Relabel).then(|| format!("{:?} {}", step.verb, step.pool)));
             }
             if decision.steps.is_empty() {
                 plan.actions.extend(decision.report(&[]).actions);
             }
             if !plan.has_writes() {
-                return done;
+                return steps;
             }
             self.objects.apply(plan);
             // Increment the generation, as the API server does on a spec change.
@@ -141,15 +141,15 @@ impl Cluster {
                 self.patch_workload(&step.pool, json!({"metadata": {"generation": generation}}));
             }
         }
-        panic!("planning after applying still asks for writes: {done:?}");
+        panic!("the reconcile does not converge: {steps:?}");
     }
 
     fn workloads(&self) -> BTreeMap<String, Value> {
         let all = self.objects.list(&DEPLOYMENTS).into_iter();
-        all.map(|it| {
+        all.map(|workload| {
             (
-                meta::label(&it, POOL_NAME_LABEL).unwrap().to_owned(),
-                (*it).clone(),
+                meta::label(&workload, POOL_NAME_LABEL).unwrap().to_owned(),
+                (*workload).clone(),
             )
         })
         .collect()
@@ -200,24 +200,24 @@ impl Cluster {
     /// Formats a condition as `STATUS REASON: MESSAGE`.
     fn condition(&self, kind: &str) -> String {
         let set = self.set();
-        let found = condition(&set, kind).unwrap();
-        let text = |field: &str| found[field].as_str().unwrap_or_default();
+        let entry = condition(&set, kind).unwrap();
+        let text = |field: &str| entry[field].as_str().unwrap_or_default();
         format!("{} {}: {}", text("status"), text("reason"), text("message"))
     }
 }
 
-const NOTHING: [&str; 0] = [];
+const NONE: [&str; 0] = [];
 
 #[test]
 fn tweaks_apply_only_to_their_pools_regardless_of_order() {
-    let inner = json!({"pools": ["a"], "tweaks": {"replicas": 2}});
-    let public = json!({"pools": ["b"], "tweaks": {"replicas": 3}});
-    let mut cluster = Cluster::new(with_tweaks(json!([inner, public])));
+    let tweak_a = json!({"pools": ["a"], "tweaks": {"replicas": 2}});
+    let tweak_b = json!({"pools": ["b"], "tweaks": {"replicas": 3}});
+    let mut cluster = Cluster::new(with_tweaks(json!([tweak_a, tweak_b])));
     assert_eq!(
         cluster.workload_values("/spec/replicas"),
         [json!(2), json!(3), Value::Null]
     );
-    assert_eq!(cluster.edit(with_tweaks(json!([public, inner]))), NOTHING);
+    assert_eq!(cluster.edit(with_tweaks(json!([tweak_b, tweak_a]))), NONE);
     let pods = cluster.workload_values("/spec/template");
 
     let images =
@@ -225,7 +225,7 @@ fn tweaks_apply_only_to_their_pools_regardless_of_order() {
     let by_label =
         json!({"nodepoolSelector": {"matchLabels": {"tier": "iron"}}, "tweaks": {"containerImages": images}});
     assert_eq!(
-        cluster.edit(with_tweaks(json!([public, inner, by_label]))),
+        cluster.edit(with_tweaks(json!([tweak_b, tweak_a, by_label]))),
         ["Update c"]
     );
     assert_eq!(
@@ -353,7 +353,7 @@ fn a_set_that_cannot_be_rendered_for_one_pool_changes_no_workload() {
     let mut spec = with_image("nginx:2");
     spec["pools"] = json!(["a", "b"]);
     spec["workload"]["workloadTweaks"] = json!([{"pools": ["b"], "tweaks": {"patches": [{"operation": "remove", "path": "/spec/nothing/here"}]}}]);
-    assert_eq!(cluster.edit(spec), NOTHING);
+    assert_eq!(cluster.edit(spec), NONE);
     assert_eq!(cluster.workloads(), before);
     let condition = cluster.condition("AppUpdated");
     assert!(
@@ -392,8 +392,11 @@ fn revisions_are_reused_and_pruned() {
 fn workloads_of_yurt_manager_are_taken_over_without_a_restart() {
     // Yurt-Manager names its revisions differently, and saves them with Go's empty fields.
     let mut saved = set(json!({}))["spec"]["workload"].clone();
-    let go = json!({"metadata": {"creationTimestamp": null}, "spec": {"strategy": {}, "template": {"metadata": {"creationTimestamp": null}}}});
-    merge_patch(&mut saved["workloadTemplate"]["deploymentTemplate"], &go);
+    let go_empty_fields = json!({"metadata": {"creationTimestamp": null}, "spec": {"strategy": {}, "template": {"metadata": {"creationTimestamp": null}}}});
+    merge_patch(
+        &mut saved["workloadTemplate"]["deploymentTemplate"],
+        &go_empty_fields,
+    );
     saved["$patch"] = json!("replace");
     for keeps_history in [true, false] {
         let mut cluster = Cluster::new(json!({}));
@@ -455,9 +458,9 @@ fn a_rollout_goes_pool_by_pool_in_order_and_can_be_paused() {
         cluster.condition("RolloutComplete"),
         r#"False InProgress: updating "c"; pools left: 2"#
     );
-    assert_eq!(cluster.roll_out_pod("c", 0), NOTHING);
+    assert_eq!(cluster.roll_out_pod("c", 0), NONE);
     cluster.edit(json!({"rollout": {"paused": true}}));
-    assert_eq!(cluster.roll_out_pod("c", 1), NOTHING);
+    assert_eq!(cluster.roll_out_pod("c", 1), NONE);
     assert_eq!(
         cluster.edit(json!({"rollout": {"paused": false, "maxConcurrentPools": 2}})),
         ["Update a", "Update b"]
@@ -475,14 +478,14 @@ fn a_rollout_stops_at_a_failure_and_a_rollback_repairs_that_pool_first() {
     // The update takes the pool's nodes down, which must not cause the rollout to skip the pool.
     cluster.set_pool("b", "gold", 0);
     cluster.now += 60;
-    assert_eq!(cluster.roll_out_pod("b", 0), NOTHING);
+    assert_eq!(cluster.roll_out_pod("b", 0), NONE);
     assert!(
         cluster
             .condition("RolloutComplete")
             .starts_with("False PoolFailed: ")
     );
     let unrelated = with_tweaks(json!([{"pools": ["c"], "tweaks": {"replicas": 1}}]));
-    assert_eq!(cluster.edit(unrelated), NOTHING);
+    assert_eq!(cluster.edit(unrelated), NONE);
     assert_eq!(cluster.workload_values(IMAGE), ["nginx:2", "nginx:2", "nginx:1"]);
     assert_eq!(cluster.edit(with_image("nginx:1")), ["Update b"]);
     assert_eq!(cluster.roll_out_pod("b", 1), ["Update a"]);
@@ -497,9 +500,9 @@ fn a_stopped_or_paused_rollout_creates_missing_workloads_from_the_stable_revisio
     cluster.now += 60;
     cluster.roll_out_pod("a", 0);
     let set = cluster.set();
-    let shown = items(&set["status"]["conditions"]).find(|it| it["status"] == "False");
+    let first_false = items(&set["status"]["conditions"]).find(|it| it["status"] == "False");
     assert_eq!(
-        shown.unwrap()["reason"],
+        first_false.unwrap()["reason"],
         "PoolFailed",
         "the condition shown in the MESSAGE column"
     );
@@ -646,13 +649,13 @@ fn fields_without_effect_are_admitted_with_a_warning() {
         (selecting("iron"), "no NodePool \"iron\""),
         (selecting("glod"), "no NodePool \"glod\""),
     ] {
-        let found = warnings(set(spec.clone()), Value::Null);
+        let actual = warnings(set(spec.clone()), Value::Null);
         assert!(
-            found.len() == usize::from(!expected.is_empty()) && found.concat().contains(expected),
-            "{spec}: {found:?}"
+            actual.len() == usize::from(!expected.is_empty()) && actual.concat().contains(expected),
+            "{spec}: {actual:?}"
         );
         let stored = admit(set(spec), Value::Null).unwrap();
-        assert_eq!(warnings(stored.clone(), stored), NOTHING);
+        assert_eq!(warnings(stored.clone(), stored), NONE);
     }
 }
 

@@ -58,7 +58,7 @@ fn pod_after_binding(node: &Value, pod: &Value) -> Value {
     apply_plan(&PODS, pod, plan_now(node, projected.as_ref()))
 }
 
-/// After how long Kubernetes evicts a Pod for each taint; `None` is never.
+/// Returns, for each taint, the seconds after which Kubernetes evicts the Pod; `None` means never.
 fn evicted_after(pod: &Value) -> [Option<i64>; 2] {
     TAINTS.map(|taint| {
         let matches = |it: &&Value| (it["key"] == taint || it["key"] == "") && it["effect"] != "NoSchedule";
@@ -144,8 +144,14 @@ fn binding_sets_tolerations_and_saves_the_originals() {
 
 #[test]
 fn a_pod_with_unlimited_tolerations_is_not_changed() {
-    let own = pod(&TAINTS.map(|key| toleration(key, None)));
-    assert!(!plan_now(&node_with_autonomy_duration("100s"), [&binding::project(own)]).has_writes());
+    let unlimited_pod = pod(&TAINTS.map(|key| toleration(key, None)));
+    assert!(
+        !plan_now(
+            &node_with_autonomy_duration("100s"),
+            [&binding::project(unlimited_pod)]
+        )
+        .has_writes()
+    );
 }
 
 #[test]
@@ -167,7 +173,7 @@ fn daemon_set_pods_and_static_pods_are_left_alone() {
 #[test]
 fn an_annotation_without_effect_is_reported_and_changes_no_pod() {
     let unlabelled = |node| merged(node, json!({"metadata": {"labels": null}}));
-    for (node, why) in [
+    for (node, expected) in [
         (unlabelled(node_with_autonomy_duration("48h")), EDGE_WORKER_LABEL),
         (
             unlabelled(edge_node(json!({AUTONOMY_ANNOTATION: "true"}))),
@@ -176,7 +182,7 @@ fn an_annotation_without_effect_is_reported_and_changes_no_pod() {
     ] {
         let plan = plan_now(&node, [&binding::project(default_pod())]);
         assert!(
-            matches!(&plan.actions[..], [Action::Event { note, .. }] if note.contains(why)),
+            matches!(&plan.actions[..], [Action::Event { note, .. }] if note.contains(expected)),
             "{plan:?}"
         );
     }
@@ -221,7 +227,7 @@ fn changing_toleration_seconds_during_an_outage_resets_the_eviction_timer() {
                 Plan::default()
             );
             let mut pod = before.clone();
-            for (second, limit, again) in [
+            for (second, limit, requeue_seconds) in [
                 (0, None, 30),
                 (29, None, 1),
                 (30, Some(seconds), 0),
@@ -229,10 +235,10 @@ fn changing_toleration_seconds_during_an_outage_resets_the_eviction_timer() {
             ] {
                 let now = Timestamp::from_second(second).unwrap();
                 let plan = binding::plan(&down(new), [&binding::project(pod.clone())], now);
-                let next = if again == 0 {
+                let next = if requeue_seconds == 0 {
                     Next::Done
                 } else {
-                    Next::RequeueAfter(Duration::from_secs(again))
+                    Next::RequeueAfter(Duration::from_secs(requeue_seconds))
                 };
                 assert_eq!(plan.next, next);
                 pod = apply_plan(&PODS, &pod, plan);
@@ -288,18 +294,18 @@ proptest! {
         tolerations in prop::collection::vec(any_toleration(), 0..4),
         durations in prop::collection::vec(0..3_i64, 1..4),
     ) {
-        let own = evicted_after(&pod(&tolerations));
+        let original = evicted_after(&pod(&tolerations));
         let mut pod = pod(&tolerations);
         for minutes in durations {
             let node = node_with_autonomy_duration(&format!("{minutes}m"));
             pod = pod_after_binding(&node, &pod);
-            let expected = own.map(|own| own.and((minutes > 0).then_some(minutes * 60)));
+            let expected = original.map(|seconds| seconds.and((minutes > 0).then_some(minutes * 60)));
             prop_assert_eq!(evicted_after(&pod), expected);
             prop_assert!(!plan_now(&node, [&binding::project(pod.clone())]).has_writes());
         }
         let plain = edge_node(json!({}));
         pod = pod_after_binding(&plain, &pod);
-        prop_assert_eq!(evicted_after(&pod), own);
+        prop_assert_eq!(evicted_after(&pod), original);
         prop_assert_eq!(SAVED.map(|key| meta::annotation(&pod, key)), [None; 2]);
         prop_assert!(!plan_now(&plain, [&binding::project(pod)]).has_writes());
     }
@@ -417,8 +423,8 @@ fn a_terminating_endpoint_stays_as_it_is() {
 /// Nodes, their heartbeats, and the lifecycle applied to them.
 struct Cluster {
     nodes: Vec<Value>,
-    silent: Vec<bool>,
-    beats: Vec<u32>,
+    is_unreachable: Vec<bool>,
+    heartbeats: Vec<u32>,
     monitor: Monitor,
     now: Duration,
 }
@@ -432,11 +438,11 @@ impl Cluster {
         }))
         });
         let nodes: Vec<Value> = nodes.collect();
-        let (silent, beats) = (vec![false; nodes.len()], vec![0; nodes.len()]);
+        let (is_unreachable, heartbeats) = (vec![false; nodes.len()], vec![0; nodes.len()]);
         let mut cluster = Self {
             nodes,
-            silent,
-            beats,
+            is_unreachable,
+            heartbeats,
             monitor: Monitor::default(),
             now: Duration::ZERO,
         };
@@ -447,14 +453,14 @@ impl Cluster {
     fn run(&mut self, seconds: u64) {
         for _ in 0..seconds / monitor::PERIOD.as_secs() {
             self.now += monitor::PERIOD;
-            for index in (0..self.nodes.len()).filter(|&index| !self.silent[index]) {
-                self.beats[index] += 1;
+            for index in (0..self.nodes.len()).filter(|&index| !self.is_unreachable[index]) {
+                self.heartbeats[index] += 1;
                 self.nodes[index]["status"] = json!({"conditions": [{"type": "Ready", "status": "True"}]});
             }
             let observed: Vec<_> = self
                 .nodes
                 .iter()
-                .zip(self.beats.iter().map(u32::to_string))
+                .zip(self.heartbeats.iter().map(u32::to_string))
                 .collect();
             self.monitor.observe(&Settings::default(), self.now, &observed);
             for node in &mut self.nodes {
@@ -488,7 +494,7 @@ impl Cluster {
 #[test]
 fn an_unreachable_node_is_tainted_after_the_grace_period_until_recovery() {
     let mut cluster = Cluster::of(&[("a", 3)]);
-    cluster.silent[0] = true;
+    cluster.is_unreachable[0] = true;
     cluster.run(40);
     assert_eq!(cluster.taints(0), ["own:NoExecute"]);
     cluster.run(10);
@@ -500,7 +506,7 @@ fn an_unreachable_node_is_tainted_after_the_grace_period_until_recovery() {
         cluster.nodes[0]["status"]["conditions"][0]["reason"],
         "NodeStatusUnknown"
     );
-    cluster.silent[0] = false;
+    cluster.is_unreachable[0] = false;
     cluster.run(5);
     assert_eq!(cluster.taints(0), ["own:NoExecute"]);
 }
@@ -509,7 +515,7 @@ fn an_unreachable_node_is_tainted_after_the_grace_period_until_recovery() {
 fn the_taint_rate_depends_on_zone_health() {
     for (size, down, tainted_in_a_minute) in [(20, 10, 6), (20, 11, 0), (60, 40, 1), (20, 20, 6), (3, 2, 2)] {
         let mut cluster = Cluster::of(&[("edge", size), ("cloud", 1)]);
-        cluster.silent[..down].fill(true);
+        cluster.is_unreachable[..down].fill(true);
         cluster.run(45 + 60);
         assert_eq!(
             cluster.eviction_taint_count(),
@@ -522,13 +528,13 @@ fn the_taint_rate_depends_on_zone_health() {
 #[test]
 fn no_node_is_tainted_for_eviction_while_all_are_down() {
     let mut cluster = Cluster::of(&[("a", 1), ("b", 1)]);
-    cluster.silent[0] = true;
+    cluster.is_unreachable[0] = true;
     cluster.run(60);
     assert_eq!(cluster.eviction_taint_count(), 1);
-    cluster.silent[1] = true;
+    cluster.is_unreachable[1] = true;
     cluster.run(120);
     assert_eq!(cluster.eviction_taint_count(), 0);
-    cluster.silent[1] = false;
+    cluster.is_unreachable[1] = false;
     cluster.run(40);
     assert_eq!(
         cluster.eviction_taint_count(),
@@ -542,7 +548,7 @@ fn no_node_is_tainted_for_eviction_while_all_are_down() {
 #[test]
 fn conditions_and_a_cordon_become_taints() {
     let mut cluster = Cluster::of(&[("a", 2)]);
-    cluster.silent[0] = true;
+    cluster.is_unreachable[0] = true;
     cluster.nodes[0]["spec"]["unschedulable"] = json!(true);
     cluster.nodes[0]["status"]["conditions"] =
         json!([{"type": "Ready", "status": "False"}, {"type": "DiskPressure", "status": "True"}]);

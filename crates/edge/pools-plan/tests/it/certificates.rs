@@ -1,4 +1,4 @@
-//! Which certificate requests are approved.
+//! Tests which certificate requests are approved.
 
 use std::sync::Arc;
 
@@ -30,10 +30,14 @@ fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     [&[tag][..], &length, &body].concat()
 }
 
-/// A request with any subject, which certificate libraries do not allow, and with no valid key or signature.
-fn pem(words: &str) -> String {
+/// Builds a CSR from space-separated `KEY=value` pairs. It is encoded by hand because certificate libraries reject
+/// some of the tested subjects. Its key and signature are not valid.
+fn pem(subject_and_names: &str) -> String {
     let (mut subject, mut names) = (Vec::new(), Vec::new());
-    for (kind, value) in words.split(' ').map(|word| word.split_once('=').unwrap()) {
+    for (kind, value) in subject_and_names
+        .split(' ')
+        .map(|word| word.split_once('=').unwrap())
+    {
         let attribute = |id| {
             der(
                 0x31,
@@ -77,7 +81,7 @@ fn pem(words: &str) -> String {
 }
 
 /// `requester` is a user name and then groups.
-fn request(signer: &str, requester: &str, words: &str) -> Value {
+fn request(signer: &str, requester: &str, subject_and_names: &str) -> Value {
     let usage = if signer == CLIENT_SIGNER {
         "client auth"
     } else {
@@ -85,7 +89,8 @@ fn request(signer: &str, requester: &str, words: &str) -> Value {
     };
     let requester: Vec<&str> = requester.split(' ').collect();
     json!({"metadata": {"name": "csr"}, "spec": {
-        "signerName": signer, "username": requester[0], "groups": requester[1..], "request": STANDARD.encode(pem(words)),
+        "signerName": signer, "username": requester[0], "groups": requester[1..],
+        "request": STANDARD.encode(pem(subject_and_names)),
         "usages": ["key encipherment", usage, "digital signature"],
     }})
 }
@@ -95,18 +100,18 @@ fn node(name: &str, is_edge: bool, addresses: &[&str]) -> Value {
     json!({"metadata": {"name": name, "labels": {EDGE_WORKER_LABEL: is_edge.to_string()}}, "status": {"addresses": addresses}})
 }
 
-fn plan(request: &Value, own: Option<&Value>) -> Plan {
+fn plan(request: &Value, requester_node: Option<&Value>) -> Plan {
     let snapshot = Snapshot {
-        node: own,
+        node: requester_node,
         nodes: &[
             node("master", false, &["10.0.0.2"]),
-            node("far", true, &["192.168.1.9"]),
+            node("edge", true, &["192.168.1.9"]),
         ]
         .map(Arc::new),
         api_service: Some(&json!({"spec": {"clusterIP": "10.96.0.1"}})),
         gateways: &[
             json!({"spec": {"exposeType": "PublicIP", "endpoints": [{"nodeName": "master", "type": "proxy"}, {"nodeName": "vpn", "type": "tunnel"}]}}),
-            json!({"spec": {"endpoints": [{"nodeName": "far", "type": "proxy"}]}}),
+            json!({"spec": {"endpoints": [{"nodeName": "edge", "type": "proxy"}]}}),
         ],
         working_namespace: "kube-system",
         now: Timestamp::UNIX_EPOCH,
@@ -116,15 +121,15 @@ fn plan(request: &Value, own: Option<&Value>) -> Plan {
 
 /// Asserts the outcome: `approved`, `ignored`, or a substring of the reason for not approving.
 #[track_caller]
-fn check(request: &Value, own: Option<&Value>, expected: &str) {
-    let planned = plan(request, own);
+fn check(request: &Value, requester_node: Option<&Value>, expected: &str) {
+    let planned = plan(request, requester_node);
     let outcome = match &planned.actions[..] {
         [] => "ignored".to_owned(),
         [Action::Event { note, .. }] => note.replace("approved", ""),
         _ => {
             let approved = apply_plan(&CSRS, request, planned);
             assert_eq!(approved["status"]["conditions"][0]["reason"], "AutoApproved");
-            assert_eq!(plan(&approved, own), Plan::default());
+            assert_eq!(plan(&approved, requester_node), Plan::default());
             "approved".to_owned()
         }
     };
@@ -134,7 +139,7 @@ fn check(request: &Value, own: Option<&Value>, expected: &str) {
 #[test]
 fn a_client_csr_is_approved_for_its_node_or_a_bootstrap_token() {
     let tenant = format!("{PROXY} O=openyurt:tenant:shop");
-    for (requester, words, expected) in [
+    for (requester, subject_and_names, expected) in [
         (NODE, PROXY, "approved"),
         (TOKEN, PROXY, "approved"),
         (TOKEN, &tenant, "approved"),
@@ -157,7 +162,11 @@ fn a_client_csr_is_approved_for_its_node_or_a_bootstrap_token() {
         (TOKEN, "O=openyurt:yurthub O=system:nodes CN=admin", "ignored"),
         (TOKEN, SERVER, "ignored"),
     ] {
-        check(&request(CLIENT_SIGNER, requester, words), None, expected);
+        check(
+            &request(CLIENT_SIGNER, requester, subject_and_names),
+            None,
+            expected,
+        );
     }
 }
 
@@ -165,7 +174,7 @@ fn a_client_csr_is_approved_for_its_node_or_a_bootstrap_token() {
 fn a_serving_certificate_has_only_the_names_of_its_node_and_of_the_proxy() {
     let registered = node("n1", true, &["192.168.1.5", "2001:db8::5", "n1.example.com"]);
     let proxy = "DNS=kubernetes DNS=kubernetes.default.svc.cluster.local IP=10.96.0.1 IP=169.254.2.1 IP=fd00::2:1 IP=127.0.0.1";
-    for (requester, own, names, expected) in [
+    for (requester, requester_node, names, expected) in [
         (NODE, Some(&registered), "DNS=n1", "approved"),
         (
             NODE,
@@ -204,7 +213,7 @@ fn a_serving_certificate_has_only_the_names_of_its_node_and_of_the_proxy() {
     ] {
         check(
             &request(SERVING_SIGNER, requester, &format!("{SERVER} {names}")),
-            own,
+            requester_node,
             expected,
         );
     }
@@ -214,7 +223,7 @@ fn a_serving_certificate_has_only_the_names_of_its_node_and_of_the_proxy() {
 #[test]
 fn raven_csrs_are_approved_for_the_raven_service_account() {
     let server = "O=system:nodes CN=system:node:tunnel-proxy-server IP=203.0.113.7";
-    for (signer, words) in [
+    for (signer, subject_and_names) in [
         (CLIENT_SIGNER, "O=openyurt:yurttunnel CN=tunnel-proxy-client"),
         (
             CLIENT_SIGNER,
@@ -222,8 +231,12 @@ fn raven_csrs_are_approved_for_the_raven_service_account() {
         ),
         (SERVING_SIGNER, server),
     ] {
-        check(&request(signer, RAVEN, words), None, "approved");
-        check(&request(signer, NODE, words), None, "raven-agent-account");
+        check(&request(signer, RAVEN, subject_and_names), None, "approved");
+        check(
+            &request(signer, NODE, subject_and_names),
+            None,
+            "raven-agent-account",
+        );
     }
     for name in ["DNS=kubernetes.default.svc", "DNS=*.default.svc", "IP=10.96.0.1"] {
         check(
@@ -236,19 +249,19 @@ fn raven_csrs_are_approved_for_the_raven_service_account() {
 
 #[test]
 fn a_raven_agent_gets_only_the_certificates_of_its_own_node() {
-    let agent = "O=openyurt:yurttunnel CN=tunnel-agent-client DNS=far";
+    let agent = "O=openyurt:yurttunnel CN=tunnel-agent-client DNS=edge";
     let user = "O=openyurt:yurttunnel CN=tunnel-proxy-client";
     let server = "O=system:nodes CN=system:node:tunnel-proxy-server IP=203.0.113.7";
-    for (node, signer, words, expected) in [
-        ("far", CLIENT_SIGNER, agent, "approved"),
-        ("master", CLIENT_SIGNER, agent, "asks for the name \"far\""),
+    for (node, signer, subject_and_names, expected) in [
+        ("edge", CLIENT_SIGNER, agent, "approved"),
+        ("master", CLIENT_SIGNER, agent, "requests the name \"edge\""),
         ("master", CLIENT_SIGNER, user, "approved"),
         ("master", SERVING_SIGNER, server, "approved"),
-        ("far", CLIENT_SIGNER, user, "not a proxy endpoint"),
+        ("edge", CLIENT_SIGNER, user, "not a proxy endpoint"),
         ("vpn", CLIENT_SIGNER, user, "not a proxy endpoint"),
-        ("far", SERVING_SIGNER, server, "not a proxy endpoint"),
+        ("edge", SERVING_SIGNER, server, "not a proxy endpoint"),
     ] {
-        let mut request = request(signer, RAVEN, words);
+        let mut request = request(signer, RAVEN, subject_and_names);
         request["spec"]["extra"] = json!({"authentication.kubernetes.io/node-name": [node]});
         check(&request, None, expected);
     }

@@ -62,7 +62,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Creates three nodes, of which those in `numbers` are ready.
+    /// Creates three nodes. Only the nodes listed in `numbers` are ready.
     fn ready(numbers: &[u8]) -> Self {
         Self {
             nodes: (1..=3).map(|it| node(it, numbers.contains(&it))).collect(),
@@ -109,22 +109,22 @@ impl Cluster {
 }
 
 fn active_endpoints(gateway: &Value) -> String {
-    let word = |it: &Value| {
+    let word = |endpoint: &Value| {
         format!(
             "{}{:.1}",
-            &it["nodeName"].as_str().unwrap()[5..],
-            it["type"].as_str().unwrap()
+            &endpoint["nodeName"].as_str().unwrap()[5..],
+            endpoint["type"].as_str().unwrap()
         )
     };
     Vec::from_iter(items(&gateway["status"]["activeEndpoints"]).map(word)).join(" ")
 }
 
 fn condition(gateway: &Value, name: &str) -> String {
-    let found = items(&gateway["status"]["conditions"])
+    let entry = items(&gateway["status"]["conditions"])
         .find(|it| it["type"] == name)
         .unwrap();
     ["status", "reason", "message"]
-        .map(|it| found[it].as_str().unwrap())
+        .map(|it| entry[it].as_str().unwrap())
         .join(" ")
 }
 
@@ -183,12 +183,12 @@ fn an_endpoint_stays_active_while_ready_and_a_candidate() {
         let mut gateway = gateway(candidates, before);
         gateway["spec"]["proxyConfig"]["Replicas"] = json!(proxies);
         let (gateway, reasons) = Cluster::ready(ready).reconcile(gateway);
-        let found = (
+        let actual = (
             active_endpoints(&gateway),
             reasons.join(" ").replace("ActiveEndpoint", ""),
         );
         assert_eq!(
-            found,
+            actual,
             (after.to_owned(), events.to_owned()),
             "{candidates} | {before}"
         );
@@ -200,17 +200,17 @@ fn a_condition_explains_why_no_endpoint_is_elected() {
     let mut cluster = Cluster::ready(&[2]);
     let mut empty = gateway("1t 7t", "");
     empty["status"]["activeEndpoints"] = Value::Null;
-    let (found, _) = cluster.reconcile(empty);
+    let (reconciled, _) = cluster.reconcile(empty);
     assert_eq!(
-        condition(&found, "TunnelElected"),
+        condition(&reconciled, "TunnelElected"),
         "False NoCandidate Node \"node-1\" is not ready; no Node \"node-7\" has the label raven.openyurt.io/gateway=gw"
     );
-    assert!(condition(&found, "ProxyElected").ends_with("no endpoint of type proxy"));
-    for off in [None, Some(raven_config("no"))] {
-        cluster.raven_config = off;
-        let (found, _) = cluster.reconcile(gateway("2t 2p", "2p 2t"));
-        assert_eq!(active_endpoints(&found), "");
-        assert!(condition(&found, "TunnelElected").starts_with("False Disabled enable-l3-tunnel"));
+    assert!(condition(&reconciled, "ProxyElected").ends_with("no endpoint of type proxy"));
+    for disabled_config in [None, Some(raven_config("no"))] {
+        cluster.raven_config = disabled_config;
+        let (reconciled, _) = cluster.reconcile(gateway("2t 2p", "2p 2t"));
+        assert_eq!(active_endpoints(&reconciled), "");
+        assert!(condition(&reconciled, "TunnelElected").starts_with("False Disabled enable-l3-tunnel"));
     }
 }
 
@@ -222,13 +222,13 @@ fn agent_reports_and_load_balancers_fill_in_empty_spec_fields() {
     let report =
         json!({"publicKey": KEY, "publicIP": "192.0.2.1", "publicPort": 9, "natType": "Full cone NAT"});
     gateway["status"]["agents"] = json!({"node-1": report, "node-2": report});
-    let (found, _) = cluster.reconcile(gateway.clone());
+    let (reconciled, _) = cluster.reconcile(gateway.clone());
     let expected = json!([{
         "nodeName": "node-1", "type": "tunnel", "publicIP": "192.0.2.1", "publicPort": 9, "natType": "Full cone NAT",
         "config": {"publicKey": KEY, "enable-l3-tunnel": "true"},
     }]);
-    assert_eq!(found["status"]["activeEndpoints"], expected);
-    assert_eq!(found["status"]["agents"], json!({"node-1": report}));
+    assert_eq!(reconciled["status"]["activeEndpoints"], expected);
+    assert_eq!(reconciled["status"]["agents"], json!({"node-1": report}));
 
     gateway["spec"]["exposeType"] = json!("LoadBalancer");
     cluster.services.push(Arc::new(json!({
@@ -258,9 +258,9 @@ fn malformed_fields_are_ignored_and_reported_in_a_condition() {
     assert!(condition(&cluster.reconcile(gateway.clone()).0, "Valid").starts_with("True"));
     meta::set_annotation(&mut gateway, EXTRA_CIDRS_ANNOTATION, " 172.16.0.9/16, nonsense,");
     gateway["status"]["agents"] = json!({"node-1": {"publicKey": "c2hvcnQ=", "publicIP": "abc"}});
-    let (found, _) = cluster.reconcile(gateway);
+    let (reconciled, _) = cluster.reconcile(gateway);
     assert_eq!(
-        subnets(&found),
+        subnets(&reconciled),
         json!([
             ["10.244.1.0/24", "172.16.0.0/16"],
             [],
@@ -268,8 +268,8 @@ fn malformed_fields_are_ignored_and_reported_in_a_condition() {
         ])
     );
     let endpoint = json!({"nodeName": "node-1", "type": "tunnel", "config": {"enable-l3-tunnel": "true"}});
-    assert_eq!(found["status"]["activeEndpoints"], json!([endpoint]));
-    let valid = condition(&found, "Valid");
+    assert_eq!(reconciled["status"]["activeEndpoints"], json!([endpoint]));
+    let valid = condition(&reconciled, "Valid");
     for part in [
         "False MalformedAddress",
         "\"abc\"",
@@ -312,13 +312,16 @@ fn calico_blocks_replace_the_pod_cidr_and_survive_a_restart() {
         block("10.9.0.0/26", "confirmed"),
         block("10.9.1.0/26", "pending"),
     ]);
-    let (found, _) = cluster.reconcile(gateway("1t", ""));
+    let (reconciled, _) = cluster.reconcile(gateway("1t", ""));
     assert_eq!(
-        subnets(&found),
+        subnets(&reconciled),
         json!([["10.244.1.0/24"], ["10.9.0.0/26"], ["10.244.3.0/24"]])
     );
     cluster.blocks = None;
-    assert_eq!(subnets(&cluster.reconcile(found.clone()).0), subnets(&found));
+    assert_eq!(
+        subnets(&cluster.reconcile(reconciled.clone()).0),
+        subnets(&reconciled)
+    );
 }
 
 fn exposed_gateway(expose_type: &str, candidates: &str) -> Value {
@@ -382,7 +385,7 @@ fn sync(
     config: &Value,
     plan: impl Fn(&services::Snapshot<'_>) -> machinery::reconcile::Plan,
 ) {
-    for is_settled in [false, true] {
+    for is_converged in [false, true] {
         let (services, endpoints) = (objects.list(&SERVICES), objects.list(&ENDPOINTS));
         let plan = plan(&services::Snapshot {
             agent_config: Some(config),
@@ -390,14 +393,14 @@ fn sync(
             endpoints: &endpoints,
             namespace: "ns",
         });
-        assert_eq!(plan.has_writes(), !is_settled, "{plan:?}");
+        assert_eq!(plan.has_writes(), !is_converged, "{plan:?}");
         objects.apply(plan);
     }
 }
 
 #[test]
 fn the_internal_service_has_each_port_once_and_only_active_endpoints() {
-    let (mut objects, on) = (Objects::default(), raven_config("true"));
+    let (mut objects, enabled_config) = (Objects::default(), raven_config("true"));
     let mut gateways = [
         exposed_gateway("PublicIP", "1p"),
         exposed_gateway("PublicIP", "2p 1t"),
@@ -412,8 +415,8 @@ fn the_internal_service_has_each_port_once_and_only_active_endpoints() {
             json!({"Replicas": 1, "proxyHTTPPort": http, "proxyHTTPSPort": https});
     }
     let typed = |all: &[Value]| Vec::from_iter(all.iter().map(|it| Arc::new(read(it).unwrap())));
-    sync(&mut objects, &Value::Null, |it| {
-        services::internal(&typed(&gateways), Some(&on), it)
+    sync(&mut objects, &Value::Null, |snapshot| {
+        services::internal(&typed(&gateways), Some(&enabled_config), snapshot)
     });
     let ports = items(&objects.get(&SERVICES, "ns", INTERNAL_SERVICE).unwrap()["spec"]["ports"]);
     let ports =
@@ -429,12 +432,16 @@ fn the_internal_service_has_each_port_once_and_only_active_endpoints() {
         json!([{"ip": "192.168.0.1", "nodeName": "node-1"}, {"ip": "192.168.0.2", "nodeName": "node-2"}]);
     assert_eq!(subsets(&objects)[0]["addresses"], addresses);
 
-    sync(&mut objects, &Value::Null, |it| {
-        services::internal(&typed(&[exposed_gateway("PublicIP", "3p")]), Some(&on), it)
+    sync(&mut objects, &Value::Null, |snapshot| {
+        services::internal(
+            &typed(&[exposed_gateway("PublicIP", "3p")]),
+            Some(&enabled_config),
+            snapshot,
+        )
     });
     assert_eq!(subsets(&objects), json!([]));
-    sync(&mut objects, &Value::Null, |it| {
-        services::internal(&typed(&gateways), None, it)
+    sync(&mut objects, &Value::Null, |snapshot| {
+        services::internal(&typed(&gateways), None, snapshot)
     });
     assert_eq!(objects, Objects::default());
 }
@@ -478,7 +485,7 @@ fn a_public_service_keeps_its_name_and_server_assigned_fields() {
 #[test]
 fn load_balancers_survive_failovers_until_scaled_down() {
     let (mut objects, mut names) = (Objects::default(), std::collections::BTreeSet::new());
-    for (active, replicas, reason, stored, ever) in [
+    for (active, replicas, reason, current_count, total_created) in [
         ("1p", 1, "Elected", 1, 1),
         ("2p", 1, "Elected", 1, 1),
         ("", 1, "NoCandidate", 1, 1),
@@ -495,12 +502,16 @@ fn load_balancers_survive_failovers_until_scaled_down() {
         gateway["status"]["conditions"] =
             json!([{"type": "ProxyElected", "status": "", "reason": reason, "message": ""}]);
         let gateway = read(&gateway).unwrap();
-        sync(&mut objects, &json!({}), |it| {
-            services::public(Some(&gateway), it)
+        sync(&mut objects, &json!({}), |snapshot| {
+            services::public(Some(&gateway), snapshot)
         });
         let (services, backends) = (objects.list(&SERVICES), objects.list(&ENDPOINTS));
         names.extend(services.iter().map(|it| meta::name(it).to_owned()));
-        assert_eq!((services.len(), names.len()), (stored, ever), "{active}");
+        assert_eq!(
+            (services.len(), names.len()),
+            (current_count, total_created),
+            "{active}"
+        );
         let mut nodes = Vec::from_iter(
             backends
                 .iter()
@@ -547,7 +558,7 @@ fn the_webhooks_default_ports_and_report_invalid_fields() {
         json!({"raven.openyurt.io/gateway": "gw"})
     );
     admit(Value::Null, Value::Null).unwrap();
-    let with = |field: &str, value: Value| {
+    let endpoints_with = |field: &str, value: Value| {
         let mut all = endpoints("1t 2t");
         all[0][field] = value;
         all
@@ -567,31 +578,31 @@ fn the_webhooks_default_ports_and_report_invalid_fields() {
             "spec.proxyConfig.proxyHTTPSPort",
         ),
         (
-            json!({"exposeType": "PublicIP", "endpoints": with("underNAT", json!(true))}),
+            json!({"exposeType": "PublicIP", "endpoints": endpoints_with("underNAT", json!(true))}),
             "spec.endpoints[0].underNAT",
         ),
         (
-            json!({"endpoints": with("underNAT", json!(true))}),
+            json!({"endpoints": endpoints_with("underNAT", json!(true))}),
             "spec.endpoints[1].underNAT",
         ),
         (
-            json!({"endpoints": with("publicIP", json!("abc"))}),
+            json!({"endpoints": endpoints_with("publicIP", json!("abc"))}),
             "spec.endpoints[0].publicIP",
         ),
         (
-            json!({"endpoints": with("type", json!("vpn"))}),
+            json!({"endpoints": endpoints_with("type", json!("vpn"))}),
             "spec.endpoints[0].type",
         ),
         (
-            json!({"endpoints": with("nodeName", json!(""))}),
+            json!({"endpoints": endpoints_with("nodeName", json!(""))}),
             "spec.endpoints[0].nodeName",
         ),
         (
-            json!({"endpoints": with("nodeName", json!("node-2"))}),
+            json!({"endpoints": endpoints_with("nodeName", json!("node-2"))}),
             "spec.endpoints[1].nodeName",
         ),
         (
-            json!({"endpoints": with("port", json!(70_000))}),
+            json!({"endpoints": endpoints_with("port", json!(70_000))}),
             "spec.endpoints[0].port",
         ),
     ] {
@@ -645,9 +656,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn a_gateway_round_trips_through_v1alpha1(candidates in "([1-3][tp] ){0,5}", lacks in "proxyConfig|endpoints|none") {
+    fn a_gateway_round_trips_through_v1alpha1(candidates in "([1-3][tp] ){0,5}", removed in "proxyConfig|endpoints|none") {
         let mut beta = exposed_gateway("PublicIP", &candidates);
-        beta["spec"].as_object_mut().unwrap().remove(&lacks);
+        beta["spec"].as_object_mut().unwrap().remove(&removed);
         prop_assert_eq!(convert(convert(beta.clone(), ALPHA).unwrap(), BETA).unwrap(), beta);
     }
 }

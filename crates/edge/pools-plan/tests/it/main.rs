@@ -1,6 +1,6 @@
 //! Table-driven and property tests of the plans and the webhooks.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod app_sets;
 mod autonomy;

@@ -31,19 +31,23 @@ fn node_webhooks_are_called_when_one_of_their_labels_changes() {
                 .evaluate(&variables, None, &mut Budget::default())
                 .unwrap()
         };
-        let read: &[&str] = if webhook.is_mutating() {
+        let watched_labels: &[&str] = if webhook.is_mutating() {
             &[NODE_POOL_LABEL, DESIRED_NODE_POOL_LABEL]
         } else {
             &[NODE_POOL_LABEL, HOST_NETWORK_LABEL, EDGE_WORKER_LABEL]
         };
         for (key, new) in keys.into_iter().flat_map(|key| values.map(|new| (key, new))) {
             let on_create = is_called(&Value::Null, &node(key, new));
-            assert_eq!(on_create, read.contains(&key) && new.is_some(), "{key}: {new:?}");
+            assert_eq!(
+                on_create,
+                watched_labels.contains(&key) && new.is_some(),
+                "{key}: {new:?}"
+            );
             for old in values {
                 let on_update = is_called(&node(key, old), &node(key, new));
                 assert_eq!(
                     on_update,
-                    read.contains(&key) && old != new,
+                    watched_labels.contains(&key) && old != new,
                     "{key}: {old:?} to {new:?}"
                 );
             }

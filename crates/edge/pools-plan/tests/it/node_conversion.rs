@@ -69,7 +69,7 @@ impl World {
         self.state()
     }
 
-    /// The condition, the labels, the cordon and the command of the Job.
+    /// Summarizes the node's condition, labels and cordon, and the Job's command, as one line.
     fn state(&self) -> String {
         let (node, job) = (self.node(), self.job().unwrap_or_default());
         let condition = &node["status"]["conditions"][0];
@@ -95,7 +95,7 @@ impl World {
         self.edit(&json!({"metadata": {"labels": {key: value}}}))
     }
 
-    fn end_job(&mut self, condition: &str) -> &mut Self {
+    fn finish_job(&mut self, condition: &str) -> &mut Self {
         if let Some(mut job) = self.job().filter(|job| job["status"].is_null()) {
             if condition == "Complete" {
                 self.has_proxy = job["spec"]["template"]["spec"]["containers"][0]["args"][0] == "join";
@@ -126,14 +126,14 @@ fn the_pool_label_converts_and_its_removal_reverts() {
     );
     assert_eq!(meta::name(&world.job().unwrap()), "node-servant-conversion-n");
     assert_eq!(
-        world.end_job("Complete").reconcile(),
+        world.finish_job("Complete").reconcile(),
         "False Converted edge site join"
     );
     assert_eq!(
         world.label(NODE_POOL_LABEL, None).reconcile(),
         "False Reverting edge site cordoned leave"
     );
-    assert_eq!(world.end_job("Complete").reconcile(), "False Reverted leave");
+    assert_eq!(world.finish_job("Complete").reconcile(), "False Reverted leave");
     assert_eq!(world.expire_job().reconcile(), "False Reverted");
 }
 
@@ -145,12 +145,12 @@ fn an_administrators_zone_and_cordon_stay() {
         .edit(&json!({"spec": {"unschedulable": true}}));
     world.label(NODE_POOL_LABEL, Some("site")).reconcile();
     assert_eq!(
-        world.end_job("Complete").reconcile(),
+        world.finish_job("Complete").reconcile(),
         "False Converted edge zone-a cordoned join"
     );
     world.label(NODE_POOL_LABEL, None).reconcile();
     assert_eq!(
-        world.end_job("Complete").reconcile(),
+        world.finish_job("Complete").reconcile(),
         "False Reverted zone-a cordoned leave"
     );
     assert_eq!(world.node()["metadata"]["annotations"], json!({}));
@@ -179,11 +179,11 @@ fn a_failure_keeps_the_node_cordoned_until_a_retry_or_a_label_change() {
     let mut world = World::new("n");
     world.label(NODE_POOL_LABEL, Some("site")).reconcile();
     assert_eq!(
-        world.end_job("Failed").reconcile(),
+        world.finish_job("Failed").reconcile(),
         "True ConvertFailed cordoned join"
     );
     assert_eq!(world.expire_job().reconcile(), "False Converting cordoned join");
-    world.end_job("Failed").reconcile();
+    world.finish_job("Failed").reconcile();
     assert_eq!(world.label(NODE_POOL_LABEL, None).reconcile(), "False Canceled");
 }
 
@@ -214,7 +214,7 @@ fn a_long_node_name_gives_a_valid_job() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, ..seeded() })]
 
-    /// Plans are cut short anywhere, as by a crash, while labels change and Jobs end.
+    /// Applies only a random prefix of each plan, to simulate crashes, while labels change and Jobs finish.
     #[test]
     fn the_machine_converges_to_the_pool_label(
         was_cordoned: bool,
@@ -226,8 +226,8 @@ proptest! {
             match event {
                 0 => world.label(NODE_POOL_LABEL, Some("site")),
                 1 => world.label(NODE_POOL_LABEL, None),
-                2 => world.end_job("Complete"),
-                3 => world.end_job("Failed"),
+                2 => world.finish_job("Complete"),
+                3 => world.finish_job("Failed"),
                 4 => world.expire_job(),
                 _ => &mut world,
             };
@@ -236,7 +236,7 @@ proptest! {
         }
         for _ in 0..3 {
             world.reconcile();
-            world.end_job("Complete").reconcile();
+            world.finish_job("Complete").reconcile();
             world.expire_job();
         }
         let is_in_pool = meta::label(world.node(), NODE_POOL_LABEL).is_some();

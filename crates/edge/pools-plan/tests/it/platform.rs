@@ -21,13 +21,13 @@ fn admit(old: Value, mut object: Value) -> Result<Value, ApiError> {
     for pool in ["free", "taken"] {
         lookups = lookups.with(&NODE_POOLS, json!({"metadata": {"name": pool}}));
     }
-    let all = Lookup {
+    let list_all = Lookup {
         resource: PLATFORM_ADMINS,
         namespace: String::new(),
         by: LookupBy::Labels(String::new()),
     };
-    let namesake = admin(&json!({"metadata": {"namespace": "b"}, "spec": {"nodepools": ["taken"]}}));
-    lookups.insert(all, vec![admin(&json!({})), namesake]);
+    let same_name_admin = admin(&json!({"metadata": {"namespace": "b"}, "spec": {"nodepools": ["taken"]}}));
+    lookups.insert(list_all, vec![admin(&json!({})), same_name_admin]);
     for webhook in WEBHOOKS.iter().filter(|it| it.resource == PLATFORM_ADMINS) {
         let request = Request {
             operation: if old.is_null() {
@@ -62,7 +62,7 @@ fn rejects_undeployable_specs() {
             .code,
         400
     );
-    let good = admin(&json!({}));
+    let valid = admin(&json!({}));
     for (patch, expected) in [
         (
             json!({"spec": {"platform": "x"}}),
@@ -101,14 +101,14 @@ fn rejects_undeployable_specs() {
             "at most 63 characters",
         ),
     ] {
-        for old in [Value::Null, good.clone()] {
+        for old in [Value::Null, valid.clone()] {
             let error = admit(old, admin(&patch)).unwrap_err();
             assert!(
                 error.code == 422 && error.to_string().contains(expected),
                 "{patch}: {error}"
             );
         }
-        admit(admin(&patch), good.clone()).unwrap();
+        admit(admin(&patch), valid.clone()).unwrap();
     }
     let deleted = admin(
         &json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"security": true}}),

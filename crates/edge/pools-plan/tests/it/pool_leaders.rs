@@ -18,8 +18,8 @@ use crate::objects::Objects;
 
 const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 
-/// A node for each word, with the address 10.0.0.N: a digit N, then `-` not ready, `+` changed 10 s ago, `x` without
-/// an address, `m` marked.
+/// Builds one node per word. A word is a digit N, for the address 10.0.0.N, followed by flags: `-` means not ready,
+/// `+` that readiness changed 10 s ago, `x` no InternalIP, and `m` that the node has the leader label.
 fn nodes(text: &str) -> Vec<Arc<Value>> {
     let node = |word: &str| {
         let since = NOW - SignedDuration::from_secs(if word.contains('+') { 10 } else { 600 });
@@ -261,11 +261,11 @@ proptest! {
             let words: Vec<String> = states.iter().enumerate().map(|(index, state)| format!("{index}{state}")).collect();
             let is_ready = |name: &&str| words.iter().any(|word| word.trim_end_matches('+') == *name);
             let next = run_election(&pool, &nodes(&words.join(" ")));
-            let (before, now) = (leader_names(&pool), leader_names(&next));
-            prop_assert!(before.iter().copied().filter(is_ready).all(|name| now.contains(&name)));
-            prop_assert!(now.iter().all(|name| is_ready(name) || before.contains(name)));
+            let (before, after) = (leader_names(&pool), leader_names(&next));
+            prop_assert!(before.iter().copied().filter(is_ready).all(|name| after.contains(&name)));
+            prop_assert!(after.iter().all(|name| is_ready(name) || before.contains(name)));
             let ready = states.iter().filter(|state| ["", "+"].contains(&state.as_str())).count();
-            prop_assert!((ready.min(replicas)..=replicas).contains(&now.len()));
+            prop_assert!((ready.min(replicas)..=replicas).contains(&after.len()));
             pool = next;
         }
     }

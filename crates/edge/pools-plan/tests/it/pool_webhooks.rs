@@ -44,7 +44,7 @@ fn admit(path: &str, old: &Value, new: &Value) -> Result<Value, ApiError> {
     admit_as("admin", path, old, new, &Lookups::default())
 }
 
-/// `ok`, or the code and the fields at fault.
+/// Returns `ok`, or the status code followed by the invalid fields.
 fn summarize_outcome(outcome: Result<Value, ApiError>) -> String {
     let fields = |error: ApiError| {
         error
@@ -212,7 +212,7 @@ fn the_pool_labels_of_a_node_change_only_as_allowed() {
     let in_pool = |name: &str| json!({NODE_POOL_LABEL: name});
     let host_network = json!({NODE_POOL_LABEL: "a", HOST_NETWORK_LABEL: "true"});
     let edge = json!({EDGE_WORKER_LABEL: "true"});
-    for (user, old, new, refused) in [
+    for (user, old, new, rejected_label) in [
         ("admin", in_pool("a"), in_pool("b"), Some(NODE_POOL_LABEL)),
         ("admin", json!({}), in_pool("a"), None),
         ("admin", in_pool("a"), json!({}), None),
@@ -234,7 +234,7 @@ fn the_pool_labels_of_a_node_change_only_as_allowed() {
         ("system:node:n1", json!({}), edge.clone(), None),
         (CONTROLLER, edge, json!({}), None),
     ] {
-        let expected = refused.map_or("ok".to_owned(), |key| format!("422 metadata.labels[{key}]"));
+        let expected = rejected_label.map_or("ok".to_owned(), |key| format!("422 metadata.labels[{key}]"));
         let outcome = admit_as(
             user,
             VALIDATE_NODE,
@@ -283,13 +283,22 @@ fn every_affinity_term_of_an_annotated_pod_excludes_host_network_pools() {
         })
     };
     let mutated = |pod: &Value| admit("/mutate-core-openyurt-io-v1-pod", &Value::Null, pod).unwrap();
-    let own = json!({"key": "a", "operator": "Exists"});
+    let existing = json!({"key": "a", "operator": "Exists"});
     let exclusion = json!({"key": HOST_NETWORK_LABEL, "operator": "NotIn", "values": ["true"]});
-    let only = json!({"matchExpressions": [exclusion]});
-    assert_eq!(mutated(&pod("true", Value::Null)), pod("true", json!([only])));
+    let exclusion_term = json!({"matchExpressions": [exclusion]});
     assert_eq!(
-        mutated(&pod("true", json!([{"matchExpressions": [own]}, only]))),
-        pod("true", json!([{"matchExpressions": [own, exclusion]}, only]))
+        mutated(&pod("true", Value::Null)),
+        pod("true", json!([exclusion_term]))
+    );
+    assert_eq!(
+        mutated(&pod(
+            "true",
+            json!([{"matchExpressions": [existing]}, exclusion_term])
+        )),
+        pod(
+            "true",
+            json!([{"matchExpressions": [existing, exclusion]}, exclusion_term])
+        )
     );
     assert_eq!(mutated(&pod("false", Value::Null)), pod("false", Value::Null));
 }
@@ -410,11 +419,11 @@ proptest! {
             json!({"metadata": {"annotations": {HOST_NETWORK_LABEL: "no"}}}),
             json!({"metadata": {"annotations": {HOST_NETWORK_LABEL: "true"}}}),
         ], 0..=10),
-        walk in prop::collection::vec(prop::sample::select(vec!["v1alpha1", "v1beta1", "v1beta2"]), 1..5),
+        versions in prop::collection::vec(prop::sample::select(vec!["v1alpha1", "v1beta1", "v1beta2"]), 1..5),
     ) {
         let mut hub = pool(json!({}));
         parts.iter().for_each(|part| merge_patch(&mut hub, part));
-        let last = walk.iter().fold(hub.clone(), |object, version| convert_to(version, &object));
+        let last = versions.iter().fold(hub.clone(), |object, version| convert_to(version, &object));
         prop_assert_eq!(convert_to("v1beta2", &last), hub);
     }
 }

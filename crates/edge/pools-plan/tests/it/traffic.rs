@@ -50,7 +50,7 @@ fn each_change_of_topology_writes_once_even_within_a_second() {
     );
 }
 
-/// The Service `web`, which selects the pools `a` and `b` of three.
+/// A cluster with the pools `a`, `b` and `c`, and a Service `web` that selects `a` and `b`.
 struct World(Objects);
 
 impl World {

@@ -25,7 +25,7 @@ use crate::node_pools::seeded;
 use crate::objects::{Objects, merged};
 
 const NAMESPACE: &str = "kube-system";
-const NOTHING: [&str; 0] = [];
+const NONE: [&str; 0] = [];
 
 fn now() -> Timestamp {
     "2027-01-01T00:00:00Z".parse().unwrap()
@@ -71,10 +71,10 @@ struct StaticSetFixture(Objects);
 
 impl StaticSetFixture {
     fn new(spec: Value) -> Self {
-        let mut statics = Self(Objects::default());
-        statics.0.insert(&YURT_STATIC_SETS, static_set(spec));
-        statics.converge();
-        statics
+        let mut fixture = Self(Objects::default());
+        fixture.0.insert(&YURT_STATIC_SETS, static_set(spec));
+        fixture.converge();
+        fixture
     }
 
     fn set(&self) -> &Value {
@@ -110,7 +110,7 @@ impl StaticSetFixture {
             .collect()
     }
 
-    fn end_worker(&mut self, status: Value) {
+    fn finish_worker(&mut self, status: Value) {
         self.0.insert(
             &PODS,
             merged((*self.workers()[0]).clone(), json!({"status": status})),
@@ -138,7 +138,7 @@ impl StaticSetFixture {
             }
             self.0.apply(plan);
         }
-        panic!("planning after applying still asks for writes");
+        panic!("the reconcile does not converge");
     }
 
     fn counts(&self) -> [u64; 3] {
@@ -149,15 +149,15 @@ impl StaticSetFixture {
 #[test]
 fn nodes_are_never_bound_to_an_unowned_role() {
     for resource in [ROLES, ROLE_BINDINGS] {
-        let mut statics = StaticSetFixture::new(json!({"upgradeStrategy": {"type": "OTA"}}));
+        let mut fixture = StaticSetFixture::new(json!({"upgradeStrategy": {"type": "OTA"}}));
         let foreign = json!({"metadata": {"name": "yurt-static-set-hub", "namespace": NAMESPACE}});
-        statics.0.insert(&resource, foreign);
-        let rbac = |statics: &StaticSetFixture| [ROLES, ROLE_BINDINGS].map(|it| statics.0.list(&it));
-        let before = rbac(&statics);
-        for hash in ["old".to_owned(), statics.hash()] {
-            statics.mirror("a", &hash, true);
-            statics.converge();
-            assert_eq!(rbac(&statics), before);
+        fixture.0.insert(&resource, foreign);
+        let rbac = |fixture: &StaticSetFixture| [ROLES, ROLE_BINDINGS].map(|it| fixture.0.list(&it));
+        let before = rbac(&fixture);
+        for hash in ["old".to_owned(), fixture.hash()] {
+            fixture.mirror("a", &hash, true);
+            fixture.converge();
+            assert_eq!(rbac(&fixture), before);
         }
     }
 }
@@ -213,7 +213,7 @@ fn static_sets_are_defaulted_and_validated() {
         defaulted(strategy(json!({"type": "ota"}))),
         json!({"type": "ota"})
     );
-    assert_eq!(warnings(static_set(json!({})), Value::Null), NOTHING);
+    assert_eq!(warnings(static_set(json!({})), Value::Null), NONE);
     assert_eq!(
         warnings(
             static_set(json!({"template": {"spec": {"hostNetwrk": true}}})),
@@ -225,71 +225,71 @@ fn static_sets_are_defaulted_and_validated() {
 
 #[test]
 fn static_pods_are_upgraded_on_ready_nodes_and_confirmed_when_ready() {
-    let mut statics = StaticSetFixture::new(json!({}));
-    let hash = statics.hash();
+    let mut fixture = StaticSetFixture::new(json!({}));
+    let hash = fixture.hash();
     for node in ["n1", "n2", "off"] {
-        statics.mirror(node, "old", true);
+        fixture.mirror(node, "old", true);
     }
     // The static pod of the set `hub-cloud`.
     let other = merged(
         pod("hub-cloud-n1", "n1", true),
         json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}),
     );
-    statics.0.insert(&PODS, other);
+    fixture.0.insert(&PODS, other);
     assert_eq!(
-        (statics.converge(), statics.counts()),
+        (fixture.converge(), fixture.counts()),
         (vec!["n1".to_owned()], [3, 3, 0])
     );
     for is_ready in [false, true] {
-        statics.mirror("n1", &hash, is_ready);
-        assert_eq!(statics.converge(), ["n1"]);
+        fixture.mirror("n1", &hash, is_ready);
+        assert_eq!(fixture.converge(), ["n1"]);
         assert_eq!(
-            meta::annotation(&statics.workers()[0], UPGRADE_CONFIRMED_ANNOTATION),
+            meta::annotation(&fixture.workers()[0], UPGRADE_CONFIRMED_ANNOTATION),
             is_ready.then_some(hash.as_str())
         );
     }
-    statics.end_worker(json!({"phase": "Succeeded"}));
-    assert_eq!(statics.converge(), ["n2"]);
-    statics.mirror("n2", &hash, true);
-    statics.end_worker(json!({"phase": "Succeeded"}));
-    assert_eq!((statics.converge(), statics.counts()), (vec![], [3, 3, 2]));
+    fixture.finish_worker(json!({"phase": "Succeeded"}));
+    assert_eq!(fixture.converge(), ["n2"]);
+    fixture.mirror("n2", &hash, true);
+    fixture.finish_worker(json!({"phase": "Succeeded"}));
+    assert_eq!((fixture.converge(), fixture.counts()), (vec![], [3, 3, 2]));
     assert_eq!(
-        condition(statics.set(), "Upgraded")["message"],
+        condition(fixture.set(), "Upgraded")["message"],
         r#"nodes left: "off""#
     );
 }
 
 #[test]
 fn workers_start_only_on_ready_nodes_and_are_deleted_only_when_finished() {
-    let mut statics = StaticSetFixture::new(json!({"upgradeStrategy": {"maxUnavailable": "100%"}}));
-    let hash = statics.hash();
+    let mut fixture = StaticSetFixture::new(json!({"upgradeStrategy": {"maxUnavailable": "100%"}}));
+    let hash = fixture.hash();
     for node in ["n1", "n2", "n3", "off"] {
-        statics.mirror(node, "old", false);
+        fixture.mirror(node, "old", false);
     }
-    assert_eq!(statics.converge(), ["n1", "n2", "n3"]);
-    statics.mirror("n1", &hash, true);
-    statics.mirror("n4", &hash, false);
-    statics.end_worker(json!({"phase": "Succeeded"}));
-    assert_eq!(statics.converge(), ["n2", "n3"]);
-    assert_eq!(statics.counts(), [5, 1, 2]);
+    assert_eq!(fixture.converge(), ["n1", "n2", "n3"]);
+    fixture.mirror("n1", &hash, true);
+    fixture.mirror("n4", &hash, false);
+    fixture.finish_worker(json!({"phase": "Succeeded"}));
+    assert_eq!(fixture.converge(), ["n2", "n3"]);
+    assert_eq!(fixture.counts(), [5, 1, 2]);
 }
 
 #[test]
 fn a_failed_worker_stops_the_upgrade_until_the_template_changes() {
-    let mut statics = StaticSetFixture::new(json!({"upgradeStrategy": {"maxUnavailable": 2}}));
-    statics.mirror("n1", "old", true);
-    statics.converge();
-    statics.end_worker(json!({"phase": "Failed", "reason": "DeadlineExceeded"}));
-    assert_eq!(statics.converge(), ["n1"]);
+    let mut fixture = StaticSetFixture::new(json!({"upgradeStrategy": {"maxUnavailable": 2}}));
+    fixture.mirror("n1", "old", true);
+    fixture.converge();
+    fixture.finish_worker(json!({"phase": "Failed", "reason": "DeadlineExceeded"}));
+    assert_eq!(fixture.converge(), ["n1"]);
     assert!(
-        statics.workers()[0]["status"].is_null(),
+        fixture.workers()[0]["status"].is_null(),
         "a worker that never ran is replaced"
     );
-    let ended = json!({"terminated": {"exitCode": 1, "message": "starting\nerror: restored\n"}});
-    statics.end_worker(json!({"phase": "Failed", "containerStatuses": [{"state": ended}]}));
-    statics.mirror("n2", "old", true);
-    assert_eq!(statics.converge(), ["n1"]);
-    let upgraded = condition(statics.set(), "Upgraded");
+    let terminated = json!({"terminated": {"exitCode": 1, "message": "starting\nerror: restored\n"}});
+    fixture.finish_worker(json!({"phase": "Failed", "containerStatuses": [{"state": terminated}]}));
+    fixture.mirror("n2", "old", true);
+    assert_eq!(fixture.converge(), ["n1"]);
+    let upgraded = condition(fixture.set(), "Upgraded");
     assert!(
         upgraded["message"]
             .as_str()
@@ -298,18 +298,18 @@ fn a_failed_worker_stops_the_upgrade_until_the_template_changes() {
         "{upgraded}"
     );
     let fixed = merged(
-        statics.set().clone(),
+        fixture.set().clone(),
         json!({"spec": {"template": {"spec": {"hostNetwork": true}}}}),
     );
-    statics.0.insert(&YURT_STATIC_SETS, fixed);
-    assert_eq!(statics.converge(), ["n1", "n2"]);
+    fixture.0.insert(&YURT_STATIC_SETS, fixed);
+    assert_eq!(fixture.converge(), ["n1", "n2"]);
 }
 
 #[test]
 fn ota_offers_the_upgrade_to_outdated_static_pods() {
-    let mut statics = StaticSetFixture::new(json!({"upgradeStrategy": {"type": "OTA"}}));
+    let mut fixture = StaticSetFixture::new(json!({"upgradeStrategy": {"type": "OTA"}}));
     let (hash, container) = (
-        statics.hash(),
+        fixture.hash(),
         |fields: Value| json!({"spec": {"containers": [merged(pod_template()["spec"]["containers"][0].clone(), fields)]}}),
     );
     let annotated = |hash: &str| json!({"metadata": {"annotations": {STATIC_POD_HASH_ANNOTATION: hash}}});
@@ -329,9 +329,9 @@ fn ota_offers_the_upgrade_to_outdated_static_pods() {
             merged(pod("hub-n1", "n1", true), pod_template()),
             json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}),
         );
-        statics.0.insert(&PODS, merged(mirror, difference.clone()));
-        assert_eq!(statics.converge(), NOTHING);
-        let mirror = statics.0.get(&PODS, NAMESPACE, "hub-n1").unwrap();
+        fixture.0.insert(&PODS, merged(mirror, difference.clone()));
+        assert_eq!(fixture.converge(), NONE);
+        let mirror = fixture.0.get(&PODS, NAMESPACE, "hub-n1").unwrap();
         assert_eq!(
             (
                 &condition(mirror, "PodNeedUpgrade")["status"],
@@ -345,19 +345,19 @@ fn ota_offers_the_upgrade_to_outdated_static_pods() {
 
 #[test]
 fn the_hash_of_yurt_manager_is_kept_while_the_template_is_the_same() {
-    let mut statics = StaticSetFixture::new(json!({}));
+    let mut fixture = StaticSetFixture::new(json!({}));
     let annotations = json!({STATIC_POD_HASH_ANNOTATION: "5d8f"});
-    let go = json!({"metadata": {"name": "hub", "annotations": annotations}, "spec": {"dnsPolicy": "ClusterFirst"}, "status": {}});
-    let mut manifest = merged(pod_template(), go);
+    let go_defaults = json!({"metadata": {"name": "hub", "annotations": annotations}, "spec": {"dnsPolicy": "ClusterFirst"}, "status": {}});
+    let mut manifest = merged(pod_template(), go_defaults);
     manifest["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
     let text = codec::yaml::to_string(&manifest);
     let yurt_manager_config_map = json!({"metadata": {"name": "yurt-static-set-hub", "namespace": NAMESPACE, "annotations": annotations}, "data": {"old-name": text}});
-    statics.0.insert(&CONFIG_MAPS, yurt_manager_config_map);
-    statics.mirror("n1", "5d8f", true);
-    assert_eq!((statics.converge(), statics.counts()), (vec![], [1, 1, 1]));
-    assert_eq!(statics.config_map().unwrap()["data"], json!({"yurthub": text}));
+    fixture.0.insert(&CONFIG_MAPS, yurt_manager_config_map);
+    fixture.mirror("n1", "5d8f", true);
+    assert_eq!((fixture.converge(), fixture.counts()), (vec![], [1, 1, 1]));
+    assert_eq!(fixture.config_map().unwrap()["data"], json!({"yurthub": text}));
     assert_eq!(
-        meta::controller(statics.config_map().unwrap()).unwrap().uid,
+        meta::controller(fixture.config_map().unwrap()).unwrap().uid,
         "set"
     );
 }
@@ -366,11 +366,11 @@ fn the_hash_of_yurt_manager_is_kept_while_the_template_is_the_same() {
 fn dropping_a_pull_policy_that_the_user_set_is_a_change() {
     let mut template = pod_template();
     template["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
-    let mut statics = StaticSetFixture::new(json!({"template": template}));
-    let before = statics.hash();
-    statics.0.insert(&YURT_STATIC_SETS, static_set(json!({})));
-    statics.converge();
-    assert_ne!(statics.hash(), before);
+    let mut fixture = StaticSetFixture::new(json!({"template": template}));
+    let before = fixture.hash();
+    fixture.0.insert(&YURT_STATIC_SETS, static_set(json!({})));
+    fixture.converge();
+    assert_ne!(fixture.hash(), before);
 }
 
 struct DaemonSetFixture {
@@ -493,20 +493,20 @@ fn a_rolling_update_skips_nodes_that_are_not_ready() {
 
 #[test]
 fn a_rolling_update_waits_for_its_deletions_and_for_min_ready_seconds() {
-    let mut daemons = DaemonSetFixture::new(
+    let mut fixture = DaemonSetFixture::new(
         ROLLING,
         "1",
         &[("a", "old", true), ("b", "old", true), ("c", "new", true)],
     );
-    daemons.deleted.insert("b".to_owned());
-    assert_eq!(daemons.deletions(), NOTHING);
-    daemons.deleted.clear();
-    daemons.set["spec"]["minReadySeconds"] = json!(25);
-    daemons.objects.insert(
+    fixture.deleted.insert("b".to_owned());
+    assert_eq!(fixture.deletions(), NONE);
+    fixture.deleted.clear();
+    fixture.set["spec"]["minReadySeconds"] = json!(25);
+    fixture.objects.insert(
         &PODS,
-        merged(pod("a", "off", true), owned_metadata(&daemons.set, "old")),
+        merged(pod("a", "off", true), owned_metadata(&fixture.set, "old")),
     );
-    assert_eq!(daemons.plan().next, Next::RequeueAfter(Duration::from_secs(15)));
+    assert_eq!(fixture.plan().next, Next::RequeueAfter(Duration::from_secs(15)));
 }
 
 #[test]
@@ -528,29 +528,29 @@ fn ota_marks_old_pods_and_preheat_reports_the_pull() {
         ("Failed", vec![], "PullImageFail"),
         ("Failed", vec![Arc::new(pulled)], "PullImageSuccess"),
     ] {
-        let mut daemons = DaemonSetFixture::new(
+        let mut fixture = DaemonSetFixture::new(
             "OTA",
             "1",
             &[("a", "old", true), ("off", "old", false), ("c", "new", true)],
         );
-        daemons.objects.apply(daemons.plan());
-        assert!(!daemons.plan().has_writes());
+        fixture.objects.apply(fixture.plan());
+        assert!(!fixture.plan().has_writes());
         assert_eq!(
-            ["a", "off", "c"].map(|pod| &daemons.condition(pod, "PodNeedUpgrade")["status"]),
+            ["a", "off", "c"].map(|pod| &fixture.condition(pod, "PodNeedUpgrade")["status"]),
             ["True", "True", "False"]
         );
-        let offer = daemons.condition("a", "PodNeedUpgrade").clone();
+        let offer = fixture.condition("a", "PodNeedUpgrade").clone();
         assert_eq!(offer["message"], "controllerrevision: new");
 
         let request = json!({"type": "PodImageReady", "status": "False", "message": offer["message"]});
         let requesting_pod = merged(
-            daemons.objects.get(&PODS, NAMESPACE, "a").unwrap().clone(),
+            fixture.objects.get(&PODS, NAMESPACE, "a").unwrap().clone(),
             json!({"status": {"conditions": [offer, request]}}),
         );
-        daemons.objects.insert(&PODS, requesting_pod);
-        daemons.preheat(&[]);
-        daemons.preheat(&[]);
-        let job = daemons
+        fixture.objects.insert(&PODS, requesting_pod);
+        fixture.preheat(&[]);
+        fixture.preheat(&[]);
+        let job = fixture
             .objects
             .get(&JOBS, NAMESPACE, "image-pre-pull-a-new")
             .unwrap()
@@ -561,20 +561,20 @@ fn ota_marks_old_pods_and_preheat_reports_the_pull() {
             (&json!("a"), &json!("hub:2"))
         );
         let ended = json!({"metadata": {"uid": "job"}, "status": {"conditions": [{"type": job_condition, "status": "True"}]}});
-        daemons.objects.insert(&JOBS, merged(job, ended));
-        daemons.preheat(&job_pods);
-        daemons.preheat(&[]);
+        fixture.objects.insert(&JOBS, merged(job, ended));
+        fixture.preheat(&job_pods);
+        fixture.preheat(&[]);
         assert_eq!(
             (
-                &daemons.condition("a", "PodImageReady")["reason"],
-                daemons.objects.list(&JOBS).len()
+                &fixture.condition("a", "PodImageReady")["reason"],
+                fixture.objects.list(&JOBS).len()
             ),
             (&json!(reason), 0)
         );
     }
 }
 
-/// For each node: its name, whether its pod is current, and whether that is ready.
+/// Generates nodes as `(name, pod is current, pod is ready)`.
 fn any_nodes() -> impl Strategy<Value = Vec<(String, bool, bool)>> {
     prop::collection::vec(any::<(bool, bool, bool)>(), 0..8).prop_map(|nodes| {
         let named = |(index, (is_on, is_current, is_ready))| {
@@ -594,23 +594,23 @@ proptest! {
     #[test]
     fn a_rolling_update_stays_within_its_limit_and_converges(nodes in any_nodes(), limit in 1..4_usize) {
         let pods: Vec<_> = nodes.iter().map(|(node, is_current, is_ready)| (node.as_str(), if *is_current { "new" } else { "old" }, *is_ready)).collect();
-        let mut daemons = DaemonSetFixture::new(ROLLING, &limit.to_string(), &pods);
-        let deleted = daemons.deletions();
+        let mut fixture = DaemonSetFixture::new(ROLLING, &limit.to_string(), &pods);
+        let deleted = fixture.deletions();
         let down = |deleted: &[String]| nodes.iter().filter(|(node, _, is_ready)| is_node_ready(node) && (!is_ready || deleted.contains(node))).count();
         prop_assert!(down(&deleted) <= limit.max(down(&[])));
         prop_assert!(deleted.iter().all(|node| is_node_ready(node)));
-        daemons.objects.apply(daemons.plan());
-        prop_assert!(!daemons.plan().has_writes());
+        fixture.objects.apply(fixture.plan());
+        prop_assert!(!fixture.plan().has_writes());
     }
 
     #[test]
     fn workers_stay_within_their_limit(nodes in any_nodes(), limit in 1..4_usize) {
-        let mut statics = StaticSetFixture::new(json!({"upgradeStrategy": {"maxUnavailable": limit}}));
-        let hash = statics.hash();
+        let mut fixture = StaticSetFixture::new(json!({"upgradeStrategy": {"maxUnavailable": limit}}));
+        let hash = fixture.hash();
         for (node, is_current, is_ready) in &nodes {
-            statics.mirror(node, if *is_current { &hash } else { "old" }, *is_ready);
+            fixture.mirror(node, if *is_current { &hash } else { "old" }, *is_ready);
         }
-        let workers = statics.converge();
+        let workers = fixture.converge();
         prop_assert!(workers.len() <= limit);
         prop_assert!(nodes.iter().all(|(node, is_current, _)| !workers.contains(node) || (is_node_ready(node) && !is_current)));
     }

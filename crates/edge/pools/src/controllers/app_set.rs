@@ -174,19 +174,19 @@ impl Reconciler {
         let (mut failures, mut last_error) = (Vec::new(), None);
         for (step, error) in self.write_all(set, resource, decision).await {
             if !is_stale(&error) || self.is_name_taken(set, resource, step, &error).await {
-                let mut why = error
+                let mut message = error
                     .api()
                     .map_or_else(|| Chain(&error).to_string(), |it| it.message.clone());
-                if why.contains("field is immutable") || why.contains("updates to statefulset spec") {
-                    why += "; undo the change, or delete the workload to have it created again";
+                if message.contains("field is immutable") || message.contains("updates to statefulset spec") {
+                    message += "; undo the change, or delete the workload to have it created again";
                 }
                 self.context.record(
                     set,
                     EventKind::Warning,
                     &format!("Failed {}", step.verb.as_str()),
-                    &why,
+                    &message,
                 );
-                failures.push((step.clone(), why));
+                failures.push((step.clone(), message));
             }
             last_error = Some(error);
         }
@@ -239,7 +239,7 @@ impl Reconciler {
     ) -> Result<(), Error> {
         let target = &step.target;
         let (client, namespace) = (self.context.client(), Some(target.namespace.as_str()));
-        let live = match (step.verb, decision.held_revision()) {
+        let live = match (step.verb, decision.fallback_revision()) {
             (Verb::Update | Verb::Relabel, _) => client.get(resource, namespace, &target.name).await?,
             (Verb::Create, Some(name)) => client.get(&CONTROLLER_REVISIONS, namespace, name).await?,
             (Verb::Create | Verb::Delete, _) => Value::Null,
@@ -260,7 +260,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Whether a create failed on an object that the informer will never show as this set's.
+    /// Returns whether a create failed because an object that does not belong to this set has the same name.
     async fn is_name_taken(&self, set: &Value, resource: &ApiResource, step: &Step, error: &Error) -> bool {
         if !error.is_already_exists() {
             return false;

@@ -119,7 +119,7 @@ struct Lifecycle {
     nodes: Cache,
     leases: Cache,
     monitor: Mutex<Monitor>,
-    /// By node, the outage for which its Pods have been marked.
+    /// For each node, the ID of the outage during which its Pods were marked not ready.
     marked: Mutex<BTreeMap<String, String>>,
 }
 
@@ -203,11 +203,11 @@ impl Lifecycle {
             return Ok(Plan::default());
         };
         let mut verdict = self.monitor.locked().verdict(name);
-        if verdict.silent_after.is_some() {
+        if verdict.expired_heartbeat.is_some() {
             // The verdict is a few seconds old, and the informer may lag.
             let lease = context.client().get_opt(&LEASES, Some(NODE_LEASES), name).await?;
             verdict
-                .silent_after
+                .expired_heartbeat
                 .take_if(|last| *last != monitor::heartbeat(&node, lease.as_ref()));
         }
         context

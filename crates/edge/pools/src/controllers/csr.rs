@@ -28,8 +28,8 @@ pub(super) const REGISTRATION: Registration = Registration {
 
 async fn run(host: ControllerHost) {
     let (requests, nodes) = (host.projected_informer(CSRS, csr::project), host.nodes());
-    let by_node = Index::new(&requests, |it| {
-        Vec::from_iter(csr::requesting_node(it).map(str::to_owned))
+    let by_node = Index::new(&requests, |request| {
+        Vec::from_iter(csr::requesting_node(request).map(str::to_owned))
     });
     let address_changes = |change: &Change| {
         let [old, new] =

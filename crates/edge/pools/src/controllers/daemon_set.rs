@@ -84,7 +84,7 @@ async fn run_updater(host: ControllerHost) {
     );
     let controller = host.controller().reconciles(&sets);
     let watches = Watches::new(&host.context, controller.handle());
-    // The uids of the pods that each DaemonSet's plans have deleted and its informer still has.
+    // For each DaemonSet, the UIDs of pods that were deleted but are still in the informer cache.
     let deleted: Mutex<BTreeMap<ObjectKey, BTreeSet<String>>> = Mutex::default();
     let deleted = || deleted.locked();
     let plan = |key: &ObjectKey| {

@@ -29,7 +29,7 @@ const WATCH_SERVICES: Rule = Rule::new("", &["services"], READ).in_working_names
 const WATCH_SETTINGS: Rule = Rule::new("", &["configmaps"], READ)
     .named(&[SWITCHES_CONFIG_MAP, AGENT_CONFIG_MAP])
     .in_working_namespace();
-const OWN_SERVICES: Rule = Rule::new(
+const MANAGE_SERVICES: Rule = Rule::new(
     "",
     &["services", "endpoints"],
     &["list", "watch", "create", "patch", "delete"],
@@ -70,14 +70,14 @@ pub(super) const DNS: Registration = Registration {
 pub(super) const INTERNAL: Registration = Registration {
     alias: "gatewayinternalservice",
     name: "gateway-internal-service-controller",
-    rules: &[WATCH_GATEWAYS, WATCH_SETTINGS, OWN_SERVICES],
+    rules: &[WATCH_GATEWAYS, WATCH_SETTINGS, MANAGE_SERVICES],
     run: |host| Box::pin(run_internal_service(host)),
 };
 
 pub(super) const PUBLIC: Registration = Registration {
     alias: "gatewaypublicservice",
     name: "gateway-public-service-controller",
-    rules: &[WATCH_GATEWAYS, WATCH_SETTINGS, OWN_SERVICES],
+    rules: &[WATCH_GATEWAYS, WATCH_SETTINGS, MANAGE_SERVICES],
     run: |host| Box::pin(run_public_services(host)),
 };
 
@@ -148,12 +148,12 @@ async fn run_election(host: ControllerHost) {
     );
     let subnets = Index::with_values(&gateways, |_| vec![()], |it| Arc::new(Subnets::of(it)));
     let overlapping = |change: &Change| {
-        let own: Vec<Subnets> = change.states().map(Subnets::of).collect();
-        if matches!(&own[..], [old, new] if old == new) {
+        let changed_subnets: Vec<Subnets> = change.states().map(Subnets::of).collect();
+        if matches!(&changed_subnets[..], [old, new] if old == new) {
             return Vec::new();
         }
         let mut others = subnets.find(&());
-        others.retain(|other| own.iter().any(|it| it.overlap(other).is_some()));
+        others.retain(|other| changed_subnets.iter().any(|it| it.overlap(other).is_some()));
         others.iter().map(|it| ObjectKey::new("", &it.gateway)).collect()
     };
     let controller = host
@@ -324,9 +324,9 @@ async fn run_public_services(host: ControllerHost) {
         .watches_changes(&config, |_| all_keys(&gateways))
         .run(|key| {
             let [services, endpoints] = by_gateway.each_ref().map(|index| {
-                let mut found = index.find(&key);
-                found.retain(|it| services::is_public(it));
-                found
+                let mut objects = index.find(&key);
+                objects.retain(|it| services::is_public(it));
+                objects
             });
             let config = single_object(&config);
             let snapshot = services::Snapshot {

@@ -67,17 +67,17 @@ pub struct Registration {
 
 /// Runs the enabled controllers until the context is stopped. A controller waits until its CRD is installed.
 pub fn run(config: Arc<Config>, context: Context) -> BoxFuture<'static, ()> {
-    let start = |it: &Registration| {
+    let start = |registration: &Registration| {
         let workers = config
             .workers
-            .get(it.alias)
+            .get(registration.alias)
             .copied()
             .unwrap_or(DEFAULT_WORKERS)
             .max(1);
-        (it.run)(ControllerHost {
+        (registration.run)(ControllerHost {
             context: context.clone(),
             config: config.clone(),
-            name: it.name,
+            name: registration.name,
             workers,
         })
     };

@@ -66,8 +66,10 @@ async fn run(host: ControllerHost) {
                 (YURT_APP_SETS, default_options(), any),
                 (SERVICE_ACCOUNTS, dock_options(), any),
                 (ROLE_BINDINGS, dock_options(), any),
-                (DEPLOYMENTS, app_set_options, |admin, it| {
-                    it["set"].as_str().is_some_and(|set| set.starts_with(&admin.name))
+                (DEPLOYMENTS, app_set_options, |admin, deployment| {
+                    deployment["set"]
+                        .as_str()
+                        .is_some_and(|set| set.starts_with(&admin.name))
                 }),
             ],
         )?;

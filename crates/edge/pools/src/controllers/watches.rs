@@ -9,7 +9,7 @@ use k8s_client::{Cache, CacheOptions, ObjectKey};
 use machinery::ApiResource;
 use serde_json::Value;
 
-/// Whether a change of a watched object matters to the owner of a key.
+/// Decides whether a change to a watched object requeues the owner with the given key.
 pub(super) type Filter = fn(&ObjectKey, &Value) -> bool;
 
 /// The watches of one controller, by the object that needs them. Equal informers are shared.
@@ -34,12 +34,12 @@ impl Watches {
     pub(super) fn get<const N: usize>(
         &self,
         owner: &Value,
-        wanted: [(ApiResource, CacheOptions, Filter); N],
+        specs: [(ApiResource, CacheOptions, Filter); N],
     ) -> Option<[Cache; N]> {
         let (key, uid) = (ObjectKey::from_object(owner), machinery::meta::uid(owner));
         let mut active = self.active.locked();
-        if active.get(&key).is_none_or(|(its, _)| its != uid) {
-            let watches = wanted.map(|(resource, options, filter)| {
+        if active.get(&key).is_none_or(|(watched_uid, _)| watched_uid != uid) {
+            let watches = specs.map(|(resource, options, filter)| {
                 let options = CacheOptions {
                     namespace: Some(key.namespace.clone()),
                     ..options

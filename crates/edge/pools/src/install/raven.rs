@@ -64,8 +64,8 @@ const SETTINGS: &[(&str, &str)] = &[
     ("server-cert-ips", "SERVER_CERT_IPS"),
 ];
 
-/// Returns the manifests, including the DaemonSet if `image` is set. Both layers are off until they are switched on in
-/// `raven-cfg`.
+/// Returns the manifests, including the DaemonSet if `image` is set. The layer 3 tunnel and the layer 7 proxy are off
+/// until they are enabled in `raven-cfg`.
 pub(super) fn manifests(image: Option<&str>) -> Vec<Value> {
     let core = |kind: &str, name: &str, namespace| json!({"apiVersion": "v1", "kind": kind, "metadata": metadata(name, namespace)});
     let mut objects = vec![
@@ -107,10 +107,10 @@ fn policy() -> [Value; 2] {
     let is_unchanged = |field: &str| {
         format!("object.?status.?{field}.orValue([]) == oldObject.?status.?{field}.orValue([])")
     };
-    let rest_stays = ["nodes", "activeEndpoints", "conditions"]
+    let other_fields_unchanged = ["nodes", "activeEndpoints", "conditions"]
         .map(is_unchanged)
         .join(" && ");
-    let (now, was) = (
+    let (new, old) = (
         "object.?status.?agents.orValue({})",
         "oldObject.?status.?agents.orValue({})",
     );
@@ -119,8 +119,8 @@ fn policy() -> [Value; 2] {
     let own_lease = format!(
         "variables.nodes.all(node, node == object.metadata.name || node + '{REPORT_SUFFIX}' == object.metadata.name)"
     );
-    let others_stay = format!(
-        "{now}.all(k, {is_own_node} || (k in {was} && {was}[k] == {now}[k])) && {was}.all(k, {is_own_node} || k in {now})"
+    let other_agents_unchanged = format!(
+        "{new}.all(k, {is_own_node} || (k in {old} && {old}[k] == {new}[k])) && {old}.all(k, {is_own_node} || k in {new})"
     );
     let spec = json!({
         "failurePolicy": "Fail",
@@ -133,7 +133,7 @@ fn policy() -> [Value; 2] {
         }],
         "variables": [{"name": "nodes", "expression": format!("request.userInfo.?extra[?'{NODE_NAME_EXTRA}'].orValue([])")}],
         "validations": [{
-            "expression": format!("request.resource.resource == 'leases' ? {own_lease} : ({rest_stays} && {others_stay})"),
+            "expression": format!("request.resource.resource == 'leases' ? {own_lease} : ({other_fields_unchanged} && {other_agents_unchanged})"),
             "message": "a Raven agent may write only the Lease and the entry in status.agents of its own node",
             "reason": "Forbidden",
         }],

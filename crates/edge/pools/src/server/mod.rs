@@ -54,7 +54,7 @@ pub struct Server {
     pub ca: ServingCa,
     /// The metrics that export the certificates' expiry.
     pub metrics: kube_http::metrics::Metrics,
-    /// Set after each attempt to register the webhooks: whether any has succeeded yet.
+    /// Whether the webhooks have been registered at least once. Updated after each attempt.
     pub registered: watch::Sender<bool>,
 }
 
@@ -69,10 +69,10 @@ impl Server {
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, Result<(), PkiError>> {
         Box::pin(async move {
-            for name in self.config.absent_controllers() {
+            for name in self.config.unimplemented_controllers() {
                 tracing::warn!(
                     controller = name,
-                    "this controller of Yurt-Manager does not exist in Tombolo"
+                    "Tombolo does not implement this Yurt-Manager controller"
                 );
             }
             let Some((ca_pem, identity)) = shutdown

@@ -96,7 +96,7 @@ pub(super) async fn register(
             "apiVersion": resource.api_version(), "kind": resource.kind, "metadata": {"name": name}, "webhooks": webhooks,
         });
         client.patch(&resource, None, name, None, patch, &object).await?;
-        tracing::info!(name, "the webhook configuration is updated");
+        tracing::info!(name, "updated the webhook configuration");
     }
     Ok(())
 }

@@ -69,7 +69,7 @@ impl Webhooks {
         if request.method() != Method::POST || (webhook.is_none() && path != edge_api::CONVERSION_PATH) {
             return Err(ApiError::new(
                 Reason::NotFound,
-                format!("no webhook answers {} {path:?}", request.method()),
+                format!("no webhook is registered for {} {path:?}", request.method()),
             ));
         }
         let body = request
@@ -115,7 +115,7 @@ impl Webhooks {
                 .try_collect::<Vec<_>>()
                 .await
             {
-                Ok(found) => found
+                Ok(results) => results
                     .into_iter()
                     .for_each(|(lookup, objects)| lookups.insert(lookup, objects)),
                 Err(error) => {

@@ -44,10 +44,10 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     world.assert_no_writes().await;
     let raven_config = json!({"metadata": {"name": "raven-cfg"}, "data": {"enable-l7-proxy": "true", "enable-l3-tunnel": "true"}});
     world.create(&CONFIG_MAPS, SYSTEM, &raven_config).await;
-    let leads_to =
+    let routes_to =
         |node: &'static str| move |it: &Value| it["subsets"][0]["addresses"][0]["nodeName"] == node;
     world
-        .await_object(&ENDPOINTS, SYSTEM, INTERNAL_SERVICE, leads_to("c1"))
+        .await_object(&ENDPOINTS, SYSTEM, INTERNAL_SERVICE, routes_to("c1"))
         .await;
     world.assert_no_writes().await;
     let address = world.get(&SERVICES, SYSTEM, INTERNAL_SERVICE).await["spec"]["clusterIP"].take();
@@ -61,7 +61,7 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     let ready = |status: &str| json!({"conditions": [{"type": "Ready", "status": status}]});
     world.patch_status(&NODES, None, "c1", &ready("Unknown")).await;
     world
-        .await_object(&ENDPOINTS, SYSTEM, INTERNAL_SERVICE, leads_to("c2"))
+        .await_object(&ENDPOINTS, SYSTEM, INTERNAL_SERVICE, routes_to("c2"))
         .await;
     world.patch_status(&NODES, None, "c1", &ready("True")).await;
     world.assert_no_writes().await;
@@ -69,7 +69,7 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     let [_, public] = &services[..] else {
         panic!("{services:?}")
     };
-    assert!(leads_to("c2")(
+    assert!(routes_to("c2")(
         &world.get(&ENDPOINTS, SYSTEM, meta::name(public)).await
     ));
     let ingress = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
@@ -77,8 +77,8 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
         .patch_status(&SERVICES, SYSTEM, meta::name(public), &ingress)
         .await;
     world
-        .await_object(&GATEWAYS, None, "cloud", |it| {
-            it["status"]["activeEndpoints"][0]["publicIP"] == "192.0.2.1"
+        .await_object(&GATEWAYS, None, "cloud", |gateway| {
+            gateway["status"]["activeEndpoints"][0]["publicIP"] == "192.0.2.1"
         })
         .await;
 
@@ -91,8 +91,8 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
         world.patch(&GATEWAYS, None, "edge", &annotated).await;
         for name in ["cloud", "edge"] {
             world
-                .await_object(&GATEWAYS, None, name, |it| {
-                    it["status"]["conditions"][2]["reason"] == reason
+                .await_object(&GATEWAYS, None, name, |gateway| {
+                    gateway["status"]["conditions"][2]["reason"] == reason
                 })
                 .await;
         }
@@ -121,7 +121,7 @@ async fn a_dead_agent_fails_over_within_30_seconds_except_for_older_releases() {
     let gateway = json!({"metadata": {"name": "site"}, "spec": {"tunnelConfig": {"Replicas": 1}, "endpoints": endpoints}});
     world.create(&GATEWAYS, None, &gateway).await;
     world.assert_no_writes().await;
-    // The agents that renew, and for how many periods of 8 s.
+    // Each step lists the agents that renew their Lease, and the number of 8 s periods that the step lasts.
     for (running, periods, elected, reason) in [
         (&["b"][..], 100, "a", "Elected"),
         (&["a", "b"], 10, "a", "Elected"),

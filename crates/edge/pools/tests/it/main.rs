@@ -1,6 +1,6 @@
 //! The controllers on an embedded control plane, with the RBAC rules that are shipped.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod gateways;
 mod node_pools;

@@ -10,8 +10,8 @@ use crate::world::World;
 
 async fn wait_for_members(world: &World, pool: &str, names: &[&str]) {
     world
-        .await_object(&NODE_POOLS, None, pool, |it| {
-            it["status"]["nodes"] == json!(names)
+        .await_object(&NODE_POOLS, None, pool, |node_pool| {
+            node_pool["status"]["nodes"] == json!(names)
         })
         .await;
 }
@@ -93,19 +93,19 @@ async fn the_leader_survives_a_pool_outage_but_is_replaced_when_failing_alone() 
             json!({"enableLeaderElection": true, "poolScopeMetadata": services}),
         )
         .await;
-    let config = async |key: &str, value: &str| {
+    let await_config = async |key: &str, value: &str| {
         world
-            .await_object(&CONFIG_MAPS, Some(NAMESPACE), "leader-hub-a", |it| {
-                it["data"][key] == value
+            .await_object(&CONFIG_MAPS, Some(NAMESPACE), "leader-hub-a", |config_map| {
+                config_map["data"][key] == value
             })
             .await
     };
     world.add_node("n1", "a", "10.0.0.1").await;
-    config("leaders", "n1/10.0.0.1").await;
+    await_config("leaders", "n1/10.0.0.1").await;
     world.add_node("n2", "a", "10.0.0.2").await;
     let role = world
-        .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |it| {
-            it["rules"][0].is_object()
+        .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |role| {
+            role["rules"][0].is_object()
         })
         .await;
     assert_eq!(
@@ -113,48 +113,48 @@ async fn the_leader_survives_a_pool_outage_but_is_replaced_when_failing_alone() 
         json!([{"apiGroups": [""], "resources": ["services"], "verbs": ["list", "watch"]}])
     );
 
-    let reason = async |reason: &str| {
+    let await_leader = async |reason: &str| {
         let pool = world
-            .await_object(&NODE_POOLS, None, "a", |it| {
-                it["status"]["conditions"][0]["reason"] == reason
+            .await_object(&NODE_POOLS, None, "a", |pool| {
+                pool["status"]["conditions"][0]["reason"] == reason
             })
             .await;
         pool["status"]["leaderEndpoints"][0]["nodeName"].clone()
     };
     set_ready(&world, "n2", "Unknown").await;
     set_ready(&world, "n1", "Unknown").await;
-    assert_eq!(reason("LeaderNotReady").await, "n1");
+    assert_eq!(await_leader("LeaderNotReady").await, "n1");
     set_ready(&world, "n2", "True").await;
     world
         .await_object(&NODE_POOLS, None, "a", |it| it["status"]["readyNodeNum"] == 1)
         .await;
     set_ready(&world, "n1", "True").await;
-    assert_eq!(reason("LeaderElected").await, "n1");
+    assert_eq!(await_leader("LeaderElected").await, "n1");
     // n2 has only just become ready, so only the requeue timer can elect it.
     set_ready(&world, "n1", "Unknown").await;
-    config("leaders", "n2/10.0.0.2").await;
+    await_config("leaders", "n2/10.0.0.2").await;
     world.assert_no_writes().await;
 
     world.delete(&CONFIG_MAPS, Some(NAMESPACE), "leader-hub-a").await;
     world.delete(&CLUSTER_ROLES, None, "yurt-hub-multiplexer").await;
-    config("leaders", "n2/10.0.0.2").await;
+    await_config("leaders", "n2/10.0.0.2").await;
     world
-        .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |it| {
-            it["rules"] == role["rules"]
+        .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |restored| {
+            restored["rules"] == role["rules"]
         })
         .await;
     world
         .patch_pool("a", &json!({"spec": {"enableLeaderElection": false}}))
         .await;
-    config("enable-leader-election", "false").await;
-    config("leaders", "").await;
+    await_config("enable-leader-election", "false").await;
+    await_config("leaders", "").await;
     world.delete(&NODE_POOLS, None, "a").await;
     world
         .await_deleted(&CONFIG_MAPS, Some(NAMESPACE), "leader-hub-a")
         .await;
     world
-        .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |it| {
-            it["rules"][0].is_null()
+        .await_object(&CLUSTER_ROLES, None, "yurt-hub-multiplexer", |role| {
+            role["rules"][0].is_null()
         })
         .await;
 }

@@ -122,7 +122,7 @@ async fn a_node_is_converted_and_reverted_and_keeps_its_other_conditions() {
         )
         .await;
     let name = "node-servant-conversion-n";
-    for (pool, command, done) in [(Some("site"), "join", "Converted"), (None, "leave", "Reverted")] {
+    for (pool, command, final_reason) in [(Some("site"), "join", "Converted"), (None, "leave", "Reverted")] {
         world
             .patch(
                 &NODES,
@@ -148,7 +148,7 @@ async fn a_node_is_converted_and_reverted_and_keeps_its_other_conditions() {
         world.patch_status(&JOBS, Some(NAMESPACE), name, &complete).await;
         let node = world
             .await_object(&NODES, None, "n", |node| {
-                reason(node, "YurtNodeConversionFailed") == Some(done)
+                reason(node, "YurtNodeConversionFailed") == Some(final_reason)
             })
             .await;
         assert_eq!(meta::label(&node, EDGE_WORKER_LABEL), pool.map(|_| "true"));

@@ -39,7 +39,7 @@ fn example() -> Value {
 }
 
 impl World {
-    /// The PlatformAdmin `edgex`, once the controllers have settled.
+    /// The PlatformAdmin `edgex`, after the controllers have reconciled it.
     async fn reconciled_admin(&self) -> Value {
         tokio::time::sleep(Duration::from_secs(5)).await;
         self.get(&PLATFORM_ADMINS, NS, "edgex").await
@@ -67,11 +67,12 @@ impl World {
 
     /// The first container of a component in a pool; null if it is not deployed.
     async fn container(&self, component: &str, pool: &str) -> Value {
-        let all = self.list(&DEPLOYMENTS, NS).await;
-        let found = all.iter().find(|it| {
-            meta::label(it, "app") == Some(component) && meta::label(it, POOL_NAME_LABEL) == Some(pool)
+        let deployments = self.list(&DEPLOYMENTS, NS).await;
+        let matching = deployments.iter().find(|deployment| {
+            meta::label(deployment, "app") == Some(component)
+                && meta::label(deployment, POOL_NAME_LABEL) == Some(pool)
         });
-        found
+        matching
             .map(|it| it["spec"]["template"]["spec"]["containers"][0].clone())
             .unwrap_or_default()
     }

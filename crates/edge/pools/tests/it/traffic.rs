@@ -66,8 +66,8 @@ async fn a_load_balancer_follows_the_pools_and_is_deleted_with_its_service() {
         .patch_pool("a", &json!({"metadata": {"labels": {"tier": "shop"}}}))
         .await;
     world
-        .await_object(&POOL_SERVICES, DEFAULT, "web-a", |it| {
-            it["spec"]["loadBalancerClass"] == "elb"
+        .await_object(&POOL_SERVICES, DEFAULT, "web-a", |pool_service| {
+            pool_service["spec"]["loadBalancerClass"] == "elb"
         })
         .await;
     let status =

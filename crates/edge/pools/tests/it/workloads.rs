@@ -50,10 +50,10 @@ impl World {
         &self,
         resource: &ApiResource,
         pool: &str,
-        holds: impl Fn(&Value) -> bool,
+        predicate: impl Fn(&Value) -> bool,
     ) -> Value {
-        self.await_any(resource, NS, |it| {
-            meta::label(it, POOL_NAME_LABEL) == Some(pool) && holds(it)
+        self.await_any(resource, NS, |workload| {
+            meta::label(workload, POOL_NAME_LABEL) == Some(pool) && predicate(workload)
         })
         .await
     }
@@ -117,8 +117,8 @@ async fn the_example_gives_each_pool_its_deployment() {
     world.await_deleted(&YURT_APP_SETS, NS, "web").await;
     let set = world.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
     let adopted = world
-        .wait_for_workload(&DEPLOYMENTS, "harbor", |it| {
-            meta::controller(it).is_some_and(|owner| owner.uid == meta::uid(&set))
+        .wait_for_workload(&DEPLOYMENTS, "harbor", |workload| {
+            meta::controller(workload).is_some_and(|owner| owner.uid == meta::uid(&set))
         })
         .await;
     assert_eq!(
@@ -164,10 +164,13 @@ async fn a_rejected_write_is_reported_in_a_condition_until_reverted() {
             &json!({"metadata": {"labels": null, "ownerReferences": null}}),
         )
         .await;
-    let taken = world.await_reason("AppDispatched", "CreateWorkloadError").await;
+    let name_conflict = world.await_reason("AppDispatched", "CreateWorkloadError").await;
     assert!(
-        taken["message"].as_str().unwrap().contains("already exists"),
-        "{taken}"
+        name_conflict["message"]
+            .as_str()
+            .unwrap()
+            .contains("already exists"),
+        "{name_conflict}"
     );
 }
 
@@ -274,8 +277,8 @@ async fn a_static_pod_is_upgraded_when_its_node_returns() {
         )
         .await;
     world
-        .await_object(&PODS, NS, meta::name(&worker), |it| {
-            meta::annotation(it, UPGRADE_CONFIRMED_ANNOTATION) == hash
+        .await_object(&PODS, NS, meta::name(&worker), |pod| {
+            meta::annotation(pod, UPGRADE_CONFIRMED_ANNOTATION) == hash
         })
         .await;
     world
@@ -416,7 +419,7 @@ async fn a_manifest_is_restored_unless_its_upgrade_is_confirmed() {
         )
     };
     let write = |path: &Path, text: &str| std::fs::write(path, text).unwrap();
-    let on_node = || std::fs::read_to_string(&upgrade.target).unwrap();
+    let read_target = || std::fs::read_to_string(&upgrade.target).unwrap();
     std::fs::create_dir(folder.path().join("manifests")).unwrap();
 
     write(&upgrade.source, &manifest("web", "h1"));
@@ -442,16 +445,16 @@ async fn a_manifest_is_restored_unless_its_upgrade_is_confirmed() {
             .await
             .is_err()
     );
-    assert_eq!(on_node(), manifest("web", "h2"));
+    assert_eq!(read_target(), manifest("web", "h2"));
     assert!(matches!(
         upgrade.run(&stop).await,
         Err(UpgradeError::RolledBack(_))
     ));
-    assert_eq!(on_node(), old);
+    assert_eq!(read_target(), old);
 
     write(&upgrade.confirmation, "h2");
     upgrade.run(&stop).await.unwrap();
-    assert_eq!(on_node(), manifest("web", "h2"));
+    assert_eq!(read_target(), manifest("web", "h2"));
     assert_eq!(
         std::fs::read_dir(folder.path().join("manifests"))
             .unwrap()

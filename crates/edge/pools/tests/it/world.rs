@@ -41,7 +41,7 @@ impl Deref for World {
 }
 
 impl World {
-    /// Runs the controllers of these aliases, without webhooks. For a runtime with paused time.
+    /// Runs the controllers of these aliases, without webhooks. Requires a runtime with paused time.
     pub(crate) async fn start(controllers: &[&str]) -> Self {
         let controllers = controllers.iter().map(|alias| (*alias).to_owned()).collect();
         Self::start_with(Config {
@@ -127,7 +127,7 @@ impl World {
         self.patch(&NODE_POOLS, None, name, patch).await;
     }
 
-    /// Lets the controllers settle, and then asserts that nothing is written for five minutes.
+    /// Waits for the controllers to converge, and then asserts that nothing is written for five minutes.
     pub(crate) async fn assert_no_writes(&self) {
         let revision = async || {
             self.client
