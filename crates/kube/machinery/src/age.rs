@@ -16,7 +16,7 @@ pub fn human_duration(duration: SignedDuration) -> String {
     const HOUR: i64 = 3_600;
     const DAY: i64 = 24 * HOUR;
     const YEAR: i64 = 365 * DAY;
-    let two = |large: i64, unit: char, small: i64, small_unit: char| {
+    let two_units = |large: i64, unit: char, small: i64, small_unit: char| {
         if small == 0 {
             format!("{large}{unit}")
         } else {
@@ -27,13 +27,13 @@ pub fn human_duration(duration: SignedDuration) -> String {
         ..-1 => "<invalid>".to_owned(),
         -1 => "0s".to_owned(),
         0..120 => format!("{seconds}s"),
-        120..600 => two(seconds / 60, 'm', seconds % 60, 's'),
+        120..600 => two_units(seconds / 60, 'm', seconds % 60, 's'),
         600..10_800 => format!("{}m", seconds / 60),
-        10_800..28_800 => two(seconds / HOUR, 'h', seconds / 60 % 60, 'm'),
+        10_800..28_800 => two_units(seconds / HOUR, 'h', seconds / 60 % 60, 'm'),
         28_800..172_800 => format!("{}h", seconds / HOUR),
-        172_800..691_200 => two(seconds / DAY, 'd', seconds / HOUR % 24, 'h'),
+        172_800..691_200 => two_units(seconds / DAY, 'd', seconds / HOUR % 24, 'h'),
         _ if seconds < 2 * YEAR => format!("{}d", seconds / DAY),
-        _ if seconds < 8 * YEAR => two(seconds / YEAR, 'y', seconds / DAY % 365, 'd'),
+        _ if seconds < 8 * YEAR => two_units(seconds / YEAR, 'y', seconds / DAY % 365, 'd'),
         _ => format!("{}y", seconds / YEAR),
     }
 }

@@ -44,8 +44,11 @@ mod tests {
 
     #[test]
     fn a_newer_generation_updates_the_condition() {
-        let about = |generation: i64, time: &str| json!({"type": "Applied", "status": "True", "observedGeneration": generation, "lastTransitionTime": time});
-        assert_eq!(merge(&[about(1, "then")], about(2, "now")), [about(2, "then")]);
+        let applied = |generation: i64, time: &str| json!({"type": "Applied", "status": "True", "observedGeneration": generation, "lastTransitionTime": time});
+        assert_eq!(
+            merge(&[applied(1, "then")], applied(2, "now")),
+            [applied(2, "then")]
+        );
     }
 
     /// A heartbeat does not change the transition time.

@@ -72,10 +72,10 @@ pub fn fuzz_names(bytes: &[u8]) {
 pub fn fuzz_selectors(bytes: &[u8]) {
     let text = text(bytes);
     if let Ok(selector) = LabelSelector::parse(&text) {
-        let again = LabelSelector::parse(&selector.to_string());
+        let reparsed = LabelSelector::parse(&selector.to_string());
         // `a in ()` is what Kubernetes prints for an empty value, but cannot parse.
         if !selector.to_string().contains("()") {
-            assert_eq!(again.as_ref(), Ok(&selector));
+            assert_eq!(reparsed.as_ref(), Ok(&selector));
         }
         selector.matches(|key| (key.len() % 2 == 0).then_some("1"));
     }
@@ -142,8 +142,8 @@ pub fn fuzz_patches(bytes: &[u8]) {
     ignore(patch::json_patch(&document, &patch));
     let mut merged = document.clone();
     patch::merge_patch(&mut merged, &patch);
-    let mut reached = document.clone();
-    patch::merge_patch(&mut reached, &patch::merge_diff(&document, &current));
+    let mut patched = document.clone();
+    patch::merge_patch(&mut patched, &patch::merge_diff(&document, &current));
     patch::json_merge_diff(&document, &patch, &current);
     let info = schema::object_meta();
     ignore(patch::strategic_merge(&document, &patch, info));

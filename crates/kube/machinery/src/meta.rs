@@ -95,7 +95,7 @@ pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
 }
 
 pub fn has_finalizer(object: &Value, finalizer: &str) -> bool {
-    finalizers(object).any(|have| have == finalizer)
+    finalizers(object).any(|existing| existing == finalizer)
 }
 
 /// One of `metadata.ownerReferences`.
@@ -253,7 +253,7 @@ pub fn remove_finalizer(object: &mut Value, finalizer: &str) -> bool {
     }
     let metadata = ensure_metadata(object);
     if let Some(Value::Array(list)) = metadata.get_mut("finalizers") {
-        list.retain(|have| have.as_str() != Some(finalizer));
+        list.retain(|existing| existing.as_str() != Some(finalizer));
         if list.is_empty() {
             metadata.remove("finalizers");
         }

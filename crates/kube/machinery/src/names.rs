@@ -243,8 +243,8 @@ pub fn config_key_problems(text: &str) -> Vec<String> {
     if text.len() > 253 {
         problems.push(too_long(253));
     }
-    let shape = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-    if text.is_empty() || !text.bytes().all(shape) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+    if text.is_empty() || !text.bytes().all(is_allowed) {
         problems.push(CONFIG_KEY.to_owned());
     }
     if text == "." {
@@ -274,11 +274,11 @@ pub fn env_name_problems(text: &str) -> Vec<String> {
 
 /// Validates an identifier of the C language.
 pub fn c_identifier_problems(text: &str) -> Vec<String> {
-    let first = text
+    let has_valid_start = text
         .bytes()
         .next()
         .is_some_and(|byte| byte.is_ascii_alphabetic() || byte == b'_');
-    if first
+    if has_valid_start
         && text
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
@@ -372,8 +372,13 @@ mod tests {
             ("c", c_identifier_problems, "_a1", 0),
             ("c", c_identifier_problems, "1a", 1),
         ];
-        for (form, rule, text, wrong) in table {
-            assert_eq!(rule(text).len(), *wrong, "{form} {text:?}: {:?}", rule(text));
+        for (form, rule, text, problem_count) in table {
+            assert_eq!(
+                rule(text).len(),
+                *problem_count,
+                "{form} {text:?}: {:?}",
+                rule(text)
+            );
         }
     }
 

@@ -19,13 +19,13 @@ pub fn node_status(object: &Value) -> String {
 }
 
 pub fn job_status(job: &Value) -> &'static str {
-    let is = |kind: &&str| condition(job, kind).is_some_and(|condition| condition["status"] == "True");
+    let is_true = |kind: &&str| condition(job, kind).is_some_and(|condition| condition["status"] == "True");
     let deleting = (!job["metadata"]["deletionTimestamp"].is_null()).then_some("Terminating");
-    let ended = ["Complete", "Failed"].into_iter().find(is);
+    let finished = ["Complete", "Failed"].into_iter().find(is_true);
     let true_condition = ["Suspended", "FailureTarget", "SuccessCriteriaMet"]
         .into_iter()
-        .find(is);
-    ended.or(deleting).or(true_condition).unwrap_or("Running")
+        .find(is_true);
+    finished.or(deleting).or(true_condition).unwrap_or("Running")
 }
 
 /// Returns whether the named init container is a sidecar.

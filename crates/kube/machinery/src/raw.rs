@@ -106,8 +106,8 @@ fn skip(rest: &mut &str, token: char) -> bool {
 }
 
 fn expect(rest: &mut &str, token: char) -> Result<()> {
-    let found = skip(rest, token).then_some(());
-    found.ok_or_else(|| Error::custom(format!("expected `{token}`")))
+    let consumed = skip(rest, token).then_some(());
+    consumed.ok_or_else(|| Error::custom(format!("expected `{token}`")))
 }
 
 #[cfg(test)]
@@ -142,11 +142,12 @@ mod tests {
 
     #[test]
     fn accepts_exactly_what_serde_json_accepts() {
-        let whole = r#"{"a":[1,"x",{}],"b" :null}"#;
-        let cuts = (0..whole.len()).flat_map(|at| {
-            ["", ",", ":", " ", "]", "}", "1"].map(|put| [&whole[..at], put, &whole[at + 1..]].concat())
+        let valid = r#"{"a":[1,"x",{}],"b" :null}"#;
+        let mutations = (0..valid.len()).flat_map(|at| {
+            ["", ",", ":", " ", "]", "}", "1"]
+                .map(|replacement| [&valid[..at], replacement, &valid[at + 1..]].concat())
         });
-        for text in cuts.chain(["{}", "[]", "[1,]", "[1 2]", "[,]", "{}{}", ""].map(String::from)) {
+        for text in mutations.chain(["{}", "[]", "[1,]", "[1 2]", "[,]", "{}{}", ""].map(String::from)) {
             let parsed = serde_json::from_str::<Value>(&text).unwrap_or_default();
             assert_eq!(Fields::from_json(&text).is_ok(), parsed.is_object(), "{text}");
             assert_eq!(items(&text).is_ok(), parsed.is_array(), "{text}");

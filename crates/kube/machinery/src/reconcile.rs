@@ -1,5 +1,5 @@
-//! What a controller's pure plan returns: [`Action`]s in order, and when to reconcile again. The entry type is
-//! [`Plan`]; `k8s_client::controller` executes it. No I/O, no clock, no knowledge of any kind.
+//! The result of a controller's pure planning step: ordered [`Action`]s, and when to reconcile again. The entry type
+//! is [`Plan`]; `k8s_client::controller` executes it. No I/O, no clock, no knowledge of any kind.
 
 use std::time::Duration;
 
@@ -139,7 +139,7 @@ impl Action {
     }
 }
 
-/// What to do after the actions.
+/// When to reconcile again after the actions have run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Next {
     /// The desired state is reached.

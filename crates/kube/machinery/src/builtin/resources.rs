@@ -64,33 +64,33 @@ pub fn resources() -> &'static [Resource] {
 /// One resource by group, version and plural name.
 #[must_use]
 pub fn resource(group: &str, version: &str, plural: &str) -> Option<&'static Resource> {
-    resources()
-        .iter()
-        .find(|found| found.group == group && found.version == version && found.plural == plural)
+    resources().iter().find(|candidate| {
+        candidate.group == group && candidate.version == version && candidate.plural == plural
+    })
 }
 
 /// Returns the resource that serves a kind.
 #[must_use]
 pub fn resource_of_kind(gvk: &crate::Gvk) -> Option<&'static Resource> {
-    resources()
-        .iter()
-        .find(|found| found.group == gvk.group && found.version == gvk.version && found.kind == gvk.kind)
+    resources().iter().find(|candidate| {
+        candidate.group == gvk.group && candidate.version == gvk.version && candidate.kind == gvk.kind
+    })
 }
 
 /// The built-in groups with their versions, in the order of discovery; core has the empty group.
 #[must_use]
 pub fn group_versions() -> Vec<(&'static str, &'static str)> {
-    let mut found: Vec<(&str, &str)> = resources()
+    let mut versions: Vec<(&str, &str)> = resources()
         .iter()
-        .map(|found| (found.group, found.version))
+        .map(|resource| (resource.group, resource.version))
         .collect();
-    found.dedup();
-    found
+    versions.dedup();
+    versions
 }
 
 fn parse(text: &'static str) -> Vec<Resource> {
     let (mut group, mut version) = ("", "");
-    let mut found = Vec::new();
+    let mut parsed = Vec::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         if let Some(head) = line.strip_prefix("= ") {
             (group, version) = head.split_once('/').unwrap_or(("", head));
@@ -101,7 +101,7 @@ fn parse(text: &'static str) -> Vec<Resource> {
         let (plural, singular, kind, scope) = (word(), word(), word(), word());
         let (short_names, categories, verb_letters) = (parse_list(word()), parse_list(word()), word());
         let subresources = words.map(|word| subresource(word, group, version)).collect();
-        found.push(Resource {
+        parsed.push(Resource {
             group,
             version,
             plural,
@@ -114,19 +114,19 @@ fn parse(text: &'static str) -> Vec<Resource> {
             subresources,
         });
     }
-    found
+    parsed
 }
 
 fn subresource(text: &'static str, group: &'static str, version: &'static str) -> Subresource {
     let mut parts = text.splitn(3, ':');
     let mut part = || parts.next().unwrap_or_default();
-    let (name, full, letters) = (part(), part(), part());
-    let (group, version, kind) = match full.rsplit_once('/') {
+    let (name, qualified_kind, letters) = (part(), part(), part());
+    let (group, version, kind) = match qualified_kind.rsplit_once('/') {
         Some((api_version, kind)) => {
             let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
             (group, version, kind)
         }
-        None => (group, version, full),
+        None => (group, version, qualified_kind),
     };
     Subresource {
         name,

@@ -13,13 +13,13 @@ fn schema_for(api_version: &str, kind: &str) -> &'static Schema {
 #[test]
 fn every_resource_has_its_types() {
     assert_eq!(resources().len(), 66);
-    for found in resources() {
+    for resource in resources() {
         assert_eq!(
-            schema(&Gvk::new(&found.api_version(), found.kind)).map(|schema| schema.kind),
+            schema(&Gvk::new(&resource.api_version(), resource.kind)).map(|schema| schema.kind),
             Some(Kind::Object)
         );
-        if found.verbs.contains(&"list") {
-            schema_for(&found.api_version(), &format!("{}List", found.kind));
+        if resource.verbs.contains(&"list") {
+            schema_for(&resource.api_version(), &format!("{}List", resource.kind));
         }
     }
     for kind in ["DeleteOptions", "WatchEvent"] {

@@ -253,7 +253,7 @@ impl Library {
             "n" => Plain::IntOrString,
             name => {
                 let key = name.split_once('/').unwrap_or((alias, name));
-                // A test proves that the table names only types that it holds.
+                // A test checks that every type reference in the table resolves.
                 return self
                     .by_alias
                     .get(&key)
@@ -288,7 +288,7 @@ impl Library {
                 node
             }
         };
-        // OpenAPI does not distinguish the one struct without fields from an object that may hold anything.
+        // OpenAPI does not distinguish this empty struct from a free-form object.
         node.preserve_unknown &= !definition.full_name.ends_with(".CustomResourceSubresourceStatus");
         node.name = definition.full_name.into();
         node.atomic_map = definition.atomic;
@@ -298,11 +298,11 @@ impl Library {
 
 /// Whether a server rejects an object without the field.
 fn is_enforced(type_name: &str, field: &Field) -> bool {
-    let reported = ["Status", "Condition", "List"]
+    let is_status_or_list = ["Status", "Condition", "List"]
         .iter()
-        .any(|end| type_name.ends_with(end));
+        .any(|suffix| type_name.ends_with(suffix));
     if !field.required
-        || reported
+        || is_status_or_list
         || STATUS_TYPES.contains(&type_name) && field.name != "kind" && field.name != "name"
     {
         return false;

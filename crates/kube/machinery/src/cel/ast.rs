@@ -98,8 +98,8 @@ impl Expr {
 
     /// Iterates over this node and its descendants.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &Self> {
-        let mut left = vec![self];
-        std::iter::from_fn(move || left.pop().inspect(|node| left.extend(&node.parts)))
+        let mut stack = vec![self];
+        std::iter::from_fn(move || stack.pop().inspect(|node| stack.extend(&node.parts)))
     }
 }
 

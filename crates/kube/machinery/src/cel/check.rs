@@ -46,8 +46,8 @@ pub(super) fn check_types<'a>(
     }
 }
 
-pub(super) fn type_mismatch(at: usize, expected: &Type<'_>, found: &Type<'_>) -> Issue {
-    Issue::new(at, format!("expected type '{expected}' but found '{found}'"))
+pub(super) fn type_mismatch(at: usize, expected: &Type<'_>, actual: &Type<'_>) -> Issue {
+    Issue::new(at, format!("expected type '{expected}' but found '{actual}'"))
 }
 
 fn undeclared_reference(name: &str) -> String {
@@ -65,66 +65,69 @@ struct Checker<'a> {
 impl<'a> Checker<'a> {
     /// Checks a node recursively. Other work is in separate functions, to keep this stack frame small.
     fn check_expr(&mut self, expr: &'a Expr) -> Type<'a> {
-        let (outer, mut parts) = (self.names.len(), Vec::new());
-        let bound = self.bind_name(expr);
-        for part in expr.parts.iter().skip(bound.map_or(0, |_| 2)) {
+        let (outer_scope_len, mut parts) = (self.names.len(), Vec::new());
+        let bound_name = self.bind_name(expr);
+        for part in expr.parts.iter().skip(bound_name.map_or(0, |_| 2)) {
             parts.push(self.check_expr(part));
             if let (Form::Macro(which, variables), [range]) = (&expr.form, parts.as_slice()) {
                 self.declare(*which, variables, range, part.at);
             }
-            if let (Some(name), [value]) = (bound, parts.as_slice()) {
+            if let (Some(name), [value]) = (bound_name, parts.as_slice()) {
                 self.names.push((name, value.clone()));
             }
         }
-        let found = bound.map_or_else(|| self.node_type(expr, &parts), |_| Ok(parts[1].clone()));
-        let found = self.record(expr.at, found);
-        self.names.truncate(outer);
-        self.types.insert(expr.at, found.clone());
-        found
+        let expr_type = bound_name.map_or_else(|| self.node_type(expr, &parts), |_| Ok(parts[1].clone()));
+        let expr_type = self.record(expr.at, expr_type);
+        self.names.truncate(outer_scope_len);
+        self.types.insert(expr.at, expr_type.clone());
+        expr_type
     }
 
     /// Returns the `NAME` of `cel.bind(NAME, VALUE, BODY)` if `cel` is declared. Only device selectors declare it; they
     /// are checked here and evaluated elsewhere.
     fn bind_name(&self, expr: &'a Expr) -> Option<&'a str> {
-        let [on, name, _, _] = &expr.parts[..] else {
+        let [receiver, name, _, _] = &expr.parts[..] else {
             return None;
         };
-        let (Form::Ident(on), Form::Call(Style::Method, function), Form::Ident(name)) =
-            (&on.form, &expr.form, &name.form)
+        let (Form::Ident(receiver), Form::Call(Style::Method, function), Form::Ident(name)) =
+            (&receiver.form, &expr.form, &name.form)
         else {
             return None;
         };
-        (on == "cel" && function == "bind" && self.names.iter().any(|(known, _)| known == on)).then_some(name)
+        (receiver == "cel"
+            && function == "bind"
+            && self.names.iter().any(|(declared, _)| declared == receiver))
+        .then_some(name)
     }
 
-    fn record(&mut self, at: usize, found: TypeResult<'a>) -> Type<'a> {
-        let found = found.map_err(|message| self.issues.push(Issue { at, message }));
-        found
+    fn record(&mut self, at: usize, inferred: TypeResult<'a>) -> Type<'a> {
+        let inferred = inferred.map_err(|message| self.issues.push(Issue { at, message }));
+        inferred
             .ok()
-            .filter(|found| found.weight() <= MAX_TYPE)
+            .filter(|inferred| inferred.weight() <= MAX_TYPE)
             .unwrap_or(Type::Dyn)
     }
 
     fn expect(&mut self, expr: &Expr, expected: &Type<'a>) {
-        let found = &self.types[&expr.at];
-        if expected.join(found).is_none() {
-            self.issues.push(type_mismatch(expr.at, expected, found));
+        let actual = &self.types[&expr.at];
+        if expected.join(actual).is_none() {
+            self.issues.push(type_mismatch(expr.at, expected, actual));
         }
     }
 
     fn node_type(&mut self, expr: &'a Expr, parts: &[Type<'a>]) -> TypeResult<'a> {
-        let common = |skip, step| {
+        let common_type = |skip, step| {
             let mut types = parts.iter().skip(skip).step_by(step);
             types
-                .try_fold(Type::Unbound, |all, one| all.join(one))
+                .try_fold(Type::Unbound, |joined, next| joined.join(next))
                 .unwrap_or(Type::Dyn)
         };
         match &expr.form {
             Form::Literal(literal) => Ok(Type::plain(
                 Val::literal(literal).kind().trim_end_matches("_type"),
             )),
-            Form::Ident(name) => match self.names.iter().rfind(|(known, _)| known == name) {
-                Some((_, found)) => Ok(found.clone()),
+            Form::Ident(name) => match self.names.iter().rfind(|(declared, _)| declared == name) {
+                Some((_, variable_type)) => Ok(variable_type.clone()),
                 None => Ok(Type::Named(
                     "type",
                     vec![Type::plain(
@@ -139,8 +142,8 @@ impl<'a> Checker<'a> {
             }
             Form::Call(style, name) => call_type(name, *style, parts),
             Form::Macro(which, variables) => self.macro_type(expr, *which, variables.len(), parts),
-            Form::List => Ok(Type::list(common(0, 1))),
-            Form::Map => Ok(Type::map(common(0, 2), common(1, 2))),
+            Form::List => Ok(Type::list(common_type(0, 1))),
+            Form::Map => Ok(Type::map(common_type(0, 2), common_type(1, 2))),
             Form::IfPresent => {
                 self.expect(
                     &expr.parts[0],
@@ -179,8 +182,8 @@ impl<'a> Checker<'a> {
         variables: usize,
         parts: &[Type<'a>],
     ) -> TypeResult<'a> {
-        let first = self.names[self.names.len() - variables].1.clone();
-        let (body, last) = (parts[parts.len() - 1].clone(), expr.comprehension().2);
+        let first_variable_type = self.names[self.names.len() - variables].1.clone();
+        let (body, body_expr) = (parts[parts.len() - 1].clone(), expr.comprehension().2);
         let conditional_type = |test: &Type<'a>, result_type: Type<'a>| {
             call_type(
                 "_?_:_",
@@ -189,22 +192,21 @@ impl<'a> Checker<'a> {
             )
         };
         let mut expect_type = |expected: Type<'a>| {
-            self.expect(last, &expected);
+            self.expect(body_expr, &expected);
             expected
                 .join(&body)
-                .filter(|found| found.name() != "dyn")
+                .filter(|joined| joined.name() != "dyn")
                 .unwrap_or(expected)
         };
         let result_type = match which {
             Macro::All | Macro::Exists => expect_type(BOOL),
             Macro::ExistsOne => conditional_type(&body, INT).map(|_| BOOL)?,
-            Macro::Filter => conditional_type(&body, Type::list(first))?,
+            Macro::Filter => conditional_type(&body, Type::list(first_variable_type))?,
             Macro::Map => Type::list(body),
-            Macro::TransformMap => Type::map(first, body),
+            Macro::TransformMap => Type::map(first_variable_type, body),
             Macro::TransformMapEntry => expect_type(Type::map(Type::Unbound, Type::Unbound)),
-            Macro::SortBy => {
-                call_type("sort", Style::Method, &[Type::list(body)]).map(|_| Type::list(first))?
-            }
+            Macro::SortBy => call_type("sort", Style::Method, &[Type::list(body)])
+                .map(|_| Type::list(first_variable_type))?,
             Macro::OptMap => Type::optional(body),
             Macro::OptFlatMap => expect_type(Type::optional(Type::Unbound)),
         };
@@ -217,23 +219,23 @@ impl<'a> Checker<'a> {
 }
 
 fn select_type<'a>(operand: &Type<'a>, access: Access, field: &str) -> TypeResult<'a> {
-    let holder = operand.unwrap_optional();
-    let found = match (holder, holder.parts()) {
+    let container = operand.unwrap_optional();
+    let field_type = match (container, container.parts()) {
         (Type::Object(node), _) => {
-            let found = node.field(field).and_then(|field| field.cel_type());
-            found.ok_or_else(|| format!("undefined field '{field}'"))?
+            let field_type = node.field(field).and_then(|field| field.cel_type());
+            field_type.ok_or_else(|| format!("undefined field '{field}'"))?
         }
         (_, ("map", [_, value])) => value.clone(),
         (_, ("dyn", _)) => Type::Dyn,
         (_, (AUTHORIZER, _)) if field == "requestResource" => {
             Type::plain("kubernetes.authorization.ResourceCheck")
         }
-        _ => return Err(format!("type '{holder}' does not support field selection")),
+        _ => return Err(format!("type '{container}' does not support field selection")),
     };
     Ok(match access {
         Access::Test => BOOL,
-        Access::Plain if operand.name() != OPTIONAL => found,
-        Access::Plain | Access::Optional => Type::optional(found),
+        Access::Plain if operand.name() != OPTIONAL => field_type,
+        Access::Plain | Access::Optional => Type::optional(field_type),
     })
 }
 
@@ -243,9 +245,10 @@ fn call_type<'a>(name: &str, style: Style, types: &[Type<'a>]) -> TypeResult<'a>
         .next()
         .ok_or_else(|| undeclared_reference(name))?;
     let results = signatures::overloads(name).filter_map(|signature| signature.result(style, types));
-    let is_same = |all: &Type<'a>, one: &Type<'a>| all.name() == one.name() && all.is_homogeneous_with(one);
+    let is_same =
+        |first: &Type<'a>, other: &Type<'a>| first.name() == other.name() && first.is_homogeneous_with(other);
     results
-        .reduce(|all, one| if is_same(&all, &one) { all } else { Type::Dyn })
+        .reduce(|first, other| if is_same(&first, &other) { first } else { Type::Dyn })
         .ok_or_else(|| {
             let applied = match style {
                 Style::Function => format!("({})", format_types(types)),

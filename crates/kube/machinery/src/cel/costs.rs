@@ -49,7 +49,13 @@ pub(super) fn joined_length(list: Operand, separator: &[Operand]) -> u64 {
 
 /// Returns the cost of a call, excluding its operands.
 pub(super) fn call_cost(name: &str, operands: &[Operand]) -> u64 {
-    let read = |it: Operand| if it.is_text() { traversal_cost(it.size) } else { 0 };
+    let parse_cost = |operand: Operand| {
+        if operand.is_text() {
+            traversal_cost(operand.size)
+        } else {
+            0
+        }
+    };
     match (name, operands) {
         ("_&&_" | "_||_" | "_?_:_", _) => 0,
         ("_==_", &[a, _])
@@ -90,8 +96,8 @@ pub(super) fn call_cost(name: &str, operands: &[Operand]) -> u64 {
         | ("strings.quote", &[a]) => traversal_cost(a.size),
         ("replace" | "split" | "ip.isCanonical", &[a, ..]) => scale_cost(a.size, 0.2),
         ("join", [list, separator @ ..]) => traversal_cost(joined_length(*list, separator)),
-        ("containsIP", &[_, other]) => 4 + read(other),
-        ("containsCIDR", &[_, other]) => 7 + read(other),
+        ("containsIP", &[_, other]) => 4 + parse_cost(other),
+        ("containsCIDR", &[_, other]) => 7 + parse_cost(other),
         ("validate", &[_, text]) => traversal_cost(text.size).saturating_mul(32),
         ("sets.contains" | "sets.intersects", &[a, b]) => a.size.saturating_mul(b.size).saturating_add(1),
         ("sets.equivalent", &[a, b]) => scale_cost(a.size.saturating_mul(b.size), 2.0).saturating_add(1),
@@ -103,13 +109,13 @@ pub(super) fn call_cost(name: &str, operands: &[Operand]) -> u64 {
 pub(super) struct LoopCost {
     pub(super) once: u64,
     /// The cost per visited element.
-    pub(super) each: u64,
+    pub(super) per_element: u64,
     /// The cost per element that contributes to the result.
-    pub(super) kept: u64,
+    pub(super) per_result: u64,
 }
 
 pub(super) fn for_macro(which: Macro) -> LoopCost {
-    let (once, each, kept) = match which {
+    let (once, per_element, per_result) = match which {
         Macro::All => (1, 3, 0),
         Macro::Exists => (1, 4, 0),
         Macro::ExistsOne => (2, 0, 2),
@@ -120,5 +126,9 @@ pub(super) fn for_macro(which: Macro) -> LoopCost {
         Macro::OptMap => (LIST + 1, 0, 2),
         Macro::OptFlatMap => (LIST + 1, 0, 1),
     };
-    LoopCost { once, each, kept }
+    LoopCost {
+        once,
+        per_element,
+        per_result,
+    }
 }

@@ -62,8 +62,8 @@ impl<'a> Environment<'a> {
     pub fn evaluate(&mut self, program: &'a Program, budget: &mut Budget) -> Result<Value, CelError> {
         self.pending.clear();
         loop {
-            let (variables, turn) = (self.variables, self.pending.last().copied());
-            let next = turn.map_or(Ok(program), |index| variables[index].1.as_ref());
+            let (variables, current_variable) = (self.variables, self.pending.last().copied());
+            let next = current_variable.map_or(Ok(program), |index| variables[index].1.as_ref());
             let outcome = next.map_err(Clone::clone).and_then(|next| {
                 let names = self
                     .values
@@ -71,7 +71,7 @@ impl<'a> Environment<'a> {
                     .map(|(name, value)| (*name, Val::from_json(value, None)));
                 budget.isolated(|budget| eval::run(next, names.collect(), Some(self), budget))
             });
-            if self.pending.last().copied() != turn {
+            if self.pending.last().copied() != current_variable {
                 continue;
             }
             match (self.pending.pop(), outcome) {
@@ -87,7 +87,7 @@ impl<'a> Environment<'a> {
         let visible = self.pending.last().copied().unwrap_or(self.variables.len());
         let Some(index) = self.variables[..visible]
             .iter()
-            .rposition(|(known, _)| known == name)
+            .rposition(|(declared, _)| declared == name)
         else {
             return Ok(Val::Map(Rc::default()));
         };
@@ -111,13 +111,16 @@ impl<'a> Environment<'a> {
         values: &[Val<'a>],
         meter: &mut Meter<'_>,
     ) -> Result<Option<Val<'a>>, CelError> {
-        let Some((on, arguments)) = values.split_first().filter(|(on, _)| on.is_map()) else {
+        let Some((receiver, arguments)) = values.split_first().filter(|(receiver, _)| receiver.is_map())
+        else {
             return Ok(None);
         };
         let is_blank = |text: &Val<'_>| text.as_text().is_some_and(|text| text.trim().is_empty());
         let check_request = || {
-            let this = (Val::text(name), Val::list(arguments.to_vec()));
-            Val::Map(Rc::new(on.each().into_iter().flatten().chain([this]).collect()))
+            let entry = (Val::text(name), Val::list(arguments.to_vec()));
+            Val::Map(Rc::new(
+                receiver.each().into_iter().flatten().chain([entry]).collect(),
+            ))
         };
         Ok(match name {
             _ if arguments.iter().any(|argument| argument.as_text().is_none()) => None,
@@ -131,8 +134,8 @@ impl<'a> Environment<'a> {
                 let decision = (self.authorize)(&check_request().into_json()).ok_or(CelError::Pending)?;
                 Some(Val::from_json(decision, None))
             }
-            "allowed" | "reason" | "error" => on.field(name),
-            "errored" => on.field("error").map(|error| Val::Bool(!is_blank(&error))),
+            "allowed" | "reason" | "error" => receiver.field(name),
+            "errored" => receiver.field("error").map(|error| Val::Bool(!is_blank(&error))),
             _ => None,
         })
     }

@@ -52,15 +52,15 @@ pub(super) fn min_bytes(node: Node<'_>) -> u64 {
         (Kind::String | Kind::Array, _) => 2,
         (Kind::Object, _) => *node.schema.derived.min_bytes.get_or_init(|| {
             let required = node.schema.rules.iter().flat_map(|rules| &rules.required);
-            let sent = std::collections::BTreeSet::from_iter(required)
+            let field_sizes = std::collections::BTreeSet::from_iter(required)
                 .into_iter()
                 .filter_map(|name| {
                     let field = node
                         .field(name)
-                        .filter(|it| it.schema.default.is_none() && it.cel_type().is_some())?;
+                        .filter(|field| field.schema.default.is_none() && field.cel_type().is_some())?;
                     Some(name.len() as u64 + min_bytes(field) + 4)
                 });
-            2 + sent.sum::<u64>()
+            2 + field_sizes.sum::<u64>()
         }),
     }
 }
@@ -130,14 +130,14 @@ struct Estimator<'a> {
 
 impl<'a> Estimator<'a> {
     fn estimate_expr(&mut self, expr: &'a Expr) -> Bound<'a> {
-        let (outer, mut parts) = (self.names.len(), Vec::new());
+        let (outer_scope_len, mut parts) = (self.names.len(), Vec::new());
         for part in &expr.parts {
             parts.push(self.estimate_expr(part));
             if let (Form::Macro(_, variables), [range]) = (&expr.form, parts.as_slice()) {
                 self.declare(variables, range, &self.types[&part.at]);
             }
         }
-        self.names.truncate(outer);
+        self.names.truncate(outer_scope_len);
         self.estimate_node(expr, &parts)
     }
 
@@ -187,13 +187,13 @@ impl<'a> Estimator<'a> {
             ),
             ..sized(own_cost, parts.len() / step)
         };
-        let holder = || self.types[&expr.parts[0].at].name();
+        let operand_type_name = || self.types[&expr.parts[0].at].name();
         match &expr.form {
             Form::Literal(Literal::Text(text)) => sized(0, text.chars().count()),
             Form::Literal(Literal::Bytes(bytes)) => sized(0, bytes.len()),
             Form::Literal(_) | Form::Select(Access::Test, _) | Form::IfPresent => from(Origin::Computed, 0),
             Form::Ident(name) => {
-                let variable = self.names.iter().rfind(|(known, _)| known == name);
+                let variable = self.names.iter().rfind(|(declared, _)| declared == name);
                 from(
                     variable.map_or(Origin::Schema(self.this), |(_, origin)| *origin),
                     1,
@@ -202,18 +202,18 @@ impl<'a> Estimator<'a> {
             Form::Select(Access::Optional, _) => from(Origin::Computed, 1),
             Form::Select(Access::Plain, field) => {
                 let origin = self.child_origin(&parts[0], |node| Origin::from_node(node.field(field)));
-                from(origin, matches!(holder(), "object" | "map").into())
+                from(origin, matches!(operand_type_name(), "object" | "map").into())
             }
             Form::List => collection(costs::LIST, 1),
             Form::Map => collection(costs::MAP, 2),
             Form::Macro(which, _) => {
                 self.comprehension(*which, parts, from(Origin::Computed, 0), &self.types[&expr.at])
             }
-            Form::Call(_, name) if name == "_[_]" && holder() != super::types::OPTIONAL => {
-                let found = from(self.element(&parts[0]), 1);
+            Form::Call(_, name) if name == "_[_]" && operand_type_name() != super::types::OPTIONAL => {
+                let element_bound = from(self.element(&parts[0]), 1);
                 Bound {
-                    size: parts[0].element.unwrap_or(found.size),
-                    ..found
+                    size: parts[0].element.unwrap_or(element_bound.size),
+                    ..element_bound
                 }
             }
             // Only the method form of `matches` has a size-dependent cost.
@@ -230,7 +230,7 @@ impl<'a> Estimator<'a> {
         ty: &Type<'_>,
     ) -> Bound<'a> {
         let (range, own_cost) = (&parts[0], costs::for_macro(which));
-        let iteration = total_cost(&parts[1..]).saturating_add(own_cost.each + own_cost.kept);
+        let iteration = total_cost(&parts[1..]).saturating_add(own_cost.per_element + own_cost.per_result);
         let iterations = iteration.saturating_mul(range.size);
         let item = || ty.parts().1.first().map(|item| self.element(range).size(item));
         let (iterations, size, element) = match which {

@@ -33,8 +33,8 @@ pub(super) fn evaluate(
     schema: Option<&Schema>,
     budget: &mut Budget,
 ) -> Result<Value, CelError> {
-    let names = variables.iter().map(|(name, given)| {
-        let value = match given {
+    let names = variables.iter().map(|(name, binding)| {
+        let value = match binding {
             Binding::Value(value) => Val::from_json(value, schema),
             Binding::Optional(None) => Val::Optional(None),
             Binding::Optional(Some(value)) => Val::some(Val::from_json(value, schema)),
@@ -75,7 +75,7 @@ struct Evaluator<'a, 'b> {
 #[derive(Default)]
 struct Accumulator<'a> {
     /// The collected elements, with keys if the result is a map or is sorted.
-    kept: Vec<(Val<'a>, Val<'a>)>,
+    collected: Vec<(Val<'a>, Val<'a>)>,
     /// Whether an element has short-circuited `all` or `exists`.
     is_decided: bool,
     /// The first error, which is discarded if a later element short-circuits.
@@ -83,8 +83,8 @@ struct Accumulator<'a> {
 }
 
 fn as_bool(value: Val<'_>) -> Result<bool, CelError> {
-    if let Val::Bool(as_bool) = value {
-        Ok(as_bool)
+    if let Val::Bool(boolean) = value {
+        Ok(boolean)
     } else {
         Err(CelError::NoOverload)
     }
@@ -109,7 +109,7 @@ impl<'a> Evaluator<'a, '_> {
                 ("_&&_" | "_||_", _) => self.eval_logical(name, parts),
                 ("_?_:_", [test, then, otherwise]) => self
                     .eval_bool(test)
-                    .and_then(|holds| self.eval(if holds { then } else { otherwise })),
+                    .and_then(|is_true| self.eval(if is_true { then } else { otherwise })),
                 ("or" | "orValue", [first, other]) => self.eval_optional_or(name, first, other),
                 _ => self.call(name, parts),
             },
@@ -128,7 +128,7 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     fn eval_variable(&mut self, name: &str) -> Outcome<'a> {
-        if let Some((_, value)) = self.names.iter().rfind(|(known, _)| *known == name) {
+        if let Some((_, value)) = self.names.iter().rfind(|(declared, _)| *declared == name) {
             return self.meter.charge(1).map(|()| value.clone());
         }
         find_type_name(name).map_or_else(
@@ -141,7 +141,7 @@ impl<'a> Evaluator<'a, '_> {
     fn select_operand(&mut self, operand: &'a Expr, field: &str) -> Outcome<'a> {
         if let (Some(environment), Form::Ident(name)) = (&mut self.environment, &operand.form)
             && name == "variables"
-            && self.names.iter().all(|(known, _)| known != name)
+            && self.names.iter().all(|(declared, _)| declared != name)
         {
             return environment.variables_with(field);
         }
@@ -150,18 +150,18 @@ impl<'a> Evaluator<'a, '_> {
 
     fn eval_select(&mut self, operand: &'a Expr, access: Access, field: &str) -> Outcome<'a> {
         let operand = self.select_operand(operand, field)?;
-        let holder = if let Val::Optional(inner) = &operand {
+        let container = if let Val::Optional(inner) = &operand {
             inner.as_deref()
         } else {
             Some(&operand)
         };
-        self.meter.step(holder.map_or(0, Val::lookup_cost))?;
+        self.meter.step(container.map_or(0, Val::lookup_cost))?;
         self.meter.charge((access != Access::Test).into())?;
-        let found = holder.and_then(|holder| holder.field(field));
+        let field_value = container.and_then(|container| container.field(field));
         match (access, operand) {
-            (Access::Test, _) => Ok(Val::Bool(found.is_some())),
-            (Access::Optional, _) | (Access::Plain, Val::Optional(_)) => Ok(Val::optional(found)),
-            (Access::Plain, _) => found.map_or_else(|| fail(format!("no such key: {field}")), Ok),
+            (Access::Test, _) => Ok(Val::Bool(field_value.is_some())),
+            (Access::Optional, _) | (Access::Plain, Val::Optional(_)) => Ok(Val::optional(field_value)),
+            (Access::Plain, _) => field_value.map_or_else(|| fail(format!("no such key: {field}")), Ok),
         }
     }
 
@@ -170,11 +170,13 @@ impl<'a> Evaluator<'a, '_> {
         let short_circuit_value = name == "_||_";
         let mut fallback_result = Ok(!short_circuit_value);
         for side in sides {
-            let found = self.eval_bool(side);
-            if found == Ok(short_circuit_value) || found.as_ref().is_err_and(CelError::is_final) {
-                return found.map(Val::Bool);
+            let operand_result = self.eval_bool(side);
+            if operand_result == Ok(short_circuit_value)
+                || operand_result.as_ref().is_err_and(CelError::is_final)
+            {
+                return operand_result.map(Val::Bool);
             }
-            fallback_result = fallback_result.and(found);
+            fallback_result = fallback_result.and(operand_result);
         }
         fallback_result.map(Val::Bool)
     }
@@ -228,11 +230,11 @@ impl<'a> Evaluator<'a, '_> {
         key: Val<'a>,
         value: Val<'a>,
     ) -> Result<bool, CelError> {
-        let (weight, before) = (self.meter.weigh(&key)?, map.len());
-        self.meter.step(weight * before / 16)?;
-        map.retain(|(known, _)| !values_equal(known, &key));
+        let (weight, old_len) = (self.meter.weigh(&key)?, map.len());
+        self.meter.step(weight * old_len / 16)?;
+        map.retain(|(existing, _)| !values_equal(existing, &key));
         map.push((key, value));
-        Ok(map.len() > before)
+        Ok(map.len() > old_len)
     }
 
     fn eval_comprehension(
@@ -245,7 +247,7 @@ impl<'a> Evaluator<'a, '_> {
         if matches!(which, Macro::OptMap | Macro::OptFlatMap) {
             range = Val::list(Vec::from_iter(optional_value(range)?));
         }
-        let (loop_cost, outer, mut accumulator) =
+        let (loop_cost, outer_scope_len, mut accumulator) =
             (costs::for_macro(which), self.names.len(), Accumulator::default());
         self.meter.charge(1)?;
         for (key, value) in range.each().ok_or(CelError::NoOverload)? {
@@ -257,15 +259,15 @@ impl<'a> Evaluator<'a, '_> {
             };
             self.names
                 .extend(variables.iter().map(String::as_str).zip([first.clone(), value]));
-            let (found, before) = (self.eval_body(expr), accumulator.kept.len());
-            self.names.truncate(outer);
-            if let Some(found) = found {
-                self.accumulate(which, first, found, &mut accumulator)?;
+            let (body_result, old_len) = (self.eval_body(expr), accumulator.collected.len());
+            self.names.truncate(outer_scope_len);
+            if let Some(body_result) = body_result {
+                self.accumulate(which, first, body_result, &mut accumulator)?;
             }
             self.meter.charge(
-                loop_cost.each
-                    + if accumulator.kept.len() > before {
-                        loop_cost.kept
+                loop_cost.per_element
+                    + if accumulator.collected.len() > old_len {
+                        loop_cost.per_result
                     } else {
                         0
                     },
@@ -281,7 +283,7 @@ impl<'a> Evaluator<'a, '_> {
     fn eval_body(&mut self, expr: &'a Expr) -> Option<Outcome<'a>> {
         let (_, filter, body) = expr.comprehension();
         match filter.map_or(Ok(true), |filter| self.eval_bool(filter)) {
-            Ok(keeps) => keeps.then(|| self.eval(body)),
+            Ok(is_included) => is_included.then(|| self.eval(body)),
             Err(error) => Some(Err(error)),
         }
     }
@@ -291,31 +293,33 @@ impl<'a> Evaluator<'a, '_> {
         &mut self,
         which: Macro,
         first: Val<'a>,
-        found: Outcome<'a>,
-        all: &mut Accumulator<'a>,
+        body_result: Outcome<'a>,
+        accumulator: &mut Accumulator<'a>,
     ) -> Result<(), CelError> {
         match which {
-            Macro::All | Macro::Exists => match found.and_then(as_bool) {
-                Ok(holds) => all.is_decided = holds == (which == Macro::Exists),
+            Macro::All | Macro::Exists => match body_result.and_then(as_bool) {
+                Ok(is_true) => accumulator.is_decided = is_true == (which == Macro::Exists),
                 Err(error) if error.is_final() => return Err(error),
-                Err(error) => all.first_error = all.first_error.take().or(Some(error)),
+                Err(error) => accumulator.first_error = accumulator.first_error.take().or(Some(error)),
             },
-            Macro::ExistsOne | Macro::Filter => {
-                all.kept.extend(as_bool(found?)?.then_some((Val::Null, first)))
+            Macro::ExistsOne | Macro::Filter => accumulator
+                .collected
+                .extend(as_bool(body_result?)?.then_some((Val::Null, first))),
+            Macro::Map | Macro::TransformMap | Macro::OptMap => {
+                accumulator.collected.push((first, body_result?))
             }
-            Macro::Map | Macro::TransformMap | Macro::OptMap => all.kept.push((first, found?)),
-            Macro::OptFlatMap => all
-                .kept
-                .extend(optional_value(found?)?.map(|value| (first, value))),
-            Macro::SortBy => all.kept.push((found?, first)),
+            Macro::OptFlatMap => accumulator
+                .collected
+                .extend(optional_value(body_result?)?.map(|value| (first, value))),
+            Macro::SortBy => accumulator.collected.push((body_result?, first)),
             Macro::TransformMapEntry => {
-                let entries = found?;
+                let entries = body_result?;
                 for (key, value) in entries
                     .each()
                     .filter(|_| entries.is_map())
                     .ok_or(CelError::NoOverload)?
                 {
-                    if !self.insert(&mut all.kept, key.clone(), value)? {
+                    if !self.insert(&mut accumulator.collected, key.clone(), value)? {
                         return fail(format!("insert failed: key {} already exists", key.summarize()));
                     }
                 }
@@ -326,7 +330,7 @@ impl<'a> Evaluator<'a, '_> {
 
     fn finish_comprehension(&mut self, which: Macro, accumulator: Accumulator<'a>) -> Outcome<'a> {
         let Accumulator {
-            mut kept,
+            mut collected,
             is_decided,
             first_error,
         } = accumulator;
@@ -336,12 +340,12 @@ impl<'a> Evaluator<'a, '_> {
         Ok(match which {
             Macro::All => Val::Bool(!is_decided),
             Macro::Exists => Val::Bool(is_decided),
-            Macro::ExistsOne => Val::Bool(kept.len() == 1),
-            Macro::Filter | Macro::Map => Val::list(kept.into_iter().map(|(_, value)| value).collect()),
-            Macro::TransformMap | Macro::TransformMapEntry => Val::Map(Rc::new(kept)),
-            Macro::OptMap | Macro::OptFlatMap => Val::optional(kept.pop().map(|(_, value)| value)),
+            Macro::ExistsOne => Val::Bool(collected.len() == 1),
+            Macro::Filter | Macro::Map => Val::list(collected.into_iter().map(|(_, value)| value).collect()),
+            Macro::TransformMap | Macro::TransformMapEntry => Val::Map(Rc::new(collected)),
+            Macro::OptMap | Macro::OptFlatMap => Val::optional(collected.pop().map(|(_, value)| value)),
             Macro::SortBy => {
-                let (keys, items) = kept.into_iter().unzip();
+                let (keys, items) = collected.into_iter().unzip();
                 functions::sort_by_keys(items, keys, &mut self.meter)?
             }
         })

@@ -64,7 +64,7 @@ fn lex_token(text: &str) -> Lexed<'_> {
         "" => {
             return PUNCTUATION
                 .into_iter()
-                .find_map(|sign| Some((Token::Punct(sign), text.strip_prefix(sign)?)));
+                .find_map(|punct| Some((Token::Punct(punct), text.strip_prefix(punct)?)));
         }
         "true" | "false" => Token::Literal(Literal::Bool(word == "true")),
         "null" => Token::Literal(Literal::Null),
@@ -150,7 +150,7 @@ fn decode_escape(text: &str) -> Option<(char, &str)> {
         letter => {
             return ESCAPES
                 .into_iter()
-                .find(|(known, _)| *known == letter)
+                .find(|(escape_letter, _)| *escape_letter == letter)
                 .map(|(_, c)| (c, &text[1..]));
         }
     };

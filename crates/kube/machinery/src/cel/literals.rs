@@ -11,8 +11,8 @@ use super::value::Val;
 use crate::schema::Pattern;
 
 pub(super) fn check_literals(root: &Expr, types: &Types<'_>) -> Vec<Issue> {
-    let (mut issues, mut printed) = (Vec::new(), BTreeSet::new());
-    let mixed = |parts: &[Expr], step: usize| {
+    let (mut issues, mut format_arguments) = (Vec::new(), BTreeSet::new());
+    let mixed_type_issue = |parts: &[Expr], step: usize| {
         let first = &types[&parts.first()?.at];
         let other = parts
             .iter()
@@ -22,13 +22,15 @@ pub(super) fn check_literals(root: &Expr, types: &Types<'_>) -> Vec<Issue> {
     };
     for node in root.nodes() {
         match (&node.form, node.parts.as_slice()) {
-            (Form::List | Form::Map, _) if printed.contains(&node.at) => {}
-            (Form::List, items) => issues.extend(mixed(items, 1)),
-            (Form::Map, [_, values @ ..]) => {
-                issues.extend(mixed(&node.parts, 2).into_iter().chain(mixed(values, 2)))
-            }
+            (Form::List | Form::Map, _) if format_arguments.contains(&node.at) => {}
+            (Form::List, items) => issues.extend(mixed_type_issue(items, 1)),
+            (Form::Map, [_, values @ ..]) => issues.extend(
+                mixed_type_issue(&node.parts, 2)
+                    .into_iter()
+                    .chain(mixed_type_issue(values, 2)),
+            ),
             (Form::Call(_, name), [template, arguments]) if name == "format" => {
-                printed.extend(arguments.nodes().map(|node| node.at));
+                format_arguments.extend(arguments.nodes().map(|node| node.at));
                 if let (Some(template), Form::List) = (template.text(), &arguments.form) {
                     issues.extend(check_format_string(node.at, template, &arguments.parts, types));
                 }

@@ -67,8 +67,10 @@ pub(super) struct CachedPattern {
 impl CachedPattern {
     /// Reserves capacity for a pattern. Returns `None` if it does not fit.
     pub(super) fn within(capacity: &'static AtomicUsize, pattern: Arc<Pattern>) -> Option<Self> {
-        let taken = capacity.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(pattern.bytes()));
-        taken.ok().map(|_| Self { pattern, capacity })
+        let reserved = capacity.fetch_update(Relaxed, Relaxed, |remaining| {
+            remaining.checked_sub(pattern.bytes())
+        });
+        reserved.ok().map(|_| Self { pattern, capacity })
     }
 }
 
@@ -81,7 +83,7 @@ impl Drop for CachedPattern {
 /// The remaining cost budget and the pattern cache that all evaluations of one object share.
 #[derive(Debug)]
 pub struct Budget {
-    left: Allowance,
+    remaining: Allowance,
     patterns: BTreeMap<String, Compiled>,
     /// For a CRD, the memory that its schemas' patterns use so far.
     pub(crate) pattern_bytes: usize,
@@ -90,7 +92,7 @@ pub struct Budget {
 impl Default for Budget {
     fn default() -> Self {
         Self {
-            left: PER_OBJECT,
+            remaining: PER_OBJECT,
             patterns: BTreeMap::new(),
             pattern_bytes: 0,
         }
@@ -100,7 +102,7 @@ impl Default for Budget {
 impl Budget {
     /// Returns whether the budget is exhausted. An evaluation that exceeds its own limit exhausts it.
     pub fn is_spent(&self) -> bool {
-        self.left == Allowance::NONE
+        self.remaining == Allowance::NONE
     }
 
     /// Runs an evaluation that is charged at most the per-expression limit, so that later ones can still run. A pending
@@ -109,14 +111,14 @@ impl Budget {
         &mut self,
         evaluation: impl FnOnce(&mut Self) -> Result<T, CelError>,
     ) -> Result<T, CelError> {
-        let before = self.left;
+        let before = self.remaining;
         let outcome = evaluation(self);
         if matches!(outcome, Err(CelError::TooExpensive)) {
-            self.left = before
+            self.remaining = before
                 .checked_sub(PER_EXPRESSION.cost, PER_EXPRESSION.work)
                 .unwrap_or(Allowance::NONE);
         } else if matches!(outcome, Err(CelError::Pending)) {
-            self.left.cost = before.cost;
+            self.remaining.cost = before.cost;
         }
         outcome
     }
@@ -124,7 +126,7 @@ impl Budget {
 
 /// The remaining budget of one evaluation.
 pub(super) struct Meter<'b> {
-    left: Allowance,
+    remaining: Allowance,
     budget: &'b mut Budget,
     literals: &'b Patterns,
 }
@@ -132,14 +134,14 @@ pub(super) struct Meter<'b> {
 impl<'b> Meter<'b> {
     pub(super) fn new(budget: &'b mut Budget, literals: &'b Patterns) -> Self {
         Self {
-            left: PER_EXPRESSION,
+            remaining: PER_EXPRESSION,
             budget,
             literals,
         }
     }
 
-    pub(super) fn left(&self) -> usize {
-        (self.left.work.min(self.budget.left.work) / STEP) as usize
+    pub(super) fn remaining_steps(&self) -> usize {
+        (self.remaining.work.min(self.budget.remaining.work) / STEP) as usize
     }
 
     /// Charges a cost in Kubernetes' units.
@@ -167,24 +169,24 @@ impl<'b> Meter<'b> {
 
     /// Charges for a deep comparison of a value.
     pub(super) fn charge_comparison(&mut self, value: &Val<'_>) -> Result<(), CelError> {
-        self.take(0, value.weight(self.left.work as usize) as u64)
+        self.take(0, value.weight(self.remaining.work as usize) as u64)
     }
 
     fn take(&mut self, cost: u64, work: u64) -> Result<(), CelError> {
         match (
-            self.left.checked_sub(cost, work),
-            self.budget.left.checked_sub(cost, work),
+            self.remaining.checked_sub(cost, work),
+            self.budget.remaining.checked_sub(cost, work),
         ) {
-            (Some(left), Some(total)) => {
-                self.left = left;
-                self.budget.left = total;
+            (Some(remaining), Some(total)) => {
+                self.remaining = remaining;
+                self.budget.remaining = total;
                 Ok(())
             }
-            (left, _) => {
+            (remaining, _) => {
                 // Exhaust the budget, so that short-circuiting cannot suppress this error.
-                self.left = Allowance::NONE;
-                self.budget.left = Allowance::NONE;
-                Err(if left.is_none() {
+                self.remaining = Allowance::NONE;
+                self.budget.remaining = Allowance::NONE;
+                Err(if remaining.is_none() {
                     CelError::TooExpensive
                 } else {
                     CelError::OutOfBudget
@@ -195,7 +197,7 @@ impl<'b> Meter<'b> {
 
     /// Charges for traversing a value, and returns its weight.
     pub(super) fn weigh(&mut self, value: &Val<'_>) -> Result<usize, CelError> {
-        let weight = value.weight(self.left());
+        let weight = value.weight(self.remaining_steps());
         self.step(weight)?;
         Ok(weight)
     }
@@ -210,7 +212,7 @@ impl<'b> Meter<'b> {
     pub(super) fn check_length(&self, bytes: usize) -> Result<(), CelError> {
         if bytes > MAX_TEXT {
             return Err(CelError::Evaluate(format!(
-                "a text may not be longer than {MAX_TEXT} bytes"
+                "a string may not be longer than {MAX_TEXT} bytes"
             )));
         }
         Ok(())
@@ -228,7 +230,7 @@ impl<'b> Meter<'b> {
             return Ok(cached.pattern.clone());
         }
         let compiled = match self.budget.patterns.get(pattern) {
-            Some(known) => known.clone(),
+            Some(cached) => cached.clone(),
             None => self.compile(pattern)?,
         };
         compiled.map_err(|problem| CelError::Evaluate(format!("bad pattern: {problem}")))
@@ -243,12 +245,12 @@ impl<'b> Meter<'b> {
         let compiled = Pattern::with_size_limit(text, limit).map(Arc::new);
         let work = (compiled.as_deref().map_or(limit, Pattern::bytes) / 16) as u64 * STEP;
         // Exempt this evaluation from the charge, because one pattern can exceed its whole limit.
-        self.left.work += work;
+        self.remaining.work += work;
         self.take(0, work)?;
-        if let (Some(place), Ok(pattern)) = (literals, &compiled)
+        if let (Some(slot), Ok(pattern)) = (literals, &compiled)
             && let Some(cached) = CachedPattern::within(&PATTERN_CACHE_BYTES, pattern.clone())
         {
-            place.get_or_init(|| cached);
+            slot.get_or_init(|| cached);
             return Ok(compiled);
         }
         if self.budget.patterns.len() >= MAX_PATTERNS {

@@ -50,7 +50,7 @@ pub enum CelError {
     #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
     OutOfBudget,
     /// The evaluation needs a value that its [`Environment`] does not have yet.
-    #[error("the authorizer has not answered")]
+    #[error("the authorization decision is pending")]
     Pending,
 }
 
@@ -120,10 +120,10 @@ impl Program {
     /// [`CelError::Syntax`]
     pub fn parse(text: &str) -> Result<Self, CelError> {
         let root = parse::parse_program(text).map_err(|issue| CelError::Syntax(issue.render(text)))?;
-        let searches = |node: &&Expr| matches!(&node.form, Form::Call(_, name) if matches!(&**name, "matches" | "find" | "findAll"));
+        let is_regex_call = |node: &&Expr| matches!(&node.form, Form::Call(_, name) if matches!(&**name, "matches" | "find" | "findAll"));
         let literal_patterns = root
             .nodes()
-            .filter(searches)
+            .filter(is_regex_call)
             .filter_map(|call| call.parts.get(1)?.text());
         let patterns = Arc::new(
             literal_patterns
@@ -142,12 +142,12 @@ impl Program {
     /// # Errors
     /// The compiler's error messages.
     pub fn compile(&self, scope: &Scope<'_>) -> Result<Compiled, String> {
-        let of = scope.node().cel_type().unwrap_or(Type::Dyn);
-        let required = scope.variables.iter().map(|name| (*name, of.clone()));
+        let variable_type = scope.node().cel_type().unwrap_or(Type::Dyn);
+        let required = scope.variables.iter().map(|name| (*name, variable_type.clone()));
         let optional = scope
             .optional
             .iter()
-            .map(|name| (*name, Type::optional(of.clone())));
+            .map(|name| (*name, Type::optional(variable_type.clone())));
         let types = check::check_types(self, required.chain(optional).collect())?;
         Ok(Compiled {
             result_type: types[&self.root.at].name(),

@@ -33,11 +33,11 @@ pub(super) fn parse_program(text: &str) -> Result<Expr, Issue> {
         next: 0,
         nesting: 0,
     };
-    let whole = parser.parse_expr()?;
+    let tree = parser.parse_expr()?;
     if parser.peek() != &Token::End {
         return Err(parser.expected("an operator"));
     }
-    Ok(whole.expr)
+    Ok(tree.expr)
 }
 
 /// An expression with the depth of its tree.
@@ -77,14 +77,14 @@ fn build_operator(at: usize, name: impl Into<String>, operands: Vec<Tree>) -> Pa
 }
 
 /// Builds a balanced tree from the operands of an associative operator.
-fn build_balanced(sign: &str, positions: &[usize], mut operands: Vec<Tree>) -> Parsed {
+fn build_balanced(operator: &str, positions: &[usize], mut operands: Vec<Tree>) -> Parsed {
     if positions.is_empty() {
         return Ok(operands.remove(0));
     }
     let middle = positions.len() / 2;
-    let right = build_balanced(sign, &positions[middle + 1..], operands.split_off(middle + 1))?;
-    let left = build_balanced(sign, &positions[..middle], operands)?;
-    build_operator(positions[middle], format!("_{sign}_"), vec![left, right])
+    let right = build_balanced(operator, &positions[middle + 1..], operands.split_off(middle + 1))?;
+    let left = build_balanced(operator, &positions[..middle], operands)?;
+    build_operator(positions[middle], format!("_{operator}_"), vec![left, right])
 }
 
 struct Parser<'a> {
@@ -113,9 +113,9 @@ impl<'a> Parser<'a> {
         Some(at)
     }
 
-    fn expect(&mut self, sign: &'static str) -> Result<usize, Issue> {
-        self.take_punct(sign)
-            .ok_or_else(|| self.expected(&format!("'{sign}'")))
+    fn expect(&mut self, punct: &'static str) -> Result<usize, Issue> {
+        self.take_punct(punct)
+            .ok_or_else(|| self.expected(&format!("'{punct}'")))
     }
 
     fn expect_identifier(&mut self, what: &str) -> Result<&'a str, Issue> {
@@ -148,34 +148,34 @@ impl<'a> Parser<'a> {
         branches.into_iter().try_rfold(last, conditional)
     }
 
-    fn parse_logical(&mut self, sign: &'static str) -> Parsed {
+    fn parse_logical(&mut self, operator: &'static str) -> Parsed {
         let (mut positions, mut operands) = (Vec::new(), Vec::new());
         loop {
-            operands.push(if sign == "||" {
+            operands.push(if operator == "||" {
                 self.parse_logical("&&")
             } else {
                 self.parse_binary(&PRECEDENCE_LEVELS)
             }?);
-            match self.take_punct(sign) {
+            match self.take_punct(operator) {
                 Some(at) => positions.push(at),
-                None => return build_balanced(sign, &positions, operands),
+                None => return build_balanced(operator, &positions, operands),
             }
         }
     }
 
     fn parse_binary(&mut self, levels: &[&[&'static str]]) -> Parsed {
-        let Some((signs, tighter)) = levels.split_first() else {
+        let Some((operators, tighter)) = levels.split_first() else {
             return self.parse_unary();
         };
         let mut left = self.parse_binary(tighter)?;
-        while let Some((at, sign)) = signs
+        while let Some((at, operator)) = operators
             .iter()
-            .find_map(|sign| Some((self.take_punct(sign)?, *sign)))
+            .find_map(|operator| Some((self.take_punct(operator)?, *operator)))
         {
-            let name = if sign == "in" {
+            let name = if operator == "in" {
                 "@in".to_owned()
             } else {
-                format!("_{sign}_")
+                format!("_{operator}_")
             };
             left = build_operator(at, name, vec![left, self.parse_binary(tighter)?])?;
         }
@@ -185,17 +185,17 @@ impl<'a> Parser<'a> {
     /// Parses unary operators. Pairs cancel out, and a minus before a number is part of the literal.
     fn parse_unary(&mut self) -> Parsed {
         let at = self.position();
-        let sign = if self.peek() == &Token::Punct("!") {
+        let operator = if self.peek() == &Token::Punct("!") {
             "!"
         } else {
             "-"
         };
-        let is_odd = std::iter::from_fn(|| self.take_punct(sign)).count() % 2 == 1;
+        let is_odd = std::iter::from_fn(|| self.take_punct(operator)).count() % 2 == 1;
         let is_number = matches!(
             self.peek(),
             Token::Integer(_) | Token::Literal(Literal::Double(_))
         );
-        let is_negative = is_odd && sign == "-" && is_number;
+        let is_negative = is_odd && operator == "-" && is_number;
         let mut operand = if is_number {
             self.parse_number(at, if is_negative { -1 } else { 1 })
         } else {
@@ -208,7 +208,7 @@ impl<'a> Parser<'a> {
             }?;
         }
         if is_odd && !is_negative {
-            build_operator(at, format!("{sign}_"), vec![operand])
+            build_operator(at, format!("{operator}_"), vec![operand])
         } else {
             Ok(operand)
         }
@@ -216,7 +216,7 @@ impl<'a> Parser<'a> {
 
     fn parse_number(&mut self, at: usize, sign: i8) -> Parsed {
         let literal = match *self.peek() {
-            Token::Integer(whole) => i64::try_from(i128::from(whole) * i128::from(sign))
+            Token::Integer(magnitude) => i64::try_from(i128::from(magnitude) * i128::from(sign))
                 .ok()
                 .map(Literal::Int),
             Token::Literal(Literal::Double(float)) => Some(Literal::Double(float * f64::from(sign))),
@@ -322,10 +322,10 @@ fn build_select(at: usize, target: Tree, access: Access, name: &str) -> Parsed {
         Some(name.clone())
     }
     if target.depth <= 2
-        && let Some(known) =
+        && let Some(type_name) =
             qualified_name(&target.expr).and_then(|target| find_type_name(&format!("{target}.{name}")))
     {
-        return build_tree(at, Form::Ident(known.to_owned()), Vec::new());
+        return build_tree(at, Form::Ident(type_name.to_owned()), Vec::new());
     }
     build_tree(at, Form::Select(access, unescape(name)), vec![target])
 }
@@ -344,10 +344,12 @@ fn build_function(at: usize, name: &str, mut arguments: Vec<Tree>) -> Parsed {
 
 /// `a.f(…)`: a method, a macro, or a function whose name has a dot.
 fn build_method(at: usize, receiver: Tree, name: &str, mut arguments: Vec<Tree>) -> Parsed {
-    if let Form::Ident(space) = &receiver.expr.form
-        && signatures::overloads(&format!("{space}.{name}")).next().is_some()
+    if let Form::Ident(namespace) = &receiver.expr.form
+        && signatures::overloads(&format!("{namespace}.{name}"))
+            .next()
+            .is_some()
     {
-        return build_operator(at, format!("{space}.{name}"), arguments);
+        return build_operator(at, format!("{namespace}.{name}"), arguments);
     }
     let form = match macro_of(name, arguments.len()) {
         Some((which, count)) => Form::Macro(which, macro_variables(arguments.drain(..count))?),

@@ -54,8 +54,8 @@ impl Signature {
             return None;
         }
         let mut bindings = [Type::Unbound, Type::Unbound];
-        for (type_name, found) in parameter_types.zip(types) {
-            self.bind(type_name, found, &mut bindings)?;
+        for (type_name, argument_type) in parameter_types.zip(types) {
+            self.bind(type_name, argument_type, &mut bindings)?;
         }
         Some(self.build(self.result_type, &bindings))
     }
@@ -78,17 +78,22 @@ impl Signature {
         }
     }
 
-    fn bind<'a>(&self, type_name: &'static str, found: &Type<'a>, bindings: &mut Bindings<'a>) -> Option<()> {
+    fn bind<'a>(
+        &self,
+        type_name: &'static str,
+        argument_type: &Type<'a>,
+        bindings: &mut Bindings<'a>,
+    ) -> Option<()> {
         let (name, type_parameters) = self.split(type_name);
         if let "A" | "B" = name {
             let bound = &mut bindings[usize::from(name == "B")];
-            *bound = bound.join(found)?;
+            *bound = bound.join(argument_type)?;
             return Some(());
         }
         self.build(type_name, &[Type::Unbound, Type::Unbound])
-            .join(found)?;
-        let mut parameters = type_parameters.into_iter().zip(found.parts().1);
-        parameters.try_for_each(|(type_name, found)| self.bind(type_name, found, bindings))
+            .join(argument_type)?;
+        let mut parameters = type_parameters.into_iter().zip(argument_type.parts().1);
+        parameters.try_for_each(|(type_name, argument_type)| self.bind(type_name, argument_type, bindings))
     }
 
     fn build<'a>(&self, type_name: &'static str, bindings: &Bindings<'a>) -> Type<'a> {

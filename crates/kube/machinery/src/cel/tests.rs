@@ -152,33 +152,33 @@ fn converts_formatted_strings() {
         "self.every == duration('1m30s') && type(self.f) == double && type(self.n) == int",
     ] {
         let variables = [("self", Binding::Value(&this))];
-        let answer = Program::parse(text)
+        let result = Program::parse(text)
             .and_then(|program| program.evaluate(&variables, Some(&schema), &mut Budget::default()));
-        assert_eq!(answer, Ok(json!(true)), "{text}");
+        assert_eq!(result, Ok(json!(true)), "{text}");
     }
 }
 
-/// Returns an expression for each kind of nesting, `more` levels deeper than the limit.
-fn deep_expressions(more: usize) -> Vec<String> {
-    let deep = 249 + more;
-    let end = |end: &str| format!("[1]{}", end.repeat(deep));
+/// Returns an expression for each kind of nesting, `extra_levels` levels deeper than the limit.
+fn deep_expressions(extra_levels: usize) -> Vec<String> {
+    let depth = 249 + extra_levels;
+    let chain = |suffix: &str| format!("[1]{}", suffix.repeat(depth));
     // Brackets have a lower nesting limit.
     let calls = (0..23).fold("1".to_owned(), |inner, _| {
         format!("size([{inner}]{})", " + [2]".repeat(8))
     });
     let loops = format!("{}true{}", "[1].all(a, ".repeat(47), ")".repeat(47));
     vec![
-        format!("1{}", " + 1".repeat(deep)),
-        format!("1{}", " - 1 * 2".repeat(deep - 1)),
-        format!("1{}", " == 1".repeat(deep)),
-        format!("{}1", "false ? 1 : ".repeat(deep)),
-        format!("self{}", ".n".repeat(deep)),
-        format!("self{}", ".?n".repeat(deep)),
-        format!("self.list{}", "[0]".repeat(deep - 1)),
-        end(".map(a, a)").replacen(".map(a, a)", "", 1),
-        end(".filter(a, true)").replacen(".filter(a, true)", "", 1),
-        end(".reverse()").replacen(".reverse()", "", 1),
-        end(".map(a, [a])").replacen(".map(a, [a])", "", 2),
+        format!("1{}", " + 1".repeat(depth)),
+        format!("1{}", " - 1 * 2".repeat(depth - 1)),
+        format!("1{}", " == 1".repeat(depth)),
+        format!("{}1", "false ? 1 : ".repeat(depth)),
+        format!("self{}", ".n".repeat(depth)),
+        format!("self{}", ".?n".repeat(depth)),
+        format!("self.list{}", "[0]".repeat(depth - 1)),
+        chain(".map(a, a)").replacen(".map(a, a)", "", 1),
+        chain(".filter(a, true)").replacen(".filter(a, true)", "", 1),
+        chain(".reverse()").replacen(".reverse()", "", 1),
+        chain(".map(a, [a])").replacen(".map(a, [a])", "", 2),
         calls,
         loops,
     ]
@@ -204,17 +204,17 @@ fn run_all_passes(text: &str) {
 #[test]
 #[expect(
     clippy::disallowed_methods,
-    reason = "a thread is how a test gets a stack of its size"
+    reason = "the test needs a thread to set its stack size"
 )]
 fn trees_of_any_depth_fit_a_small_stack() {
-    let hostile = |levels: usize, chain: usize| {
+    let nested_sums = |levels: usize, chain: usize| {
         (0..levels).fold("1".to_owned(), |inner, _| {
             format!("({inner}{})", "+1".repeat(chain))
         })
     };
     // Half the stack size of a server thread.
-    let small = std::thread::Builder::new().stack_size(1 << 20);
-    let run = small.spawn(move || {
+    let builder = std::thread::Builder::new().stack_size(1 << 20);
+    let handle = builder.spawn(move || {
         for text in deep_expressions(0) {
             assert!(Program::parse(&text).is_ok(), "{text}");
             run_all_passes(&text);
@@ -222,27 +222,27 @@ fn trees_of_any_depth_fit_a_small_stack() {
         for text in deep_expressions(1).into_iter().take(10) {
             assert!(Program::parse(&text).is_err(), "{text}");
         }
-        for text in [hostile(46, 250), hostile(20, 150), hostile(20, 12)] {
+        for text in [nested_sums(46, 250), nested_sums(20, 150), nested_sums(20, 12)] {
             run_all_passes(&text);
         }
-        let error = Program::parse(&hostile(46, 250)).unwrap_err().to_string();
+        let error = Program::parse(&nested_sums(46, 250)).unwrap_err().to_string();
         assert!(
             error.ends_with("expression recursion limit exceeded: 250"),
             "{error}"
         );
     });
-    run.expect("a thread").join().expect("no overflow");
+    handle.expect("a thread").join().expect("no overflow");
 }
 
 #[test]
 fn long_logical_chains_stay_shallow() {
-    for (sign, last, want) in [
+    for (operator, last, want) in [
         ("||", "self.n == 3", true),
         ("&&", "self.n == 3", false),
         ("||", "false", false),
     ] {
-        let chain = format!("self.n == 0 {sign} ").repeat(1_000) + last;
-        assert_eq!(run(&chain), Ok(json!(want)), "{sign} {last}");
+        let chain = format!("self.n == 0 {operator} ").repeat(1_000) + last;
+        assert_eq!(run(&chain), Ok(json!(want)), "{operator} {last}");
     }
     // An operand that determines the result suppresses errors before and after it.
     assert_eq!(
@@ -264,17 +264,17 @@ fn charges_before_allocating() {
     let wide = "x".repeat(1_500_000);
     let empties = vec![""; 400_000];
     let this = json!({"wide": wide, "empties": empties, "verbs": "%f%f".repeat(20_000), "query": format!("/?{}", "a&".repeat(400_000))});
-    let long = || CelError::Evaluate("a text may not be longer than 4194304 bytes".to_owned());
+    let too_long = || CelError::Evaluate("a string may not be longer than 4194304 bytes".to_owned());
     let doubled = format!("[[1]]{}", ".map(a, [a, a])".repeat(60));
     for (text, want) in [
         ("self.empties.join(self.wide)", CelError::TooExpensive),
-        ("self.wide.replace('', self.wide)", long()),
-        ("self.wide.replace('x', self.wide, 1000000)", long()),
-        ("'%s%s%s'.format([self.wide, self.wide, self.wide])", long()),
-        ("self.verbs.format(lists.range(40000).map(e, 1e300))", long()),
-        ("self.wide + self.wide + self.wide", long()),
-        ("'%s'.format([self.empties])", long()),
-        ("strings.quote(self.wide.replace('x', '\\n\\n'))", long()),
+        ("self.wide.replace('', self.wide)", too_long()),
+        ("self.wide.replace('x', self.wide, 1000000)", too_long()),
+        ("'%s%s%s'.format([self.wide, self.wide, self.wide])", too_long()),
+        ("self.verbs.format(lists.range(40000).map(e, 1e300))", too_long()),
+        ("self.wide + self.wide + self.wide", too_long()),
+        ("'%s'.format([self.empties])", too_long()),
+        ("strings.quote(self.wide.replace('x', '\\n\\n'))", too_long()),
         ("self.wide.split('')", CelError::TooExpensive),
         ("self.wide.findAll('x')", CelError::TooExpensive),
         ("lists.range(1000000000000)", CelError::TooExpensive),
@@ -355,8 +355,8 @@ fn evaluations_share_one_budget() {
     let variables = [("self", Binding::Value(&this))];
     let mut budget = Budget::default();
     let mut evaluate = || program.evaluate(&variables, None, &mut budget);
-    let good = (0..100).take_while(|_| evaluate() == Ok(json!(true))).count();
-    assert!(good == 16, "{good}");
+    let succeeded = (0..100).take_while(|_| evaluate() == Ok(json!(true))).count();
+    assert!(succeeded == 16, "{succeeded}");
     assert_eq!(evaluate(), Err(CelError::OutOfBudget));
     assert!(budget.is_spent());
 }
@@ -407,9 +407,9 @@ fn checker_and_evaluator_agree_on_types() {
 #[test]
 fn values_nest_no_deeper_than_expressions() {
     let wrapped = |inner: &str| format!("{}{inner}{}", "[".repeat(20), "]".repeat(20));
-    let link = format!(".map(a, {})", wrapped("a"));
-    assert!(run(&format!("[1]{}", link.repeat(2))).is_ok());
-    assert!(Program::parse(&format!("[1]{}", link.repeat(200))).is_err());
+    let map_call = format!(".map(a, {})", wrapped("a"));
+    assert!(run(&format!("[1]{}", map_call.repeat(2))).is_ok());
+    assert!(Program::parse(&format!("[1]{}", map_call.repeat(200))).is_err());
 
     // Each variable references the previous one.
     let mut variables = vec![("v".to_owned(), Program::parse("1"))];
@@ -442,8 +442,8 @@ fn charges_for_compiling_literal_patterns() {
             .collect();
         assert_eq!(run(&searches.join(" || ")), want, "{count} of {pattern}");
     }
-    let made = run(r"''.matches(r'\pL' + '{110}')");
-    assert!(made.is_err_and(|error| error.to_string().contains("size limit")));
+    let computed_pattern = run(r"''.matches(r'\pL' + '{110}')");
+    assert!(computed_pattern.is_err_and(|error| error.to_string().contains("size limit")));
 }
 
 #[test]
@@ -451,8 +451,8 @@ fn caches_patterns_up_to_capacity() {
     static CAPACITY: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(40 << 10);
     let pattern = Arc::new(crate::schema::Pattern::new("a").unwrap());
     for _after_release in 0..2 {
-        let kept = [(); 3].map(|()| meter::CachedPattern::within(&CAPACITY, pattern.clone()));
-        assert_eq!(kept.map(|kept| kept.is_some()), [true, true, false]);
+        let cached = [(); 3].map(|()| meter::CachedPattern::within(&CAPACITY, pattern.clone()));
+        assert_eq!(cached.map(|cached| cached.is_some()), [true, true, false]);
     }
 }
 
@@ -467,7 +467,7 @@ fn a_very_long_duration_stays_a_string() {
 
 #[test]
 fn charges_once_for_work_before_a_lazy_variable() {
-    let (authorizer, answer) = (json!({}), json!({"allowed": true}));
+    let (authorizer, decision) = (json!({}), json!({"allowed": true}));
     let mut text = "authorizer.path('/').check('get').allowed()".to_owned();
     let mut variables = Vec::new();
     for at in 0..40 {
@@ -476,7 +476,7 @@ fn charges_once_for_work_before_a_lazy_variable() {
     }
     let program = Program::parse(&text).unwrap();
     let values = [("authorizer", &authorizer)];
-    let authorize = |_: &Value| Some(&answer);
+    let authorize = |_: &Value| Some(&decision);
     let outcome =
         Environment::new(&values, &variables, &authorize).evaluate(&program, &mut Budget::default());
     assert_eq!(outcome, Ok(json!(true)));

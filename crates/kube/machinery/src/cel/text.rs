@@ -101,12 +101,12 @@ impl Url {
 
     /// The query's keys, each with its values.
     pub(super) fn query(&self) -> BTreeMap<String, Vec<String>> {
-        let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut parameters: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for pair in self.pairs() {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            found.entry(unescape(key)).or_default().push(unescape(value));
+            parameters.entry(unescape(key)).or_default().push(unescape(value));
         }
-        found
+        parameters
     }
 }
 
@@ -155,34 +155,35 @@ pub(super) struct Semver {
 impl Semver {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (version, build) = text.split_once('+').map_or((text, None), |(a, b)| (a, Some(b)));
-        let (numbers, before) = version
+        let (numbers, prerelease) = version
             .split_once('-')
             .map_or((version, None), |(a, b)| (a, Some(b)));
-        let word = |word: &str| {
+        let is_identifier = |word: &str| {
             !word.is_empty()
                 && word
                     .bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         };
         let number = |text: &str| {
-            let plain = text.bytes().all(|byte| byte.is_ascii_digit());
-            (plain && (text == "0" || !text.starts_with('0'))).then(|| text.parse::<i64>().ok())?
+            let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit());
+            (is_numeric && (text == "0" || !text.starts_with('0'))).then(|| text.parse::<i64>().ok())?
         };
         let mut parts = numbers.split('.');
         let mut next = || number(parts.next()?);
         let numbers = [next()?, next()?, next()?];
-        let before: Vec<String> = before
-            .map(|before| before.split('.').map(str::to_owned).collect())
+        let prerelease: Vec<String> = prerelease
+            .map(|prerelease| prerelease.split('.').map(str::to_owned).collect())
             .unwrap_or_default();
         let is_valid = parts.next().is_none()
-            && before.iter().all(|part| {
-                word(part) && (number(part).is_some() || part.contains(|c: char| !c.is_ascii_digit()))
+            && prerelease.iter().all(|part| {
+                is_identifier(part)
+                    && (number(part).is_some() || part.contains(|c: char| !c.is_ascii_digit()))
             })
-            && build.is_none_or(|build| build.split('.').all(word));
+            && build.is_none_or(|build| build.split('.').all(is_identifier));
         is_valid.then(|| Self {
             text: text.to_owned(),
             numbers,
-            prerelease: before,
+            prerelease,
         })
     }
 
@@ -243,11 +244,12 @@ pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
 
 /// Parses a CIDR into its address and prefix length.
 pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, u8)> {
-    let (at, bits) = text.split_once('/')?;
-    let at = parse_address(at)?;
-    let plain = bits.bytes().all(|byte| byte.is_ascii_digit()) && (bits == "0" || !bits.starts_with('0'));
-    let bits = bits.parse::<u8>().ok().filter(|_| plain)?;
-    IpNet::new(at, bits).is_ok().then_some((at, bits))
+    let (address, bits) = text.split_once('/')?;
+    let address = parse_address(address)?;
+    let is_canonical =
+        bits.bytes().all(|byte| byte.is_ascii_digit()) && (bits == "0" || !bits.starts_with('0'));
+    let bits = bits.parse::<u8>().ok().filter(|_| is_canonical)?;
+    IpNet::new(address, bits).is_ok().then_some((address, bits))
 }
 
 /// Clears an address's host bits.

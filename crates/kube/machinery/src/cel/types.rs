@@ -87,7 +87,7 @@ impl<'a> Node<'a> {
     /// Returns the node's CEL type, or `None` if expressions cannot access it.
     pub(super) fn cel_type(self) -> Option<Type<'a>> {
         let unknown = (!self.is_closed).then_some(Type::Dyn);
-        let is_free = self.schema.preserve_unknown || matches!(self.schema.additional, Additional::Any);
+        let is_free_form = self.schema.preserve_unknown || matches!(self.schema.additional, Additional::Any);
         Some(match self.schema.kind {
             Kind::Any => unknown?,
             Kind::IntOrString => Type::Dyn,
@@ -103,7 +103,7 @@ impl<'a> Node<'a> {
             Kind::Array => Type::list(self.element().map_or(unknown, Self::cel_type)?),
             Kind::Object => match self.element() {
                 Some(values) => Type::map(STRING, values.cel_type()?),
-                None => unknown.filter(|_| is_free).unwrap_or(Type::Object(self)),
+                None => unknown.filter(|_| is_free_form).unwrap_or(Type::Object(self)),
             },
         })
     }
@@ -160,13 +160,13 @@ impl<'a> Type<'a> {
     /// Returns the common type of two compatible types.
     pub(super) fn join(&self, other: &Self) -> Option<Self> {
         match (self, other) {
-            (Self::Unbound, one) | (one, Self::Unbound) => Some(one.clone()),
+            (Self::Unbound, ty) | (ty, Self::Unbound) => Some(ty.clone()),
             (Self::Dyn, _) | (_, Self::Dyn) => Some(Self::Dyn),
-            (Self::Named("null", _), one) | (one, Self::Named("null", _)) if one.is_nullable() => {
-                Some(one.clone())
+            (Self::Named("null", _), ty) | (ty, Self::Named("null", _)) if ty.is_nullable() => {
+                Some(ty.clone())
             }
             (Self::Named("type", _), Self::Named("type", _)) => Some(self.clone()),
-            (Self::Named(name, left), Self::Named(same, right)) if name == same => {
+            (Self::Named(name, left), Self::Named(other_name, right)) if name == other_name => {
                 let parameters = left.iter().zip(right).map(|(left, right)| left.join(right));
                 Some(Self::Named(name, parameters.collect::<Option<_>>()?))
             }
@@ -180,10 +180,10 @@ impl<'a> Type<'a> {
 
     /// Returns whether two types may share a list literal, where `dyn` is not a wildcard.
     pub(super) fn is_homogeneous_with(&self, other: &Self) -> bool {
-        let ((name, left), (same, right)) = (self.parts(), other.parts());
-        let is_open = matches!(self, Self::Unbound) || matches!(other, Self::Unbound);
-        is_open
-            || (name == same
+        let ((name, left), (other_name, right)) = (self.parts(), other.parts());
+        let is_unbound = matches!(self, Self::Unbound) || matches!(other, Self::Unbound);
+        is_unbound
+            || (name == other_name
                 && self.join(other).is_some()
                 && left.iter().zip(right).all(|(a, b)| a.is_homogeneous_with(b)))
     }

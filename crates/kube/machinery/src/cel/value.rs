@@ -96,7 +96,7 @@ impl<'a> Val<'a> {
         let kind = schema.map(|schema| schema.kind);
         match value {
             Value::Null => Self::Null,
-            Value::Bool(truth) => Self::Bool(*truth),
+            Value::Bool(boolean) => Self::Bool(*boolean),
             Value::Number(number) => Self::number(number, kind),
             Value::String(text) => schema
                 .filter(|schema| schema.kind == Kind::String)
@@ -110,8 +110,8 @@ impl<'a> Val<'a> {
         let float = number.as_f64().unwrap_or_default();
         match (number.as_i64(), number.as_u64()) {
             (Some(_), _) | (_, Some(_)) if kind == Some(Kind::Number) => Self::Double(float),
-            (Some(whole), _) => Self::Int(whole),
-            (None, Some(whole)) => Self::Uint(whole),
+            (Some(integer), _) => Self::Int(integer),
+            (None, Some(integer)) => Self::Uint(integer),
             (None, None) if kind == Some(Kind::Integer) && float.fract() == 0.0 && float.abs() < 9e15 => {
                 Self::Int(float as i64)
             }
@@ -142,9 +142,9 @@ impl<'a> Val<'a> {
     pub(super) fn literal(literal: &'a Literal) -> Self {
         match literal {
             Literal::Null => Self::Null,
-            Literal::Bool(truth) => Self::Bool(*truth),
-            Literal::Int(whole) => Self::Int(*whole),
-            Literal::Uint(whole) => Self::Uint(*whole),
+            Literal::Bool(boolean) => Self::Bool(*boolean),
+            Literal::Int(integer) => Self::Int(*integer),
+            Literal::Uint(integer) => Self::Uint(*integer),
             Literal::Double(float) => Self::Double(*float),
             Literal::Text(text) => Self::Text(Text::Data(text)),
             Literal::Bytes(bytes) => Self::Bytes(bytes.as_slice().into()),
@@ -171,11 +171,11 @@ impl<'a> Val<'a> {
 
     /// An `int` or a `uint`.
     pub(super) fn integer(&self) -> Option<i128> {
-        if let Self::Uint(whole) = self {
-            return Some((*whole).into());
+        if let Self::Uint(integer) = self {
+            return Some((*integer).into());
         }
-        let Self::Int(whole) = self else { return None };
-        Some((*whole).into())
+        let Self::Int(integer) = self else { return None };
+        Some((*integer).into())
     }
 
     /// Returns the content of a bytes or string value.
@@ -275,8 +275,8 @@ impl<'a> Val<'a> {
     /// Returns the element at an index or key.
     pub(super) fn at(&self, index: &Self) -> Option<Self> {
         if let Self::Map(entries) = self {
-            let found = entries.iter().find(|(key, _)| values_equal(key, index));
-            return found.map(|(_, value)| value.clone());
+            let entry = entries.iter().find(|(key, _)| values_equal(key, index));
+            return entry.map(|(_, value)| value.clone());
         }
         if let Some(name) = index.as_text() {
             return self.field(name);
@@ -295,22 +295,22 @@ impl<'a> Val<'a> {
 
     /// Converts a whole number of any numeric type.
     pub(super) fn as_i64(&self) -> Option<i64> {
-        if let Self::Int(as_i64) = self {
-            return Some(*as_i64);
+        if let Self::Int(integer) = self {
+            return Some(*integer);
         }
-        if let Self::Uint(as_i64) = self {
-            return i64::try_from(*as_i64).ok();
+        if let Self::Uint(integer) = self {
+            return i64::try_from(*integer).ok();
         }
         let Self::Double(float) = self else { return None };
         (float.fract() == 0.0 && float.abs() < 9e15).then_some(*float as i64)
     }
 
     pub(super) fn float(&self) -> Option<f64> {
-        if let Self::Int(whole) = self {
-            return Some(*whole as f64);
+        if let Self::Int(integer) = self {
+            return Some(*integer as f64);
         }
-        if let Self::Uint(whole) = self {
-            return Some(*whole as f64);
+        if let Self::Uint(integer) = self {
+            return Some(*integer as f64);
         }
         if let Self::Double(float) = self {
             Some(*float)
@@ -387,9 +387,9 @@ impl<'a> Val<'a> {
     /// Estimates the maximum output size of [`Val::show`].
     pub(super) fn max_show_bytes(&self) -> usize {
         /// The size of a 64-byte node with every character escaped.
-        const NODE: usize = 400;
+        const MAX_NODE_BYTES: usize = 400;
         /// More nodes than this exceed the string length limit anyway.
-        const MANY: usize = 20_000;
+        const MAX_NODES: usize = 20_000;
         if let Some(text) = self.as_bytes() {
             return text.len();
         }
@@ -403,7 +403,7 @@ impl<'a> Val<'a> {
             return value.max_show_bytes();
         }
         match self.len() {
-            Some(_) => self.weight(MANY) * NODE,
+            Some(_) => self.weight(MAX_NODES) * MAX_NODE_BYTES,
             None => 32,
         }
     }
@@ -446,9 +446,9 @@ impl<'a> Val<'a> {
     pub(super) fn show(&self) -> String {
         match self {
             Self::Null => "null".to_owned(),
-            Self::Bool(truth) => truth.to_string(),
-            Self::Int(whole) => whole.to_string(),
-            Self::Uint(whole) => whole.to_string(),
+            Self::Bool(boolean) => boolean.to_string(),
+            Self::Int(integer) => integer.to_string(),
+            Self::Uint(integer) => integer.to_string(),
             Self::Double(float) => double_text(*float),
             Self::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
             Self::Text(text) => text.to_string(),
@@ -470,9 +470,9 @@ impl<'a> Val<'a> {
     pub(super) fn into_json(self) -> Value {
         match self {
             Self::Null | Self::Optional(None) => Value::Null,
-            Self::Bool(truth) => Value::Bool(truth),
-            Self::Int(whole) => Value::from(whole),
-            Self::Uint(whole) => Value::from(whole),
+            Self::Bool(boolean) => Value::Bool(boolean),
+            Self::Int(integer) => Value::from(integer),
+            Self::Uint(integer) => Value::from(integer),
             Self::Double(float) => Value::from(float),
             Self::Bytes(bytes) => BASE64_STANDARD.encode(bytes).into(),
             Self::Data(value, _) => value.clone(),
@@ -499,15 +499,17 @@ impl<'a> Val<'a> {
 }
 
 fn weigh_data(value: &Value, sum: &mut usize, limit: usize) {
-    let mut below = |key: &str, value: &Value| {
+    let mut weigh_child = |key: &str, value: &Value| {
         if *sum <= limit {
             *sum += 1 + key.len() / 64;
             weigh_data(value, sum, limit);
         }
     };
     match value {
-        Value::Array(items) => items.iter().for_each(|item| below("", item)),
-        Value::Object(map) => map.iter().for_each(|(key, value)| below(key.as_str(), value)),
+        Value::Array(items) => items.iter().for_each(|item| weigh_child("", item)),
+        Value::Object(map) => map
+            .iter()
+            .for_each(|(key, value)| weigh_child(key.as_str(), value)),
         Value::String(text) => *sum += text.len() / 64,
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
@@ -546,20 +548,21 @@ pub(super) fn values_equal(left: &Val<'_>, right: &Val<'_>) -> bool {
     if let Some(list) = left.unordered_list_schema()
         && let (Some(items), Some(others)) = (left.items(), right.items())
     {
-        let known: BTreeMap<_, _> = items.iter().map(|item| (item_key(item, list), item)).collect();
-        let is_known = |other| {
-            known
+        let by_key: BTreeMap<_, _> = items.iter().map(|item| (item_key(item, list), item)).collect();
+        let has_equal_item = |other| {
+            by_key
                 .get(&item_key(other, list))
                 .is_some_and(|item| values_equal(item, other))
         };
-        return items.len() == others.len() && others.iter().all(is_known);
+        return items.len() == others.len() && others.iter().all(has_equal_item);
     }
-    if let (Some(mut all), Some(others)) = (left.each(), right.each())
+    if let (Some(mut entries), Some(others)) = (left.each(), right.each())
         && (left.is_list() == right.is_list())
     {
         return left.len() == right.len()
             && if left.is_list() {
-                all.zip(others)
+                entries
+                    .zip(others)
                     .all(|((_, left), (_, right))| values_equal(&left, &right))
             } else if let (Val::Data(Value::Object(_), _), Val::Data(Value::Object(map), schema)) =
                 (left, right)
@@ -571,13 +574,13 @@ pub(super) fn values_equal(left: &Val<'_>, right: &Val<'_>) -> bool {
                         schema.and_then(|schema| schema.property(key)),
                     ))
                 };
-                all.all(|(key, left)| {
+                entries.all(|(key, left)| {
                     key.as_text()
                         .and_then(other)
                         .is_some_and(|right| values_equal(&left, &right))
                 })
             } else {
-                all.all(|(key, left)| right.at(&key).is_some_and(|right| values_equal(&left, &right)))
+                entries.all(|(key, left)| right.at(&key).is_some_and(|right| values_equal(&left, &right)))
             };
     }
     match (left, right) {
@@ -589,7 +592,9 @@ pub(super) fn values_equal(left: &Val<'_>, right: &Val<'_>) -> bool {
         (Val::Quantity(left), Val::Quantity(right)) => left == right,
         (Val::Url(left), Val::Url(right)) => left == right,
         (Val::Ip(left), Val::Ip(right)) => left == right,
-        (Val::Cidr(left, bits), Val::Cidr(right, more)) => left == right && bits == more,
+        (Val::Cidr(left, left_bits), Val::Cidr(right, right_bits)) => {
+            left == right && left_bits == right_bits
+        }
         (Val::Semver(left), Val::Semver(right)) => left.order(right) == Ordering::Equal,
         (Val::Type(left), Val::Type(right)) | (Val::Format(left), Val::Format(right)) => left == right,
         (Val::Optional(left), Val::Optional(right)) => match (left, right) {

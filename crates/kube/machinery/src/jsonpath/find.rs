@@ -29,7 +29,7 @@ pub(super) fn walk<'a>(
     for step in steps {
         values = apply_step(values, step, root)?;
         if values.len() > MAX_RESULTS {
-            return fail(format!("a path may not find more than {MAX_RESULTS} values"));
+            return fail(format!("a path may not match more than {MAX_RESULTS} values"));
         }
     }
     Ok(values)
@@ -40,9 +40,9 @@ fn apply_step<'a>(
     step: &Step,
     root: &'a Value,
 ) -> Result<Vec<&'a Value>, JsonPathError> {
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     match step {
-        Step::Field(name) => found.extend(
+        Step::Field(name) => results.extend(
             values
                 .into_iter()
                 .filter_map(|value| value.as_object()?.get(name)),
@@ -50,26 +50,26 @@ fn apply_step<'a>(
         Step::KeyOrPath(key, path) => {
             for value in values {
                 match value.as_object().and_then(|map| map.get(key)) {
-                    Some(value) => found.push(value),
+                    Some(value) => results.push(value),
                     None if path.is_empty() => {}
-                    None => found.extend(walk(vec![value], path, root)?),
+                    None => results.extend(walk(vec![value], path, root)?),
                 }
             }
         }
         Step::Wildcard => {
             for value in values {
-                collect_children(value, &mut found);
+                collect_children(value, &mut results);
             }
         }
         Step::Recursive => {
             for value in values {
-                collect_descendants(value, &mut found)?;
+                collect_descendants(value, &mut results)?;
             }
         }
         Step::Slice(slice) => {
             for value in values {
                 match value {
-                    Value::Array(items) => apply_slice(items, *slice, &mut found)?,
+                    Value::Array(items) => apply_slice(items, *slice, &mut results)?,
                     Value::Null => {}
                     Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
                         return fail(format!("{} is not array or slice", type_name(value)));
@@ -79,7 +79,7 @@ fn apply_step<'a>(
         }
         Step::Union(branches) => {
             for branch in branches {
-                found.extend(walk(values.clone(), branch, root)?);
+                results.extend(walk(values.clone(), branch, root)?);
             }
         }
         Step::Filter(conditions) => {
@@ -91,41 +91,41 @@ fn apply_step<'a>(
                     ));
                 };
                 for item in items {
-                    let mut holds = true;
+                    let mut is_match = true;
                     for condition in conditions {
-                        holds = holds && matches_condition(item, condition)?;
+                        is_match = is_match && matches_condition(item, condition)?;
                     }
-                    if holds {
-                        found.push(item);
+                    if is_match {
+                        results.push(item);
                     }
                 }
             }
         }
     }
-    Ok(found)
+    Ok(results)
 }
 
-fn collect_children<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
+fn collect_children<'a>(value: &'a Value, results: &mut Vec<&'a Value>) {
     match value {
-        Value::Array(items) => found.extend(items),
-        Value::Object(map) => found.extend(map.values()),
+        Value::Array(items) => results.extend(items),
+        Value::Object(map) => results.extend(map.values()),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
 /// Collects all non-empty lists and maps in a value, including the value itself.
-fn collect_descendants<'a>(value: &'a Value, found: &mut Vec<&'a Value>) -> Result<(), JsonPathError> {
-    let mut below = Vec::new();
-    collect_children(value, &mut below);
-    if below.is_empty() {
+fn collect_descendants<'a>(value: &'a Value, results: &mut Vec<&'a Value>) -> Result<(), JsonPathError> {
+    let mut children = Vec::new();
+    collect_children(value, &mut children);
+    if children.is_empty() {
         return Ok(());
     }
-    if found.len() > MAX_RESULTS {
-        return fail(format!("a path may not find more than {MAX_RESULTS} values"));
+    if results.len() > MAX_RESULTS {
+        return fail(format!("a path may not match more than {MAX_RESULTS} values"));
     }
-    found.push(value);
-    for child in below {
-        collect_descendants(child, found)?;
+    results.push(value);
+    for child in children {
+        collect_descendants(child, results)?;
     }
     Ok(())
 }
@@ -133,7 +133,7 @@ fn collect_descendants<'a>(value: &'a Value, found: &mut Vec<&'a Value>) -> Resu
 fn apply_slice<'a>(
     items: &'a [Value],
     slice: Slice,
-    found: &mut Vec<&'a Value>,
+    results: &mut Vec<&'a Value>,
 ) -> Result<(), JsonPathError> {
     let length = i64::try_from(items.len()).unwrap_or(i64::MAX);
     let from_end = |index: i64| if index < 0 { index + length } else { index };
@@ -146,7 +146,7 @@ fn apply_slice<'a>(
     if start == end {
         return Ok(());
     }
-    let out = |index: i64| {
+    let out_of_bounds = |index: i64| {
         fail(format!(
             "array index out of bounds: index {index}, length {length}"
         ))
@@ -156,11 +156,11 @@ fn apply_slice<'a>(
         return if slice.start.is_none() && end == 0 {
             Ok(())
         } else {
-            out(start)
+            out_of_bounds(start)
         };
     }
     if end < 0 || end > length {
-        return out(end - 1);
+        return out_of_bounds(end - 1);
     }
     if start > end {
         return fail(format!(
@@ -176,7 +176,7 @@ fn apply_slice<'a>(
         usize::try_from(start).unwrap_or_default(),
         usize::try_from(end).unwrap_or_default(),
     );
-    found.extend(items[start..end].iter().step_by(step));
+    results.extend(items[start..end].iter().step_by(step));
     Ok(())
 }
 
@@ -184,7 +184,7 @@ fn matches_condition(item: &Value, condition: &Condition) -> Result<bool, JsonPa
     let Some((comparison, right)) = &condition.right else {
         return Ok(match &condition.left {
             Operand::Literal(_) => true,
-            Operand::Path(steps) => walk(vec![item], steps, item).is_ok_and(|found| !found.is_empty()),
+            Operand::Path(steps) => walk(vec![item], steps, item).is_ok_and(|results| !results.is_empty()),
         });
     };
     let (Some(left), Some(right)) = (value_of(item, &condition.left)?, value_of(item, right)?) else {

@@ -270,7 +270,7 @@ fn parse_filter(text: &str, depth: usize) -> Result<Vec<Condition>, JsonPathErro
 }
 
 fn parse_condition(text: &str, depth: usize) -> Result<Condition, JsonPathError> {
-    for (sign, comparison) in [
+    for (operator, comparison) in [
         ("==", Comparison::Equal),
         ("!=", Comparison::NotEqual),
         ("<=", Comparison::LessOrEqual),
@@ -278,7 +278,7 @@ fn parse_condition(text: &str, depth: usize) -> Result<Condition, JsonPathError>
         ("<", Comparison::Less),
         (">", Comparison::Greater),
     ] {
-        if let [left, right] = split_at(text, sign).as_slice() {
+        if let [left, right] = split_at(text, operator).as_slice() {
             if left.trim().is_empty() || right.trim().is_empty() {
                 return syntax_error(format!("incomplete filter {text}"));
             }
@@ -310,11 +310,11 @@ fn parse_operand(text: &str, depth: usize) -> Result<Operand, JsonPathError> {
         return Ok(Operand::Literal(Value::Bool(text == "true")));
     }
     if text.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '+') {
-        let plain = text.trim_start_matches('+');
-        if let Ok(whole) = plain.parse::<i64>() {
-            return Ok(Operand::Literal(Value::from(whole)));
+        let digits = text.trim_start_matches('+');
+        if let Ok(integer) = digits.parse::<i64>() {
+            return Ok(Operand::Literal(Value::from(integer)));
         }
-        return match plain.parse::<f64>() {
+        return match digits.parse::<f64>() {
             Ok(float) => Ok(Operand::Literal(Value::from(float))),
             Err(_) => syntax_error(format!("cannot parse number {text}")),
         };
@@ -324,20 +324,20 @@ fn parse_operand(text: &str, depth: usize) -> Result<Operand, JsonPathError> {
 
 /// Unescapes a quoted string.
 pub(super) fn unquote(text: &str) -> String {
-    let mut plain = String::with_capacity(text.len());
+    let mut unescaped = String::with_capacity(text.len());
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if c != '\\' {
-            plain.push(c);
+            unescaped.push(c);
             continue;
         }
         match chars.next() {
-            Some('n') => plain.push('\n'),
-            Some('t') => plain.push('\t'),
-            Some('r') => plain.push('\r'),
-            Some(other) => plain.push(other),
-            None => plain.push('\\'),
+            Some('n') => unescaped.push('\n'),
+            Some('t') => unescaped.push('\t'),
+            Some('r') => unescaped.push('\r'),
+            Some(other) => unescaped.push(other),
+            None => unescaped.push('\\'),
         }
     }
-    plain
+    unescaped
 }

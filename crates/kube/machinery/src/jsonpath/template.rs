@@ -114,8 +114,8 @@ fn render(parts: &[Part], value: &Value, out: &mut String) -> Result<(), JsonPat
         match part {
             Part::Text(text) => out.push_str(text),
             Part::Path(steps) => {
-                let found = find::walk(vec![value], steps, value)?;
-                let texts: Vec<String> = found.into_iter().map(to_text).collect();
+                let results = find::walk(vec![value], steps, value)?;
+                let texts: Vec<String> = results.into_iter().map(to_text).collect();
                 out.push_str(&texts.join(" "));
             }
             Part::Range(steps, inner) => {

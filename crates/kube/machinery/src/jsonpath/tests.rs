@@ -50,9 +50,11 @@ fn results_match_kubectl() {
         ),
         ("", json!([pod.clone()])),
     ] {
-        let found = JsonPath::parse(path).unwrap_or_else(|error| panic!("{path}: {error}"));
-        let found = found.find(&pod).unwrap_or_else(|error| panic!("{path}: {error}"));
-        assert_eq!(json!(found), want, "{path}");
+        let parsed = JsonPath::parse(path).unwrap_or_else(|error| panic!("{path}: {error}"));
+        let results = parsed
+            .find(&pod)
+            .unwrap_or_else(|error| panic!("{path}: {error}"));
+        assert_eq!(json!(results), want, "{path}");
     }
 }
 
@@ -88,7 +90,7 @@ fn reports_errors() {
         ),
     ] {
         let path = JsonPath::parse(path).expect("a path");
-        assert_eq!(path.find(&pod()).expect_err("does not fit").to_string(), want);
+        assert_eq!(path.find(&pod()).expect_err("evaluation fails").to_string(), want);
     }
     let deep = format!(".a{}{}", "[?(@".repeat(50), ")]".repeat(50));
     assert!(JsonPath::parse(&deep).is_err());

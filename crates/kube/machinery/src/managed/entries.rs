@@ -189,22 +189,22 @@ pub(super) fn cap_update_entries(managers: &mut Managers) {
         let time = managers.get(manager).and_then(|managed| managed.time);
         (time.map_or(0, Timestamp::as_second), manager.clone())
     });
-    let mut left = updaters.len();
-    let mut first_of: BTreeMap<String, Manager> = BTreeMap::new();
+    let mut updater_count = updaters.len();
+    let mut oldest_by_version: BTreeMap<String, Manager> = BTreeMap::new();
     for manager in updaters {
-        if left <= MAX_UPDATERS {
+        if updater_count <= MAX_UPDATERS {
             return;
         }
         let Some(version) = managers.get(&manager).map(|managed| managed.api_version.clone()) else {
             continue;
         };
-        let Some(first) = first_of.get(&version) else {
-            first_of.insert(version, manager);
+        let Some(oldest) = oldest_by_version.get(&version) else {
+            oldest_by_version.insert(version, manager);
             continue;
         };
         let bucket = Manager::new(ANCIENT, Operation::Update, &version, "");
         if !managers.contains_key(&bucket)
-            && let Some(managed) = managers.remove(first)
+            && let Some(managed) = managers.remove(oldest)
         {
             managers.insert(bucket.clone(), managed);
         }
@@ -221,6 +221,6 @@ pub(super) fn cap_update_entries(managers: &mut Managers) {
                 },
             );
         }
-        left -= 1;
+        updater_count -= 1;
     }
 }

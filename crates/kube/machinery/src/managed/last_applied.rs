@@ -22,15 +22,15 @@ pub(super) fn unresolved_conflicts(
     let Some(applied) = applied else {
         return conflicts;
     };
-    let of = writer.root_type();
-    let found = walk::compare(&applied, live, of);
-    let own = walk::field_set(&applied, of)
-        .difference(&found.modified)
-        .difference(&found.added)
-        .difference(&found.removed);
+    let root_type = writer.root_type();
+    let diff = walk::compare(&applied, live, root_type);
+    let unchanged_fields = walk::field_set(&applied, root_type)
+        .difference(&diff.modified)
+        .difference(&diff.added)
+        .difference(&diff.removed);
     conflicts
         .into_iter()
-        .filter(|conflict| !own.contains(&conflict.steps))
+        .filter(|conflict| !unchanged_fields.contains(&conflict.steps))
         .collect()
 }
 

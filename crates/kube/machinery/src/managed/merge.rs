@@ -23,12 +23,12 @@ fn merge_values(left: Option<&Value>, right: Option<&Value>, ty: Type<'_>) -> Re
     let atom = ty.atom().for_value(right.or(left));
     if let Some(shape) = atom.map {
         let empty = Map::new();
-        let map = |value: Option<&'_ Value>| {
+        let has_entries = |value: Option<&'_ Value>| {
             value
                 .and_then(Value::as_object)
                 .is_some_and(|map| !map.is_empty())
         };
-        if shape.atomic || (!map(left) && !map(right)) {
+        if shape.atomic || (!has_entries(left) && !has_entries(right)) {
             return leaf();
         }
         let left = left.and_then(Value::as_object).unwrap_or(&empty);
@@ -95,51 +95,54 @@ fn merge_lists(left: &[Value], right: &[Value], shape: &ListShape<'_>) -> Result
         .filter(|step| left_items.contains_key(step))
         .collect();
     let mut next_shared = shared.pop_front();
-    let mut done: BTreeSet<&PathElement> = BTreeSet::new();
+    let mut merged_steps: BTreeSet<&PathElement> = BTreeSet::new();
     let mut out = Vec::with_capacity(left.len().max(right.len()));
-    let (mut at_left, mut at_right) = (0, 0);
-    let take = |out: &mut Vec<Value>, left: Option<&Value>, right: Option<&Value>| -> Result<(), String> {
-        out.extend(merge_values(left, right, shape.item)?);
-        Ok(())
-    };
-    while at_left < left_steps.len() || at_right < right_steps.len() {
-        if let (Some(left_step), Some(right_step)) = (left_steps.get(at_left), right_steps.get(at_right)) {
+    let (mut left_index, mut right_index) = (0, 0);
+    let push_merged =
+        |out: &mut Vec<Value>, left: Option<&Value>, right: Option<&Value>| -> Result<(), String> {
+            out.extend(merge_values(left, right, shape.item)?);
+            Ok(())
+        };
+    while left_index < left_steps.len() || right_index < right_steps.len() {
+        if let (Some(left_step), Some(right_step)) =
+            (left_steps.get(left_index), right_steps.get(right_index))
+        {
             if left_step == right_step {
-                done.insert(right_step);
-                take(
+                merged_steps.insert(right_step);
+                push_merged(
                     &mut out,
                     left_items.get(right_step).copied(),
                     right_items.get(right_step).copied(),
                 )?;
-                at_left += 1;
-                at_right += 1;
+                left_index += 1;
+                right_index += 1;
                 next_shared = shared.pop_front();
                 continue;
             }
             if right_items.contains_key(left_step) && next_shared.is_some_and(|next| next != left_step) {
                 // Both lists have this item, but it is not next in the configuration's order.
-                at_left += 1;
+                left_index += 1;
                 continue;
             }
         }
-        if let Some(left_step) = left_steps.get(at_left) {
+        if let Some(left_step) = left_steps.get(left_index) {
             if !right_items.contains_key(left_step) {
-                take(&mut out, Some(&left[at_left]), None)?;
-                at_left += 1;
+                push_merged(&mut out, Some(&left[left_index]), None)?;
+                left_index += 1;
                 continue;
             }
-            if done.contains(left_step) {
-                at_left += 1;
+            if merged_steps.contains(left_step) {
+                left_index += 1;
             }
         }
-        if let Some(right_step) = right_steps.get(at_right) {
-            done.insert(right_step);
-            take(
+        if let Some(right_step) = right_steps.get(right_index) {
+            merged_steps.insert(right_step);
+            push_merged(
                 &mut out,
                 left_items.get(right_step).copied(),
                 right_items.get(right_step).copied(),
             )?;
-            at_right += 1;
+            right_index += 1;
             if next_shared == Some(right_step) {
                 next_shared = shared.pop_front();
             }
@@ -164,11 +167,11 @@ pub(super) fn remove(value: &Value, set: &FieldSet, ty: Type<'_>) -> Value {
             if set.members.contains(&step) {
                 continue;
             }
-            let kept = match set.child(&step) {
-                Some(below) => remove(value, below, shape.field(key).unwrap_or(Type::Deduced)),
+            let pruned = match set.child(&step) {
+                Some(child_set) => remove(value, child_set, shape.field(key).unwrap_or(Type::Deduced)),
                 None => value.clone(),
             };
-            out.insert(key.clone(), kept);
+            out.insert(key.clone(), pruned);
         }
         if out.is_empty() {
             Value::Null
@@ -194,7 +197,7 @@ pub(super) fn remove(value: &Value, set: &FieldSet, ty: Type<'_>) -> Value {
                 continue;
             }
             out.push(match set.child(&step) {
-                Some(below) => remove(item, below, shape.item),
+                Some(child_set) => remove(item, child_set, shape.item),
                 None => item.clone(),
             });
         }

@@ -109,15 +109,15 @@ impl<'a> Version<'a> {
 
     /// Compares two objects in this version.
     fn compare(&self, live: &Value, new: &Value) -> Comparison {
-        let found = walk::compare(
+        let diff = walk::compare(
             &self.convert_object(live),
             &self.convert_object(new),
             self.root_type(),
         );
         if self.reset.is_empty() {
-            found
+            diff
         } else {
-            found.without(self.reset)
+            diff.without(self.reset)
         }
     }
 }
@@ -209,12 +209,12 @@ impl From<ApplyError> for ApiError {
                     message: format!("and {more} more"),
                     field: "…".to_owned(),
                 });
-                let named = conflicts.into_iter().take(MAX_SHOWN).map(|conflict| Cause {
+                let listed = conflicts.into_iter().take(MAX_SHOWN).map(|conflict| Cause {
                     reason: reason.to_owned(),
                     message: format!("conflict with {}", conflict.manager),
                     field: conflict.path,
                 });
-                api.causes = named.chain(more).collect();
+                api.causes = listed.chain(more).collect();
                 api
             }
             ApplyError::BadRequest(_) => ApiError::bad_request(message),
@@ -275,8 +275,8 @@ pub fn update(live: &Value, mut object: Value, writer: &Writer<'_>) -> Value {
 /// Makes the writer the owner of the changed fields.
 fn record_update(live: &Value, new: &Value, managers: &mut Managers, writer: &Writer<'_>) {
     entries::reconcile(managers, writer);
-    let found = transfer_ownership(live, new, managers, None, true, writer).unwrap_or_default();
-    let Comparison { modified, added, .. } = found;
+    let diff = transfer_ownership(live, new, managers, None, true, writer).unwrap_or_default();
+    let Comparison { modified, added, .. } = diff;
     let mut acquired = if modified.is_empty() {
         added
     } else {
@@ -292,17 +292,17 @@ fn record_update(live: &Value, new: &Value, managers: &mut Managers, writer: &Wr
         writer.api_version,
         writer.subresource,
     );
-    let before = managers
+    let previous_fields = managers
         .remove(&manager)
         .map(|managed| managed.set)
         .unwrap_or_default();
     managers.insert(
         manager,
         Managed {
-            set: if before.is_empty() {
+            set: if previous_fields.is_empty() {
                 acquired
             } else {
-                before.union(&acquired)
+                previous_fields.union(&acquired)
             },
             api_version: writer.api_version.to_owned(),
             time: Some(writer.now),
@@ -320,7 +320,7 @@ fn transfer_ownership(
     force: bool,
     writer: &Writer<'_>,
 ) -> Result<Comparison, ApplyError> {
-    let own = writer.version(writer.api_version).compare(live, new);
+    let request_version_diff = writer.version(writer.api_version).compare(live, new);
     let mut by_version = BTreeMap::new();
     let mut conflicts = Vec::new();
     for (manager, managed) in managers
@@ -328,8 +328,8 @@ fn transfer_ownership(
         .filter(|(manager, _)| Some(*manager) != except)
     {
         let version = writer.version(&managed.api_version);
-        let found = if version.api_version == writer.api_version {
-            &own
+        let diff = if version.api_version == writer.api_version {
+            &request_version_diff
         } else {
             &*by_version
                 .entry(version.api_version)
@@ -337,8 +337,8 @@ fn transfer_ownership(
         };
         let lost = managed
             .set
-            .intersection(&found.modified)
-            .union(&managed.set.intersection(&found.added));
+            .intersection(&diff.modified)
+            .union(&managed.set.intersection(&diff.added));
         if !force {
             conflicts.extend(lost.paths().into_iter().map(|steps| Conflict {
                 manager: manager.describe(),
@@ -347,11 +347,11 @@ fn transfer_ownership(
             }));
         }
         managed.set.subtract(&lost);
-        managed.set.subtract(&found.removed);
+        managed.set.subtract(&diff.removed);
     }
     managers.retain(|_, managed| !managed.set.is_empty());
     if conflicts.is_empty() {
-        Ok(own)
+        Ok(request_version_diff)
     } else {
         Err(ApplyError::Conflict(conflicts))
     }
@@ -382,15 +382,15 @@ pub fn apply(live: &Value, config: &Value, force: bool, writer: &Writer<'_>) -> 
         ));
     }
     let managers = entries::decode_stored(live);
-    let mut bare = live.clone();
-    entries::strip(&mut bare);
-    let applied = match apply_once(&bare, config, &managers, force, writer) {
+    let mut stripped = live.clone();
+    entries::strip(&mut stripped);
+    let applied = match apply_once(&stripped, config, &managers, force, writer) {
         Err(ApplyError::Conflict(conflicts)) if writer.manager == "kubectl" => {
-            let rest = last_applied::unresolved_conflicts(conflicts, &bare, writer);
-            if rest.is_empty() {
-                apply_once(&bare, config, &managers, true, writer)
+            let unresolved = last_applied::unresolved_conflicts(conflicts, &stripped, writer);
+            if unresolved.is_empty() {
+                apply_once(&stripped, config, &managers, true, writer)
             } else {
-                Err(ApplyError::Conflict(rest))
+                Err(ApplyError::Conflict(unresolved))
             }
         }
         other => other,
@@ -409,17 +409,17 @@ fn apply_once(
     force: bool,
     writer: &Writer<'_>,
 ) -> Result<Value, ApplyError> {
-    let of = writer.root_type();
+    let root_type = writer.root_type();
     let mut managers = managers.clone();
     if managers.is_empty() {
-        let before = Writer {
+        let initial_writer = Writer {
             manager: "before-first-apply",
             ..*writer
         };
-        record_update(writer.empty, live, &mut managers, &before);
+        record_update(writer.empty, live, &mut managers, &initial_writer);
     }
     let mut problems = Vec::new();
-    walk::validate(config, of, "", &mut problems);
+    walk::validate(config, root_type, "", &mut problems);
     if !problems.is_empty() {
         return Err(ApplyError::Typed(format!(
             "failed to create typed patch object ({}/{}; {}): {}",
@@ -431,13 +431,13 @@ fn apply_once(
     }
     // An object with duplicate list items cannot be converted for the managers of another version.
     if !writer.others.is_empty() {
-        walk::validate(live, of, "", &mut problems);
+        walk::validate(live, root_type, "", &mut problems);
         if !problems.is_empty() {
             return Err(ApplyError::Typed(join_problems(&problems)));
         }
     }
     entries::reconcile(&mut managers, writer);
-    let merged = merge::merge(live, config, of)
+    let merged = merge::merge(live, config, root_type)
         .map_err(|problem| ApplyError::Typed(format!("failed to merge config: {problem}")))?;
     let manager = Manager::new(
         writer.manager,
@@ -445,19 +445,21 @@ fn apply_once(
         writer.api_version,
         writer.subresource,
     );
-    let last = managers.get(&manager).cloned();
-    let set = walk::field_set(config, of).recursive_difference(writer.reset);
+    let last_applied_entry = managers.get(&manager).cloned();
+    let set = walk::field_set(config, root_type).recursive_difference(writer.reset);
 
     managers.insert(
         manager.clone(),
         Managed {
             set,
             api_version: writer.api_version.to_owned(),
-            time: last.as_ref().and_then(|managed| managed.time),
+            time: last_applied_entry.as_ref().and_then(|managed| managed.time),
         },
     );
-    let mut object = match &last {
-        Some(last) if !last.set.is_empty() => prune(&merged, &managers, last, writer),
+    let mut object = match &last_applied_entry {
+        Some(last_applied_entry) if !last_applied_entry.set.is_empty() => {
+            prune(&merged, &managers, last_applied_entry, writer)
+        }
         Some(_) | None => merged,
     };
     transfer_ownership(live, &object, &mut managers, Some(&manager), force, writer)?;
@@ -492,38 +494,47 @@ fn join_problems(problems: &[String]) -> String {
 
 /// Removes previously applied fields that the configuration omits and no other manager owns.
 fn prune(merged: &Value, managers: &Managers, last: &Managed, writer: &Writer<'_>) -> Value {
-    let named =
+    let with_ancestors =
         |set: &FieldSet, version: Version<'_>| walk::with_named_fields(set, Some(version.root_type()));
-    let fields = |value: &Value, version: Version<'_>| {
-        named(
+    let fields_of = |value: &Value, version: Version<'_>| {
+        with_ancestors(
             &walk::field_set(&version.convert_object(value), version.root_type()),
             version,
         )
     };
-    let without = |set: &FieldSet, version: Version<'_>| {
+    let remove_fields = |set: &FieldSet, version: Version<'_>| {
         merge::remove(&version.convert_object(merged), set, version.root_type())
     };
     let last_version = writer.version(&last.api_version);
-    let (last, all) = (named(&last.set, last_version), fields(merged, last_version));
-    let mut pruned = without(&last, last_version);
+    let (last, all_fields) = (
+        with_ancestors(&last.set, last_version),
+        fields_of(merged, last_version),
+    );
+    let mut pruned = remove_fields(&last, last_version);
     // Add back the fields that any manager owns, starting with the version of the last apply.
     let mut managed: BTreeMap<(bool, &str), FieldSet> = BTreeMap::new();
     for Managed { set, api_version, .. } in managers.values() {
         let version = writer.version(api_version).api_version;
-        let sum = managed
+        let version_fields = managed
             .entry((version != last_version.api_version, version))
             .or_default();
-        *sum = std::mem::take(sum).union(set);
+        *version_fields = std::mem::take(version_fields).union(set);
     }
     for ((is_other, version), managed) in managed {
         let version = writer.version(version);
-        let kept = fields(&pruned, version).union(&named(&managed, version));
-        let all = if is_other { &fields(merged, version) } else { &all };
-        pruned = without(&all.difference(&kept), version);
+        let retained = fields_of(&pruned, version).union(&with_ancestors(&managed, version));
+        let all_fields = if is_other {
+            &fields_of(merged, version)
+        } else {
+            &all_fields
+        };
+        pruned = remove_fields(&all_fields.difference(&retained), version);
     }
     // Add back the fields that the applier never owned.
-    let result = without(
-        &all.difference(&fields(&pruned, last_version)).intersection(&last),
+    let result = remove_fields(
+        &all_fields
+            .difference(&fields_of(&pruned, last_version))
+            .intersection(&last),
         last_version,
     );
     match writer.version(writer.api_version).convert_object(&result) {

@@ -33,7 +33,7 @@ impl FieldSet {
                 self.members.insert(last.clone());
             }
             [first, rest @ ..] => match self.children.get_mut(first) {
-                Some(below) => below.insert(rest),
+                Some(child) => child.insert(rest),
                 None => self.children.entry(first.clone()).or_default().insert(rest),
             },
         }
@@ -76,8 +76,8 @@ impl FieldSet {
             children: BTreeMap::new(),
         };
         for (step, set) in &self.children {
-            if let Some(theirs) = other.children.get(step) {
-                result.insert_child(step, set.intersection(theirs));
+            if let Some(other_child) = other.children.get(step) {
+                result.insert_child(step, set.intersection(other_child));
             }
         }
         result
@@ -92,7 +92,7 @@ impl FieldSet {
         };
         for (step, set) in &self.children {
             match other.children.get(step) {
-                Some(theirs) => result.insert_child(step, set.difference(theirs)),
+                Some(other_child) => result.insert_child(step, set.difference(other_child)),
                 None => result.insert_child(step, set.clone()),
             }
         }
@@ -103,8 +103,8 @@ impl FieldSet {
     pub fn subtract(&mut self, other: &Self) {
         self.members.retain(|member| !other.members.contains(member));
         self.children.retain(|step, own_child| {
-            if let Some(theirs) = other.children.get(step) {
-                own_child.subtract(theirs);
+            if let Some(other_child) = other.children.get(step) {
+                own_child.subtract(other_child);
             }
             !own_child.is_empty()
         });
@@ -122,7 +122,7 @@ impl FieldSet {
                 continue;
             }
             match other.children.get(step) {
-                Some(theirs) => result.insert_child(step, set.recursive_difference(theirs)),
+                Some(other_child) => result.insert_child(step, set.recursive_difference(other_child)),
                 None => result.insert_child(step, set.clone()),
             }
         }
@@ -168,15 +168,15 @@ impl FieldSet {
                 Err("fieldsV1 must be an object".to_owned())
             };
         };
-        for (key, below) in map {
+        for (key, child) in map {
             if key == "." {
                 continue;
             }
             let Some(step) = PathElement::parse(key)? else {
                 continue;
             };
-            let inner = Self::from_value(below)?;
-            if inner.is_empty() || below.get(".").is_some() {
+            let inner = Self::from_value(child)?;
+            if inner.is_empty() || child.get(".").is_some() {
                 set.members.insert(step.clone());
             }
             set.insert_child(&step, inner);

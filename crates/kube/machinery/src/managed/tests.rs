@@ -87,12 +87,12 @@ impl Fixture {
 
     fn fields(&self, manager: &str) -> String {
         let entries = list(&self.object["metadata"]["managedFields"]).to_vec();
-        let found: Vec<String> = entries
+        let field_sets: Vec<String> = entries
             .iter()
             .filter(|entry| entry["manager"] == manager)
             .map(|entry| entry["fieldsV1"].to_string())
             .collect();
-        found.join(" ")
+        field_sets.join(" ")
     }
 }
 
@@ -275,7 +275,7 @@ fn kubectl_takes_over_from_its_client_side_apply() {
         &fixture.object,
         "kubectl.kubernetes.io/last-applied-configuration",
     )
-    .expect("kept");
+    .expect("the annotation remains");
     assert!(text.contains("\"replicas\":5"), "{text}");
 }
 
@@ -306,8 +306,8 @@ fn status_and_spec_are_tracked_separately() {
 #[test]
 fn rejects_mistyped_configurations() {
     let mut fixture = Fixture::new();
-    let named = |spec: Value| json!({"metadata": {"name": "x", "namespace": "n"}, "spec": spec});
-    let head = "failed to create typed patch object (n/x; apps/v1, Kind=Deployment): ";
+    let with_spec = |spec: Value| json!({"metadata": {"name": "x", "namespace": "n"}, "spec": spec});
+    let prefix = "failed to create typed patch object (n/x; apps/v1, Kind=Deployment): ";
     for (spec, want) in [
         (json!({"foo": 1}), ".spec.foo: field not declared in schema"),
         (
@@ -324,15 +324,17 @@ fn rejects_mistyped_configurations() {
         ),
         (json!({"args": {}}), ".spec.args: expected list, got {}"),
     ] {
-        let error = fixture.apply("me", named(spec), false).expect_err("does not fit");
-        assert_eq!(error.to_string(), format!("{head}{want}"));
+        let error = fixture
+            .apply("me", with_spec(spec), false)
+            .expect_err("a type error");
+        assert_eq!(error.to_string(), format!("{prefix}{want}"));
     }
-    let mut config = named(json!({}));
+    let mut config = with_spec(json!({}));
     config["metadata"]["managedFields"] = json!([]);
     assert_eq!(
         fixture
             .apply("me", config, false)
-            .expect_err("managed")
+            .expect_err("managedFields is rejected")
             .to_string(),
         "metadata.managedFields must be nil"
     );
@@ -407,13 +409,17 @@ fn built_in_structs_have_no_owner() {
 #[test]
 fn truncates_long_conflict_lists() {
     let mut fixture = Fixture::new();
-    let with = |value: &str| {
+    let config_with = |value: &str| {
         let keys = (0..20_000).map(|n| (format!("k{n}"), json!(value)));
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"free": Value::Object(keys.collect())}})
     };
-    let made = fixture.with_writer("one", "", |live, writer| apply(live, &with("a"), false, writer));
-    fixture.object = made.expect("nobody else");
-    let rejected = fixture.with_writer("two", "", |live, writer| apply(live, &with("b"), false, writer));
+    let applied = fixture.with_writer("one", "", |live, writer| {
+        apply(live, &config_with("a"), false, writer)
+    });
+    fixture.object = applied.expect("the first apply has no conflicts");
+    let rejected = fixture.with_writer("two", "", |live, writer| {
+        apply(live, &config_with("b"), false, writer)
+    });
     let error = ApiError::from(rejected.expect_err("a conflict"));
     assert_eq!(error.causes.len(), MAX_SHOWN + 1);
     assert!(
@@ -424,8 +430,9 @@ fn truncates_long_conflict_lists() {
     assert!(error.message.ends_with("and 19900 more") && error.message.len() < 10_000);
 
     let keys = (0..20_000).map(|n| (format!("k{n}"), json!(1)));
-    let odd = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": Value::Object(keys.collect())});
-    let rejected = fixture.with_writer("two", "", |live, writer| apply(live, &odd, false, writer));
+    let undeclared =
+        json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": Value::Object(keys.collect())});
+    let rejected = fixture.with_writer("two", "", |live, writer| apply(live, &undeclared, false, writer));
     let message = rejected.expect_err("unknown fields").to_string();
     assert!(message.ends_with("and 19900 more") && message.len() < 10_000);
 }
@@ -448,30 +455,30 @@ fn skips_invalid_stored_entries() {
         ("fieldsV1", json!({"x": {}})),
     ] {
         let mut fixture = Fixture::new();
-        let named = |spec: Value| json!({"metadata": {"name": "x"}, "spec": spec});
+        let with_spec = |spec: Value| json!({"metadata": {"name": "x"}, "spec": spec});
         fixture
-            .apply("me", named(json!({"replicas": 1})), false)
-            .expect("new");
-        let broken = |fixture: &mut Fixture| {
+            .apply("me", with_spec(json!({"replicas": 1})), false)
+            .expect("the first apply succeeds");
+        let add_invalid_entry = |fixture: &mut Fixture| {
             let entries = fixture.object["metadata"]["managedFields"].as_array_mut();
             entries.expect("a list").push(entry(field, value.clone()));
         };
-        broken(&mut fixture);
+        add_invalid_entry(&mut fixture);
         fixture
-            .apply("me", named(json!({"replicas": 2})), false)
-            .expect("it is mine");
+            .apply("me", with_spec(json!({"replicas": 2})), false)
+            .expect("the same manager owns the field");
         assert_eq!(fixture.object["spec"]["replicas"], 2, "{field} {value}");
-        let left = |fixture: &Fixture| {
+        let entry_count = |fixture: &Fixture| {
             fixture.object["metadata"]["managedFields"]
                 .as_array()
                 .map(Vec::len)
         };
-        assert_eq!(left(&fixture), Some(1), "{field} {value}");
+        assert_eq!(entry_count(&fixture), Some(1), "{field} {value}");
         // An update also keeps the valid entries.
-        broken(&mut fixture);
+        add_invalid_entry(&mut fixture);
         let mut new = fixture.object.clone();
         new["spec"]["free"] = json!({"k": "v"});
         fixture.update("editor", new);
-        assert_eq!(left(&fixture), Some(2), "{field} {value}");
+        assert_eq!(entry_count(&fixture), Some(2), "{field} {value}");
     }
 }

@@ -79,11 +79,11 @@ fn validate_items(items: &[Value], shape: &ListShape<'_>, path: &str, problems: 
                 }
             },
         };
-        let below = format!("{path}{step}");
+        let item_path = format!("{path}{step}");
         if !seen.insert(step.clone()) {
             problems.push(format!("{path}: duplicate entries for key {step}"));
         }
-        validate(item, shape.item, &below, problems);
+        validate(item, shape.item, &item_path, problems);
     }
 }
 
@@ -173,15 +173,15 @@ impl Comparison {
 pub(super) fn compare(left: &Value, right: &Value, ty: Type<'_>) -> Comparison {
     let mut walk = Compare {
         path: Vec::new(),
-        found: Comparison::default(),
+        diff: Comparison::default(),
     };
     walk.visit(Some(left), Some(right), ty);
-    walk.found
+    walk.diff
 }
 
 struct Compare {
     path: Vec<PathElement>,
-    found: Comparison,
+    diff: Comparison,
 }
 
 /// Returns a list's items, or an empty slice.
@@ -194,20 +194,20 @@ type Pair<'a> = (Option<&'a Value>, Option<&'a Value>);
 impl Compare {
     fn visit(&mut self, left: Option<&Value>, right: Option<&Value>, ty: Type<'_>) {
         let atom = ty.atom();
-        let (at_left, at_right) = (atom.for_value(left), atom.for_value(right));
-        let leaf = if right.is_none() {
-            self.compare_pair((left, right), &at_left)
+        let (left_atom, right_atom) = (atom.for_value(left), atom.for_value(right));
+        let is_leaf = if right.is_none() {
+            self.compare_pair((left, right), &left_atom)
         } else {
-            if left.is_some() && !at_left.has_same_shape(&at_right) {
-                self.compare_pair((left, right), &at_left);
+            if left.is_some() && !left_atom.has_same_shape(&right_atom) {
+                self.compare_pair((left, right), &left_atom);
             }
-            self.compare_pair((left, right), &at_right)
+            self.compare_pair((left, right), &right_atom)
         };
-        if !leaf {
+        if !is_leaf {
             if left.is_none() {
-                self.found.added.insert(&self.path);
+                self.diff.added.insert(&self.path);
             } else if right.is_none() {
-                self.found.removed.insert(&self.path);
+                self.diff.removed.insert(&self.path);
             }
         }
     }
@@ -226,10 +226,10 @@ impl Compare {
 
     fn compare_leaf(&mut self, (left, right): Pair<'_>) {
         match (left, right) {
-            (None, _) => self.found.added.insert(&self.path),
-            (_, None) => self.found.removed.insert(&self.path),
+            (None, _) => self.diff.added.insert(&self.path),
+            (_, None) => self.diff.removed.insert(&self.path),
             (Some(left), Some(right)) if equal(left, right) => {}
-            (Some(_), Some(_)) => self.found.modified.insert(&self.path),
+            (Some(_), Some(_)) => self.diff.modified.insert(&self.path),
         }
     }
 
@@ -249,11 +249,14 @@ impl Compare {
         }
         let left_only = left.iter().filter(|(key, _)| !right.contains_key(*key));
         let left_only = left_only.map(|(key, before)| (key, Some(before), None));
-        let in_right = right.iter().map(|(key, now)| (key, left.get(key), Some(now)));
+        let in_right = right.iter().map(|(key, after)| (key, left.get(key), Some(after)));
         // Most fields are unchanged, and plain equality detects that much faster than a typed walk.
-        for (key, before, now) in left_only.chain(in_right).filter(|(_, before, now)| before != now) {
+        for (key, before, after) in left_only
+            .chain(in_right)
+            .filter(|(_, before, after)| before != after)
+        {
             self.path.push(PathElement::field(key));
-            self.visit(before, now, shape.field(key).unwrap_or(Type::Deduced));
+            self.visit(before, after, shape.field(key).unwrap_or(Type::Deduced));
             self.path.pop();
         }
         false
@@ -285,20 +288,20 @@ impl Compare {
                 let equal = left.len() == right.len()
                     && left.iter().zip(right).all(|(left, right)| equal(left, right));
                 if !equal {
-                    self.found.modified.insert(&self.path);
+                    self.diff.modified.insert(&self.path);
                 }
             }
             ([_, _, ..], _) => {
                 if let [one] = right {
                     self.visit(None, Some(one), ty);
                 }
-                self.found.removed.insert(&self.path);
+                self.diff.removed.insert(&self.path);
             }
             (_, [_, _, ..]) => {
                 if let [one] = left {
                     self.visit(Some(one), None, ty);
                 }
-                self.found.added.insert(&self.path);
+                self.diff.added.insert(&self.path);
             }
         }
     }
@@ -311,9 +314,9 @@ pub(super) fn with_named_fields(set: &FieldSet, ty: Option<Type<'_>>) -> FieldSe
         members: set.members.clone(),
         children: BTreeMap::new(),
     };
-    for (step, below) in &set.children {
+    for (step, child_set) in &set.children {
         let (map, list) = (atom.and_then(|atom| atom.map), atom.and_then(|atom| atom.list));
-        let next = match step {
+        let child_type = match step {
             PathElement::Field(name) => {
                 if map.is_some_and(|shape| shape.declares(name)) {
                     result.members.insert(step.clone());
@@ -325,7 +328,7 @@ pub(super) fn with_named_fields(set: &FieldSet, ty: Option<Type<'_>>) -> FieldSe
         };
         result
             .children
-            .insert(step.clone(), with_named_fields(below, next));
+            .insert(step.clone(), with_named_fields(child_set, child_type));
     }
     result
 }
@@ -334,24 +337,24 @@ pub(super) fn with_named_fields(set: &FieldSet, ty: Option<Type<'_>>) -> FieldSe
 pub(super) fn reconcile(set: &mut FieldSet, ty: Type<'_>) {
     let atom = ty.atom();
     let mut atomics = Vec::new();
-    for (step, below) in &mut set.children {
-        let next = match step {
+    for (step, child_set) in &mut set.children {
+        let child_type = match step {
             PathElement::Field(name) => atom.map.and_then(|shape| shape.field(name)),
             PathElement::Key(_) | PathElement::Value(_) => atom.list.map(|shape| shape.item),
             PathElement::Index(_) => None,
         };
-        let Some(next) = next else { continue };
-        let inner = next.atom();
-        let known = matches!(next, Type::Declared { .. });
+        let Some(child_type) = child_type else { continue };
+        let inner = child_type.atom();
+        let is_declared = matches!(child_type, Type::Declared { .. });
         let is_atomic = match (inner.map, inner.scalar, inner.list) {
             (Some(map), None, None) => map.atomic,
             (None, None, Some(list)) => matches!(list.relation, Relation::Atomic),
             (_, _, _) => false,
         };
-        if known && is_atomic {
+        if is_declared && is_atomic {
             atomics.push(step.clone());
         } else {
-            reconcile(below, next);
+            reconcile(child_set, child_type);
         }
     }
     for step in atomics {

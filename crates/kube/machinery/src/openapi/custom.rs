@@ -90,22 +90,22 @@ fn add_object_fields(schema: &mut Map<String, Value>, dialect: Dialect, meta: &s
 }
 
 /// Visits each direct child of a schema.
-fn for_each_child(schema: &mut Map<String, Value>, mut found: impl FnMut(&mut Map<String, Value>)) {
+fn for_each_child(schema: &mut Map<String, Value>, mut visit: impl FnMut(&mut Map<String, Value>)) {
     for key in ["properties", "patternProperties", "definitions"] {
         if let Some(Value::Object(inner)) = schema.get_mut(key) {
             inner
                 .values_mut()
                 .filter_map(Value::as_object_mut)
-                .for_each(&mut found);
+                .for_each(&mut visit);
         }
     }
     for key in ["items", "additionalProperties", "not"] {
         match schema.get_mut(key) {
-            Some(Value::Object(inner)) => found(inner),
+            Some(Value::Object(inner)) => visit(inner),
             Some(Value::Array(list)) => list
                 .iter_mut()
                 .filter_map(Value::as_object_mut)
-                .for_each(&mut found),
+                .for_each(&mut visit),
             _ => {}
         }
     }
@@ -113,7 +113,7 @@ fn for_each_child(schema: &mut Map<String, Value>, mut found: impl FnMut(&mut Ma
         if let Some(Value::Array(list)) = schema.get_mut(key) {
             list.iter_mut()
                 .filter_map(Value::as_object_mut)
-                .for_each(&mut found);
+                .for_each(&mut visit);
         }
     }
 }
@@ -172,21 +172,21 @@ fn downgrade_to_v2(schema: &mut Map<String, Value>) {
             .or(schema.get("additionalProperties"))
             .is_some_and(|field| field["nullable"] == true)
     };
-    let (nullable, free) = (is_true(schema, "nullable"), is_true(schema, PRESERVE));
+    let (nullable, preserves_unknown) = (is_true(schema, "nullable"), is_true(schema, PRESERVE));
     let required = schema
         .get("required")
         .and_then(Value::as_array)
         .into_iter()
         .flatten();
     let required: Value = required
-        .filter(|name| nullable || free || !is_nullable(name))
+        .filter(|name| nullable || preserves_unknown || !is_nullable(name))
         .cloned()
         .collect();
     schema.insert("required".to_owned(), required);
     schema.retain(|keyword, value| match keyword.as_str() {
         "allOf" | "anyOf" | "oneOf" | "not" | "nullable" | "default" => false,
-        "properties" | "items" => !nullable && !free,
-        "type" => !(nullable || (free && matches!(value.as_str(), Some("object" | "array")))),
+        "properties" | "items" => !nullable && !preserves_unknown,
+        "type" => !(nullable || (preserves_unknown && matches!(value.as_str(), Some("object" | "array")))),
         "required" => value.get(0).is_some(),
         _ => true,
     });

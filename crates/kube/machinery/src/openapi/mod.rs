@@ -80,9 +80,9 @@ pub fn v3(group: &str, version: &str, custom: &[CustomKind<'_>]) -> Value {
     let is_target = |g: &str, v: &str| g == group && v == version;
     let custom = custom.iter().filter(|kind| is_target(kind.group, kind.version));
     let custom: Vec<CustomKind<'_>> = custom.copied().collect();
-    let found = served_resources(&custom, is_target);
+    let served = served_resources(&custom, is_target);
     v3_document(paths_and_schemas(
-        &found,
+        &served,
         &custom,
         &[(group, version)],
         Dialect::V3,
@@ -98,11 +98,11 @@ pub fn v3_mirrored(
     builtin: &[&builtin::Resource],
     custom: &[CustomKind<'_>],
 ) -> Value {
-    let builtin = builtin.iter().map(|found| ServedResource::builtin(found));
-    let found = builtin.chain(custom.iter().map(ServedResource::custom));
-    let found: Vec<ServedResource> = found.map(|it| it.mirrored_at(group, version)).collect();
+    let builtin = builtin.iter().map(|resource| ServedResource::builtin(resource));
+    let served = builtin.chain(custom.iter().map(ServedResource::custom));
+    let served: Vec<ServedResource> = served.map(|it| it.mirrored_at(group, version)).collect();
     v3_document(paths_and_schemas(
-        &found,
+        &served,
         custom,
         &[(group, version)],
         Dialect::V3,
@@ -125,10 +125,10 @@ fn v3_document((paths, schemas): (Map<String, Value>, Map<String, Value>)) -> Va
 /// The OpenAPI v2 document: all built-in resources, and the custom kinds given.
 #[must_use]
 pub fn v2(custom: &[CustomKind<'_>]) -> Value {
-    let found = served_resources(custom, |_, _| true);
+    let served = served_resources(custom, |_, _| true);
     let mut versions: Vec<(&str, &str)> = builtin::group_versions();
     versions.extend(custom.iter().map(|kind| (kind.group, kind.version)));
-    let (paths, definitions) = paths_and_schemas(&found, custom, &versions, Dialect::V2);
+    let (paths, definitions) = paths_and_schemas(&served, custom, &versions, Dialect::V2);
     json!({
         "swagger": "2.0",
         "info": {"title": "Kubernetes", "version": "1.34"},
@@ -146,14 +146,14 @@ fn served_resources(
 ) -> Vec<ServedResource> {
     let builtin = builtin::resources()
         .iter()
-        .filter(|found| is_selected(found.group, found.version))
+        .filter(|resource| is_selected(resource.group, resource.version))
         .map(ServedResource::builtin);
     builtin.chain(custom.iter().map(ServedResource::custom)).collect()
 }
 
 /// Builds the paths and the schemas that they reference.
 fn paths_and_schemas(
-    found: &[ServedResource],
+    served: &[ServedResource],
     custom: &[CustomKind<'_>],
     versions: &[(&str, &str)],
     dialect: Dialect,
@@ -164,7 +164,7 @@ fn paths_and_schemas(
         paths.insert(path, item);
     }
     let mut schemas = schemas::Schemas::new(dialect);
-    for resource in found {
+    for resource in served {
         for name in resource.types() {
             schemas.add(name);
         }

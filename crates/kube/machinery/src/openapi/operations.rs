@@ -63,7 +63,7 @@ pub(super) struct ServedResource {
     group: String,
     version: String,
     /// Group and version of its URLs.
-    at: (String, String),
+    url_group_version: (String, String),
     plural: String,
     kind: String,
     namespaced: bool,
@@ -91,7 +91,7 @@ impl ServedResource {
                 .kind(group, version, kind)
                 .map(|index| library.full_name(index))
         };
-        let own = |kind: &str| type_of(resource.group, resource.version, kind).unwrap_or_default();
+        let type_in_group = |kind: &str| type_of(resource.group, resource.version, kind).unwrap_or_default();
         let subresources = resource.subresources.iter().map(|sub| ServedSubresource {
             name: sub.name.to_owned(),
             gvk: (sub.group.to_owned(), sub.version.to_owned(), sub.kind.to_owned()),
@@ -101,14 +101,14 @@ impl ServedResource {
         Self {
             group: resource.group.to_owned(),
             version: resource.version.to_owned(),
-            at: (resource.group.to_owned(), resource.version.to_owned()),
+            url_group_version: (resource.group.to_owned(), resource.version.to_owned()),
             plural: resource.plural.to_owned(),
             kind: resource.kind.to_owned(),
             namespaced: resource.namespaced,
             custom: false,
             verbs: resource.verbs.clone(),
-            type_name: own(resource.kind),
-            list_type_name: own(&format!("{}List", resource.kind)),
+            type_name: type_in_group(resource.kind),
+            list_type_name: type_in_group(&format!("{}List", resource.kind)),
             subresources: subresources.collect(),
         }
     }
@@ -141,7 +141,7 @@ impl ServedResource {
         Self {
             group: kind.group.to_owned(),
             version: kind.version.to_owned(),
-            at: (kind.group.to_owned(), kind.version.to_owned()),
+            url_group_version: (kind.group.to_owned(), kind.version.to_owned()),
             plural: kind.plural.to_owned(),
             kind: kind.kind.to_owned(),
             namespaced: kind.namespaced,
@@ -155,7 +155,7 @@ impl ServedResource {
 
     /// Returns this resource as mirrored under another group version.
     pub(super) fn mirrored_at(mut self, group: &str, version: &str) -> Self {
-        self.at = (group.to_owned(), version.to_owned());
+        self.url_group_version = (group.to_owned(), version.to_owned());
         self.verbs = ALL_VERBS.to_vec();
         self.subresources.retain(|sub| sub.name == "scale");
         self
@@ -163,8 +163,8 @@ impl ServedResource {
 
     /// The names of the types that its operations refer to.
     pub(super) fn types(&self) -> impl Iterator<Item = &str> {
-        let own = [self.type_name.as_str(), self.list_type_name.as_str()];
-        own.into_iter().chain(
+        let main_types = [self.type_name.as_str(), self.list_type_name.as_str()];
+        main_types.into_iter().chain(
             self.subresources
                 .iter()
                 .filter_map(|sub| sub.type_name.as_deref()),
@@ -198,15 +198,18 @@ pub(super) fn group_version(group: &str, version: &str, dialect: Dialect) -> (St
 
 /// Adds all paths of a resource.
 pub(super) fn add_paths(resource: &ServedResource, dialect: Dialect, into: &mut Map<String, Value>) {
-    let one = Item {
+    let builder = OperationBuilder {
         resource,
         writer: Writer {
             dialect,
             custom: resource.custom,
-            tag: tag(&resource.at.0, &resource.at.1),
+            tag: tag(&resource.url_group_version.0, &resource.url_group_version.1),
         },
     };
-    let base = format!("/{}", path_of(&resource.at.0, &resource.at.1));
+    let base = format!(
+        "/{}",
+        path_of(&resource.url_group_version.0, &resource.url_group_version.1)
+    );
     let prefix = if resource.namespaced {
         format!("{base}/namespaces/{{namespace}}")
     } else {
@@ -214,41 +217,41 @@ pub(super) fn add_paths(resource: &ServedResource, dialect: Dialect, into: &mut 
     };
     let mut add = |path: String, mut operations: Map<String, Value>| {
         if !operations.is_empty() {
-            operations.insert("parameters".to_owned(), one.writer.path_parameters(&path));
+            operations.insert("parameters".to_owned(), builder.writer.path_parameters(&path));
             into.insert(path, Value::Object(operations));
         }
     };
     let plural = &resource.plural;
     if resource.namespaced && resource.verbs.contains(&"list") {
-        let list = Map::from_iter([("get".to_owned(), one.list(true))]);
+        let list = Map::from_iter([("get".to_owned(), builder.list(true))]);
         add(format!("{base}/{plural}"), list);
     }
-    add(format!("{prefix}/{plural}"), one.collection());
-    add(format!("{prefix}/{plural}/{{name}}"), one.item());
+    add(format!("{prefix}/{plural}"), builder.collection());
+    add(format!("{prefix}/{plural}/{{name}}"), builder.item());
     for sub in &resource.subresources {
         add(
             format!("{prefix}/{plural}/{{name}}/{}", sub.name),
-            one.subresource(sub),
+            builder.subresource(sub),
         );
     }
 }
 
-struct Item<'a> {
+struct OperationBuilder<'a> {
     resource: &'a ServedResource,
     writer: Writer,
 }
 
-impl Item<'_> {
-    fn id(&self, verb: &str, middle: &str, end: &str) -> String {
+impl OperationBuilder<'_> {
+    fn id(&self, verb: &str, infix: &str, suffix: &str) -> String {
         let ServedResource {
-            at: (group, version),
+            url_group_version: (group, version),
             kind,
             namespaced,
             ..
         } = self.resource;
         let namespaced = if *namespaced { "Namespaced" } else { "" };
         format!(
-            "{verb}{}{middle}{namespaced}{kind}{end}",
+            "{verb}{}{infix}{namespaced}{kind}{suffix}",
             camel_case_group_version(group, version)
         )
     }
@@ -266,7 +269,7 @@ impl Item<'_> {
 
     fn list(&self, all_namespaces: bool) -> Value {
         let ServedResource {
-            at: (group, version),
+            url_group_version: (group, version),
             kind,
             ..
         } = self.resource;
@@ -287,7 +290,7 @@ impl Item<'_> {
 
     fn collection(&self) -> Map<String, Value> {
         let has = |verb: &str| self.resource.verbs.contains(&verb);
-        let own = self.resource.type_name.as_str();
+        let type_name = self.resource.type_name.as_str();
         let mut operations = Map::new();
         if has("list") {
             operations.insert("get".to_owned(), self.list(false));
@@ -295,7 +298,7 @@ impl Item<'_> {
         if has("create") {
             operations.insert(
                 "post".to_owned(),
-                self.create(&self.id("create", "", ""), own, self.gvk()),
+                self.create(&self.id("create", "", ""), type_name, self.gvk()),
             );
         }
         if has("deletecollection") {
@@ -325,24 +328,24 @@ impl Item<'_> {
 
     fn item(&self) -> Map<String, Value> {
         let has = |verb: &str| self.resource.verbs.contains(&verb);
-        let own = self.resource.type_name.as_str();
+        let type_name = self.resource.type_name.as_str();
         let mut operations = Map::new();
         if has("get") {
             operations.insert(
                 "get".to_owned(),
-                self.get(&self.id("read", "", ""), own, self.gvk()),
+                self.get(&self.id("read", "", ""), type_name, self.gvk()),
             );
         }
         if has("update") {
             operations.insert(
                 "put".to_owned(),
-                self.update(&self.id("replace", "", ""), own, self.gvk()),
+                self.update(&self.id("replace", "", ""), type_name, self.gvk()),
             );
         }
         if has("patch") {
             operations.insert(
                 "patch".to_owned(),
-                self.patch(&self.id("patch", "", ""), own, self.gvk()),
+                self.patch(&self.id("patch", "", ""), type_name, self.gvk()),
             );
         }
         if has("delete") {
@@ -407,10 +410,10 @@ impl Item<'_> {
 
     fn subresource(&self, sub: &ServedSubresource) -> Map<String, Value> {
         let gvk = (sub.gvk.0.as_str(), sub.gvk.1.as_str(), sub.gvk.2.as_str());
-        let end = capitalize(&sub.name);
+        let suffix = capitalize(&sub.name);
         let mut operations = Map::new();
         for verb in &sub.verbs {
-            let (method, word) = match *verb {
+            let (method, id_verb) = match *verb {
                 "create" => ("post", "create"),
                 "get" => ("get", "read"),
                 "update" => ("put", "replace"),
@@ -420,7 +423,7 @@ impl Item<'_> {
             };
             let operation = match &sub.type_name {
                 None => {
-                    let id = self.id("connect", &capitalize(method), &end);
+                    let id = self.id("connect", &capitalize(method), &suffix);
                     Self::with_kind(
                         self.writer.operation(&id, &[], None, &["200"], None, &["*/*"]),
                         "connect",
@@ -428,7 +431,7 @@ impl Item<'_> {
                     )
                 }
                 Some(name) => {
-                    let id = self.id(word, "", &end);
+                    let id = self.id(id_verb, "", &suffix);
                     match *verb {
                         "create" => self.create(&id, name, gvk),
                         "get" => self.get(&id, name, gvk),

@@ -46,7 +46,7 @@ impl Schemas {
 
     /// The schemas of the types added and of those that they refer to.
     pub(super) fn finish(mut self) -> Map<String, Value> {
-        let mut found = Map::new();
+        let mut schemas = Map::new();
         while let Some(index) = self.pending.pop() {
             let type_def = Library::get().type_def(index);
             if let Body::Fields(fields) = &type_def.body {
@@ -55,9 +55,9 @@ impl Schemas {
                 }
             }
             let schema = type_schema(&type_def, self.dialect);
-            found.insert(type_def.full_name, schema);
+            schemas.insert(type_def.full_name, schema);
         }
-        found
+        schemas
     }
 }
 

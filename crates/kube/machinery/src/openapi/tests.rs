@@ -18,22 +18,25 @@ fn subscription(schema: &Value) -> CustomKind<'_> {
 
 /// Asserts that every `$ref` in a document resolves.
 fn assert_references_resolve(document: &Value, schemas: &Value, prefix: &str) {
-    fn collect_references<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
+    fn collect_references<'a>(value: &'a Value, references: &mut Vec<&'a str>) {
         match value {
             Value::Object(map) => {
                 if let Some(Value::String(reference)) = map.get("$ref") {
-                    found.push(reference);
+                    references.push(reference);
                 }
-                map.values().for_each(|value| collect_references(value, found));
+                map.values()
+                    .for_each(|value| collect_references(value, references));
             }
-            Value::Array(items) => items.iter().for_each(|value| collect_references(value, found)),
+            Value::Array(items) => items
+                .iter()
+                .for_each(|value| collect_references(value, references)),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
         }
     }
-    let mut found = Vec::new();
-    collect_references(document, &mut found);
-    assert!(!found.is_empty());
-    for reference in found {
+    let mut references = Vec::new();
+    collect_references(document, &mut references);
+    assert!(!references.is_empty());
+    for reference in references {
         let name = reference
             .strip_prefix(prefix)
             .unwrap_or_else(|| panic!("{reference}"));
@@ -100,9 +103,9 @@ fn mirrored_resources_keep_their_kinds() {
         (format!("{prefix_path}widgets/{{name}}"), "example.io", "Widget"),
     ] {
         let patch = &document["paths"][&path]["patch"];
-        let found = &patch["x-kubernetes-group-version-kind"];
+        let gvk = &patch["x-kubernetes-group-version-kind"];
         assert_eq!(
-            (&found["group"], &found["kind"]),
+            (&gvk["group"], &gvk["kind"]),
             (&json!(group), &json!(kind)),
             "{path}"
         );
@@ -117,7 +120,7 @@ fn mirrored_resources_keep_their_kinds() {
 
 #[test]
 fn patches_offer_field_validation() {
-    // This is what kubectl looks for before it lets the server validate.
+    // kubectl uses server-side validation only if PATCH has the `fieldValidation` parameter.
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object"}}});
     let custom = [subscription(&schema)];
     for (group, version, kind) in [
@@ -126,7 +129,7 @@ fn patches_offer_field_validation() {
     ] {
         let document = v3(group, version, &custom);
         let paths = document["paths"].as_object().unwrap();
-        let found = paths.values().any(|path| {
+        let is_offered = paths.values().any(|path| {
             path["patch"]["x-kubernetes-group-version-kind"]
                 == json!({"group": group, "version": version, "kind": kind})
                 && path["patch"]["parameters"]
@@ -135,14 +138,14 @@ fn patches_offer_field_validation() {
                     .iter()
                     .any(|p| p["name"] == "fieldValidation")
         });
-        assert!(found, "{kind}");
+        assert!(is_offered, "{kind}");
     }
 }
 
 #[test]
 fn custom_kinds_are_described() {
     let schema = json!({
-        "type": "object", "description": "What goes where.", "x-kubernetes-validations": [{"rule": "true"}],
+        "type": "object", "description": "A subscription.", "x-kubernetes-validations": [{"rule": "true"}],
         "properties": {
             "metadata": {"type": "object"},
             "spec": {"type": "object", "nullable": true, "properties": {
@@ -152,20 +155,20 @@ fn custom_kinds_are_described() {
     });
     let document = v3("apps.clusternet.io", "v1alpha1", &[subscription(&schema)]);
     let schemas = &document["components"]["schemas"];
-    let found = &schemas["io.clusternet.apps.v1alpha1.Subscription"];
+    let published = &schemas["io.clusternet.apps.v1alpha1.Subscription"];
     assert_eq!(
-        found["x-kubernetes-group-version-kind"][0]["kind"],
+        published["x-kubernetes-group-version-kind"][0]["kind"],
         "Subscription"
     );
-    assert_eq!(found["description"], "What goes where.");
+    assert_eq!(published["description"], "A subscription.");
     let meta = "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
-    assert_eq!(found["properties"]["metadata"]["allOf"][0]["$ref"], meta);
+    assert_eq!(published["properties"]["metadata"]["allOf"][0]["$ref"], meta);
     assert_eq!(
-        found["properties"]["spec"]["properties"]["feed"]["properties"]["metadata"]["allOf"][0]["$ref"],
+        published["properties"]["spec"]["properties"]["feed"]["properties"]["metadata"]["allOf"][0]["$ref"],
         meta
     );
     assert_eq!(
-        found["properties"]["spec"]["properties"]["port"]["anyOf"][0]["type"],
+        published["properties"]["spec"]["properties"]["port"]["anyOf"][0]["type"],
         "integer"
     );
     let list = &schemas["io.clusternet.apps.v1alpha1.SubscriptionList"];
@@ -186,11 +189,11 @@ fn custom_kinds_are_described() {
     );
 
     let document = v2(&[subscription(&schema)]);
-    let found = &document["definitions"]["io.clusternet.apps.v1alpha1.Subscription"];
-    assert!(found["x-kubernetes-validations"].is_array());
-    assert_eq!(found["properties"]["spec"], json!({}));
+    let published = &document["definitions"]["io.clusternet.apps.v1alpha1.Subscription"];
+    assert!(published["x-kubernetes-validations"].is_array());
+    assert_eq!(published["properties"]["spec"], json!({}));
     assert_eq!(
-        found["properties"]["metadata"]["$ref"],
+        published["properties"]["metadata"]["$ref"],
         "#/definitions/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"
     );
 }

@@ -18,10 +18,10 @@ pub fn changed_paths(left: &Value, right: &Value, ignored: &[&str]) -> Vec<Strin
     let mut walk = Walk {
         ignored,
         path: Vec::new(),
-        found: Vec::new(),
+        changed: Vec::new(),
     };
     walk.visit(Some(left), Some(right));
-    walk.found
+    walk.changed
 }
 
 /// Whether two values are equal outside the ignored paths.
@@ -32,7 +32,7 @@ pub fn equal_except(left: &Value, right: &Value, ignored: &[&str]) -> bool {
 struct Walk {
     ignored: Vec<Vec<String>>,
     path: Vec<String>,
-    found: Vec<String>,
+    changed: Vec<String>,
 }
 
 impl Walk {
@@ -42,7 +42,7 @@ impl Walk {
                 && pattern
                     .iter()
                     .zip(&self.path)
-                    .all(|(want, have)| want == "*" || want == have)
+                    .all(|(pattern_segment, segment)| pattern_segment == "*" || pattern_segment == segment)
         })
     }
 
@@ -53,7 +53,7 @@ impl Walk {
                 && pattern
                     .iter()
                     .zip(&self.path)
-                    .all(|(want, have)| want == "*" || want == have)
+                    .all(|(pattern_segment, segment)| pattern_segment == "*" || pattern_segment == segment)
         })
     }
 
@@ -97,7 +97,7 @@ impl Walk {
                     .iter()
                     .map(|part| format!("/{}", part.replace('~', "~0").replace('/', "~1")))
                     .collect();
-                self.found.push(pointer);
+                self.changed.push(pointer);
             }
         }
     }

@@ -1,5 +1,5 @@
 //! JSON patch (RFC 6902) as a Kubernetes API server applies it: negative indexes count from the end, `replace` of a
-//! missing key adds it, `test` for null holds where the key is missing.
+//! missing key adds it, `test` for null succeeds if the key is missing.
 
 use serde_json::{Map, Value};
 
@@ -63,14 +63,14 @@ pub fn json_patch(doc: &Value, operations: &Value) -> Result<Value, PatchError> 
         });
     }
     let mut doc = doc.clone();
-    let mut used = CopyTotals::default();
+    let mut totals = CopyTotals::default();
     for operation in operations {
         let Some(operation) = operation.as_object() else {
             return Err(PatchError::Malformed(
                 "an operation of a JSON patch must be an object".to_owned(),
             ));
         };
-        apply(&mut doc, operation, &mut used)?;
+        apply(&mut doc, operation, &mut totals)?;
     }
     Ok(doc)
 }
@@ -81,7 +81,7 @@ fn operation_error(text: String, cause: &str) -> PatchError {
 
 const MISSING: &str = "missing value";
 
-fn apply(doc: &mut Value, operation: &Map<String, Value>, used: &mut CopyTotals) -> Result<(), PatchError> {
+fn apply(doc: &mut Value, operation: &Map<String, Value>, totals: &mut CopyTotals) -> Result<(), PatchError> {
     let kind = operation.get("op").and_then(Value::as_str).unwrap_or("unknown");
     let text = |field: &str, what: &str| match operation.get(field) {
         Some(Value::String(text)) if text.matches('/').count() > MAX_DEPTH => Err(too_deep()),
@@ -121,7 +121,7 @@ fn apply(doc: &mut Value, operation: &Map<String, Value>, used: &mut CopyTotals)
             };
             let moved = remove(container, &key)
                 .map_err(|cause| operation_error(format!("error in move for path: '{key}'"), &cause))?;
-            used.charge_copy_or_move(&moved, MAX_DEPTH)?;
+            totals.charge_copy_or_move(&moved, MAX_DEPTH)?;
             let Some((container, key)) = find_parent(doc, path) else {
                 let text = format!("move operation does not apply: doc is missing destination path: {path}");
                 return Err(operation_error(text, MISSING));
@@ -129,7 +129,7 @@ fn apply(doc: &mut Value, operation: &Map<String, Value>, used: &mut CopyTotals)
             add(container, &key, moved)
                 .map_err(|cause| operation_error(format!("error in move for path: '{path}'"), &cause))
         }
-        "copy" => copy(doc, text("from", "from")?, text("path", "path")?, used),
+        "copy" => copy(doc, text("from", "from")?, text("path", "path")?, totals),
         "test" => test(doc, text("path", "path")?, &value()),
         other => Err(PatchError::DoesNotApply(format!("Unexpected kind: {other}"))),
     }
@@ -168,7 +168,7 @@ fn replace(doc: &mut Value, path: &str, value: Value) -> Result<(), PatchError> 
     }
 }
 
-fn copy(doc: &mut Value, from: &str, path: &str, used: &mut CopyTotals) -> Result<(), PatchError> {
+fn copy(doc: &mut Value, from: &str, path: &str, totals: &mut CopyTotals) -> Result<(), PatchError> {
     let Some((container, key)) = find_parent(doc, from) else {
         let text = format!("copy operation does not apply: doc is missing from path: {from}");
         return Err(operation_error(text, MISSING));
@@ -176,9 +176,9 @@ fn copy(doc: &mut Value, from: &str, path: &str, used: &mut CopyTotals) -> Resul
     let value = get(container, &key)
         .map_err(|cause| operation_error(format!("error in copy for from: '{from}'"), &cause))?
         .unwrap_or(&Value::Null);
-    used.charge_copy_or_move(value, MAX_DEPTH)?;
-    used.copied += value.to_string().len();
-    let (value, copied) = (value.clone(), used.copied);
+    totals.charge_copy_or_move(value, MAX_DEPTH)?;
+    totals.copied += value.to_string().len();
+    let (value, copied) = (value.clone(), totals.copied);
     if copied > MAX_COPIED {
         return Err(PatchError::DoesNotApply(format!(
             "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit {MAX_COPIED}"
@@ -193,7 +193,7 @@ fn copy(doc: &mut Value, from: &str, path: &str, used: &mut CopyTotals) -> Resul
 }
 
 fn test(doc: &mut Value, path: &str, expected: &Value) -> Result<(), PatchError> {
-    let holds = if path.is_empty() {
+    let is_equal = if path.is_empty() {
         equal(doc, expected)
     } else {
         let Some((container, key)) = find_parent(doc, path) else {
@@ -204,7 +204,7 @@ fn test(doc: &mut Value, path: &str, expected: &Value) -> Result<(), PatchError>
             .map_err(|cause| operation_error(format!("error in test for path: '{path}'"), &cause))?;
         equal(actual.unwrap_or(&Value::Null), expected)
     };
-    if holds {
+    if is_equal {
         Ok(())
     } else {
         Err(PatchError::TestFailed {
@@ -250,16 +250,16 @@ fn parse_index(key: &str, length: usize, limit: usize) -> Result<usize, String> 
             crate::field::quote(key)
         )
     })?;
-    let bad = || format!("Unable to access invalid index: {number}: invalid index referenced");
+    let invalid_index = || format!("Unable to access invalid index: {number}: invalid index referenced");
     let at = if number < 0 {
         usize::try_from(number.unsigned_abs())
             .ok()
             .and_then(|back| length.checked_sub(back))
-            .ok_or_else(bad)?
+            .ok_or_else(invalid_index)?
     } else {
-        usize::try_from(number).map_err(|_| bad())?
+        usize::try_from(number).map_err(|_| invalid_index())?
     };
-    if at < limit { Ok(at) } else { Err(bad()) }
+    if at < limit { Ok(at) } else { Err(invalid_index()) }
 }
 
 fn get<'a>(container: &'a Value, key: &str) -> Result<Option<&'a Value>, String> {

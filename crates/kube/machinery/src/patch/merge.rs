@@ -32,9 +32,9 @@ pub fn merge_diff(from: &Value, desired: &Value) -> Value {
             }
             for (key, value) in desired {
                 match from.get(key) {
-                    Some(have) if have == value => {}
-                    Some(have @ Value::Object(_)) if value.is_object() => {
-                        patch.insert(key.clone(), merge_diff(have, value));
+                    Some(existing) if existing == value => {}
+                    Some(existing @ Value::Object(_)) if value.is_object() => {
+                        patch.insert(key.clone(), merge_diff(existing, value));
                     }
                     Some(_) | None => {
                         patch.insert(key.clone(), value.clone());
@@ -74,14 +74,14 @@ fn three_way(
     for (key, desired) in modified {
         match (desired, current.get(key)) {
             (Value::Null, None) => {}
-            (Value::Object(desired), Some(Value::Object(have))) => {
+            (Value::Object(desired), Some(Value::Object(existing))) => {
                 let before = original.get(key).and_then(Value::as_object).unwrap_or(&empty);
-                let change = three_way(before, desired, have);
+                let change = three_way(before, desired, existing);
                 if !change.is_empty() {
                     patch.insert(key.clone(), Value::Object(change));
                 }
             }
-            (desired, Some(have)) if desired == have => {}
+            (desired, Some(existing)) if desired == existing => {}
             (desired, _) => {
                 patch.insert(key.clone(), desired.clone());
             }

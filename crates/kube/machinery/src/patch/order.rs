@@ -84,16 +84,16 @@ pub(super) fn order_merged_list(
     }
     patch_items.sort_by_key(|(at, _)| *at);
     server.sort_by_key(|(at, _)| *at);
-    let mut all = Vec::with_capacity(patch_items.len() + server.len());
+    let mut ordered = Vec::with_capacity(patch_items.len() + server.len());
     let mut server = server.into_iter().peekable();
     for (_, item) in patch_items {
-        if let Some(here) = server_order.find(&item) {
-            while let Some((_, before)) = server.next_if(|(at, _)| *at < here) {
-                all.push(before);
+        if let Some(server_index) = server_order.find(&item) {
+            while let Some((_, before)) = server.next_if(|(at, _)| *at < server_index) {
+                ordered.push(before);
             }
         }
-        all.push(item);
+        ordered.push(item);
     }
-    all.extend(server.map(|(_, item)| item));
-    all
+    ordered.extend(server.map(|(_, item)| item));
+    ordered
 }

@@ -60,17 +60,17 @@ fn merge_map(
 ) -> Result<Map<String, Value>, PatchError> {
     match patch.get(PATCH) {
         None => {}
-        Some(Value::String(word)) => match word.as_str() {
+        Some(Value::String(directive)) => match directive.as_str() {
             "replace" => {
-                let mut whole = patch.clone();
-                whole.remove(PATCH);
-                return Ok(whole);
+                let mut replacement = patch.clone();
+                replacement.remove(PATCH);
+                return Ok(replacement);
             }
             "delete" => return Ok(Map::new()),
             "merge" => {}
             _ => {
                 return Err(PatchError::Unmergeable(format!(
-                    "unknown patch type: {word} in map: {}",
+                    "unknown patch type: {directive} in map: {}",
                     format_map(patch)
                 )));
             }
@@ -145,16 +145,16 @@ fn retain_keys(
     let Value::Array(keys) = keys else {
         return Err(malformed("invalid patch format of retainKeys"));
     };
-    let keep = |key: &str| keys.iter().any(|kept| kept.as_str() == Some(key));
+    let is_retained = |key: &str| keys.iter().any(|listed| listed.as_str() == Some(key));
     let unretained = patch
         .iter()
-        .any(|(key, value)| !is_directive(key) && !value.is_null() && !keep(key));
+        .any(|(key, value)| !is_directive(key) && !value.is_null() && !is_retained(key));
     if unretained {
         return Err(PatchError::DoesNotApply(
             "patch content doesn't match retainKeys list".into(),
         ));
     }
-    original.retain(|key, _| keep(key));
+    original.retain(|key, _| is_retained(key));
     Ok(())
 }
 
@@ -193,15 +193,15 @@ fn merge_field(
             if let (Some(order), Value::Array(patch)) = (order, value) {
                 check_order(patch, order, merge_key(node))?;
             }
-            let mut taken = value.clone();
-            if !strip_directives(&mut taken) {
+            let mut inserted = value.clone();
+            if !strip_directives(&mut inserted) {
                 // `$patch: delete` of a missing field.
                 if let Some(existing) = existing.filter(|existing| type_name(existing) != "map") {
                     original.insert(key.to_owned(), existing);
                 }
                 return Ok(());
             }
-            taken
+            inserted
         }
     };
     original.insert(key.to_owned(), merged);
@@ -239,12 +239,12 @@ fn merge_list(
     if original.is_empty() && patch.is_empty() {
         return Ok(original);
     }
-    let maps = original
+    let map_count = original
         .iter()
         .chain(patch)
         .filter(|item| item.is_object())
         .count();
-    if maps > 0 && maps < original.len() + patch.len() {
+    if map_count > 0 && map_count < original.len() + patch.len() {
         return Err(PatchError::Unmergeable(
             "list element types are not identical".into(),
         ));
@@ -254,12 +254,12 @@ fn merge_list(
             "lists of lists are not supported".into(),
         ));
     }
-    let key = if maps > 0 { merge_key(node) } else { None };
+    let key = if map_count > 0 { merge_key(node) } else { None };
     if let Some(order) = order {
         check_order(patch, order, key)?;
     }
-    let mut before = original.clone();
-    let (merged, patch_items) = if maps == 0 {
+    let mut server_order = original.clone();
+    let (merged, patch_items) = if map_count == 0 {
         let mut merged: Vec<Value> = Vec::with_capacity(original.len() + patch.len());
         let mut positions = Positions::new(&[], None);
         for item in original.into_iter().chain(patch.iter().cloned()) {
@@ -278,13 +278,13 @@ fn merge_list(
         merge_maps(original, patch, key, node.and_then(TypeInfo::item))?
     };
     // With `$setElementOrder`, Kubernetes appends one new item to the server order for each deleted item.
-    if order.is_some() && maps > 0 {
-        before = merged.iter().take(before.len()).cloned().collect();
+    if order.is_some() && map_count > 0 {
+        server_order = merged.iter().take(server_order.len()).cloned().collect();
     }
     Ok(order_merged_list(
         merged,
         order.unwrap_or(&patch_items),
-        &before,
+        &server_order,
         key,
     ))
 }
@@ -300,7 +300,10 @@ fn merge_maps(
     let mut replace = false;
     let mut deleted = Positions::new(&[], Some(key));
     for item in patch {
-        match item.get(PATCH).map(|word| word.as_str().unwrap_or_default()) {
+        match item
+            .get(PATCH)
+            .map(|directive| directive.as_str().unwrap_or_default())
+        {
             None => patch_items.push(item.clone()),
             Some("delete") => {
                 if identity(item, Some(key)).is_none() {
@@ -314,9 +317,9 @@ fn merge_maps(
                     "merging lists cannot yet be specified in the patch".into(),
                 ));
             }
-            Some(word) => {
+            Some(directive) => {
                 return Err(PatchError::Unmergeable(format!(
-                    "unknown patch type: {word} in map: {item}"
+                    "unknown patch type: {directive} in map: {item}"
                 )));
             }
         }
@@ -349,8 +352,10 @@ fn merge_maps(
 }
 
 fn no_merge_key(item: &Value, key: &str) -> PatchError {
-    let shown: String = item.to_string().chars().take(256).collect();
-    PatchError::Unmergeable(format!("map: {shown} does not contain declared merge key: {key}"))
+    let excerpt: String = item.to_string().chars().take(256).collect();
+    PatchError::Unmergeable(format!(
+        "map: {excerpt} does not contain declared merge key: {key}"
+    ))
 }
 
 /// Strips directives and nulls from a value that is inserted without merging. Returns `false` if the whole value is a
@@ -358,7 +363,7 @@ fn no_merge_key(item: &Value, key: &str) -> PatchError {
 fn strip_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(map) => {
-            if map.get(PATCH).is_some_and(|word| word == "delete") {
+            if map.get(PATCH).is_some_and(|directive| directive == "delete") {
                 return false;
             }
             map.retain(|key, value| !is_directive(key) && !value.is_null() && strip_directives(value));

@@ -116,7 +116,9 @@ fn json_patch_reports_errors() {
     ];
     for (patch, want) in bad {
         assert_eq!(
-            json_patch(&doc, &patch).expect_err("bad").to_string(),
+            json_patch(&doc, &patch)
+                .expect_err("the patch is invalid")
+                .to_string(),
             want,
             "{patch}"
         );
@@ -131,15 +133,21 @@ fn json_patch_reports_errors() {
         .collect();
     assert!(
         json_patch(&doc, &json!(bomb)).is_err(),
-        "copies must not double without end"
+        "exponential growth through copies is rejected"
     );
 }
 
 #[test]
 fn no_json_patch_nests_or_grows_without_bound() {
     let add = |path: &str| json!({"op": "add", "path": path, "value": {}});
-    let carry = |op: &str, from: &str, path: &str| json!({"op": op, "from": from, "path": path});
-    let wrap = |op| [add("/b"), carry(op, "/a", "/b/a"), carry(op, "/b", "/a")];
+    let copy_or_move = |op: &str, from: &str, path: &str| json!({"op": op, "from": from, "path": path});
+    let wrap = |op| {
+        [
+            add("/b"),
+            copy_or_move(op, "/a", "/b/a"),
+            copy_or_move(op, "/b", "/a"),
+        ]
+    };
     let patches: [(Value, &str); 5] = [
         (
             (2..300).map(|depth| add(&"/a".repeat(depth))).collect(),
@@ -147,7 +155,7 @@ fn no_json_patch_nests_or_grows_without_bound() {
         ),
         (
             (0..17)
-                .map(|at| carry("copy", "/a", &"/a".repeat((1 << at) + 1)))
+                .map(|at| copy_or_move("copy", "/a", &"/a".repeat((1 << at) + 1)))
                 .collect(),
             "256 levels",
         ),
@@ -155,17 +163,17 @@ fn no_json_patch_nests_or_grows_without_bound() {
         ((0..300).flat_map(|_| wrap("move")).collect(), "256 levels"),
         (
             (0..18)
-                .map(|at| carry("copy", "/a", &format!("/a/{at}")))
+                .map(|at| copy_or_move("copy", "/a", &format!("/a/{at}")))
                 .collect(),
             "64 MiB",
         ),
     ];
     for (patch, limit) in patches {
-        let refusal = json_patch(&json!({"a": {}}), &patch)
+        let error = json_patch(&json!({"a": {}}), &patch)
             .map(drop)
             .unwrap_err()
             .to_string();
-        assert!(refusal.contains(limit), "{refusal}");
+        assert!(error.contains(limit), "{error}");
     }
 }
 
@@ -265,13 +273,13 @@ fn strategic_merge_handles_lists_and_directives() {
         ),
         (json!({"spec": {"containers": null}}), &[]),
     ] {
-        let done = apply(patch.clone()).unwrap_or_else(|error| panic!("{patch}: {error}"));
-        let found = if done["spec"]["containers"].is_null() {
+        let patched = apply(patch.clone()).unwrap_or_else(|error| panic!("{patch}: {error}"));
+        let actual = if patched["spec"]["containers"].is_null() {
             Vec::new()
         } else {
-            containers(&done)
+            containers(&patched)
         };
-        assert_eq!(found, want, "{patch}");
+        assert_eq!(actual, want, "{patch}");
     }
 }
 
@@ -279,7 +287,7 @@ fn strategic_merge_handles_lists_and_directives() {
 fn strategic_merge_handles_primitive_lists() {
     let doc = live_object();
     let apply = |patch: Value| strategic_merge(&doc, &patch, &deployment());
-    let at = |patch: Value, pointer: &str| {
+    let patched_at = |patch: Value, pointer: &str| {
         apply(patch)
             .expect("applies")
             .pointer(pointer)
@@ -287,46 +295,49 @@ fn strategic_merge_handles_primitive_lists() {
             .unwrap_or_default()
     };
     assert_eq!(
-        at(json!({"metadata": {"finalizers": ["c"]}}), "/metadata/finalizers"),
+        patched_at(json!({"metadata": {"finalizers": ["c"]}}), "/metadata/finalizers"),
         json!(["c", "a", "b"])
     );
     assert_eq!(
-        at(
+        patched_at(
             json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a"]}}),
             "/metadata/finalizers"
         ),
         json!(["b"])
     );
     assert_eq!(
-        at(
+        patched_at(
             json!({"metadata": {"$setElementOrder/finalizers": ["c", "b"], "finalizers": ["c"], "$deleteFromPrimitiveList/finalizers": ["a"]}}),
             "/metadata/finalizers"
         ),
         json!(["c", "b"])
     );
     assert_eq!(
-        at(json!({"spec": {"args": ["2", "3"]}}), "/spec/args"),
+        patched_at(json!({"spec": {"args": ["2", "3"]}}), "/spec/args"),
         json!(["2", "3"])
     );
     assert_eq!(
-        at(
+        patched_at(
             json!({"spec": {"strategy": {"$retainKeys": ["type"], "type": "Recreate"}}}),
             "/spec/strategy"
         ),
         json!({"type": "Recreate"})
     );
     assert_eq!(
-        at(
+        patched_at(
             json!({"spec": {"volumes": [{"name": "v", "hostPath": {}, "$retainKeys": ["name", "hostPath"]}]}}),
             "/spec/volumes"
         ),
         json!([{"name": "v", "hostPath": {}}])
     );
     assert_eq!(
-        at(json!({"spec": {"$patch": "replace", "replicas": 1}}), "/spec"),
+        patched_at(json!({"spec": {"$patch": "replace", "replicas": 1}}), "/spec"),
         json!({"replicas": 1})
     );
-    assert_eq!(at(json!({"spec": {"$patch": "delete"}}), "/spec"), json!({}));
+    assert_eq!(
+        patched_at(json!({"spec": {"$patch": "delete"}}), "/spec"),
+        json!({})
+    );
     for (patch, want) in [
         (
             json!({"spec": {"containers": [{"image": "2"}]}}),
@@ -346,7 +357,9 @@ fn strategic_merge_handles_primitive_lists() {
         ),
     ] {
         assert_eq!(
-            apply(patch.clone()).expect_err("bad").to_string(),
+            apply(patch.clone())
+                .expect_err("the patch is invalid")
+                .to_string(),
             want,
             "{patch}"
         );
@@ -373,15 +386,15 @@ fn strategic_three_way_diff_matches_kubectl() {
             }
         })
     );
-    let done = strategic_merge(&current, &patch, &deployment()).expect("applies");
+    let patched = strategic_merge(&current, &patch, &deployment()).expect("applies");
     assert_eq!(
-        done,
+        patched,
         json!({"spec": {"strategy": {"type": "Recreate"},
             "containers": [{"name": "a", "image": "2", "ports": [{"containerPort": 1}]}, {"name": "injected"}]},
             "metadata": {"finalizers": ["y", "z"]}})
     );
     assert_eq!(
-        strategic_diff(&modified, &modified, &done, &deployment()),
+        strategic_diff(&modified, &modified, &patched, &deployment()),
         Ok(json!({}))
     );
 }
@@ -453,18 +466,18 @@ fn pod_like() -> impl Strategy<Value = Value> {
 proptest! {
     #[test]
     fn applying_a_merge_diff_yields_the_target(from in json_value(), to in json_value()) {
-        let mut done = from.clone();
-        merge_patch(&mut done, &merge_diff(&from, &to));
-        prop_assert_eq!(done, to);
+        let mut patched = from.clone();
+        merge_patch(&mut patched, &merge_diff(&from, &to));
+        prop_assert_eq!(patched, to);
     }
 
     #[test]
     fn three_way_merge_diff_reaches_the_desired_state(from in json_value(), to in json_value()) {
-        let mut done = from.clone();
-        merge_patch(&mut done, &json_merge_diff(&from, &to, &from));
-        prop_assert_eq!(&done, &to);
+        let mut patched = from.clone();
+        merge_patch(&mut patched, &json_merge_diff(&from, &to, &from));
+        prop_assert_eq!(&patched, &to);
         if to.is_object() {
-            prop_assert_eq!(json_merge_diff(&to, &to, &done), json!({}));
+            prop_assert_eq!(json_merge_diff(&to, &to, &patched), json!({}));
         }
     }
 
@@ -472,20 +485,20 @@ proptest! {
     fn strategic_diff_reaches_the_desired_state(from in pod_like(), to in pod_like()) {
         let info = deployment();
         let patch = strategic_diff(&from, &to, &from, &info).expect("a patch");
-        let done = strategic_merge(&from, &patch, &info).expect("it applies");
-        prop_assert_eq!(&done, &to, "by {}", patch);
-        prop_assert_eq!(strategic_diff(&to, &to, &done, &info), Ok(json!({})));
+        let patched = strategic_merge(&from, &patch, &info).expect("it applies");
+        prop_assert_eq!(&patched, &to, "patch: {}", patch);
+        prop_assert_eq!(strategic_diff(&to, &to, &patched, &info), Ok(json!({})));
     }
 
     #[test]
-    fn strategic_diff_keeps_fields_of_other_writers(before in pod_like(), to in pod_like(), have in pod_like()) {
+    fn strategic_diff_keeps_fields_of_other_writers(before in pod_like(), to in pod_like(), live in pod_like()) {
         let info = deployment();
-        let patch = strategic_diff(&before, &to, &have, &info).expect("a patch");
-        let done = strategic_merge(&have, &patch, &info).expect("it applies");
-        prop_assert_eq!(strategic_diff(&to, &to, &done, &info), Ok(json!({})), "{} by {}", done, patch);
-        for item in have["spec"]["containers"].as_array().expect("a list") {
-            let named = |doc: &Value| doc["spec"]["containers"].as_array().is_some_and(|list| list.iter().any(|other| other["name"] == item["name"]));
-            prop_assert_eq!(named(&done), named(&to) || !named(&before));
+        let patch = strategic_diff(&before, &to, &live, &info).expect("a patch");
+        let patched = strategic_merge(&live, &patch, &info).expect("it applies");
+        prop_assert_eq!(strategic_diff(&to, &to, &patched, &info), Ok(json!({})), "result: {}, patch: {}", patched, patch);
+        for item in live["spec"]["containers"].as_array().expect("a list") {
+            let has_container = |doc: &Value| doc["spec"]["containers"].as_array().is_some_and(|list| list.iter().any(|other| other["name"] == item["name"]));
+            prop_assert_eq!(has_container(&patched), has_container(&to) || !has_container(&before));
         }
     }
 }

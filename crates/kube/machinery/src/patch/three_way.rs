@@ -93,8 +93,8 @@ fn diff_lists(
         desired,
         live,
     } = lists;
-    let maps = before.iter().chain(*desired).chain(*live).any(Value::is_object);
-    let merge_key = if maps {
+    let has_maps = before.iter().chain(*desired).chain(*live).any(Value::is_object);
+    let merge_key = if has_maps {
         node.and_then(|node| node.patch_merge_key.as_deref())
     } else {
         None
@@ -107,7 +107,7 @@ fn diff_lists(
     let mut changes = Vec::new();
     let mut deletions = Vec::new();
     match merge_key {
-        None if maps => {
+        None if has_maps => {
             // Without a merge key, the list is replaced as a whole.
             if desired != live {
                 patch.insert(key.to_owned(), json!(desired));
@@ -163,9 +163,9 @@ fn diff_item(
     node: Option<&TypeInfo>,
 ) -> Result<Option<Value>, PatchError> {
     let (Value::Object(desired), Some(value)) = (item, identity(item, Some(merge_key))) else {
-        let shown: String = item.to_string().chars().take(256).collect();
+        let excerpt: String = item.to_string().chars().take(256).collect();
         return Err(PatchError::Malformed(format!(
-            "map: {shown} does not contain declared merge key: {merge_key}"
+            "map: {excerpt} does not contain declared merge key: {merge_key}"
         )));
     };
     let find = |list: &'_ [Value]| {

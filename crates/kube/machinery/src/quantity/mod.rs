@@ -156,7 +156,7 @@ impl Quantity {
         self.mantissa as f64 * 10_f64.powi(self.exponent)
     }
 
-    /// Adds, keeping this format (that of `other` if this is zero). Returns `None` on overflow.
+    /// Adds, keeping this format (or `other`'s if this is zero). Returns `None` on overflow.
     pub fn checked_add(&self, other: &Self) -> Option<Self> {
         let exponent = self.exponent.min(other.exponent);
         let aligned = |quantity: &Self| {
@@ -172,7 +172,7 @@ impl Quantity {
         Self::new(sum, exponent, format)
     }
 
-    /// Subtracts, keeping this format (that of `other` if this is zero). Returns `None` on overflow.
+    /// Subtracts, keeping this format (or `other`'s if this is zero). Returns `None` on overflow.
     pub fn checked_sub(&self, other: &Self) -> Option<Self> {
         self.checked_add(&other.negated())
     }
@@ -249,17 +249,17 @@ impl Ord for Quantity {
         if sign != other.mantissa.signum() || sign == 0 {
             return self.mantissa.signum().cmp(&other.mantissa.signum());
         }
-        let size = |quantity: &Self| {
+        let magnitude = |quantity: &Self| {
             let digits = quantity.mantissa.unsigned_abs().ilog10() as i32 + 1;
             i64::from(digits) + i64::from(quantity.exponent)
         };
-        let order = size(self).cmp(&size(other)).then_with(|| {
+        let order = magnitude(self).cmp(&magnitude(other)).then_with(|| {
             // The orders of magnitude are equal, so aligning only extends the shorter mantissa to the other's length.
             let exponent = self.exponent.min(other.exponent);
-            let grown = |quantity: &Self| {
+            let aligned = |quantity: &Self| {
                 quantity.mantissa.unsigned_abs() * 10_u128.pow(quantity.exponent.abs_diff(exponent))
             };
-            grown(self).cmp(&grown(other))
+            aligned(self).cmp(&aligned(other))
         });
         if sign > 0 { order } else { order.reverse() }
     }

@@ -95,11 +95,16 @@ pub(super) fn parse(text: &str) -> Result<Quantity, QuantityError> {
     if !parts.has_digits && !is_fast_path(&parts, format, power) {
         return Err(QuantityError::Numeric);
     }
-    let (mantissa, tens) = parse_mantissa(parts.whole, parts.fraction)?;
+    let (mantissa, decimal_exponent) = parse_mantissa(parts.whole, parts.fraction)?;
     let (mut mantissa, exponent) = if format == Format::BinarySi {
-        scale_binary(mantissa, tens, power)?
+        scale_binary(mantissa, decimal_exponent, power)?
     } else {
-        (mantissa, power.checked_add(tens).ok_or(QuantityError::Numeric)?)
+        (
+            mantissa,
+            power
+                .checked_add(decimal_exponent)
+                .ok_or(QuantityError::Numeric)?,
+        )
     };
     if parts.negative {
         mantissa = -mantissa;
@@ -116,8 +121,8 @@ pub(super) fn parse(text: &str) -> Result<Quantity, QuantityError> {
 
 /// Returns the mantissa without trailing zeros, and its decimal exponent.
 fn parse_mantissa(whole: &str, fraction: &str) -> Result<(i128, i32), QuantityError> {
-    let all = format!("{whole}{fraction}");
-    let digits = all.trim_end_matches('0');
+    let all_digits = format!("{whole}{fraction}");
+    let digits = all_digits.trim_end_matches('0');
     let mut number: i128 = 0;
     for byte in digits.bytes() {
         number = number
@@ -127,14 +132,14 @@ fn parse_mantissa(whole: &str, fraction: &str) -> Result<(i128, i32), QuantityEr
             .ok_or(QuantityError::Numeric)?;
     }
     let length = |text: &str| i32::try_from(text.len()).map_err(|_| QuantityError::Numeric);
-    Ok((number, length(&all)? - length(digits)? - length(fraction)?))
+    Ok((number, length(&all_digits)? - length(digits)? - length(fraction)?))
 }
 
 /// Multiplies a magnitude by a power of two, capped as Kubernetes caps it.
-fn scale_binary(mantissa: i128, tens: i32, power: i32) -> Result<(i128, i32), QuantityError> {
-    let factor = 10_i128.checked_pow(tens.unsigned_abs());
+fn scale_binary(mantissa: i128, decimal_exponent: i32, power: i32) -> Result<(i128, i32), QuantityError> {
+    let factor = 10_i128.checked_pow(decimal_exponent.unsigned_abs());
     let product = mantissa.checked_mul(1 << power);
-    if tens >= 0 {
+    if decimal_exponent >= 0 {
         let product = match (product, factor) {
             (Some(0), _) => Some(0),
             (Some(product), Some(factor)) => product.checked_mul(factor),
@@ -152,7 +157,7 @@ fn scale_binary(mantissa: i128, tens: i32, power: i32) -> Result<(i128, i32), Qu
                 .checked_mul(factor)
                 .is_none_or(|limit| product <= limit) =>
         {
-            Ok((product, tens))
+            Ok((product, decimal_exponent))
         }
         Some(_) => Ok((BINARY_LIMIT, 0)),
         // Far above the cap, or a fraction too long to be exact.
@@ -196,8 +201,8 @@ fn keeps_text(parts: &Parts<'_>, format: Format, power: i32) -> bool {
             .parse::<i64>()
             .is_ok_and(|number| number & 7 != 0 && number.checked_mul(1_i64 << power).is_some()),
         Format::DecimalSi | Format::DecimalExponent => {
-            let all = format!("{whole}{}", parts.fraction);
-            scale(parts, power) % 3 == 0 && !all.ends_with("000") && !all.starts_with('0')
+            let all_digits = format!("{whole}{}", parts.fraction);
+            scale(parts, power) % 3 == 0 && !all_digits.ends_with("000") && !all_digits.starts_with('0')
         }
     }
 }

@@ -102,9 +102,12 @@ fn adds_and_subtracts_in_the_first_format() {
         ("0", "1Gi", "1Gi", "-1Gi"),
         ("1e3", "1", "1001", "999"),
     ] {
-        assert_eq!(q(left).checked_add(&q(right)).expect("fits").to_string(), sum);
         assert_eq!(
-            q(left).checked_sub(&q(right)).expect("fits").to_string(),
+            q(left).checked_add(&q(right)).expect("no overflow").to_string(),
+            sum
+        );
+        assert_eq!(
+            q(left).checked_sub(&q(right)).expect("no overflow").to_string(),
             difference
         );
     }
@@ -153,16 +156,16 @@ proptest! {
         let (whole, fraction) = digits.split_at(digits.len() - places);
         let sign = if number < 0 { "-" } else { "" };
         let quantity = Quantity::parse(&format!("{sign}{whole}.{fraction}{suffix}")).expect("a quantity");
-        let again = Quantity::parse(&quantity.to_string()).expect("its own text");
-        prop_assert_eq!(&again, &quantity);
-        prop_assert_eq!(Quantity::parse(&again.to_string()).expect("its own text").to_string(), again.to_string());
+        let reparsed = Quantity::parse(&quantity.to_string()).expect("a formatted quantity parses");
+        prop_assert_eq!(&reparsed, &quantity);
+        prop_assert_eq!(Quantity::parse(&reparsed.to_string()).expect("a formatted quantity parses").to_string(), reparsed.to_string());
     }
 
     #[test]
     fn ordering_agrees_with_subtraction(left in -10_000i64..10_000, right in -10_000i64..10_000, shift in -3i32..4) {
         let left = Quantity::parse(&format!("{left}e{shift}")).expect("a quantity");
         let right = Quantity::from_units(right, Format::DecimalSi);
-        let difference = left.checked_sub(&right).expect("fits");
+        let difference = left.checked_sub(&right).expect("no overflow");
         prop_assert_eq!(left.cmp(&right) as i32, difference.signum());
         prop_assert_eq!(difference.checked_add(&right), Some(left));
     }

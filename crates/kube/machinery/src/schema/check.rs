@@ -61,14 +61,14 @@ impl Schema {
             "<nil>".clone_into(&mut cause.field);
         }
         extensions::check_embedded(object, self, &FieldPath::Root, &mut causes);
-        let list_types = |object: &Value| {
+        let list_type_errors = |object: &Value| {
             let mut causes = Vec::new();
             extensions::check_list_types(object, self, &FieldPath::Root, &mut causes);
             causes
         };
-        let found = list_types(object);
-        if !found.is_empty() && old.is_none_or(|old| list_types(old).is_empty()) {
-            causes.extend(found);
+        let duplicates = list_type_errors(object);
+        if !duplicates.is_empty() && old.is_none_or(|old| list_type_errors(old).is_empty()) {
+            causes.extend(duplicates);
         }
 
         causes
@@ -163,11 +163,11 @@ fn check(
         schema.kind.name()
     };
     if !(value.is_null() && schema.nullable || has_kind(value, schema.kind)) {
-        let found = type_of(value);
+        let actual_type = type_of(value);
         report.causes.push(Cause::type_invalid(
             &path.to_string(),
-            &json!(found),
-            &format!("{path} in body must be of type {expected_type}: \"{found}\""),
+            &json!(actual_type),
+            &format!("{path} in body must be of type {expected_type}: \"{actual_type}\""),
         ));
     } else {
         report.passed += 1;
@@ -253,49 +253,55 @@ fn check_number(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut
     let Some(float) = value.as_f64() else { return };
     // Kubernetes compares an integer with the integer part of a limit.
     let effective_limit = |limit: f64| if value.is_f64() { limit } else { limit.trunc() };
-    let bound = |limit: f64| field::go_float(limit);
-    let mut bad = |detail: String| {
+    let format_limit = |limit: f64| field::go_float(limit);
+    let mut report_invalid = |detail: String| {
         report
             .causes
             .push(Cause::invalid(&path.to_string(), value, &detail))
     };
     if let Some(factor) = rules.multiple_of {
         if factor <= 0.0 {
-            bad(format!(
+            report_invalid(format!(
                 "factor MultipleOf declared for {path} must be positive: {}",
-                bound(factor)
+                format_limit(factor)
             ));
         } else {
-            let times = if factor < 1.0 {
+            let quotient = if factor < 1.0 {
                 1.0 / factor * float
             } else {
                 float / factor
             };
-            if (times - times.round()).abs() > 1e-9 * times.abs().max(1.0) {
-                bad(format!(
+            if (quotient - quotient.round()).abs() > 1e-9 * quotient.abs().max(1.0) {
+                report_invalid(format!(
                     "{path} in body should be a multiple of {}",
-                    bound(factor)
+                    format_limit(factor)
                 ));
             }
         }
     }
     if let Some(limit) = rules.maximum.map(effective_limit) {
         if rules.exclusive_maximum && float >= limit {
-            bad(format!("{path} in body should be less than {}", bound(limit)));
+            report_invalid(format!(
+                "{path} in body should be less than {}",
+                format_limit(limit)
+            ));
         } else if float > limit {
-            bad(format!(
+            report_invalid(format!(
                 "{path} in body should be less than or equal to {}",
-                bound(limit)
+                format_limit(limit)
             ));
         }
     }
     if let Some(limit) = rules.minimum.map(effective_limit) {
         if rules.exclusive_minimum && float <= limit {
-            bad(format!("{path} in body should be greater than {}", bound(limit)));
+            report_invalid(format!(
+                "{path} in body should be greater than {}",
+                format_limit(limit)
+            ));
         } else if float < limit {
-            bad(format!(
+            report_invalid(format!(
                 "{path} in body should be greater than or equal to {}",
-                bound(limit)
+                format_limit(limit)
             ));
         }
     }
@@ -394,13 +400,13 @@ fn check_object(
 }
 
 fn check_alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut Report) {
-    let whole = |report: &mut Report, text: String| {
+    let report_at_root = |report: &mut Report, text: String| {
         report.causes.push(Cause::invalid("<nil>", &json!(""), &text));
     };
     if !rules.any_of.is_empty() {
         let (best, valid_count) = best_alternative(value, &rules.any_of, path);
         if valid_count == 0 {
-            whole(
+            report_at_root(
                 report,
                 format!("\"{path}\" must validate at least one schema (anyOf)"),
             );
@@ -410,14 +416,14 @@ fn check_alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report
     if !rules.one_of.is_empty() {
         let (best, valid_count) = best_alternative(value, &rules.one_of, path);
         if valid_count != 1 {
-            let found = if valid_count == 0 {
+            let summary = if valid_count == 0 {
                 "Found none valid".to_owned()
             } else {
                 format!("Found {valid_count} valid alternatives")
             };
-            whole(
+            report_at_root(
                 report,
-                format!("\"{path}\" must validate one and only one schema (oneOf). {found}"),
+                format!("\"{path}\" must validate one and only one schema (oneOf). {summary}"),
             );
         }
         report.merge(best);
@@ -431,7 +437,7 @@ fn check_alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report
         }
         if valid_count < rules.all_of.len() {
             let none = if valid_count == 0 { ". None validated" } else { "" };
-            whole(
+            report_at_root(
                 report,
                 format!("\"{path}\" must validate all the schemas (allOf){none}"),
             );
@@ -440,7 +446,7 @@ fn check_alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report
     if let Some(link) = &rules.not
         && check_new(value, link, path).is_valid()
     {
-        whole(report, format!("\"{path}\" must not validate the schema (not)"));
+        report_at_root(report, format!("\"{path}\" must not validate the schema (not)"));
     }
 }
 

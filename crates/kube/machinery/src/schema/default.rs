@@ -68,12 +68,12 @@ fn replace_nulls(value: &mut Value, schema: &Schema, depth: usize) {
     }
     match value {
         Value::Object(map) => map.retain(|key, value| {
-            let known = schema.properties.contains_key(key.as_str());
+            let is_declared = schema.properties.contains_key(key.as_str());
             let Some(node) = schema.property(key) else {
                 return true;
             };
             if value.is_null() {
-                let zero = if known { None } else { zero_value(node) };
+                let zero = if is_declared { None } else { zero_value(node) };
                 let is_retained = zero.is_some();
                 *value = zero.unwrap_or_default();
                 return is_retained;
@@ -156,8 +156,8 @@ mod tests {
     #[test]
     fn defaults_have_a_size_limit() {
         let text = json!({"type": "string", "default": "x".repeat(5_000)});
-        let holder = json!({"type": "object", "properties": {"text": text}});
-        for (items, item) in [(holder, json!({})), (text, Value::Null)] {
+        let parent = json!({"type": "object", "properties": {"text": text}});
+        for (items, item) in [(parent, json!({})), (text, Value::Null)] {
             let schema = json!({"type": "object", "properties": {"list": {"type": "array", "items": items}}});
             let mut object = json!({"list": vec![item; 20_000]});
             assert!(!Schema::from_openapi(&schema).unwrap().fill_defaults(&mut object));

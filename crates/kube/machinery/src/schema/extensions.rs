@@ -208,9 +208,9 @@ fn report_duplicates(
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
         let key = key(item);
-        let times = seen.entry(key.to_string()).or_default();
-        *times += 1;
-        if *times == 2 && causes.len() < MAX_CAUSES {
+        let count = seen.entry(key.to_string()).or_default();
+        *count += 1;
+        if *count == 2 && causes.len() < MAX_CAUSES {
             causes.push(Cause::duplicate(&FieldPath::Index(path, index).to_string(), &key));
         }
     }

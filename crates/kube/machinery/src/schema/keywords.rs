@@ -46,9 +46,9 @@ pub(super) struct Findings<'a> {
 }
 
 pub(super) fn check<'a>(raw: &'a Value, parsed: Option<&'a Schema>, path: &str) -> Findings<'a> {
-    let mut found = Findings::default();
+    let mut findings = Findings::default();
     if flag(raw, "nullable") {
-        found.causes.push(Cause::forbidden(
+        findings.causes.push(Cause::forbidden(
             &format!("{path}.nullable"),
             "nullable cannot be true at the root",
         ));
@@ -64,14 +64,14 @@ pub(super) fn check<'a>(raw: &'a Value, parsed: Option<&'a Schema>, path: &str) 
         is_meta: false,
         no_default: None,
     };
-    found.visit(root, raw);
+    findings.visit(root, raw);
     // `$schema` is the only unsupported keyword that is not reported at its own path.
-    if found.is_unsupported && found.causes.is_empty() {
-        found
+    if findings.is_unsupported && findings.causes.is_empty() {
+        findings
             .causes
             .push(Cause::invalid(path, &json!(""), "$schema is not supported"));
     }
-    found
+    findings
 }
 
 impl<'a> NodeContext<'a> {
@@ -171,21 +171,21 @@ impl<'a> Findings<'a> {
             .map(|(name, raw)| site.field(name, raw, root));
         let restrictions =
             logical_subschemas(site.raw, &site.path).map(|(path, raw)| site.child(raw, None, path));
-        for below in site
+        for child in site
             .values()
             .into_iter()
             .chain(fields)
             .chain(restrictions)
             .chain(site.items())
         {
-            self.visit(below, root);
+            self.visit(child, root);
         }
         check_lists(site.raw, &site.path, &mut self.causes);
         let rules = branches(site.raw, "x-kubernetes-validations");
-        for (index, stated) in rules.iter().enumerate() {
+        for (index, rule) in rules.iter().enumerate() {
             if self.causes.len() < MAX_CAUSES {
                 check_rule(
-                    stated,
+                    rule,
                     site.parsed,
                     &site.at(&format!("x-kubernetes-validations[{index}]")),
                     &mut self.causes,
@@ -359,7 +359,7 @@ fn check_lists(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
             // Lists are atomic by default, and maps are not.
             let is_atomic = items[keyword]
                 .as_str()
-                .map_or(kind == "array", |stated| stated == "atomic");
+                .map_or(kind == "array", |declared| declared == "atomic");
             if text(items, "type") == kind && !is_atomic {
                 let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
                 causes.push(Cause::invalid(

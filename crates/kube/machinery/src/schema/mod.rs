@@ -219,7 +219,7 @@ struct Features {
 /// Caches derived properties such as [`Features`]. A clone starts empty, because its node may be modified.
 #[derive(Debug, Default)]
 pub(crate) struct DerivedCache {
-    found: OnceLock<Features>,
+    features: OnceLock<Features>,
     /// A value's minimum JSON size, for cost estimation.
     pub(crate) min_bytes: OnceLock<u64>,
 }
@@ -301,18 +301,18 @@ impl Schema {
 
     /// Returns the features of this subtree. They are cached, so the node must not be modified afterwards.
     fn features(&self) -> Features {
-        *self.derived.found.get_or_init(|| {
-            let mut found = Features::default();
-            self.search(&mut found, &mut BTreeSet::new());
-            found
+        *self.derived.features.get_or_init(|| {
+            let mut features = Features::default();
+            self.collect_features(&mut features, &mut BTreeSet::new());
+            features
         })
     }
 
     /// Collects the features of this subtree, visiting each named node once.
-    fn search(&self, found: &mut Features, seen: &mut BTreeSet<(usize, u32)>) {
-        found.embedded |= self.embedded_resource;
-        found.list_types |= matches!(self.list_type, Some(ListType::Set | ListType::Map));
-        found.rules |= self
+    fn collect_features(&self, features: &mut Features, seen: &mut BTreeSet<(usize, u32)>) {
+        features.embedded |= self.embedded_resource;
+        features.list_types |= matches!(self.list_type, Some(ListType::Set | ListType::Map));
+        features.rules |= self
             .rules
             .as_ref()
             .is_some_and(|rules| !rules.validations.is_empty());
@@ -327,10 +327,10 @@ impl Schema {
             .chain(&self.items)
         {
             match link {
-                Link::Inline(node) => node.search(found, seen),
+                Link::Inline(node) => node.collect_features(features, seen),
                 Link::Named(resolve, index) => {
                     if seen.insert((*resolve as usize, *index)) {
-                        link.search(found, seen);
+                        link.collect_features(features, seen);
                     }
                 }
             }

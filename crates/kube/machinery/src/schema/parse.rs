@@ -43,9 +43,9 @@ impl Schema {
             pattern_bytes: Some(*used_bytes),
             ..Reader::default()
         };
-        let read = reader.read_node(value);
+        let parsed = reader.read_node(value);
         *used_bytes = reader.pattern_bytes.unwrap_or_default();
-        read
+        parsed
     }
 }
 
@@ -249,12 +249,12 @@ impl Reader {
     }
 
     fn read_pattern(&mut self, text: &str) -> Result<Pattern, SchemaError> {
-        if let Some(known) = self.patterns.get(text) {
-            return Ok(known.clone());
+        if let Some(cached) = self.patterns.get(text) {
+            return Ok(cached.clone());
         }
         if self.pattern_bytes > Some(PATTERNS_MIB << 20) {
             let why = format!(
-                "Too many: the definition's patterns take more than {PATTERNS_MIB} MiB; bound lengths by maxLength instead"
+                "Too many: the CRD's patterns take more than {PATTERNS_MIB} MiB; bound lengths by maxLength instead"
             );
             return self.error("pattern", why);
         }

@@ -72,15 +72,15 @@ impl Pattern {
 
     /// Returns the first `limit` matches.
     pub(crate) fn find_all<'t>(&self, text: &'t str, limit: usize) -> Vec<&'t str> {
-        let found = self.regex.find_iter(text).take(limit);
-        found.map(|found| found.as_str()).collect()
+        let matched = self.regex.find_iter(text).take(limit);
+        matched.map(|matched| matched.as_str()).collect()
     }
 }
 
 fn builder(text: &str) -> Result<RegexBuilder, String> {
     if text.len() > MAX_LENGTH || text.matches(r"\p").chain(text.matches(r"\P")).count() > MAX_CLASSES {
         return Err(format!(
-            "a pattern may have {MAX_LENGTH} bytes and {MAX_CLASSES} classes of Unicode"
+            "a pattern may have at most {MAX_LENGTH} bytes and {MAX_CLASSES} Unicode classes"
         ));
     }
     Ok(RegexBuilder::new(&translate(text)))
@@ -214,9 +214,9 @@ fn is_repetition(mut rest: impl Iterator<Item = char>) -> bool {
     if !rest.next().is_some_and(|c| c.is_ascii_digit()) {
         return false;
     }
-    let mut signs = rest.filter(|c| !c.is_ascii_digit());
+    let mut non_digits = rest.filter(|c| !c.is_ascii_digit());
     matches!(
-        (signs.next(), signs.next()),
+        (non_digits.next(), non_digits.next()),
         (Some('}'), _) | (Some(','), Some('}'))
     )
 }

@@ -11,7 +11,7 @@ use super::{Additional, Kind, Link, ListType, PatchStrategy, Schema};
 pub fn object_meta() -> &'static Schema {
     static NODE: OnceLock<Schema> = OnceLock::new();
     NODE.get_or_init(|| {
-        let texts = || {
+        let string_map = || {
             let mut map = Schema::new(Kind::Object);
             map.additional = Additional::Values(Link::inline(Schema::new(Kind::String)));
             Link::inline(map)
@@ -69,8 +69,8 @@ pub fn object_meta() -> &'static Schema {
             meta.properties
                 .insert(field.into(), Link::inline(Schema::new(Kind::Integer)));
         }
-        meta.properties.insert("annotations".into(), texts());
-        meta.properties.insert("labels".into(), texts());
+        meta.properties.insert("annotations".into(), string_map());
+        meta.properties.insert("labels".into(), string_map());
         let mut finalizers = list(Schema::new(Kind::String));
         finalizers.list_type = Some(ListType::Set);
         finalizers.patch_strategy = PatchStrategy::Merge;
@@ -160,7 +160,7 @@ impl Pruner {
             "metadata" => {
                 // A CRD's `metadata` schema only adds constraints; it does not list the fields.
                 let node = match schema.properties.get(key) {
-                    Some(known) if !schema.name.is_empty() && !known.properties.is_empty() => known,
+                    Some(declared) if !schema.name.is_empty() && !declared.properties.is_empty() => declared,
                     Some(_) | None => object_meta(),
                 };
                 self.with_key(key, |pruner| pruner.visit(value, Some(node), false));
@@ -211,9 +211,9 @@ impl Pruner {
                 if preserve && node.is_none() {
                     return;
                 }
-                let keep = preserve.then(|| node.map(with_preserve_unknown)).flatten();
+                let preserving_node = preserve.then(|| node.map(with_preserve_unknown)).flatten();
                 self.for_each_item(items, |pruner, item| {
-                    pruner.visit(item, keep.as_ref().or(node), false);
+                    pruner.visit(item, preserving_node.as_ref().or(node), false);
                 });
             }
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}

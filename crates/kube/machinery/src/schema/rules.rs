@@ -79,10 +79,10 @@ impl Rule {
         current: &Correlated<'_>,
         schema: &Schema,
         location: &FieldPath<'_>,
-        found: &mut Findings<'_>,
+        findings: &mut Findings<'_>,
     ) {
-        if found.is_exhausted
-            || found.causes.len() >= MAX_CAUSES
+        if findings.is_exhausted
+            || findings.causes.len() >= MAX_CAUSES
             || (self.transition && current.old.is_none() && !self.optional_old)
         {
             return;
@@ -93,7 +93,7 @@ impl Rule {
         } else if let Some(old) = current.old {
             variables.push(("oldSelf", Binding::Value(old)));
         }
-        let mut evaluate = |program: &Program| program.evaluate(&variables, Some(schema), found.budget);
+        let mut evaluate = |program: &Program| program.evaluate(&variables, Some(schema), findings.budget);
         let field = |suffix: &str| match format!("{location}.{suffix}").trim_matches('.') {
             "" => "<nil>".to_owned(),
             field => field.to_owned(),
@@ -117,15 +117,15 @@ impl Rule {
                     computed_message.as_ref().and_then(Value::as_str),
                 );
                 if !self.transition && current.is_unchanged {
-                    found.ratcheted.push(cause);
-                    found.ratcheted.truncate(MAX_CAUSES);
+                    findings.ratcheted.push(cause);
+                    findings.ratcheted.truncate(MAX_CAUSES);
                 } else {
-                    found.causes.push(cause);
+                    findings.causes.push(cause);
                 }
             }
             Err(error) => {
-                found.is_exhausted = found.budget.is_spent();
-                found
+                findings.is_exhausted = findings.budget.is_spent();
+                findings
                     .causes
                     .push(Cause::invalid(&field(""), &kind(), &self.format_error(&error)));
             }
@@ -204,29 +204,29 @@ pub(super) fn check(
         old,
         is_unchanged: !FieldPath::Root.is_resource(object) && old == Some(object),
     };
-    let mut found = Findings {
+    let mut findings = Findings {
         causes,
         ratcheted: Vec::new(),
         budget,
         correlator: Correlator::default(),
         is_exhausted: false,
     };
-    check_subtree(&current, schema, &FieldPath::Root, &mut found);
-    found.ratcheted
+    check_subtree(&current, schema, &FieldPath::Root, &mut findings);
+    findings.ratcheted
 }
 
 fn check_subtree(
     current: &Correlated<'_>,
     schema: &Schema,
     location: &FieldPath<'_>,
-    found: &mut Findings<'_>,
+    findings: &mut Findings<'_>,
 ) {
     if current.value.is_null() || !schema.features().rules {
         return;
     }
     if let Some(rules) = &schema.rules {
         for rule in &rules.validations {
-            rule.check(current, schema, location, found);
+            rule.check(current, schema, location, findings);
         }
     }
     match current.value {
@@ -241,14 +241,15 @@ fn check_subtree(
                 if location.is_type_meta() {
                     child_value.is_unchanged = false;
                 }
-                check_subtree(&child_value, link, &location, found);
+                check_subtree(&child_value, link, &location, findings);
             }
         }
         Value::Array(items) => {
             let Some(node) = schema.item() else { return };
             for (index, item) in items.iter().enumerate() {
-                let child_value = current.child(item, found.correlator.old_item(item, current.old, schema));
-                check_subtree(&child_value, node, &FieldPath::Index(location, index), found);
+                let child_value =
+                    current.child(item, findings.correlator.old_item(item, current.old, schema));
+                check_subtree(&child_value, node, &FieldPath::Index(location, index), findings);
             }
         }
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Null => {}

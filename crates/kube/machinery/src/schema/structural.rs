@@ -20,8 +20,8 @@ enum Level {
 /// `spec.versions[0].schema.openAPIV3Schema`). Keywords are always checked. Structure, defaults and CEL rules are each
 /// checked only if the earlier stages pass. Patterns, and rules evaluated on defaults, are charged to the budget.
 pub fn structural_problems(openapi: &Value, path: &str, budget: &mut Budget) -> Vec<Cause> {
-    let read = Schema::from_proposed(openapi, &mut budget.pattern_bytes);
-    let keywords = keywords::check(openapi, read.as_ref().ok(), path);
+    let parsed = Schema::from_proposed(openapi, &mut budget.pattern_bytes);
+    let keywords = keywords::check(openapi, parsed.as_ref().ok(), path);
     let mut causes = Vec::new();
     if keywords.is_unsupported {
         return keywords.causes;
@@ -29,13 +29,13 @@ pub fn structural_problems(openapi: &Value, path: &str, budget: &mut Budget) -> 
     check_node(openapi, Level::Root, path, &mut causes);
     check_declared(openapi, Some(openapi), path, path, &mut causes);
     causes.sort_by_cached_key(|cause| format!("{}: {}", cause.field, cause.message));
-    if let (Ok(read), []) = (&read, causes.as_slice()) {
-        check_defaults(read, openapi, path, budget, &mut causes);
+    if let (Ok(parsed), []) = (&parsed, causes.as_slice()) {
+        check_defaults(parsed, openapi, path, budget, &mut causes);
     }
     let is_valid = causes.is_empty();
     causes.extend(keywords.causes);
-    match read {
-        Ok(ref read) if is_valid => causes.extend(compile::compile_rules(&keywords.sites, read, path)),
+    match parsed {
+        Ok(ref parsed) if is_valid => causes.extend(compile::compile_rules(&keywords.sites, parsed, path)),
         Err(ref error) if causes.is_empty() => causes.push(parse_error_cause(error.clone(), path)),
         Ok(_) | Err(_) => {}
     }
@@ -215,8 +215,8 @@ fn check_embedded(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cau
             ("apiVersion", "string"),
             ("metadata", "object"),
         ] {
-            let found = properties(schema).and_then(|fields| fields.get(key));
-            if let Some(field) = found.filter(|field| text(field, "type") != want) {
+            let declared = properties(schema).and_then(|fields| fields.get(key));
+            if let Some(field) = declared.filter(|field| text(field, "type") != want) {
                 let at = format!("{path}.properties[{key}].type");
                 causes.push(Cause::invalid(
                     &at,
@@ -232,7 +232,7 @@ fn check_embedded(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cau
 fn check_metadata(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
     let only_names = properties(schema)
         .is_none_or(|fields| fields.keys().all(|key| key == "name" || key == "generateName"));
-    let other = schema.as_object().is_some_and(|map| {
+    let has_other_keywords = schema.as_object().is_some_and(|map| {
         map.keys().any(|key| {
             !matches!(
                 key.as_str(),
@@ -240,7 +240,7 @@ fn check_metadata(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
             )
         })
     });
-    if !only_names || other {
+    if !only_names || has_other_keywords {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         causes.push(Cause::forbidden(path, why));
     }
@@ -302,22 +302,22 @@ fn check_value_validation(schema: &Value, skip_any: bool, path: &str, causes: &m
     }
 }
 
-/// Checks that each field that such a subschema constrains is also declared outside it, in `described`.
+/// Checks that each field constrained by `allOf`, `anyOf`, `oneOf` or `not` is also in the `declared` schema.
 fn check_declared(
     schema: &Value,
-    described: Option<&Value>,
+    declared: Option<&Value>,
     path: &str,
-    restricted: &str,
+    subschema_path: &str,
     causes: &mut Vec<Cause>,
 ) {
-    for (child_path, branch) in logical_subschemas(schema, restricted) {
-        check_branch_declared(branch, described, path, &child_path, causes);
+    for (child_path, branch) in logical_subschemas(schema, subschema_path) {
+        check_branch_declared(branch, declared, path, &child_path, causes);
     }
 }
 
 fn check_branch_declared(
     branch: &Value,
-    described: Option<&Value>,
+    declared: Option<&Value>,
     path: &str,
     child_path: &str,
     causes: &mut Vec<Cause>,
@@ -325,16 +325,16 @@ fn check_branch_declared(
     if causes.len() >= MAX_CAUSES {
         return;
     }
-    let Some(described) = described else {
+    let Some(declared) = declared else {
         causes.push(Cause::required(
             path,
             &format!("because it is defined in {child_path}"),
         ));
         return;
     };
-    check_declared(branch, Some(described), path, child_path, causes);
+    check_declared(branch, Some(declared), path, child_path, causes);
     if let Some(items) = branch.get("items").filter(|items| items.is_object()) {
-        let inner = described.get("items").filter(|items| items.is_object());
+        let inner = declared.get("items").filter(|items| items.is_object());
         check_branch_declared(
             items,
             inner,
@@ -345,7 +345,7 @@ fn check_branch_declared(
     }
     if let Some(fields) = properties(branch) {
         for (key, field) in fields {
-            let inner = properties(described).and_then(|fields| fields.get(key));
+            let inner = properties(declared).and_then(|fields| fields.get(key));
             let step = format!("properties[{}]", truncate(key));
             check_branch_declared(
                 field,
@@ -401,13 +401,13 @@ fn check_default(node: &Schema, default: &Value, path: &str, budget: &mut Budget
     // Duplicate items in a default are only rejected once an object uses it.
     problems.retain(|problem| problem.reason != "FieldValueDuplicate");
     if problems.is_empty() {
-        let unchanged = rules::check(default, Some(default), node, budget, &mut problems);
-        problems.extend(unchanged);
+        let ratcheted = rules::check(default, Some(default), node, budget, &mut problems);
+        problems.extend(ratcheted);
     }
     for problem in problems {
         let field = match problem.field.as_str() {
             "" | "<nil>" => path.to_owned(),
-            below => format!("{path}.{below}"),
+            subpath => format!("{path}.{subpath}"),
         };
         causes.push(Cause { field, ..problem });
     }
@@ -498,15 +498,15 @@ mod tests {
             ),
         ] {
             let causes = structural_problems(&schema, "s", &mut Budget::default());
-            let found: Vec<(&str, &str)> = causes
+            let actual: Vec<(&str, &str)> = causes
                 .iter()
                 .map(|cause| (cause.field.as_str(), cause.message.as_str()))
                 .collect();
             if field.is_empty() {
                 // Kubernetes checks this only for the root's subschemas.
-                assert_eq!(found, []);
+                assert_eq!(actual, []);
             } else {
-                assert_eq!(found, [(field, message)], "{schema}");
+                assert_eq!(actual, [(field, message)], "{schema}");
             }
         }
     }

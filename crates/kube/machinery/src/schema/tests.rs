@@ -159,11 +159,11 @@ fn uses_kubernetes_messages() {
     ];
     for (spec, field, message) in table {
         let causes = widget().validate(&json!({"spec": spec}));
-        let found: Vec<_> = causes
+        let errors: Vec<_> = causes
             .iter()
             .map(|cause| (cause.field.as_str(), cause.message.as_str()))
             .collect();
-        assert_eq!(found, [(field, message)], "{spec}");
+        assert_eq!(errors, [(field, message)], "{spec}");
     }
     let good = json!({"spec": {"size": 2.0, "port": "http", "ip": "10.0.0.1", "either": {"l": "x"}, "tags": ["a", "b"]}});
     assert_eq!(widget().validate(&good), []);
@@ -190,7 +190,12 @@ fn rejects_invalid_schemas() {
             "maxLength: Invalid value: \"1\": must be an integer",
         ),
     ] {
-        assert_eq!(Schema::from_openapi(&value).expect_err("bad").to_string(), want);
+        assert_eq!(
+            Schema::from_openapi(&value)
+                .expect_err("the schema is invalid")
+                .to_string(),
+            want
+        );
     }
     let mut deep = json!({});
     for _ in 0..200 {
@@ -253,28 +258,31 @@ fn evaluates_cel_rules() {
         }
     }}}));
     let spec = |spec: Value| json!({"spec": spec});
-    let found = |new: Value, old: Value| -> Vec<String> {
+    let errors = |new: Value, old: Value| -> Vec<String> {
         node.validate_update(&spec(new), &spec(old))
             .into_iter()
             .map(|cause| format!("{}: {}", cause.field, cause.message))
             .collect()
     };
     assert_eq!(node.validate(&spec(json!({"base": "a", "min": 1, "max": 2}))), []);
-    assert_eq!(found(json!({"base": "a"}), json!({"base": "a"})), [] as [&str; 0]);
     assert_eq!(
-        found(json!({"base": "b"}), json!({"base": "a"})),
+        errors(json!({"base": "a"}), json!({"base": "a"})),
+        [] as [&str; 0]
+    );
+    assert_eq!(
+        errors(json!({"base": "b"}), json!({"base": "a"})),
         ["spec.base: Invalid value: \"string\": base is immutable"]
     );
     assert_eq!(
-        found(json!({}), json!({"base": "a"})),
+        errors(json!({}), json!({"base": "a"})),
         ["spec: Invalid value: \"object\": base is required once set"]
     );
     assert_eq!(
-        found(json!({"min": 5, "max": 2}), json!({})),
+        errors(json!({"min": 5, "max": 2}), json!({})),
         ["spec: Invalid value: \"object\": min 5 above max"]
     );
     assert_eq!(
-        found(
+        errors(
             json!({"rows": [{"k": "new", "v": 0}, {"k": "a", "v": 1}]}),
             json!({"rows": [{"k": "a", "v": 2}]})
         ),
@@ -316,28 +324,28 @@ fn ratchets_unchanged_invalid_values() {
         update_errors(&node, &object(json!([]), &bad), &object(json!(["a"]), &bad)),
         [] as [&str; 0]
     );
-    let at =
+    let above_maximum =
         |field: &str| format!("Invalid value: 11: spec.{field} in body should be less than or equal to 10");
     for (new, old, want) in [
         // One field changes, another stays.
         (json!({"must": "", "n": 100, "name": "a"}), json!({"must": "", "n": 100}), vec![]),
-        (json!({"must": "", "n": 11}), json!({"must": "", "n": 100}), vec![format!("spec.n: {}", at("n"))]),
+        (json!({"must": "", "n": 11}), json!({"must": "", "n": 100}), vec![format!("spec.n: {}", above_maximum("n"))]),
         // A missing required field is reported once anything in its parent changes.
         (json!({"n": 2}), json!({"n": 1}), vec!["spec.must: Required value".to_owned()]),
         (json!({"n": 1}), json!({"n": 1}), vec![]),
         // Items of lists without keys are not correlated.
         (json!({"must": "", "plain": [11]}), json!({"must": "", "plain": [11], "n": 1}), vec![]),
-        (json!({"must": "", "plain": [11, 1]}), json!({"must": "", "plain": [11]}), vec![format!("spec.plain[0]: {}", at("plain[0]"))]),
-        (json!({"must": "", "set": [1, 11]}), json!({"must": "", "set": [11]}), vec![format!("spec.set[1]: {}", at("set[1]"))]),
+        (json!({"must": "", "plain": [11, 1]}), json!({"must": "", "plain": [11]}), vec![format!("spec.plain[0]: {}", above_maximum("plain[0]"))]),
+        (json!({"must": "", "set": [1, 11]}), json!({"must": "", "set": [11]}), vec![format!("spec.set[1]: {}", above_maximum("set[1]"))]),
         // Items of map lists are correlated, even if they move.
         (
             json!({"must": "", "rows": [{"k": "b", "v": 11}, {"k": "a", "v": 11}]}),
             json!({"must": "", "rows": [{"k": "a", "v": 11}]}),
-            vec![format!("spec.rows[0].v: {}", at("rows[0].v"))],
+            vec![format!("spec.rows[0].v: {}", above_maximum("rows[0].v"))],
         ),
         (json!({"must": "", "rows": [{"k": "a", "v": 11}]}), json!({"must": "", "rows": [{"k": "a", "v": 12}]}),
-            vec![format!("spec.rows[0].v: {}", at("rows[0].v"))]),
-        (json!({"must": "", "rows": [{"v": 11}]}), json!({"must": "", "rows": [{"v": 11}, {"k": "z"}]}), vec![format!("spec.rows[0].v: {}", at("rows[0].v"))]),
+            vec![format!("spec.rows[0].v: {}", above_maximum("rows[0].v"))]),
+        (json!({"must": "", "rows": [{"v": 11}]}), json!({"must": "", "rows": [{"v": 11}, {"k": "z"}]}), vec![format!("spec.rows[0].v: {}", above_maximum("rows[0].v"))]),
         // Map entries are correlated by key.
         (json!({"must": "", "free": {"x": 11, "y": 1}}), json!({"must": "", "free": {"x": 11}}), vec![]),
         // Alternative subschemas are ratcheted with their parent node.
@@ -346,7 +354,7 @@ fn ratchets_unchanged_invalid_values() {
             json!({"must": "", "either": {"a": 11, "b": 1}}),
             json!({"must": "", "either": {"a": 11}}),
             vec![
-                format!("spec.either.a: {}", at("either.a")),
+                format!("spec.either.a: {}", above_maximum("either.a")),
                 "<nil>: Invalid value: \"\": \"spec.either\" must validate all the schemas (allOf). None validated".to_owned(),
             ],
         ),
@@ -356,8 +364,8 @@ fn ratchets_unchanged_invalid_values() {
         // Embedded resources are never ratcheted.
         (json!({"must": "", "raw": {"kind": "A"}}), json!({"must": "", "raw": {"kind": "A"}}), vec!["spec.raw.apiVersion: Required value".to_owned()]),
     ] {
-        let found = update_errors(&node, &object(json!([]), &new), &object(json!(["a"]), &old));
-        assert_eq!(found, want, "{new} {old}");
+        let errors = update_errors(&node, &object(json!([]), &new), &object(json!(["a"]), &old));
+        assert_eq!(errors, want, "{new} {old}");
     }
     let mut typed = object(json!([]), &json!({"must": ""}));
     typed["apiVersion"] = json!("a/v1");
@@ -425,8 +433,8 @@ fn ratchets_rules_on_unchanged_values() {
             vec![],
         ),
     ] {
-        let found = update_errors(&node, &object(json!([]), &new), &object(json!(["a"]), &old));
-        assert_eq!(found, want, "{new} {old}");
+        let errors = update_errors(&node, &object(json!([]), &new), &object(json!(["a"]), &old));
+        assert_eq!(errors, want, "{new} {old}");
     }
 }
 
@@ -438,10 +446,10 @@ fn all_rules_of_an_object_share_one_budget() {
         json!({"type": "object", "properties": {"t": {"type": "string"}, "l": {"type": "array", "items": {
         "type": "integer", "x-kubernetes-validations": [{"rule": "self > 1"}]}}}, "x-kubernetes-validations": rules}),
     );
-    let found = node.validate(&json!({"t": "x".repeat(3_000_000), "l": [1]}));
-    let found: Vec<&str> = found.iter().map(|cause| cause.message.as_str()).collect();
+    let errors = node.validate(&json!({"t": "x".repeat(3_000_000), "l": [1]}));
+    let errors: Vec<&str> = errors.iter().map(|cause| cause.message.as_str()).collect();
     assert_eq!(
-        found,
+        errors,
         [
             "Invalid value: \"object\": validation failed due to running out of cost budget, no further validation rules will be run"
         ]
@@ -469,9 +477,9 @@ fn detects_features_of_subtrees() {
         ..Features::default()
     };
     assert_eq!((resolve(0).features(), resolve(1).features()), (lists, lists));
-    let whole = widget().features();
+    let features = widget().features();
     assert_eq!(
-        (whole.embedded, whole.list_types, whole.rules),
+        (features.embedded, features.list_types, features.rules),
         (true, true, false)
     );
     let mut plain =
@@ -504,12 +512,12 @@ fn object_errors_are_bounded() {
     let key = "k".repeat(10_000);
     let pairs: Vec<usize> = (0..10_000).map(|at| at / 2).collect();
     let embedded = json!({"items": {"x-kubernetes-embedded-resource": true}});
-    let held = json!({"metadata": {"finalizers": vec!["-"; 5_000]}});
+    let many_finalizers = json!({"metadata": {"finalizers": vec!["-"; 5_000]}});
     for (list, items) in [
         (json!({"items": {"type": "string"}}), json!(pairs)),
         (json!({"x-kubernetes-list-type": "set"}), json!(pairs)),
         (embedded.clone(), Value::Array(vec![json!({}); 5_000])),
-        (embedded, json!([held])),
+        (embedded, json!([many_finalizers])),
     ] {
         let object = Value::from_iter([(key.as_str(), items)]);
         let causes = schema(json!({"additionalProperties": list})).validate(&object);
@@ -521,10 +529,10 @@ fn object_errors_are_bounded() {
 #[test]
 fn schema_errors_are_bounded() {
     let key = "k".repeat(10_000);
-    let (typed, stray) = (json!({"type": "string"}), json!({"items": {}}));
+    let (typed, undeclared) = (json!({"type": "string"}), json!({"items": {}}));
     for root in [
         json!({"type": "object", "properties": {key: {"type": "string", "allOf": vec![typed; 5_000]}}}),
-        json!({"type": "object", "allOf": vec![stray; 5_000]}),
+        json!({"type": "object", "allOf": vec![undeclared; 5_000]}),
     ] {
         let causes = structural_problems(&root, "s", &mut Budget::default());
         assert_eq!(causes.len(), MAX_CAUSES);

@@ -148,8 +148,8 @@ fn split_terms(text: &str) -> Vec<&str> {
 fn split(term: &str) -> Option<(&str, FieldOp, &str)> {
     for (at, _) in term.char_indices() {
         let rest = &term[at..];
-        for (sign, op) in [("!=", FieldOp::NotEq), ("==", FieldOp::Eq), ("=", FieldOp::Eq)] {
-            if let Some(value) = rest.strip_prefix(sign) {
+        for (operator, op) in [("!=", FieldOp::NotEq), ("==", FieldOp::Eq), ("=", FieldOp::Eq)] {
+            if let Some(value) = rest.strip_prefix(operator) {
                 return Some((&term[..at], op, value));
             }
         }
@@ -170,19 +170,19 @@ pub(super) fn escape(value: &str) -> String {
 }
 
 fn unescape(value: &str) -> Result<String, SelectorError> {
-    let bad = |sequence: &str| {
+    let invalid_escape = |sequence: &str| {
         SelectorError::Syntax(format!(
             "invalid field selector: invalid escape sequence: {sequence}"
         ))
     };
-    let mut plain = String::with_capacity(value.len());
+    let mut unescaped = String::with_capacity(value.len());
     let mut chars = value.chars();
     while let Some(c) = chars.next() {
         match c {
             '\\' => match chars.next() {
-                Some(c @ ('\\' | ',' | '=')) => plain.push(c),
-                Some(c) => return Err(bad(&format!("\\{c}"))),
-                None => return Err(bad("\\")),
+                Some(c @ ('\\' | ',' | '=')) => unescaped.push(c),
+                Some(c) => return Err(invalid_escape(&format!("\\{c}"))),
+                None => return Err(invalid_escape("\\")),
             },
             ',' | '=' => {
                 return Err(SelectorError::Syntax(format!(
@@ -190,8 +190,8 @@ fn unescape(value: &str) -> Result<String, SelectorError> {
                     u32::from(c)
                 )));
             }
-            c => plain.push(c),
+            c => unescaped.push(c),
         }
     }
-    Ok(plain)
+    Ok(unescaped)
 }

@@ -53,7 +53,7 @@ impl LabelRequirement {
         if let Err(problem) = names::validate_label_key(key) {
             problems.push(format!("key: Invalid value: {key:?}: {problem}"));
         }
-        let shown = || serde_json::to_string(&values).unwrap_or_default();
+        let values_json = || serde_json::to_string(&values).unwrap_or_default();
         let wrong_count = match op {
             LabelOp::In | LabelOp::NotIn => values
                 .is_empty()
@@ -69,7 +69,7 @@ impl LabelRequirement {
             }
         };
         if let Some(problem) = wrong_count {
-            problems.push(format!("values: Invalid value: {}: {problem}", shown()));
+            problems.push(format!("values: Invalid value: {}: {problem}", values_json()));
         }
         for (index, value) in values.iter().enumerate() {
             if matches!(op, LabelOp::GreaterThan | LabelOp::LessThan) && value.parse::<i64>().is_err() {
@@ -126,11 +126,11 @@ impl LabelRequirement {
         }
     }
 
-    fn compare(&self, value: Option<&str>, holds: fn(i64, i64) -> bool) -> bool {
+    fn compare(&self, value: Option<&str>, predicate: fn(i64, i64) -> bool) -> bool {
         let actual = value.and_then(|value| value.parse().ok());
         let threshold = self.values.first().and_then(|value| value.parse().ok());
         match (actual, threshold) {
-            (Some(actual), Some(threshold)) => holds(actual, threshold),
+            (Some(actual), Some(threshold)) => predicate(actual, threshold),
             (None, _) | (_, None) => false,
         }
     }
@@ -138,21 +138,21 @@ impl LabelRequirement {
 
 impl fmt::Display for LabelRequirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let one = || self.values.first().map_or("", String::as_str);
-        let all = || {
+        let first_value = || self.values.first().map_or("", String::as_str);
+        let joined_values = || {
             let list: Vec<&str> = self.values().collect();
             list.join(",")
         };
         match self.op {
-            LabelOp::Equals => write!(f, "{}={}", self.key, one()),
-            LabelOp::DoubleEquals => write!(f, "{}=={}", self.key, one()),
-            LabelOp::NotEquals => write!(f, "{}!={}", self.key, one()),
-            LabelOp::In => write!(f, "{} in ({})", self.key, all()),
-            LabelOp::NotIn => write!(f, "{} notin ({})", self.key, all()),
+            LabelOp::Equals => write!(f, "{}={}", self.key, first_value()),
+            LabelOp::DoubleEquals => write!(f, "{}=={}", self.key, first_value()),
+            LabelOp::NotEquals => write!(f, "{}!={}", self.key, first_value()),
+            LabelOp::In => write!(f, "{} in ({})", self.key, joined_values()),
+            LabelOp::NotIn => write!(f, "{} notin ({})", self.key, joined_values()),
             LabelOp::Exists => f.write_str(&self.key),
             LabelOp::DoesNotExist => write!(f, "!{}", self.key),
-            LabelOp::GreaterThan => write!(f, "{}>{}", self.key, one()),
-            LabelOp::LessThan => write!(f, "{}<{}", self.key, one()),
+            LabelOp::GreaterThan => write!(f, "{}>{}", self.key, first_value()),
+            LabelOp::LessThan => write!(f, "{}<{}", self.key, first_value()),
         }
     }
 }
@@ -244,8 +244,8 @@ impl LabelSelector {
     pub fn without(&self, key: &str) -> (Self, bool) {
         let mut rest = self.clone();
         rest.requirements.retain(|requirement| requirement.key != key);
-        let found = rest.requirements.len() < self.requirements.len();
-        (rest, found)
+        let had_key = rest.requirements.len() < self.requirements.len();
+        (rest, had_key)
     }
 
     /// Whether the selector matches every object.
@@ -268,8 +268,8 @@ impl LabelSelector {
         !self.nothing
             && self.requirements.iter().all(|requirement| {
                 while labels.next_if(|(key, _)| *key < requirement.key()).is_some() {}
-                let found = labels.peek().filter(|(key, _)| *key == requirement.key());
-                requirement.matches(found.map(|(_, value)| *value))
+                let label = labels.peek().filter(|(key, _)| *key == requirement.key());
+                requirement.matches(label.map(|(_, value)| *value))
             })
     }
 
@@ -302,15 +302,17 @@ fn set_operator(word: &str) -> Option<LabelOp> {
     }
 }
 
-/// Reads one entry of `matchExpressions`; `what` is the selector's name in error messages.
+/// Reads one entry of `matchExpressions`; `selector_kind` is the selector's name in error messages.
 fn from_expression(
     expression: &Value,
-    what: &str,
+    selector_kind: &str,
     operator: impl Fn(&str) -> Option<LabelOp>,
 ) -> Result<LabelRequirement, SelectorError> {
     let word = expression["operator"].as_str().unwrap_or_default();
     let op = operator(word).ok_or_else(|| {
-        SelectorError::Requirement(format!("{word:?} is not a valid {what} selector operator"))
+        SelectorError::Requirement(format!(
+            "{word:?} is not a valid {selector_kind} selector operator"
+        ))
     })?;
     let values = expression["values"].as_array().map(Vec::as_slice);
     let values = values

@@ -43,8 +43,8 @@ fn selects_as_kubernetes_does() {
         match LabelSelector::parse(text) {
             Ok(selector) => {
                 let sorted = [("app", "web"), ("n", "7"), ("tier", "")].into_iter();
-                let found = [selector.matches_labels(&labels), selector.matches_sorted(sorted)];
-                assert_eq!(found, [want; 2], "{text:?}");
+                let actual = [selector.matches_labels(&labels), selector.matches_sorted(sorted)];
+                assert_eq!(actual, [want; 2], "{text:?}");
             }
             Err(error) => assert!(text == "app in ()", "{text:?}: {error}"),
         }
@@ -68,11 +68,11 @@ fn prints_sorted_by_key() {
             .collect();
         assert_eq!(parts.join(","), parse_selector(text).to_string());
         parts.sort_by_key(|part| part.trim_start_matches('!').to_owned());
-        let mut wanted = LabelSelector::parse(want);
+        let mut expected = LabelSelector::parse(want);
         if want == "a in ()" {
-            wanted = Ok(parse_selector(text));
+            expected = Ok(parse_selector(text));
         }
-        assert_eq!(wanted, Ok(parse_selector(text)), "{text:?}");
+        assert_eq!(expected, Ok(parse_selector(text)), "{text:?}");
     }
     assert_eq!(
         parse_selector("x in (c,b, a),  a = 1 ").to_string(),
@@ -215,7 +215,7 @@ fn reads_field_selectors_with_escapes() {
 #[test]
 fn takes_one_label_out_of_a_selector() {
     const F: &str = "search.clusterpedia.io/forward";
-    for (text, rest, found) in [
+    for (text, rest, had_label) in [
         ("foo=bar", "foo=bar", false),
         ("F", "", true),
         ("F=true", "", true),
@@ -227,7 +227,7 @@ fn takes_one_label_out_of_a_selector() {
         ("F,,=", "F,,=", false),
     ] {
         let text = text.replace('F', F);
-        assert_eq!(take_label(&text, F), (rest.replace('F', F), found), "{text}");
+        assert_eq!(take_label(&text, F), (rest.replace('F', F), had_label), "{text}");
     }
 }
 
@@ -256,7 +256,7 @@ proptest! {
                 5 => (LabelOp::DoesNotExist, Vec::new()),
                 _ => (LabelOp::GreaterThan, vec!["12".to_owned()]),
             };
-            LabelRequirement::new(&key, op, values).expect("a good term")
+            LabelRequirement::new(&key, op, values).expect("a valid requirement")
         });
         let selector = LabelSelector::new(terms);
         prop_assert_eq!(LabelSelector::parse(&selector.to_string()), Ok(selector));
@@ -269,7 +269,7 @@ proptest! {
             op: if equal { FieldOp::Eq } else { FieldOp::NotEq },
             value,
         }));
-        let parsed = FieldSelector::parse(&selector.to_string()).expect("its own text");
+        let parsed = FieldSelector::parse(&selector.to_string()).expect("a formatted selector parses");
         let sorted = |selector: &FieldSelector| {
             let mut terms = selector.requirements().to_vec();
             terms.sort();

@@ -2,7 +2,10 @@
 //! managers, recorded from k8s.io/apimachinery v0.34.0 (`tests/data/apply.jsonl`, one sequence per line, without
 //! timestamps). `APPLY_RECORDING` may name a larger file.
 
-#![expect(clippy::disallowed_methods, reason = "a larger recording is a file")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the test may read a larger recording from disk"
+)]
 
 use jiff::Timestamp;
 use machinery::managed::{FieldSet, Writer, apply, update};
@@ -54,7 +57,7 @@ fn matches_the_recording() {
         .ok()
         .and_then(|path| std::fs::read_to_string(path).ok())
         .unwrap_or_else(|| RECORDED.to_owned());
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (number, line) in recorded.lines().enumerate() {
         let steps: Vec<Value> = serde_json::from_str(line).expect("JSON");
         let mut live = json!({"apiVersion": "x.io/v1", "kind": "Widget", "metadata": {}});
@@ -92,7 +95,7 @@ fn matches_the_recording() {
                 None => Ok(without_times(step["out"].clone())),
             };
             if result.clone().map(without_times) != want {
-                wrong.push(format!(
+                mismatches.push(format!(
                     "line {number} step {at} {}\nlive {live}\nin {input}\ngot  {:?}\nwant {:?}\n",
                     step["op"],
                     result.map(|object| without_times(object).to_string()),
@@ -113,11 +116,11 @@ fn matches_the_recording() {
             }
         }
     }
-    let shown: Vec<&str> = wrong.iter().take(3).map(String::as_str).collect();
+    let first_mismatches: Vec<&str> = mismatches.iter().take(3).map(String::as_str).collect();
     assert!(
-        wrong.is_empty(),
+        mismatches.is_empty(),
         "{} steps differ:\n{}",
-        wrong.len(),
-        shown.join("\n")
+        mismatches.len(),
+        first_mismatches.join("\n")
     );
 }

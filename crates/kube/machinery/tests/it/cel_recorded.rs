@@ -1,6 +1,6 @@
 //! Compares CEL rules with results recorded from kube-apiserver 1.34 (`tests/realkube/record-cel.py`).
 //!
-//! Each rule of `data/cel.jsonl` is added to the schema of `data/cel-subject.json`. A record has either `rejected` (the
+//! Each rule of `data/cel.jsonl` is added to the schema of `data/cel-subject.json`. A record has either `refused` (the
 //! CRD was rejected), or the `answer` for the subject's value and an `estimate`: how far a million evaluations exceed
 //! the budget, which reveals the exact cost. `self.show[TEXT]` fails with a message that contains the text.
 
@@ -16,19 +16,19 @@ const PARSER_ERROR_PREFIXES: [&str; 4] = [
     "IP Address",
 ];
 
-fn schema(subject: &Value, rule: &str, times: u64) -> Value {
+fn schema(subject: &Value, rule: &str, max_items: u64) -> Value {
     let mut item = subject["schema"].clone();
     item["x-kubernetes-validations"] = json!([{"rule": rule, "message": "false"}]);
-    json!({"type": "object", "properties": {"spec": {"type": "array", "maxItems": times, "items": item}}})
+    json!({"type": "object", "properties": {"spec": {"type": "array", "maxItems": max_items, "items": item}}})
 }
 
-fn text_after<'a>(message: &'a str, mark: &str) -> &'a str {
-    message.split_once(mark).map_or(message, |(_, rest)| rest)
+fn text_after<'a>(message: &'a str, marker: &str) -> &'a str {
+    message.split_once(marker).map_or(message, |(_, rest)| rest)
 }
 
 fn evaluate(subject: &Value, rule: &str) -> Value {
-    let once = schema(subject, rule, 1);
-    if let Some(cause) = structural_problems(&once, "", &mut Budget::default()).first() {
+    let single_item = schema(subject, rule, 1);
+    if let Some(cause) = structural_problems(&single_item, "", &mut Budget::default()).first() {
         return json!({"refused": text_after(&cause.message, "\"}: ")});
     }
     let cost_errors = structural_problems(
@@ -36,8 +36,8 @@ fn evaluate(subject: &Value, rule: &str) -> Value {
         "",
         &mut Budget::default(),
     );
-    let read = Schema::from_openapi(&once).expect("it was accepted");
-    let causes = read.validate(&json!({"spec": [subject["value"]]}));
+    let parsed = Schema::from_openapi(&single_item).expect("the schema passed validation");
+    let causes = parsed.validate(&json!({"spec": [subject["value"]]}));
     json!({
         "estimate": text_after(&cost_errors[0].message, "factor of ").split(" (").next(),
         "answer": causes.first().map_or("true", |cause| text_after(&cause.message, "\"object\": ")),
@@ -48,7 +48,7 @@ fn comparable_message(message: &Value) -> Option<&str> {
     let message = message.as_str()?;
     let prefix_ends = PARSER_ERROR_PREFIXES
         .iter()
-        .filter_map(|mark| Some(message.find(mark)? + mark.len()));
+        .filter_map(|marker| Some(message.find(marker)? + marker.len()));
     Some(&message[..prefix_ends.min().unwrap_or(message.len())])
 }
 
@@ -58,15 +58,16 @@ fn rejections_costs_and_results_match_kube_apiserver() {
     let mut differences = Vec::new();
     for line in include_str!("../data/cel.jsonl").lines() {
         let recorded: Value = serde_json::from_str(line).unwrap();
-        let ours = evaluate(&subject, recorded["rule"].as_str().unwrap());
+        let actual = evaluate(&subject, recorded["rule"].as_str().unwrap());
         // Rejected here too, but with another message, because `reverse` is declared for lists (see
         // docs/reference/kube-apiserver.md).
-        if recorded["rule"] == "self.show[self.s.reverse()]" && ours["refused"].is_string() {
+        if recorded["rule"] == "self.show[self.s.reverse()]" && actual["refused"].is_string() {
             continue;
         }
-        let differs = |field: &&str| comparable_message(&ours[field]) != comparable_message(&recorded[field]);
+        let differs =
+            |field: &&str| comparable_message(&actual[field]) != comparable_message(&recorded[field]);
         if ["refused", "estimate", "answer"].iter().any(differs) {
-            differences.push(format!("{recorded}\n  here: {ours}"));
+            differences.push(format!("{recorded}\n  actual: {actual}"));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));

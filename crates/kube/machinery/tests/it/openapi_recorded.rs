@@ -1,6 +1,9 @@
 //! Compares our OpenAPI documents with those recorded from kube-apiserver v1.34.0, if the recording is present.
 
-#![expect(clippy::disallowed_types, reason = "the record is a file that gzip unpacks")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "the test runs gzip to decompress the recording"
+)]
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -16,7 +19,7 @@ fn load_recording(name: &str) -> Option<Value> {
         .arg(path)
         .output()
         .expect("gzip runs");
-    Some(serde_json::from_slice(&output.stdout).expect("the record is JSON"))
+    Some(serde_json::from_slice(&output.stdout).expect("the recording is JSON"))
 }
 
 /// Removes descriptions and empty defaults, and normalizes references.
@@ -32,7 +35,7 @@ fn normalize(value: &Value) -> Value {
                 );
                 return normalize(&Value::Object(merged));
             }
-            let mut kept = Map::new();
+            let mut normalized = Map::new();
             for (name, value) in map {
                 let is_text = value.is_string();
                 let empty = match value {
@@ -55,10 +58,10 @@ fn normalize(value: &Value) -> Value {
                     names.sort_by_key(Value::to_string);
                 }
                 if !is_omitted {
-                    kept.insert(name.clone(), value);
+                    normalized.insert(name.clone(), value);
                 }
             }
-            Value::Object(kept)
+            Value::Object(normalized)
         }
         Value::Array(items) => Value::Array(items.iter().map(normalize).collect()),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value.clone(),
@@ -67,7 +70,7 @@ fn normalize(value: &Value) -> Value {
 
 /// Summarizes a path's operations: id, action, kind, tags and query parameters.
 fn summarize_operations(path: &Value) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+    let mut summaries = BTreeMap::new();
     for method in ["get", "put", "post", "patch", "delete"] {
         let operation = &path[method];
         if operation.is_null() {
@@ -89,7 +92,7 @@ fn summarize_operations(path: &Value) -> BTreeMap<String, String> {
             .collect();
         types.retain(|name| *name != "text/plain");
         types.sort();
-        found.insert(
+        summaries.insert(
             method.to_owned(),
             format!(
                 "{} {} {} {} {parameters:?} {types:?} {:?}",
@@ -103,7 +106,7 @@ fn summarize_operations(path: &Value) -> BTreeMap<String, String> {
             ),
         );
     }
-    found
+    summaries
 }
 
 #[test]
@@ -112,40 +115,40 @@ fn v3_documents_are_as_recorded() {
         return;
     };
     for (group, version) in builtin::group_versions() {
-        let ours = openapi::v3(group, version, &[]);
-        let theirs = &documents[openapi::path_of(group, version)];
-        let theirs_paths = theirs["paths"].as_object().unwrap();
-        let expected = |path: &str| !path.contains("/watch/") && !path.ends_with("/{path}");
-        let expected_paths: Vec<&String> = theirs_paths.keys().filter(|path| expected(path)).collect();
-        let found: Vec<&String> = ours["paths"].as_object().unwrap().keys().collect();
-        assert_eq!(found, expected_paths, "{group}/{version}");
+        let generated = openapi::v3(group, version, &[]);
+        let recorded = &documents[openapi::path_of(group, version)];
+        let recorded_paths = recorded["paths"].as_object().unwrap();
+        let is_published = |path: &str| !path.contains("/watch/") && !path.ends_with("/{path}");
+        let expected_paths: Vec<&String> = recorded_paths.keys().filter(|path| is_published(path)).collect();
+        let generated_paths: Vec<&String> = generated["paths"].as_object().unwrap().keys().collect();
+        assert_eq!(generated_paths, expected_paths, "{group}/{version}");
         for path in expected_paths {
             assert_eq!(
-                summarize_operations(&ours["paths"][path]),
-                summarize_operations(&theirs_paths[path]),
+                summarize_operations(&generated["paths"][path]),
+                summarize_operations(&recorded_paths[path]),
                 "{path}"
             );
         }
-        let schemas = ours["components"]["schemas"].as_object().unwrap();
-        for (name, schema) in theirs["components"]["schemas"].as_object().unwrap() {
-            let ours = schemas
+        let schemas = generated["components"]["schemas"].as_object().unwrap();
+        for (name, schema) in recorded["components"]["schemas"].as_object().unwrap() {
+            let generated = schemas
                 .get(name)
                 .unwrap_or_else(|| panic!("{group}/{version} {name}"));
-            assert_eq!(normalize(ours), normalize(schema), "{name}");
+            assert_eq!(normalize(generated), normalize(schema), "{name}");
         }
     }
 }
 
 #[test]
 fn v2_definitions_are_as_recorded() {
-    let Some(theirs) = load_recording("kubernetes-1.34-openapi-v2.json.gz") else {
+    let Some(recorded) = load_recording("kubernetes-1.34-openapi-v2.json.gz") else {
         return;
     };
-    let ours = openapi::v2(&[]);
+    let generated = openapi::v2(&[]);
     let mut missing = Vec::new();
-    for (name, schema) in theirs["definitions"].as_object().unwrap() {
-        match ours["definitions"].get(name) {
-            Some(found) => assert_eq!(normalize(found), normalize(schema), "{name}"),
+    for (name, schema) in recorded["definitions"].as_object().unwrap() {
+        match generated["definitions"].get(name) {
+            Some(definition) => assert_eq!(normalize(definition), normalize(schema), "{name}"),
             None => missing.push(name),
         }
     }

@@ -2,7 +2,10 @@
 //! and apiextensions-apiserver v0.34.0 (`tests/data/*.jsonl`, one case per line). `RECORDINGS` may name a folder with
 //! larger recordings of the same names.
 
-#![expect(clippy::disallowed_methods, reason = "larger recordings are files")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the tests may read larger recordings from disk"
+)]
 
 use machinery::patch::{json_merge_diff, json_patch, merge_patch, strategic_diff, strategic_merge};
 use machinery::quantity::Quantity;
@@ -23,23 +26,23 @@ fn load_cases(name: &str, committed: &str) -> Vec<Value> {
 
 /// Runs over all cases and shows the first few that differ.
 fn check(name: &str, committed: &str, run: impl Fn(&Value) -> Vec<(String, String)>) {
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     let cases = load_cases(name, committed);
     assert!(!cases.is_empty());
     for case in &cases {
         for (actual, expected) in run(case) {
             if actual != expected {
-                wrong.push(format!("case {case}\ngot  {actual}\nwant {expected}\n"));
+                mismatches.push(format!("case {case}\ngot  {actual}\nwant {expected}\n"));
             }
         }
     }
-    let shown: Vec<&str> = wrong.iter().take(5).map(String::as_str).collect();
+    let first_mismatches: Vec<&str> = mismatches.iter().take(5).map(String::as_str).collect();
     assert!(
-        wrong.is_empty(),
+        mismatches.is_empty(),
         "{} of {} differ:\n{}",
-        wrong.len(),
+        mismatches.len(),
         cases.len(),
-        shown.join("\n")
+        first_mismatches.join("\n")
     );
 }
 
@@ -56,17 +59,20 @@ fn strip_directives(value: &Value) -> Value {
     }
 }
 
-/// Sorts lists whose order differs from Kubernetes'. After deletions it orders by an array that it has already
-/// overwritten (`all`), and it ignores a pure reordering of scalars.
-fn sort_lists(value: &Value, all: bool) -> Value {
+/// Sorts lists whose order differs from Kubernetes'. Kubernetes ignores a pure reordering of scalars. After a deletion
+/// it also orders objects by an array that it has already overwritten; `include_object_lists` covers that case.
+fn sort_lists(value: &Value, include_object_lists: bool) -> Value {
     match value {
         Value::Object(map) => map
             .iter()
-            .map(|(key, value)| (key.clone(), sort_lists(value, all)))
+            .map(|(key, value)| (key.clone(), sort_lists(value, include_object_lists)))
             .collect(),
         Value::Array(items) => {
-            let mut items: Vec<Value> = items.iter().map(|item| sort_lists(item, all)).collect();
-            if all || items.iter().all(|item| !item.is_object()) {
+            let mut items: Vec<Value> = items
+                .iter()
+                .map(|item| sort_lists(item, include_object_lists))
+                .collect();
+            if include_object_lists || items.iter().all(|item| !item.is_object()) {
                 items.sort_by_key(Value::to_string);
             }
             Value::Array(items)
@@ -81,30 +87,33 @@ fn strategic_patches() {
     check("strategic", include_str!("../data/strategic.jsonl"), |case| {
         let [original, modified, current] = ["original", "modified", "current"].map(|name| &case[name]);
         let mut results = Vec::new();
-        let deletes = case["patch"].to_string().contains("\"$patch\":\"delete\"");
-        let shape = |value: &Value| sort_lists(&strip_directives(value), deletes).to_string();
+        let has_deletions = case["patch"].to_string().contains("\"$patch\":\"delete\"");
+        let normalize = |value: &Value| sort_lists(&strip_directives(value), has_deletions).to_string();
         let show = |value: Result<Value, _>| match value {
-            Ok(value) => shape(&value),
+            Ok(value) => normalize(&value),
             Err(error) => format!("{error:?}"),
         };
         if case["error"].is_null() {
-            let expected = shape(&case["result"]);
+            let expected = normalize(&case["result"]);
             results.push((
                 show(strategic_merge(current, &case["patch"], info)),
                 expected.clone(),
             ));
-            let ours = strategic_diff(original, modified, current, info).expect("a patch");
-            results.push((show(strategic_merge(current, &ours, info)), expected));
+            let patch = strategic_diff(original, modified, current, info).expect("a patch");
+            results.push((show(strategic_merge(current, &patch, info)), expected));
         }
         if case["plainError"].is_null() {
-            let expected = shape(&case["plain"]);
+            let expected = normalize(&case["plain"]);
             results.push((show(strategic_merge(current, modified, info)), expected));
         }
-        let mut theirs = current.clone();
-        merge_patch(&mut theirs, &case["merge"]);
-        let mut ours = current.clone();
-        merge_patch(&mut ours, &json_merge_diff(original, modified, current));
-        results.push((ours.to_string(), theirs.to_string()));
+        let mut with_recorded_patch = current.clone();
+        merge_patch(&mut with_recorded_patch, &case["merge"]);
+        let mut with_computed_patch = current.clone();
+        merge_patch(
+            &mut with_computed_patch,
+            &json_merge_diff(original, modified, current),
+        );
+        results.push((with_computed_patch.to_string(), with_recorded_patch.to_string()));
         results
     });
 }
@@ -112,7 +121,7 @@ fn strategic_patches() {
 #[test]
 fn quantities() {
     check("quantity", include_str!("../data/quantity.jsonl"), |case| {
-        let text = case[0].as_str().expect("a text");
+        let text = case[0].as_str().expect("a string");
         let Some(expected) = case[1].as_str() else {
             let actual = Quantity::parse(text).map_or("refused".to_owned(), |quantity| quantity.to_string());
             return vec![(actual, "refused".to_owned())];
@@ -124,8 +133,8 @@ fn quantities() {
         if let Some(other) = case[2].as_str() {
             let other = Quantity::parse(other).expect("a quantity");
             results.push(((quantity.cmp(&other) as i32).to_string(), case[3].to_string()));
-            let sum = quantity.checked_add(&other).expect("it fits").to_string();
-            results.push((sum, case[4].as_str().expect("a text").to_owned()));
+            let sum = quantity.checked_add(&other).expect("no overflow").to_string();
+            results.push((sum, case[4].as_str().expect("a string").to_owned()));
             if let Some(milli) = case[5].as_str().filter(|text| !text.is_empty()) {
                 results.push((quantity.milli().to_string(), milli.to_owned()));
             }
@@ -151,7 +160,7 @@ fn json_patches() {
 #[test]
 fn label_selectors() {
     check("labels", include_str!("../data/labels.jsonl"), |case| {
-        let text = case[0].as_str().expect("a text");
+        let text = case[0].as_str().expect("a string");
         match (LabelSelector::parse(text), case[1].as_str()) {
             (Ok(selector), Some(expected)) => vec![
                 (selector.to_string(), expected.to_owned()),
@@ -159,7 +168,7 @@ fn label_selectors() {
             ],
             (Ok(selector), None) => vec![(selector.to_string(), case[2].to_string())],
             (Err(error), Some(expected)) => vec![(error.to_string(), expected.to_owned())],
-            (Err(error), None) => vec![(error.to_string(), case[2].as_str().expect("a text").to_owned())],
+            (Err(error), None) => vec![(error.to_string(), case[2].as_str().expect("a string").to_owned())],
         }
     });
 }
@@ -167,12 +176,12 @@ fn label_selectors() {
 #[test]
 fn field_selectors() {
     check("fields", include_str!("../data/fields.jsonl"), |case| {
-        let text = case[0].as_str().expect("a text");
+        let text = case[0].as_str().expect("a string");
         match (FieldSelector::parse(text), case[1].as_str()) {
             (Ok(selector), Some(expected)) => vec![(selector.to_string(), expected.to_owned())],
             (Ok(selector), None) => vec![(selector.to_string(), case[2].to_string())],
             (Err(error), Some(expected)) => vec![(error.to_string(), expected.to_owned())],
-            (Err(error), None) => vec![(error.to_string(), case[2].as_str().expect("a text").to_owned())],
+            (Err(error), None) => vec![(error.to_string(), case[2].as_str().expect("a string").to_owned())],
         }
     });
 }
@@ -191,7 +200,8 @@ fn schemas() {
             .map(|cause| format!("{} | {}: {}", cause.reason, cause.field, cause.message))
             .collect();
         problems.sort();
-        let recorded: Vec<String> = serde_json::from_value(case["errors"].clone()).expect("texts");
+        let recorded: Vec<String> =
+            serde_json::from_value(case["errors"].clone()).expect("a list of strings");
         vec![
             (unknown.join("\n"), expected.join("\n")),
             (object.to_string(), case["defaulted"].to_string()),

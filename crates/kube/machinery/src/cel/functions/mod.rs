@@ -57,17 +57,17 @@ fn call_common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Cal
     let result = match (name, values) {
         ("size", [Val::Text(text)]) => Some(Val::size(text.chars().count())),
         ("size", [Val::Bytes(bytes)]) => Some(Val::size(bytes.len())),
-        ("size", [of]) => of.len().map(Val::size),
+        ("size", [collection]) => collection.len().map(Val::size),
         ("dyn", [value]) => Some(value.clone()),
         ("type", [value]) => Some(Val::Type(value.kind())),
-        ("bool", [Val::Bool(truth)]) => Some(Val::Bool(*truth)),
+        ("bool", [Val::Bool(boolean)]) => Some(Val::Bool(*boolean)),
         ("bool", [Val::Text(text)]) => match &**text {
             "true" | "True" | "TRUE" | "t" | "T" | "1" => Some(Val::Bool(true)),
             "false" | "False" | "FALSE" | "f" | "F" | "0" => Some(Val::Bool(false)),
             _ => return fail("type conversion error from 'string' to 'bool'"),
         },
         ("int", [Val::Text(text)]) => match text.parse() {
-            Ok(whole) => Some(Val::Int(whole)),
+            Ok(integer) => Some(Val::Int(integer)),
             Err(_) => return fail("type conversion error from 'string' to 'int'"),
         },
         ("int", [Val::Duration(duration)]) => match i64::try_from(duration.as_nanos()) {
@@ -78,12 +78,12 @@ fn call_common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Cal
         ("int" | "uint", [Val::Double(float)]) if float.is_nan() => return fail("integer overflow"),
         ("int", [Val::Double(float)]) => Some(operators::checked_int(*float as i128)?),
         ("uint", [Val::Double(float)]) => Some(operators::checked_uint(float.floor() as i128)?),
-        ("int", [whole]) => whole.integer().map(operators::checked_int).transpose()?,
-        ("uint", [whole @ (Val::Int(_) | Val::Uint(_))]) => {
-            whole.integer().map(operators::checked_uint).transpose()?
+        ("int", [number]) => number.integer().map(operators::checked_int).transpose()?,
+        ("uint", [number @ (Val::Int(_) | Val::Uint(_))]) => {
+            number.integer().map(operators::checked_uint).transpose()?
         }
         ("uint", [Val::Text(text)]) => match text.parse() {
-            Ok(whole) => Some(Val::Uint(whole)),
+            Ok(integer) => Some(Val::Uint(integer)),
             Err(_) => return fail("type conversion error from 'string' to 'uint'"),
         },
         ("double", [Val::Text(text)]) => match text.parse() {
@@ -112,11 +112,11 @@ fn call_list_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
     else {
         return Ok(None);
     };
-    let is = |other: &Val<'a>| {
+    let equals = |other: &Val<'a>| {
         let other = other.clone();
         move |item: &Val<'a>| values_equal(item, &other)
     };
-    let at = |found: Option<usize>| found.map_or(Val::Int(-1), Val::size);
+    let index_or_minus_one = |position: Option<usize>| position.map_or(Val::Int(-1), Val::size);
     let result = match (name, rest) {
         ("isSorted", []) => Val::Bool(items.windows(2).all(|pair| {
             pair.first()
@@ -133,7 +133,7 @@ fn call_list_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
             for item in &items {
                 match best.map(|best| order(item, best)) {
                     None => best = Some(item),
-                    Some(Some(found)) if found == expected => best = Some(item),
+                    Some(Some(ordering)) if ordering == expected => best = Some(item),
                     Some(Some(_)) => {}
                     Some(None) => return Ok(None),
                 }
@@ -144,8 +144,8 @@ fn call_list_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
             }
         }
         ("sum", []) => sum(items)?,
-        ("indexOf", [other]) => at(items.iter().position(is(other))),
-        ("lastIndexOf", [other]) => at(items.iter().rposition(is(other))),
+        ("indexOf", [other]) => index_or_minus_one(items.iter().position(equals(other))),
+        ("lastIndexOf", [other]) => index_or_minus_one(items.iter().rposition(equals(other))),
         ("join", []) => Val::text(join_strings(&items, "", meter)?),
         ("join", [Val::Text(separator)]) => Val::text(join_strings(&items, separator, meter)?),
         ("flatten", []) => Val::list(flatten_lists(items, 1)),
@@ -158,7 +158,7 @@ fn call_list_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
         ("distinct", []) => {
             let mut distinct: Vec<Val<'a>> = Vec::new();
             for item in items {
-                if !distinct.iter().any(|known| values_equal(known, &item)) {
+                if !distinct.iter().any(|existing| values_equal(existing, &item)) {
                     distinct.push(item);
                 }
             }
@@ -166,27 +166,27 @@ fn call_list_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
         }
         ("sort", []) => sort_by_keys(items.clone(), items, meter)?,
         ("optional.unwrap" | "unwrapOpt", []) => {
-            let mut given = Vec::new();
+            let mut present = Vec::new();
             for item in items {
                 let Val::Optional(value) = item else {
                     return Ok(None);
                 };
-                given.extend(value.map(|value| (*value).clone()));
+                present.extend(value.map(|value| (*value).clone()));
             }
-            Val::list(given)
+            Val::list(present)
         }
         ("sets.contains", [other]) => match other.items() {
-            Some(others) => Val::Bool(others.iter().all(|other| items.iter().any(is(other)))),
+            Some(others) => Val::Bool(others.iter().all(|other| items.iter().any(equals(other)))),
             None => return Ok(None),
         },
         ("sets.intersects", [other]) => match other.items() {
-            Some(others) => Val::Bool(others.iter().any(|other| items.iter().any(is(other)))),
+            Some(others) => Val::Bool(others.iter().any(|other| items.iter().any(equals(other)))),
             None => return Ok(None),
         },
         ("sets.equivalent", [other]) => match other.items() {
             Some(others) => Val::Bool(
-                others.iter().all(|other| items.iter().any(is(other)))
-                    && items.iter().all(|item| others.iter().any(is(item))),
+                others.iter().all(|other| items.iter().any(equals(other)))
+                    && items.iter().all(|item| others.iter().any(equals(item))),
             ),
             None => return Ok(None),
         },
@@ -258,7 +258,7 @@ pub(super) fn sort_by_keys<'a>(
     ];
     let rounds = keys.len().checked_ilog2().unwrap_or(0) as usize + 1;
     for key in &keys {
-        meter.step(key.weight(meter.left()).saturating_mul(rounds))?;
+        meter.step(key.weight(meter.remaining_steps()).saturating_mul(rounds))?;
     }
     if let Some(first) = keys.first() {
         if !ORDERED.contains(&first.kind()) {
@@ -295,14 +295,14 @@ fn call_number_function<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
             "sign" => Val::Int(quantity.signum().into()),
             "isInteger" => Val::Bool(as_integer(quantity).is_some()),
             "asInteger" => match as_integer(quantity) {
-                Some(whole) => Val::Int(whole),
+                Some(integer) => Val::Int(integer),
                 None => return fail("cannot convert value to integer"),
             },
             "asApproximateFloat" => Val::Double(quantity.as_f64()),
             _ => return Ok(None),
         },
-        ("add" | "sub", [left, Val::Int(whole)]) => {
-            let right = Val::Quantity(Quantity::from_units(*whole, Format::DecimalSi));
+        ("add" | "sub", [left, Val::Int(integer)]) => {
+            let right = Val::Quantity(Quantity::from_units(*integer, Format::DecimalSi));
             return call_number_function(name, &[left.clone(), right]);
         }
         ("add" | "sub", [Val::Quantity(left), Val::Quantity(right)]) => {
@@ -326,8 +326,8 @@ fn call_number_function<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
 }
 
 fn as_integer(quantity: &Quantity) -> Option<i64> {
-    let whole = i64::try_from(quantity.value()).ok()?;
-    (Quantity::from_units(whole, Format::DecimalSi).cmp(quantity) == Ordering::Equal).then_some(whole)
+    let integer = i64::try_from(quantity.value()).ok()?;
+    (Quantity::from_units(integer, Format::DecimalSi).cmp(quantity) == Ordering::Equal).then_some(integer)
 }
 
 fn comparison_result<'a>(name: &str, order: Ordering) -> Option<Val<'a>> {
@@ -340,7 +340,7 @@ fn comparison_result<'a>(name: &str, order: Ordering) -> Option<Val<'a>> {
 }
 
 fn call_semver_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
-    let mut read = |text: &str, lenient: bool| {
+    let mut parse_version = |text: &str, lenient: bool| {
         meter.step(text.len() / 8)?;
         Ok::<_, CelError>(Semver::parse(&if lenient {
             Semver::normalize(text)
@@ -349,14 +349,16 @@ fn call_semver_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_
         }))
     };
     let result = match (name, values) {
-        ("isSemver", [Val::Text(text)]) => Val::Bool(read(text, false)?.is_some()),
-        ("isSemver", [Val::Text(text), Val::Bool(lenient)]) => Val::Bool(read(text, *lenient)?.is_some()),
+        ("isSemver", [Val::Text(text)]) => Val::Bool(parse_version(text, false)?.is_some()),
+        ("isSemver", [Val::Text(text), Val::Bool(lenient)]) => {
+            Val::Bool(parse_version(text, *lenient)?.is_some())
+        }
         ("semver", [Val::Text(text)] | [Val::Text(text), Val::Bool(_)]) => {
             let lenient = matches!(values.last(), Some(Val::Bool(true)));
-            match read(text, lenient)? {
+            match parse_version(text, lenient)? {
                 Some(version) => Val::Semver(Rc::new(version)),
                 None if text.matches('.').count() < 2 => return fail("No Major.Minor.Patch elements found"),
-                None => return fail(format!("'{}' is no semantic version", values[0].summarize())),
+                None => return fail(format!("'{}' is not a semantic version", values[0].summarize())),
             }
         }
         ("major", [Val::Semver(version)]) => Val::Int(version.numbers[0]),

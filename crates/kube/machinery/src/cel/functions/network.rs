@@ -12,19 +12,21 @@ use crate::names;
 /// Implements the `format` library: looks up named formats and validates strings against them.
 pub(super) fn call_format_function<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
     let result = match (name, values) {
-        ("format.named", [Val::Text(name)]) => match FORMATS.into_iter().find(|known| *known == &**name) {
-            Some(known) => Val::some(Val::Format(known)),
-            None => Val::Optional(None),
-        },
+        ("format.named", [Val::Text(name)]) => {
+            match FORMATS.into_iter().find(|format_name| *format_name == &**name) {
+                Some(format_name) => Val::some(Val::Format(format_name)),
+                None => Val::Optional(None),
+            }
+        }
         ("validate", [Val::Format(format), Val::Text(text)]) => {
             let problems: Vec<_> = format_problems(format, text).into_iter().map(Val::text).collect();
             Val::optional((!problems.is_empty()).then(|| Val::list(problems)))
         }
         (name, []) => match name
             .strip_prefix("format.")
-            .and_then(|name| FORMATS.into_iter().find(|known| *known == name))
+            .and_then(|name| FORMATS.into_iter().find(|format_name| *format_name == name))
         {
-            Some(known) => Val::Format(known),
+            Some(format_name) => Val::Format(format_name),
             None => return Ok(None),
         },
         _ => return Ok(None),
@@ -50,8 +52,8 @@ const FORMATS: [&str; 13] = [
 ];
 
 fn format_problems(format: &str, text: &str) -> Vec<String> {
-    if let Some(whole) = format.strip_suffix("Prefix") {
-        return format_problems(whole, &names::mask_trailing_dash(text));
+    if let Some(base_format) = format.strip_suffix("Prefix") {
+        return format_problems(base_format, &names::mask_trailing_dash(text));
     }
     match format {
         "dns1123Label" => names::dns1123_label_problems(text),
@@ -71,7 +73,7 @@ pub(super) fn call_network_function<'a>(
     values: &[Val<'a>],
     meter: &mut Meter<'_>,
 ) -> CallResult<'a> {
-    let first = || values.first().map(Val::summarize).unwrap_or_default();
+    let first_argument = || values.first().map(Val::summarize).unwrap_or_default();
     let result = match (name, values) {
         ("isURL", [Val::Text(text)]) => Val::Bool(Url::parse(text).is_some()),
         ("url", [Val::Text(text)]) => match Url::parse(text) {
@@ -79,7 +81,7 @@ pub(super) fn call_network_function<'a>(
             None => {
                 return fail(format!(
                     "URL parse error during conversion from string: '{}'",
-                    first()
+                    first_argument()
                 ));
             }
         },
@@ -106,7 +108,7 @@ pub(super) fn call_network_function<'a>(
             None => {
                 return fail(format!(
                     "IP Address '{}' parse error during conversion from string",
-                    first()
+                    first_argument()
                 ));
             }
         },
@@ -115,7 +117,7 @@ pub(super) fn call_network_function<'a>(
             None => {
                 return fail(format!(
                     "network address parse error during conversion from string: '{}'",
-                    first()
+                    first_argument()
                 ));
             }
         },
@@ -124,7 +126,7 @@ pub(super) fn call_network_function<'a>(
             None => {
                 return fail(format!(
                     "IP Address '{}' parse error during conversion from string",
-                    first()
+                    first_argument()
                 ));
             }
         },
@@ -138,8 +140,8 @@ pub(super) fn call_network_function<'a>(
         ("containsIP", [Val::Cidr(net, bits), Val::Ip(address)]) => {
             Val::Bool(contains((*net, *bits), *address))
         }
-        ("containsCIDR", [Val::Cidr(net, bits), Val::Cidr(address, more)]) => {
-            Val::Bool(more >= bits && contains((*net, *bits), *address))
+        ("containsCIDR", [Val::Cidr(net, bits), Val::Cidr(address, other_bits)]) => {
+            Val::Bool(other_bits >= bits && contains((*net, *bits), *address))
         }
         ("containsIP" | "containsCIDR", [net @ Val::Cidr(_, _), text @ Val::Text(_)]) => {
             let other = call(

@@ -14,7 +14,7 @@ use super::{CallResult, fail, times};
 /// Applies an operator, and charges for the values that it traverses.
 pub(in crate::cel) fn operate<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
     let result = match (name, values) {
-        ("!_", [Val::Bool(truth)]) => Val::Bool(!truth),
+        ("!_", [Val::Bool(boolean)]) => Val::Bool(!boolean),
         ("-_", [Val::Int(integer)]) => checked_int(-i128::from(*integer))?,
         ("-_", [Val::Double(float)]) => Val::Double(-float),
         ("_==_" | "_!=_", [left, right]) => Val::Bool(equal(left, right, meter)? == (name == "_==_")),
@@ -32,7 +32,11 @@ pub(in crate::cel) fn operate<'a>(name: &str, values: &[Val<'a>], meter: &mut Me
                 .into_iter()
                 .flatten()
                 .map(|(_, item)| equal(needle, &item, meter));
-            Val::Bool(equals.find(|found| *found != Ok(false)).unwrap_or(Ok(false))?)
+            Val::Bool(
+                equals
+                    .find(|outcome| *outcome != Ok(false))
+                    .unwrap_or(Ok(false))?,
+            )
         }
         ("_[_]" | "_[?_]", [Val::Optional(None), _]) => Val::Optional(None),
         ("_[_]" | "_[?_]", [Val::Optional(Some(container)), index]) => {
@@ -40,7 +44,7 @@ pub(in crate::cel) fn operate<'a>(name: &str, values: &[Val<'a>], meter: &mut Me
         }
         ("_[?_]", [container, index]) => Val::optional(look_up(container, index, meter)?),
         ("_[_]", [container, index]) => match look_up(container, index, meter)? {
-            Some(found) => found,
+            Some(element) => element,
             None if container.is_list() => {
                 return fail(format!("index out of bounds: {}", index.summarize()));
             }
@@ -95,7 +99,7 @@ fn concatenate<'a>(left: &Val<'a>, right: &Val<'a>, meter: &mut Meter<'_>) -> Re
     for item in all {
         let position = *indexes.entry(item_key(&item, schema)).or_insert(items.len());
         match items.get_mut(position) {
-            Some(known) => *known = item,
+            Some(existing) => *existing = item,
             None => items.push(item),
         }
     }
@@ -118,7 +122,7 @@ pub(super) fn checked_uint<'a>(integer: i128) -> Result<Val<'a>, CelError> {
 }
 
 pub(super) fn arithmetic<'a>(name: &str, left: &Val<'a>, right: &Val<'a>) -> CallResult<'a> {
-    let wide = |left: i128, right: i128| match name {
+    let apply_i128 = |left: i128, right: i128| match name {
         "_+_" => Ok(left + right),
         "_-_" => Ok(left - right),
         "_*_" => Ok(left.saturating_mul(right)),
@@ -131,21 +135,21 @@ pub(super) fn arithmetic<'a>(name: &str, left: &Val<'a>, right: &Val<'a>) -> Cal
     };
     let duration = |nanos| to_i64(nanos).map(|nanos| Val::Duration(SignedDuration::from_nanos(nanos)));
     Ok(Some(match (name, left, right) {
-        (_, Val::Int(left), Val::Int(right)) => checked_int(wide((*left).into(), (*right).into())?)?,
-        (_, Val::Uint(left), Val::Uint(right)) => checked_uint(wide((*left).into(), (*right).into())?)?,
+        (_, Val::Int(left), Val::Int(right)) => checked_int(apply_i128((*left).into(), (*right).into())?)?,
+        (_, Val::Uint(left), Val::Uint(right)) => checked_uint(apply_i128((*left).into(), (*right).into())?)?,
         ("_+_", Val::Double(left), Val::Double(right)) => Val::Double(left + right),
         ("_-_", Val::Double(left), Val::Double(right)) => Val::Double(left - right),
         ("_*_", Val::Double(left), Val::Double(right)) => Val::Double(left * right),
         ("_/_", Val::Double(left), Val::Double(right)) => Val::Double(left / right),
         ("_+_" | "_-_", Val::Duration(left), Val::Duration(right)) => {
-            duration(wide(left.as_nanos(), right.as_nanos())?)?
+            duration(apply_i128(left.as_nanos(), right.as_nanos())?)?
         }
         ("_-_", Val::Timestamp(left), Val::Timestamp(right)) => {
             duration(left.as_nanosecond() - right.as_nanosecond())?
         }
         ("_+_" | "_-_", Val::Timestamp(time), Val::Duration(span))
         | ("_+_", Val::Duration(span), Val::Timestamp(time)) => times::checked_timestamp(
-            Timestamp::from_nanosecond(wide(time.as_nanosecond(), span.as_nanos())?).ok(),
+            Timestamp::from_nanosecond(apply_i128(time.as_nanosecond(), span.as_nanos())?).ok(),
         )?,
         _ => return Ok(None),
     }))

@@ -69,7 +69,7 @@ impl Clause {
             ('x', Val::Bytes(bytes)) => hex(bytes),
             ('x', _) => format!("{sign}{integer:x}"),
             ('o', _) => format!("{sign}{integer:o}"),
-            ('b', Val::Bool(truth)) => u8::from(*truth).to_string(),
+            ('b', Val::Bool(boolean)) => u8::from(*boolean).to_string(),
             ('b', _) => format!("{sign}{integer:b}"),
             ('f', Val::Double(float)) => group_thousands(format!("{float:.*}", self.digits)),
             ('e', Val::Double(float)) => format_scientific(*float),
@@ -98,9 +98,12 @@ fn format_scientific(float: f64) -> String {
     let (sign, exponent) = exponent
         .strip_prefix('-')
         .map_or(("", exponent), |rest| ("⁻", rest));
-    let raise = |digit: u8| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(usize::from(digit - b'0'));
-    let raised: String = format!("{exponent:0>2}").bytes().filter_map(raise).collect();
-    format!("{digits}×10{sign}{raised}")
+    let to_superscript = |digit: u8| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(usize::from(digit - b'0'));
+    let superscript: String = format!("{exponent:0>2}")
+        .bytes()
+        .filter_map(to_superscript)
+        .collect();
+    format!("{digits}×10{sign}{superscript}")
 }
 
 /// Formats a value as a CEL literal.

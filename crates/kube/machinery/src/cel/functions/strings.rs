@@ -105,9 +105,9 @@ pub(super) fn call_string_function<'a>(
 
 fn find_all<'a>(text: &str, pattern: &str, limit: usize, meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {
     let pattern = meter.pattern(pattern, text)?;
-    let all = pattern.find_all(text, limit.min(meter.left().saturating_add(1)));
-    meter.step(all.len())?;
-    Ok(Val::list(all.into_iter().map(Val::text).collect()))
+    let matches = pattern.find_all(text, limit.min(meter.remaining_steps().saturating_add(1)));
+    meter.step(matches.len())?;
+    Ok(Val::list(matches.into_iter().map(Val::text).collect()))
 }
 
 fn replace<'a>(
@@ -118,8 +118,8 @@ fn replace<'a>(
     meter: &mut Meter<'_>,
 ) -> Result<Val<'a>, CelError> {
     let count = text.matches(from).take(limit).count();
-    let kept = text.len().saturating_sub(count.saturating_mul(from.len()));
-    meter.charge_string(count.saturating_mul(to.len()).saturating_add(kept))?;
+    let unreplaced_bytes = text.len().saturating_sub(count.saturating_mul(from.len()));
+    meter.charge_string(count.saturating_mul(to.len()).saturating_add(unreplaced_bytes))?;
     Ok(Val::text(text.replacen(from, to, limit)))
 }
 
