@@ -36,9 +36,11 @@ impl MemoryBudget {
 
     /// Returns the budget for a response that may echo a JSON request: the default plus the request's decoded size.
     pub fn for_response(request: &[u8]) -> Self {
-        let all = Self::new(usize::MAX);
-        let taken = all.charge_json(request).map_or(0, |()| usize::MAX - all.0.get());
-        Self::new(BODY_BYTES.saturating_add(taken))
+        let unlimited = Self::new(usize::MAX);
+        let request_bytes = unlimited
+            .charge_json(request)
+            .map_or(0, |()| usize::MAX - unlimited.0.get());
+        Self::new(BODY_BYTES.saturating_add(request_bytes))
     }
 
     /// Returns whether the budget was exceeded.

@@ -19,7 +19,10 @@ pub fn fuzz_yaml(bytes: &[u8]) {
     for document in documents {
         let written = yaml::to_string(&document);
         match yaml::parse_one(&written) {
-            Ok(again) => assert!(equal(&again, &document), "{document} was written as {written:?}"),
+            Ok(reparsed) => assert!(
+                equal(&reparsed, &document),
+                "{document} was written as {written:?}"
+            ),
             // Keys past 1,024 characters cannot be read back: the limit is YAML's.
             Err(error) => assert!(written.len() > 1_000, "{error} in {written:?}"),
         }

@@ -368,21 +368,21 @@ fn encode_field(number: u32, shape: Shape, value: &Value, out: &mut Vec<u8>, dep
                 wire::put_double(out, number, float);
             }
         }
-        // JSON is YAML
+        // gnostic expects YAML here, and JSON is valid YAML.
         Shape::Any => wire::put_message(out, number, |out| {
             wire::put_bytes(out, 2, value.to_string().as_bytes());
         }),
-        Shape::One(of) => {
+        Shape::One(descriptor) => {
             if value.is_object() {
-                wire::put_message(out, number, |out| encode_message(of(), value, out, depth));
+                wire::put_message(out, number, |out| encode_message(descriptor(), value, out, depth));
             }
         }
-        Shape::List(of) => {
+        Shape::List(item_shape) => {
             let items = value
                 .as_array()
                 .map_or(std::slice::from_ref(value), Vec::as_slice);
             for item in items {
-                encode_field(number, *of, item, out, depth);
+                encode_field(number, *item_shape, item, out, depth);
             }
         }
         Shape::Choice(choose) => {
@@ -414,7 +414,7 @@ mod tests {
 
     impl Decoded {
         fn parse(mut bytes: &[u8]) -> Self {
-            let mut found = Self::default();
+            let mut decoded = Self::default();
             while let Some((number, kind)) = wire::read_tag(&mut bytes).unwrap() {
                 let raw = match kind {
                     wire::VARINT => Raw::Number(wire::read_varint(&mut bytes).unwrap()),
@@ -422,9 +422,9 @@ mod tests {
                     wire::BYTES => Raw::Bytes(wire::read_bytes(&mut bytes).unwrap().to_vec()),
                     other => panic!("wire type {other}"),
                 };
-                found.0.entry(number).or_default().push(raw);
+                decoded.0.entry(number).or_default().push(raw);
             }
-            found
+            decoded
         }
 
         fn each(&self, number: u32) -> Vec<Decoded> {
@@ -432,16 +432,16 @@ mod tests {
             all.iter()
                 .map(|raw| match raw {
                     Raw::Bytes(bytes) => Decoded::parse(bytes),
-                    Raw::Number(_) => panic!("{number} is no message"),
+                    Raw::Number(_) => panic!("field {number} is not a message"),
                 })
                 .collect()
         }
 
         /// Returns the nested message at a path of field numbers.
         fn at(&self, path: &[u32]) -> Decoded {
-            path.iter().fold(self.clone(), |read, number| {
-                let [one] = &read.each(*number)[..] else {
-                    panic!("not one {number} of {path:?}")
+            path.iter().fold(self.clone(), |message, number| {
+                let [one] = &message.each(*number)[..] else {
+                    panic!("expected exactly one field {number} along {path:?}")
                 };
                 one.clone()
             })
@@ -449,8 +449,8 @@ mod tests {
 
         /// Looks up `name` in a repeated field of name-value pairs.
         fn named(&self, number: u32, name: &str) -> Decoded {
-            let found = self.each(number).into_iter().find(|entry| entry.text(1) == name);
-            found.unwrap_or_else(|| panic!("no {name}")).at(&[2])
+            let pair = self.each(number).into_iter().find(|entry| entry.text(1) == name);
+            pair.unwrap_or_else(|| panic!("no {name}")).at(&[2])
         }
 
         fn texts(&self, number: u32) -> Vec<String> {
@@ -458,7 +458,7 @@ mod tests {
             all.iter()
                 .map(|raw| match raw {
                     Raw::Bytes(bytes) => String::from_utf8(bytes.clone()).unwrap(),
-                    Raw::Number(_) => panic!("{number} is no text"),
+                    Raw::Number(_) => panic!("field {number} is not a string"),
                 })
                 .collect()
         }
@@ -469,7 +469,7 @@ mod tests {
 
         fn number(&self, number: u32) -> Option<u64> {
             match self.0.get(&number)?.first()? {
-                Raw::Number(found) => Some(*found),
+                Raw::Number(value) => Some(*value),
                 Raw::Bytes(_) => None,
             }
         }
@@ -494,7 +494,7 @@ mod tests {
                 },
             }},
             "definitions": {"Deployment": {
-                "type": "object", "required": ["a"], "x-odd": [1], "minProperties": 1, "nobody knows": 1,
+                "type": "object", "required": ["a"], "x-odd": [1], "minProperties": 1, "unknownKeyword": 1,
                 "properties": {
                     "x-name": {"type": "array", "items": {"type": "string", "enum": ["a", "b"]}},
                     "map": {"additionalProperties": {"type": "integer", "format": "int64", "maximum": 1.5}},
@@ -508,10 +508,10 @@ mod tests {
 
     #[test]
     fn uses_gnostic_field_numbers() {
-        let read = Decoded::parse(&encode(&document()));
-        assert_eq!(read.text(1), "2.0");
-        assert_eq!(read.at(&[2]).text(1), "Kubernetes");
-        let path = read.at(&[8]).named(2, "/apis/apps/v1/deployments/{name}");
+        let message = Decoded::parse(&encode(&document()));
+        assert_eq!(message.text(1), "2.0");
+        assert_eq!(message.at(&[2]).text(1), "Kubernetes");
+        let path = message.at(&[8]).named(2, "/apis/apps/v1/deployments/{name}");
         let [parameter, reference] = &path.each(9)[..] else {
             panic!("two parameters")
         };
@@ -537,7 +537,7 @@ mod tests {
             patch.named(13, "x-kubernetes-group-version-kind").text(2),
             r#"{"group":"apps","kind":"Deployment","version":"v1"}"#
         );
-        let schema = read.at(&[9]).named(1, "Deployment");
+        let schema = message.at(&[9]).named(1, "Deployment");
         assert_eq!(schema.at(&[22]).texts(1), ["object"]);
         assert_eq!(schema.texts(19), ["a"]);
         assert_eq!(schema.number(18), Some(1));
@@ -555,21 +555,21 @@ mod tests {
             ("int64".into(), Some(1.5f64.to_bits()))
         );
         assert_eq!(field("free").at(&[21]).number(2), Some(0));
-        assert_eq!(read.at(&[12]).named(1, "BearerToken").texts(1), [""; 0]);
+        assert_eq!(message.at(&[12]).named(1, "BearerToken").texts(1), [""; 0]);
         assert_eq!(
-            read.at(&[13]).named(1, "BearerToken").at(&[2]).text(2),
+            message.at(&[13]).named(1, "BearerToken").at(&[2]).text(2),
             "authorization"
         );
     }
 
     #[test]
     fn omits_mistyped_values() {
-        let odd = json!({
+        let mistyped = json!({
             "swagger": 2, "info": [], "paths": {"/a": {"get": 1, "parameters": [{"in": "cookie"}]}},
             "definitions": {"A": {"type": 1, "items": [1], "properties": [], "maxLength": -0.5}},
         });
-        let read = Decoded::parse(&encode(&odd));
-        assert!(read.text(1).is_empty() && read.each(2).is_empty());
+        let message = Decoded::parse(&encode(&mistyped));
+        assert!(message.text(1).is_empty() && message.each(2).is_empty());
         let mut deep = json!({});
         for _ in 0..1_000 {
             deep = json!({"items": deep});

@@ -12,14 +12,14 @@ const GROUP: u8 = 3;
 const GROUP_END: u8 = 4;
 const FIXED32: u8 = 5;
 
-pub(crate) fn read_varint(from: &mut &[u8]) -> Result<u64, Error> {
+pub(crate) fn read_varint(input: &mut &[u8]) -> Result<u64, Error> {
     let mut value = 0u64;
-    for (i, byte) in from.iter().take(10).enumerate() {
+    for (i, byte) in input.iter().take(10).enumerate() {
         value |= u64::from(byte & 0x7f)
             .checked_shl(7 * u32::try_from(i).unwrap_or(0))
             .unwrap_or(0);
         if byte & 0x80 == 0 {
-            *from = &from[i + 1..];
+            *input = &input[i + 1..];
             return Ok(value);
         }
     }
@@ -27,11 +27,11 @@ pub(crate) fn read_varint(from: &mut &[u8]) -> Result<u64, Error> {
 }
 
 /// Reads a field's number and wire type; `None` at the end.
-pub(crate) fn read_tag(from: &mut &[u8]) -> Result<Option<(u32, u8)>, Error> {
-    if from.is_empty() {
+pub(crate) fn read_tag(input: &mut &[u8]) -> Result<Option<(u32, u8)>, Error> {
+    if input.is_empty() {
         return Ok(None);
     }
-    let tag = read_varint(from)?;
+    let tag = read_varint(input)?;
     let wire = u8::try_from(tag & 7).unwrap_or(7);
     match u32::try_from(tag >> 3) {
         Ok(number) if number > 0 => Ok(Some((number, wire))),
@@ -40,18 +40,18 @@ pub(crate) fn read_tag(from: &mut &[u8]) -> Result<Option<(u32, u8)>, Error> {
 }
 
 /// Reads a length and that many bytes.
-pub(crate) fn read_bytes<'a>(from: &mut &'a [u8]) -> Result<&'a [u8], Error> {
-    let length = usize::try_from(read_varint(from)?).map_err(|_| Error::Malformed)?;
-    let (taken, rest) = from.split_at_checked(length).ok_or(Error::Malformed)?;
-    *from = rest;
-    Ok(taken)
+pub(crate) fn read_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Error> {
+    let length = usize::try_from(read_varint(input)?).map_err(|_| Error::Malformed)?;
+    let (bytes, rest) = input.split_at_checked(length).ok_or(Error::Malformed)?;
+    *input = rest;
+    Ok(bytes)
 }
 
 /// Reads eight little-endian bytes.
-pub(crate) fn read_fixed64(from: &mut &[u8]) -> Result<u64, Error> {
-    let (taken, rest) = from.split_first_chunk::<8>().ok_or(Error::Malformed)?;
-    *from = rest;
-    Ok(u64::from_le_bytes(*taken))
+pub(crate) fn read_fixed64(input: &mut &[u8]) -> Result<u64, Error> {
+    let (bytes, rest) = input.split_first_chunk::<8>().ok_or(Error::Malformed)?;
+    *input = rest;
+    Ok(u64::from_le_bytes(*bytes))
 }
 
 pub(crate) fn text(bytes: &[u8]) -> Result<&str, Error> {
@@ -59,19 +59,19 @@ pub(crate) fn text(bytes: &[u8]) -> Result<&str, Error> {
 }
 
 /// Skips a field's value.
-pub(crate) fn skip(from: &mut &[u8], wire: u8, number: u32, depth: usize) -> Result<(), Error> {
+pub(crate) fn skip(input: &mut &[u8], wire: u8, number: u32, depth: usize) -> Result<(), Error> {
     match wire {
-        VARINT => read_varint(from).map(drop),
-        FIXED64 => read_fixed64(from).map(drop),
-        BYTES => read_bytes(from).map(drop),
+        VARINT => read_varint(input).map(drop),
+        FIXED64 => read_fixed64(input).map(drop),
+        BYTES => read_bytes(input).map(drop),
         FIXED32 => {
-            *from = from.get(4..).ok_or(Error::Malformed)?;
+            *input = input.get(4..).ok_or(Error::Malformed)?;
             Ok(())
         }
         GROUP => {
             let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
             loop {
-                match read_tag(from)? {
+                match read_tag(input)? {
                     None => return Err(Error::Malformed),
                     Some((end, GROUP_END)) => {
                         return if end == number {
@@ -80,7 +80,7 @@ pub(crate) fn skip(from: &mut &[u8], wire: u8, number: u32, depth: usize) -> Res
                             Err(Error::Malformed)
                         };
                     }
-                    Some((inner, wire)) => skip(from, wire, inner, depth)?,
+                    Some((inner, wire)) => skip(input, wire, inner, depth)?,
                 }
             }
         }

@@ -11,17 +11,17 @@ use crate::{MemoryBudget, wire};
 pub(super) fn decode_message(
     budget: &MemoryBudget,
     message_index: usize,
-    mut from: &[u8],
+    mut input: &[u8],
     object: &mut Map<String, Value>,
     depth: usize,
 ) -> Result<(), Error> {
     let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
     let descriptor = Table::get().message(message_index);
-    while let Some((number, wire)) = wire::read_tag(&mut from)? {
+    while let Some((number, wire)) = wire::read_tag(&mut input)? {
         match descriptor.field(number) {
-            None => wire::skip(&mut from, wire, number, depth)?,
+            None => wire::skip(&mut input, wire, number, depth)?,
             Some(field) => {
-                decode_field(budget, field, wire, &mut from, object, depth)
+                decode_field(budget, field, wire, &mut input, object, depth)
                     .map_err(|error| error.within(field.json))?;
             }
         }
@@ -33,13 +33,13 @@ fn decode_field(
     budget: &MemoryBudget,
     field: &Field,
     wire: u8,
-    from: &mut &[u8],
+    input: &mut &[u8],
     object: &mut Map<String, Value>,
     depth: usize,
 ) -> Result<(), Error> {
     match (field.cardinality, field.kind) {
         (Cardinality::One, Kind::Message(message_index)) => {
-            let bytes = read_delimited(wire, from)?;
+            let bytes = read_delimited(wire, input)?;
             if field.is_inline() {
                 return decode_message(budget, message_index, bytes, object, depth);
             }
@@ -55,7 +55,7 @@ fn decode_field(
             }
         }
         (Cardinality::One, kind) => {
-            let value = decode_scalar(kind, wire, from)?;
+            let value = decode_scalar(kind, wire, input)?;
             let is_omitted = matches!(field.zero, Zero::Omitted | Zero::OmittedMessage) && is_zero(&value);
             if is_omitted {
                 object.remove(field.json);
@@ -71,12 +71,12 @@ fn decode_field(
             match kind {
                 Kind::Message(message_index) => budget.push(
                     items,
-                    decode_value(budget, message_index, read_delimited(wire, from)?, None, depth)?,
+                    decode_value(budget, message_index, read_delimited(wire, input)?, None, depth)?,
                 )?,
-                Kind::Text | Kind::Bytes => budget.push(items, decode_scalar(kind, wire, from)?)?,
+                Kind::Text | Kind::Bytes => budget.push(items, decode_scalar(kind, wire, input)?)?,
                 // Repeated numbers may be packed.
                 Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double if wire == wire::BYTES => {
-                    let mut packed = wire::read_bytes(from)?;
+                    let mut packed = wire::read_bytes(input)?;
                     let inner = if kind == Kind::Double {
                         wire::FIXED64
                     } else {
@@ -87,12 +87,12 @@ fn decode_field(
                     }
                 }
                 Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double => {
-                    budget.push(items, decode_scalar(kind, wire, from)?)?
+                    budget.push(items, decode_scalar(kind, wire, input)?)?
                 }
             }
         }
         (Cardinality::Map, kind) => {
-            let (key, value) = decode_entry(budget, kind, read_delimited(wire, from)?, depth)?;
+            let (key, value) = decode_entry(budget, kind, read_delimited(wire, input)?, depth)?;
             let slot = get_or_insert(budget, object, field.json, Value::Object(Map::new()))?;
             let Value::Object(entries) = slot else {
                 return Err(Error::Malformed);
@@ -136,28 +136,28 @@ pub(super) fn is_zero(value: &Value) -> bool {
 fn decode_entry(
     budget: &MemoryBudget,
     kind: Kind,
-    mut from: &[u8],
+    mut input: &[u8],
     depth: usize,
 ) -> Result<(String, Value), Error> {
     let mut key = String::new();
-    let mut found = None;
-    while let Some((number, wire)) = wire::read_tag(&mut from)? {
+    let mut decoded = None;
+    while let Some((number, wire)) = wire::read_tag(&mut input)? {
         match (number, kind) {
-            (1, _) => wire::text(read_delimited(wire, &mut from)?)?.clone_into(&mut key),
+            (1, _) => wire::text(read_delimited(wire, &mut input)?)?.clone_into(&mut key),
             (2, Kind::Message(message_index)) => {
-                found = Some(decode_value(
+                decoded = Some(decode_value(
                     budget,
                     message_index,
-                    read_delimited(wire, &mut from)?,
+                    read_delimited(wire, &mut input)?,
                     None,
                     depth,
                 )?)
             }
-            (2, kind) => found = Some(decode_scalar(kind, wire, &mut from)?),
-            _ => wire::skip(&mut from, wire, number, depth)?,
+            (2, kind) => decoded = Some(decode_scalar(kind, wire, &mut input)?),
+            _ => wire::skip(&mut input, wire, number, depth)?,
         }
     }
-    let value = match (found, kind) {
+    let value = match (decoded, kind) {
         (Some(value), _) => value,
         (None, Kind::Message(message_index)) => decode_value(budget, message_index, &[], None, depth)?,
         (None, kind) => zero_value(kind),
@@ -174,27 +174,27 @@ fn zero_value(kind: Kind) -> Value {
     }
 }
 
-fn read_delimited<'a>(wire: u8, from: &mut &'a [u8]) -> Result<&'a [u8], Error> {
+fn read_delimited<'a>(wire: u8, input: &mut &'a [u8]) -> Result<&'a [u8], Error> {
     if wire == wire::BYTES {
-        wire::read_bytes(from)
+        wire::read_bytes(input)
     } else {
         Err(Error::Malformed)
     }
 }
 
-fn decode_scalar(kind: Kind, wire: u8, from: &mut &[u8]) -> Result<Value, Error> {
+fn decode_scalar(kind: Kind, wire: u8, input: &mut &[u8]) -> Result<Value, Error> {
     match (kind, wire) {
-        (Kind::Text, wire::BYTES) => Ok(Value::String(wire::text(wire::read_bytes(from)?)?.to_owned())),
+        (Kind::Text, wire::BYTES) => Ok(Value::String(wire::text(wire::read_bytes(input)?)?.to_owned())),
         (Kind::Bytes, wire::BYTES) => Ok(Value::String(
-            base64::engine::general_purpose::STANDARD.encode(wire::read_bytes(from)?),
+            base64::engine::general_purpose::STANDARD.encode(wire::read_bytes(input)?),
         )),
-        (Kind::Bool, wire::VARINT) => Ok(Value::Bool(wire::read_varint(from)? != 0)),
-        (Kind::Int64, wire::VARINT) => Ok(Value::from(wire::read_varint(from)?.cast_signed())),
+        (Kind::Bool, wire::VARINT) => Ok(Value::Bool(wire::read_varint(input)? != 0)),
+        (Kind::Int64, wire::VARINT) => Ok(Value::from(wire::read_varint(input)?.cast_signed())),
         (Kind::Int32, wire::VARINT) => Ok(Value::from(special::low_32(
-            wire::read_varint(from)?.cast_signed(),
+            wire::read_varint(input)?.cast_signed(),
         ))),
         (Kind::Double, wire::FIXED64) => {
-            let number = f64::from_bits(wire::read_fixed64(from)?);
+            let number = f64::from_bits(wire::read_fixed64(input)?);
             // A whole number is written without a fraction, as Go prints it.
             if number.fract() == 0.0 && number.abs() < 9e15 {
                 return format!("{number:.0}")

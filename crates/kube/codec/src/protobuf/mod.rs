@@ -39,7 +39,7 @@ pub enum Error {
     #[error("the body is not Kubernetes protobuf: it does not begin with the magic number")]
     NoMagic,
     /// A length points past the end, or a varint does not end.
-    #[error("the protobuf body is cut off or damaged")]
+    #[error("the protobuf body is truncated or malformed")]
     Malformed,
     /// Messages nest deeper than any real object.
     #[error("the object nests deeper than {MAX_DEPTH} levels")]
@@ -120,31 +120,31 @@ pub struct Envelope<'a> {
 /// [`Error::NoMagic`], [`Error::Malformed`], or [`Error::ContentEncoding`] for an encoded body.
 pub fn envelope(body: &[u8]) -> Result<Envelope<'_>, Error> {
     let mut rest = body.strip_prefix(&MAGIC).ok_or(Error::NoMagic)?;
-    let mut found = Envelope::default();
+    let mut envelope = Envelope::default();
     while let Some((number, wire)) = wire::read_tag(&mut rest)? {
         match (number, wire) {
             (1, wire::BYTES) => {
                 let mut meta = wire::read_bytes(&mut rest)?;
                 while let Some((number, wire)) = wire::read_tag(&mut meta)? {
                     match (number, wire) {
-                        (1, wire::BYTES) => found.api_version = wire::text(wire::read_bytes(&mut meta)?)?,
-                        (2, wire::BYTES) => found.kind = wire::text(wire::read_bytes(&mut meta)?)?,
+                        (1, wire::BYTES) => envelope.api_version = wire::text(wire::read_bytes(&mut meta)?)?,
+                        (2, wire::BYTES) => envelope.kind = wire::text(wire::read_bytes(&mut meta)?)?,
                         _ => wire::skip(&mut meta, wire, number, MAX_DEPTH)?,
                     }
                 }
             }
-            (2, wire::BYTES) => found.raw = wire::read_bytes(&mut rest)?,
+            (2, wire::BYTES) => envelope.raw = wire::read_bytes(&mut rest)?,
             (3, wire::BYTES) => {
                 let encoding = wire::text(wire::read_bytes(&mut rest)?)?;
                 if !encoding.is_empty() {
                     return Err(Error::ContentEncoding(encoding.to_owned()));
                 }
             }
-            (4, wire::BYTES) => found.content_type = wire::text(wire::read_bytes(&mut rest)?)?,
+            (4, wire::BYTES) => envelope.content_type = wire::text(wire::read_bytes(&mut rest)?)?,
             _ => wire::skip(&mut rest, wire, number, MAX_DEPTH)?,
         }
     }
-    Ok(found)
+    Ok(envelope)
 }
 
 /// Whether a kind has a protobuf form.
@@ -229,8 +229,8 @@ pub fn encode_list(object: &Value, items: impl IntoIterator<Item = Value>) -> Re
         encode::encode_message(table, message, fields, out, MAX_DEPTH)?;
         // Protobuf merges concatenated messages, which appends to repeated fields.
         items.into_iter().try_for_each(|item| {
-            let more = Map::from_iter([("items".to_owned(), Value::Array(vec![item]))]);
-            encode::encode_message(table, message, &more, out, MAX_DEPTH)
+            let single_item = Map::from_iter([("items".to_owned(), Value::Array(vec![item]))]);
+            encode::encode_message(table, message, &single_item, out, MAX_DEPTH)
         })
     })?;
     wire::put_bytes(&mut out, 3, b"");
@@ -247,9 +247,9 @@ pub fn encode_list(object: &Value, items: impl IntoIterator<Item = Value>) -> Re
 pub fn normalize(object: &mut Value, quantities: Quantities, stage: Stage) -> Result<(), Error> {
     let text = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
     let table = Table::get();
-    let own = table.own_kind(text("apiVersion"), text("kind"));
+    let builtin_index = table.own_kind(text("apiVersion"), text("kind"));
     match (
-        own.or_else(|| table.own_kind("meta.k8s.io/v1", "PartialObjectMetadata")),
+        builtin_index.or_else(|| table.own_kind("meta.k8s.io/v1", "PartialObjectMetadata")),
         object,
     ) {
         (Some(message_index), Value::Object(fields)) => {
@@ -306,19 +306,19 @@ pub fn next_watch_frame(stream: &[u8]) -> Result<Option<WatchFrame<'_>>, Error> 
     let Some(mut message) = rest.get(..length) else {
         return Ok(None);
     };
-    let mut found = WatchFrame {
+    let mut frame = WatchFrame {
         event: "",
         object: &[],
         consumed: length + 4,
     };
     while let Some((number, wire)) = wire::read_tag(&mut message)? {
         match (number, wire) {
-            (1, wire::BYTES) => found.event = wire::text(wire::read_bytes(&mut message)?)?,
+            (1, wire::BYTES) => frame.event = wire::text(wire::read_bytes(&mut message)?)?,
             (2, wire::BYTES) => {
                 let mut inner = wire::read_bytes(&mut message)?;
                 while let Some((number, wire)) = wire::read_tag(&mut inner)? {
                     match (number, wire) {
-                        (1, wire::BYTES) => found.object = wire::read_bytes(&mut inner)?,
+                        (1, wire::BYTES) => frame.object = wire::read_bytes(&mut inner)?,
                         _ => wire::skip(&mut inner, wire, number, MAX_DEPTH)?,
                     }
                 }
@@ -326,5 +326,5 @@ pub fn next_watch_frame(stream: &[u8]) -> Result<Option<WatchFrame<'_>>, Error> 
             _ => wire::skip(&mut message, wire, number, MAX_DEPTH)?,
         }
     }
-    Ok(Some(found))
+    Ok(Some(frame))
 }

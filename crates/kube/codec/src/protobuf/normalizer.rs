@@ -160,7 +160,7 @@ impl Normalizer {
     fn normalize_by_shape(
         &mut self,
         message_index: usize,
-        many: Cardinality,
+        cardinality: Cardinality,
         value: &mut Value,
         depth: usize,
     ) -> Result<(), Error> {
@@ -171,19 +171,19 @@ impl Normalizer {
             (Shape::Object, Value::Object(object)) => self.message(message_index, object, depth)?,
             (Shape::Object, Value::Null) => {
                 *value = Map::new().into();
-                self.normalize_by_shape(message_index, many, value, depth)?;
+                self.normalize_by_shape(message_index, cardinality, value, depth)?;
             }
             (Shape::Quantity, _) => {
                 let Quantities {
                     single,
                     in_resource_list,
                 } = self.quantities;
-                let written = if many == Cardinality::Map {
+                let canonical = if cardinality == Cardinality::Map {
                     in_resource_list(value)
                 } else {
                     single(value)
                 };
-                *value = written.ok_or(Error::field(QUANTITY))?.into();
+                *value = canonical.ok_or(Error::field(QUANTITY))?.into();
             }
             (Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrStrings, Value::Object(object)) => {
                 self.message(special::schema_of(self.table, message_index)?, object, depth)?;
@@ -191,7 +191,7 @@ impl Normalizer {
             (Shape::SchemaOrArray, Value::Array(items)) => {
                 let schema = special::schema_of(self.table, message_index)?;
                 for (at, item) in items.iter_mut().enumerate() {
-                    self.normalize_by_shape(schema, many, item, depth)
+                    self.normalize_by_shape(schema, cardinality, item, depth)
                         .map_err(|error| error.at(at))?;
                 }
             }
@@ -211,10 +211,10 @@ impl Normalizer {
     }
 }
 
-fn decrement_budget(left: &mut usize) -> Result<(), Error> {
-    *left = left
+fn decrement_budget(remaining: &mut usize) -> Result<(), Error> {
+    *remaining = remaining
         .checked_sub(1)
-        .ok_or(Error::field("is one empty item too many"))?;
+        .ok_or(Error::field("exceeds the limit on empty items"))?;
     Ok(())
 }
 

@@ -89,14 +89,14 @@ struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    fn read(mut from: &'a [u8], depth: usize) -> Result<Self, Error> {
+    fn read(mut input: &'a [u8], depth: usize) -> Result<Self, Error> {
         let mut parts = Self::default();
-        while let Some((number, wire)) = wire::read_tag(&mut from)? {
+        while let Some((number, wire)) = wire::read_tag(&mut input)? {
             let slot = usize::try_from(number).unwrap_or(usize::MAX) - 1;
             match wire {
-                wire::VARINT if slot < 3 => parts.ints[slot] = wire::read_varint(&mut from)?.cast_signed(),
-                wire::BYTES if slot < 3 => parts.bytes[slot] = wire::read_bytes(&mut from)?,
-                _ => wire::skip(&mut from, wire, number, depth)?,
+                wire::VARINT if slot < 3 => parts.ints[slot] = wire::read_varint(&mut input)?.cast_signed(),
+                wire::BYTES if slot < 3 => parts.bytes[slot] = wire::read_bytes(&mut input)?,
+                _ => wire::skip(&mut input, wire, number, depth)?,
             }
         }
         Ok(parts)
@@ -105,15 +105,15 @@ impl<'a> Parts<'a> {
 
 /// Visits each length-delimited field.
 fn for_each_delimited<'a>(
-    mut from: &'a [u8],
+    mut input: &'a [u8],
     depth: usize,
-    mut found: impl FnMut(u32, &'a [u8]) -> Result<(), Error>,
+    mut visit: impl FnMut(u32, &'a [u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    while let Some((number, wire)) = wire::read_tag(&mut from)? {
+    while let Some((number, wire)) = wire::read_tag(&mut input)? {
         if wire == wire::BYTES {
-            found(number, wire::read_bytes(&mut from)?)?;
+            visit(number, wire::read_bytes(&mut input)?)?;
         } else {
-            wire::skip(&mut from, wire, number, depth)?;
+            wire::skip(&mut input, wire, number, depth)?;
         }
     }
     Ok(())
@@ -129,17 +129,19 @@ fn decode_raw_json(budget: &MemoryBudget, raw: &[u8]) -> Result<Value, Error> {
 
 fn format_time(seconds: i64, nanos: i64, micro: bool) -> Result<Value, Error> {
     const RANGE: &str = "must be a time between the years 1 and 9999";
-    let at = jiff::Timestamp::new(seconds, low_32(nanos)).map_err(|_| Error::field(RANGE))?;
+    let timestamp = jiff::Timestamp::new(seconds, low_32(nanos)).map_err(|_| Error::field(RANGE))?;
     if !micro {
-        return Ok(Value::String(at.to_string()));
+        return Ok(Value::String(timestamp.to_string()));
     }
-    let at = at.round(
+    let timestamp = timestamp.round(
         jiff::TimestampRound::new()
             .smallest(jiff::Unit::Microsecond)
             .mode(jiff::RoundMode::Trunc),
     );
-    let at = at.map_err(|_| Error::field(RANGE))?;
-    Ok(Value::String(at.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()))
+    let timestamp = timestamp.map_err(|_| Error::field(RANGE))?;
+    Ok(Value::String(
+        timestamp.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string(),
+    ))
 }
 
 /// Truncates to 32 bits, as protobuf does for 32-bit fields.
@@ -156,12 +158,12 @@ fn decode_union(
     depth: usize,
 ) -> Result<Value, Error> {
     let schema = schema_of(Table::get(), message_index)?;
-    let mut found = None;
+    let mut decoded_schema = None;
     let mut list = Vec::new();
     let schema_field = if shape == Shape::SchemaOrBool { 2 } else { 1 };
     for_each_delimited(bytes, depth, |number, bytes| {
         if number == schema_field {
-            found = Some(decode::decode_value(budget, schema, bytes, None, depth)?);
+            decoded_schema = Some(decode::decode_value(budget, schema, bytes, None, depth)?);
         } else if number == 2 && shape == Shape::SchemaOrArray {
             budget.push(
                 &mut list,
@@ -172,7 +174,7 @@ fn decode_union(
         }
         Ok(())
     })?;
-    match found {
+    match decoded_schema {
         Some(schema) => Ok(schema),
         None if shape == Shape::SchemaOrBool => Ok(Value::Bool(Parts::read(bytes, depth)?.ints[0] != 0)),
         None => Ok(Value::Array(list)),
@@ -232,17 +234,17 @@ pub(super) fn write(
             Ok(())
         }
         (Shape::Time | Shape::MicroTime, Value::String(text)) => {
-            let at: jiff::Timestamp = text
+            let timestamp: jiff::Timestamp = text
                 .parse()
-                .map_err(|_| Error::field("must be a time of RFC 3339"))?;
+                .map_err(|_| Error::field("must be an RFC 3339 time"))?;
             let nanos = if shape == Shape::MicroTime {
-                i64::from(at.subsec_nanosecond()) / 1_000 * 1_000
+                i64::from(timestamp.subsec_nanosecond()) / 1_000 * 1_000
             } else {
                 0
             };
             // Before 1970 the nanoseconds are negative.
-            let (mut seconds, mut nanos) = (at.as_second(), nanos);
-            if at.subsec_nanosecond() < 0 {
+            let (mut seconds, mut nanos) = (timestamp.as_second(), nanos);
+            if timestamp.subsec_nanosecond() < 0 {
                 seconds -= 1;
                 nanos = if shape == Shape::MicroTime {
                     nanos + SECOND
@@ -254,7 +256,7 @@ pub(super) fn write(
             wire::put_int(out, 2, nanos);
             Ok(())
         }
-        (Shape::Time | Shape::MicroTime, _) => Err(Error::field("must be a time of RFC 3339")),
+        (Shape::Time | Shape::MicroTime, _) => Err(Error::field("must be an RFC 3339 time")),
         (Shape::Duration, Value::String(text)) => {
             wire::put_int(
                 out,

@@ -88,14 +88,14 @@ pub(super) enum Cardinality {
     Map,
 }
 
-/// When an empty or zero value is shown in JSON.
+/// When an empty or zero value appears in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Zero {
-    /// A pointer: any value on the wire is shown.
+    /// A pointer: any value on the wire is serialized.
     Set,
-    /// A pointer that is shown as null where it is not set.
+    /// A pointer that is serialized as null if it is unset.
     SetOrNull,
-    /// Required: always shown.
+    /// Required: always serialized.
     Shown,
     /// Omitted, except for empty messages.
     Omitted,
@@ -238,7 +238,7 @@ fn shape_of(package: &str, name: &str) -> Shape {
     }
 }
 
-/// Reads `NUMBER:JSONNAME:TYPE`; the committed table is well formed, which a test proves.
+/// Reads `NUMBER:JSONNAME:TYPE`; a test checks that the committed table is well formed.
 fn parse_field(text: &'static str, package: &'static str, indexes: &HashMap<(&str, &str), usize>) -> Field {
     let mut parts = text.splitn(3, ':');
     let mut part = || parts.next().unwrap_or_default();
@@ -269,7 +269,7 @@ fn parse_field(text: &'static str, package: &'static str, indexes: &HashMap<(&st
                 indexes
                     .get(&key)
                     .copied()
-                    .expect("the table names only messages that it holds"),
+                    .expect("every message reference in the table resolves"),
             )
         }
     };

@@ -25,12 +25,12 @@ fn cases() -> impl Iterator<Item = (String, Vec<u8>, Value)> {
 fn without_empty_values(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
-            let kept = fields
+            let normalized = fields
                 .iter()
                 .map(|(name, value)| (name.clone(), without_empty_values(value)));
-            let present =
+            let is_present =
                 |value: &Value| !value.is_null() && value.as_array().is_none_or(|items| !items.is_empty());
-            Value::Object(kept.filter(|(_, value)| present(value)).collect())
+            Value::Object(normalized.filter(|(_, value)| is_present(value)).collect())
         }
         Value::Array(items) => Value::Array(items.iter().map(without_empty_values).collect()),
         // Parsing the fixture's JSON may change a float's last digit.
@@ -112,7 +112,7 @@ fn keeps_explicit_zeros() {
 }
 
 #[test]
-fn omits_what_go_omits() {
+fn omits_the_same_fields_as_go() {
     let quantities = Quantities {
         single: |value| value.as_str().map(|text| format!("one {text}")),
         in_resource_list: |value| (!value.is_null()).then(|| format!("res {value}")),
@@ -148,32 +148,32 @@ fn omits_what_go_omits() {
             object("a/v1/Status", json!({"metadata": {}, "code": ""}))),
     ];
     for (kind, fields, pointer, want) in table {
-        let mut normal = object(kind, fields);
-        normalize(&mut normal, quantities, Stage::Stored).unwrap();
-        assert_eq!(normal.pointer(pointer), Some(&want), "{normal}");
+        let mut normalized = object(kind, fields);
+        normalize(&mut normalized, quantities, Stage::Stored).unwrap();
+        assert_eq!(normalized.pointer(pointer), Some(&want), "{normalized}");
     }
     let pod = |spec: Value| object("v1/Pod", json!({"spec": spec}));
-    for (spec, end) in [
+    for (spec, suffix) in [
         (json!({"nodeName": 0}), "spec.nodeName: must be a string"),
         (json!({"tolerations": {}}), "spec.tolerations: must be a list"),
         (json!({"priority": 1_i64 << 31}), "must be an integer of 32 bits"),
         (
             json!({"containers": vec![json!({}); 1_001]}),
-            "spec.containers[1000]: is one empty item too many",
+            "spec.containers[1000]: exceeds the limit on empty items",
         ),
         (
             json!({"tolerations": vec![json!({"key": ""}); 1_001]}),
-            "spec.tolerations[1000]: is one empty item too many",
+            "spec.tolerations[1000]: exceeds the limit on empty items",
         ),
         (
             json!({"containers": vec![json!({"tty": true}); 60_000]}),
-            "is one empty item too many",
+            "exceeds the limit on empty items",
         ),
     ] {
         let error = normalize(&mut pod(spec), quantities, Stage::Stored)
             .unwrap_err()
             .to_string();
-        assert!(error.ends_with(end), "{error}");
+        assert!(error.ends_with(suffix), "{error}");
     }
     let mut bad = pod(json!({"containers": [{"resources": {"limits": {"cpu": null}}}]}));
     let error = normalize(&mut bad, quantities, Stage::Stored)
@@ -269,8 +269,8 @@ fn in_envelope(raw: &[u8]) -> Vec<u8> {
 fn rejects_malformed_input() {
     assert_eq!(decode(b"{}"), Err(Error::NoMagic));
     // A length of 2^31 - 1 for ten bytes.
-    let claim = [&[0x0a, 0xff, 0xff, 0xff, 0xff, 0x07], &b"0123456789"[..]].concat();
-    assert_eq!(decode(&in_envelope(&claim)), Err(Error::Malformed));
+    let overlong = [&[0x0a, 0xff, 0xff, 0xff, 0xff, 0x07], &b"0123456789"[..]].concat();
+    assert_eq!(decode(&in_envelope(&overlong)), Err(Error::Malformed));
     assert_eq!(decode(&in_envelope(&[0x80; 12])), Err(Error::Malformed));
     let mut name = vec![0x0a, 0x04, 0x0a, 0x02];
     name.extend_from_slice(b"\xff\xfe");
@@ -346,18 +346,20 @@ fn small_values_take_bounded_memory() {
             MAX_DEPTH,
         )
         .unwrap();
-        let read = decode::decode_message(
+        let result = decode::decode_message(
             &MemoryBudget::new(50_000),
             pod_index,
             &raw,
             &mut Map::new(),
             MAX_DEPTH,
         );
-        read != Err(Error::TooLarge(TooLarge))
+        result != Err(Error::TooLarge(TooLarge))
     };
-    let owning = |fields: Value| json!({"metadata": {"managedFields": [{"fieldsV1": fields}]}});
-    let many = json!({"containers": vec![json!({"name": "a"}); 100]});
-    assert!(!fits_budget(json!({"spec": many})));
-    assert!(fits_budget(owning(json!({"quoted": many.to_string()}))));
-    assert!(!fits_budget(owning(many)));
+    let with_managed_fields = |fields: Value| json!({"metadata": {"managedFields": [{"fieldsV1": fields}]}});
+    let large_spec = json!({"containers": vec![json!({"name": "a"}); 100]});
+    assert!(!fits_budget(json!({"spec": large_spec})));
+    assert!(fits_budget(with_managed_fields(
+        json!({"quoted": large_spec.to_string()})
+    )));
+    assert!(!fits_budget(with_managed_fields(large_spec)));
 }

@@ -19,8 +19,8 @@ pub fn has_unknown_fields(body: &[u8]) -> bool {
 fn has_unknown(message: Option<usize>, mut bytes: &[u8], depth: usize) -> Result<bool, Error> {
     let (table, depth) = (Table::get(), depth.checked_sub(1).ok_or(Error::TooDeep)?);
     while let Some((number, wire)) = wire::read_tag(&mut bytes)? {
-        let field = message.and_then(|it| table.message(it).field(number));
-        let is_found = match (field.map(|it| (it.cardinality, it.kind)), wire) {
+        let field = message.and_then(|index| table.message(index).field(number));
+        let is_unknown = match (field.map(|field| (field.cardinality, field.kind)), wire) {
             (Some((Cardinality::One | Cardinality::List, Kind::Message(inner))), wire::BYTES)
                 if table.message(inner).shape == Shape::Object =>
             {
@@ -32,7 +32,7 @@ fn has_unknown(message: Option<usize>, mut bytes: &[u8], depth: usize) -> Result
             (None, wire::BYTES) => has_unknown(None, wire::read_bytes(&mut bytes)?, depth).unwrap_or(true),
             (None, _) => true,
         };
-        if is_found {
+        if is_unknown {
             return Ok(true);
         }
     }

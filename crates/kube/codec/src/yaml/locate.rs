@@ -9,12 +9,13 @@ pub fn locate(text: &str, document: usize, path: &str) -> Option<(usize, usize)>
     options.set_emit_comments(false);
     let mut parser = Parser::new_from_str_with_options(text, options);
     let mut events = std::iter::from_fn(|| parser.next_event()?.ok());
-    let mut found = None;
+    let mut location = None;
     for _ in 0..=document {
-        let root = events.find(|it| matches!(it.0, Event::MappingStart(..) | Event::SequenceStart(..)))?;
-        found = search(&mut events, root, Some(path));
+        let root =
+            events.find(|event| matches!(event.0, Event::MappingStart(..) | Event::SequenceStart(..)))?;
+        location = search(&mut events, root, Some(path));
     }
-    found.map(|span| (span.start.line(), span.start.col() + 1))
+    location.map(|span| (span.start.line(), span.start.col() + 1))
 }
 
 /// Consumes a node. `path` is relative to it, and `None` if the field is elsewhere.
@@ -23,9 +24,9 @@ fn search<'a>(
     (start, span): (Event<'a>, Span),
     path: Option<&str>,
 ) -> Option<Span> {
-    let mut found = path.map(|_| span);
+    let mut location = path.map(|_| span);
     if !matches!(start, Event::MappingStart(..) | Event::SequenceStart(..)) {
-        return found;
+        return location;
     }
     for index in 0_usize.. {
         let next = events.next()?;
@@ -34,13 +35,13 @@ fn search<'a>(
             (Event::MappingStart(..), Event::Scalar(key, ..)) => (format!(".{key}"), events.next()?),
             _ => (format!("[{index}]"), next),
         };
-        let rest = path.and_then(|it| it.strip_prefix(&step));
-        found = search(
+        let rest = path.and_then(|path| path.strip_prefix(&step));
+        location = search(
             events,
             value,
-            rest.filter(|it| it.is_empty() || it.starts_with(['.', '['])),
+            rest.filter(|path| path.is_empty() || path.starts_with(['.', '['])),
         )
-        .or(found);
+        .or(location);
     }
-    found
+    location
 }

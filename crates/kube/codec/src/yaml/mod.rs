@@ -48,15 +48,16 @@ pub fn parse(text: &str) -> Result<Vec<Value>, Error> {
 /// # Errors
 /// As [`parse`], and when the budget is exceeded.
 pub fn parse_with(text: &str, duplicates: Duplicates, budget: &MemoryBudget) -> Result<Vec<Value>, Error> {
-    let read = read::read_documents(text, duplicates, usize::MAX, budget);
-    if read.is_err() && text.trim_start().starts_with('{') && budget.charge_json(text.as_bytes()).is_ok() {
+    let documents = read::read_documents(text, duplicates, usize::MAX, budget);
+    if documents.is_err() && text.trim_start().starts_with('{') && budget.charge_json(text.as_bytes()).is_ok()
+    {
         // Concatenated JSON objects are not valid YAML, but kubectl accepts them.
         let stream = serde_json::Deserializer::from_str(text).into_iter::<Value>();
         if let Ok(values) = stream.collect::<Result<Vec<_>, _>>() {
             return Ok(values);
         }
     }
-    Ok(read?.into_iter().filter(|value| !value.is_null()).collect())
+    Ok(documents?.into_iter().filter(|value| !value.is_null()).collect())
 }
 
 /// Parses the first document and ignores the rest. Returns `null` if there is none.

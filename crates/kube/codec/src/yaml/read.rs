@@ -32,8 +32,8 @@ pub(super) fn read_documents(
         nodes: 0,
         aliased: Size::default(),
     };
-    let mut found = Vec::new();
-    while found.len() < limit {
+    let mut documents = Vec::new();
+    while documents.len() < limit {
         let Some((event, span)) = reader.next()? else {
             break;
         };
@@ -44,11 +44,11 @@ pub(super) fn read_documents(
             event,
             Event::StreamStart | Event::DocumentEnd | Event::DocumentStart(..)
         ) {
-            found.push(reader.read_node(event, span)?.0);
+            documents.push(reader.read_node(event, span)?.0);
             reader.anchors.clear();
         }
     }
-    Ok(found)
+    Ok(documents)
 }
 
 /// The size of a decoded value.
@@ -102,7 +102,7 @@ impl<'a> Reader<'a> {
             None => Err(Error {
                 line: 1,
                 column: 1,
-                message: "the text ends within a node".to_owned(),
+                message: "unexpected end of input inside a node".to_owned(),
             }),
         }
     }
@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
     fn read_mapping(&mut self) -> Result<(Value, Size), Error> {
         let mut entries = Map::new();
         // Names written out in this mapping, as opposed to merged into it.
-        let mut written = std::collections::BTreeSet::new();
+        let mut explicit_keys = std::collections::BTreeSet::new();
         let mut total = Size { nodes: 1, bytes: 0 };
         loop {
             let (event, span) = self.expect_event()?;
@@ -185,7 +185,7 @@ impl<'a> Reader<'a> {
                         nodes: 1,
                         bytes: name.len(),
                     });
-                    if self.duplicates == Duplicates::Reject && !written.insert(name.clone()) {
+                    if self.duplicates == Duplicates::Reject && !explicit_keys.insert(name.clone()) {
                         return Err(error_at(span, format!("key {name:?} already set in map")));
                     }
                     self.budget
@@ -248,15 +248,15 @@ fn error_at(span: Span, message: String) -> Error {
 }
 
 /// Whether too large a share of the decoded nodes came out of aliases; small documents are exempt.
-fn has_excessive_aliasing(aliased: usize, all: usize) -> bool {
+fn has_excessive_aliasing(aliased: usize, total: usize) -> bool {
     const SMALL: f64 = 400_000.0;
     const LARGE: f64 = 4_000_000.0;
-    if aliased <= 100 || all <= 1_000 {
+    if aliased <= 100 || total <= 1_000 {
         return false;
     }
-    let (aliased, all) = (as_f64(aliased), as_f64(all));
-    let slope = ((all - SMALL) / (LARGE - SMALL)).clamp(0.0, 1.0);
-    aliased / all > 0.99 - slope * (0.99 - 0.10)
+    let (aliased, total) = (as_f64(aliased), as_f64(total));
+    let slope = ((total - SMALL) / (LARGE - SMALL)).clamp(0.0, 1.0);
+    aliased / total > 0.99 - slope * (0.99 - 0.10)
 }
 
 fn as_f64(count: usize) -> f64 {
@@ -265,7 +265,7 @@ fn as_f64(count: usize) -> f64 {
 
 /// Applies a merge key (`<<`) with one mapping or several, of which the first wins.
 fn merge(into: &mut Map<String, Value>, value: Value) -> Result<(), String> {
-    const WRONG: &str = "map merge requires map or sequence of maps as the value";
+    const INVALID_MERGE: &str = "map merge requires map or sequence of maps as the value";
     match value {
         Value::Object(map) => {
             for (name, value) in map {
@@ -275,11 +275,11 @@ fn merge(into: &mut Map<String, Value>, value: Value) -> Result<(), String> {
         }
         Value::Array(items) => {
             if !items.iter().all(Value::is_object) {
-                return Err(WRONG.to_owned());
+                return Err(INVALID_MERGE.to_owned());
             }
             items.into_iter().rev().try_for_each(|item| merge(into, item))
         }
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Err(WRONG.to_owned()),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Err(INVALID_MERGE.to_owned()),
     }
 }
 
@@ -304,20 +304,22 @@ fn scalar_value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Val
             string()
         };
     };
-    let wrong = |found: Scalar, expected: &str| {
+    let tag_mismatch = |resolved: Scalar, expected: &str| {
         // Unlike Go's message, without the value: it may be a credential.
-        Err(format!("cannot decode !!{} as a !!{expected}", name_of(found)))
+        Err(format!("cannot decode !!{} as a !!{expected}", name_of(resolved)))
     };
-    let found = scalar::resolve(text);
-    match (core_tag(tag), found) {
+    let resolved = scalar::resolve(text);
+    match (core_tag(tag), resolved) {
         (Some("null"), Scalar::Null)
         | (Some("bool"), Scalar::Bool(_))
         | (Some("int"), Scalar::Int(_) | Scalar::Large(_))
         | (Some("float"), Scalar::Float(_) | Scalar::Int(_) | Scalar::Large(_)) => {
-            scalar_to_json(found, text)
+            scalar_to_json(resolved, text)
         }
         (Some("timestamp"), Scalar::Timestamp) => string(),
-        (Some(expected @ ("null" | "bool" | "int" | "float" | "timestamp")), found) => wrong(found, expected),
+        (Some(expected @ ("null" | "bool" | "int" | "float" | "timestamp")), resolved) => {
+            tag_mismatch(resolved, expected)
+        }
         (Some("binary"), _) => {
             let compact: String = text.chars().filter(|c| !matches!(c, '\n' | '\r')).collect();
             match base64::engine::general_purpose::STANDARD.decode(compact) {

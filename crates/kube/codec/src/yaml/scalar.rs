@@ -112,16 +112,16 @@ fn parse_float(plain: &str) -> Scalar {
         None => (unsigned, None),
     };
     let all_digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
-    let mantissa_fits = match mantissa.split_once('.') {
+    let is_valid_mantissa = match mantissa.split_once('.') {
         Some(("", fraction)) => !fraction.is_empty() && all_digits(fraction),
         Some((whole, fraction)) => all_digits(whole) && all_digits(fraction),
         None => !mantissa.is_empty() && all_digits(mantissa),
     };
-    let exponent_fits = exponent.is_none_or(|e| {
+    let is_valid_exponent = exponent.is_none_or(|e| {
         let digits = e.strip_prefix(['-', '+']).unwrap_or(e);
         !digits.is_empty() && all_digits(digits)
     });
-    if !(mantissa_fits && exponent_fits) {
+    if !(is_valid_mantissa && is_valid_exponent) {
         return Scalar::Text;
     }
     match plain.parse::<f64>() {
@@ -208,19 +208,19 @@ pub(super) fn is_base_60(text: &str) -> bool {
     }
     let mut parts = whole.split(':');
     let first = parts.next().unwrap_or_default();
-    let mut more = false;
+    let mut has_colon = false;
     for part in parts {
-        more = true;
-        let fits = match part.as_bytes() {
+        has_colon = true;
+        let is_valid = match part.as_bytes() {
             [d] => d.is_ascii_digit(),
             [t, d] => (b'0'..=b'5').contains(t) && d.is_ascii_digit(),
             _ => false,
         };
-        if !fits {
+        if !is_valid {
             return false;
         }
     }
-    more && first.bytes().all(|b| b.is_ascii_digit() || b == b'_')
+    has_colon && first.bytes().all(|b| b.is_ascii_digit() || b == b'_')
 }
 
 /// Formats a finite number with the fewest digits, as Go's `'g'` format writes it: `1.5`, `1e+06`, `1e-05`.

@@ -10,24 +10,24 @@ const CASES: &str = include_str!("../../tests/data/yaml-cases.json");
 fn matches_the_recording() {
     let cases: Vec<(String, String, Option<String>)> = serde_json::from_str(CASES).unwrap();
     assert!(cases.len() > 300);
-    for (operation, text, answer) in cases {
+    for (operation, text, recorded) in cases {
         if operation == "write" {
             let value: Value = serde_json::from_str(&text).unwrap();
-            assert_eq!(Some(to_string(&value)), answer, "{text}");
+            assert_eq!(Some(to_string(&value)), recorded, "{text}");
             continue;
         }
-        let read = parse_with(&text, Duplicates::LastWins, &MemoryBudget::default())
-            .map(|found| found.into_iter().next().unwrap_or(Value::Null));
-        match (read, answer) {
-            (Ok(value), Some(answer)) => {
-                let mut want: Value = serde_json::from_str(&answer).unwrap();
+        let parsed = parse_with(&text, Duplicates::LastWins, &MemoryBudget::default())
+            .map(|documents| documents.into_iter().next().unwrap_or(Value::Null));
+        match (parsed, recorded) {
+            (Ok(value), Some(recorded)) => {
+                let mut want: Value = serde_json::from_str(&recorded).unwrap();
                 if text == "a: -0.0" {
                     want = json!({"a": 0});
                 }
                 assert_eq!(value, want, "{text:?}");
             }
             (Err(_), None) => {}
-            (read, answer) => panic!("{text:?}: {read:?}, not {answer:?}"),
+            (parsed, recorded) => panic!("{text:?}: {parsed:?}, not {recorded:?}"),
         }
     }
 }

@@ -275,8 +275,9 @@ fn number_text(number: &Number) -> String {
     match number.as_f64() {
         Some(value) if number.is_f64() => {
             let whole = format!("{value}");
-            let fits = value.fract() == 0.0 && (whole.parse::<i64>().is_ok() || whole.parse::<u64>().is_ok());
-            if fits && whole != "-0" {
+            let is_integer =
+                value.fract() == 0.0 && (whole.parse::<i64>().is_ok() || whole.parse::<u64>().is_ok());
+            if is_integer && whole != "-0" {
                 whole
             } else {
                 scalar::go_float(value)
@@ -339,31 +340,31 @@ impl Analysis {
     fn new(text: &str) -> Self {
         let mut indicators = text.starts_with("---") || text.starts_with("...");
         let (mut special, mut space_break, mut break_space) = (false, false, false);
-        let (mut multiline, mut before) = (false, None);
+        let (mut multiline, mut previous) = (false, None);
         let mut chars = text.chars().peekable();
         while let Some(c) = chars.next() {
-            let blank_before = before.is_none_or(|b| matches!(b, ' ' | '\t' | '\n'));
+            let blank_before = previous.is_none_or(|b| matches!(b, ' ' | '\t' | '\n'));
             let blank_after = chars.peek().is_none_or(|n| matches!(n, ' ' | '\t' | '\n'));
             indicators |= match c {
                 '#' => blank_before,
                 ':' => blank_after,
-                '-' | '?' => before.is_none() && blank_after,
+                '-' | '?' => previous.is_none() && blank_after,
                 ',' | '[' | ']' | '{' | '}' | '&' | '*' | '!' | '|' | '>' | '\'' | '"' | '%' | '@' | '`' => {
-                    before.is_none()
+                    previous.is_none()
                 }
                 _ => false,
             };
             special |= !is_printable(c) || matches!(c, '\u{2028}' | '\u{2029}');
             multiline |= matches!(c, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}');
-            space_break |= c == '\n' && before == Some(' ');
-            break_space |= c == ' ' && before == Some('\n');
-            before = Some(c);
+            space_break |= c == '\n' && previous == Some(' ');
+            break_space |= c == ' ' && previous == Some('\n');
+            previous = Some(c);
         }
         let edges = [text.chars().next(), text.chars().next_back()];
-        let open = edges.iter().flatten().any(|c| matches!(c, ' ' | '\n'));
+        let has_edge_whitespace = edges.iter().flatten().any(|c| matches!(c, ' ' | '\n'));
         let needs_escapes = special || space_break;
         Self {
-            plain: !(indicators || open || multiline || break_space || needs_escapes),
+            plain: !(indicators || has_edge_whitespace || multiline || break_space || needs_escapes),
             single: !(break_space || needs_escapes),
             literal: !needs_escapes && !text.is_empty() && !text.ends_with(' '),
             multiline,
