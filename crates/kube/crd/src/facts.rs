@@ -1,4 +1,4 @@
-//! The properties of a CRD that a compatible one must keep, one per line.
+//! Lists a CRD's facts, one per line: the properties that a compatible CRD must preserve.
 //!
 //! A line is `path<TAB>fact<TAB>value`. Field paths start at the version (`v1alpha1:spec.feeds[].kind`; `[]` is a list
 //! item, `{}` a map value). Descriptions are omitted.
@@ -55,16 +55,16 @@ pub fn derive(crd: &Value) -> String {
         .collect()
 }
 
-/// Returns the incompatibilities of `ours` with `theirs`: facts that `ours` lacks, and constraints (required fields,
-/// patterns, limits, enums) that it adds to fields of `theirs`.
-pub fn missing(theirs: &str, ours: &str) -> Vec<String> {
-    let theirs = parse(theirs);
-    let ours = parse(ours);
-    let mut found = Vec::new();
-    for (key, value) in &theirs {
-        match ours.get(key) {
+/// Returns the incompatibilities of `candidate` with `reference`: facts that `candidate` lacks, and constraints
+/// (required fields, patterns, limits, enums) that it adds to fields of `reference`.
+pub fn missing(reference: &str, candidate: &str) -> Vec<String> {
+    let reference = parse(reference);
+    let candidate = parse(candidate);
+    let mut problems = Vec::new();
+    for (key, value) in &reference {
+        match candidate.get(key) {
             Some(same) if same == value => {}
-            other => found.push(format!(
+            other => problems.push(format!(
                 "{} {}: want {value}, have {}",
                 key.0,
                 key.1,
@@ -72,14 +72,14 @@ pub fn missing(theirs: &str, ours: &str) -> Vec<String> {
             )),
         }
     }
-    for ((path, fact), value) in &ours {
+    for ((path, fact), value) in &candidate {
         let is_constraint = !matches!(*fact, "type" | "description");
-        let known = theirs.contains_key(&(*path, "type"));
-        if is_constraint && known && !theirs.contains_key(&(*path, *fact)) {
-            found.push(format!("{path} {fact}: want nothing, have {value}"));
+        let is_reference_field = reference.contains_key(&(*path, "type"));
+        if is_constraint && is_reference_field && !reference.contains_key(&(*path, *fact)) {
+            problems.push(format!("{path} {fact}: want nothing, have {value}"));
         }
     }
-    found
+    problems
 }
 
 fn parse(table: &str) -> BTreeMap<(&str, &str), &str> {

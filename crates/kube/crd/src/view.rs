@@ -22,9 +22,9 @@ use serde_json::Value;
 
 /// A type that a view can read. `#[derive(crd_derive::View)]` implements it.
 pub trait Field {
-    /// What a field of this type reads as.
+    /// The type that a view returns for a field of this type.
     type View<'a>;
-    /// What a field of type `Option<Self>` reads as.
+    /// The type that a view returns for a field of type `Option<Self>`.
     type Optional<'a>;
 
     fn read(json: &Value) -> Self::View<'_>;

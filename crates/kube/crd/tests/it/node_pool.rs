@@ -108,10 +108,10 @@ fn is_compatible_with_openyurts_crd() {
     };
     let text = std::fs::read_to_string(path).unwrap();
     let openyurt = &codec::yaml::parse(&text).unwrap()[0];
-    let ours = NODE_POOLS.generate().unwrap();
-    let [expected, found] = [openyurt, &ours].map(crd::facts::derive);
-    assert_eq!(crd::facts::missing(&expected, &found), [""; 0]);
-    assert_eq!(crd::facts::missing(&found, &expected), [""; 0]);
-    assert_eq!(ours["metadata"]["name"], openyurt["metadata"]["name"]);
-    assert_eq!(ours["spec"]["conversion"], openyurt["spec"]["conversion"]);
+    let generated = NODE_POOLS.generate().unwrap();
+    let [expected, actual] = [openyurt, &generated].map(crd::facts::derive);
+    assert_eq!(crd::facts::missing(&expected, &actual), [""; 0]);
+    assert_eq!(crd::facts::missing(&actual, &expected), [""; 0]);
+    assert_eq!(generated["metadata"]["name"], openyurt["metadata"]["name"]);
+    assert_eq!(generated["spec"]["conversion"], openyurt["spec"]["conversion"]);
 }

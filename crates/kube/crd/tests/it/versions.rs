@@ -39,8 +39,8 @@ fn each_version_has_its_own_schema_flags_and_columns() {
         ),
     ] {
         let versions = crd["spec"]["versions"].as_array().unwrap().iter();
-        let found: Value = versions.map(|it| it.pointer(pointer).cloned()).collect();
-        assert_eq!(found, expected, "{pointer}");
+        let actual: Value = versions.map(|it| it.pointer(pointer).cloned()).collect();
+        assert_eq!(actual, expected, "{pointer}");
     }
     assert_eq!(crd["spec"]["conversion"]["strategy"], "Webhook");
 }
