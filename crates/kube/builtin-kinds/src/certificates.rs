@@ -143,9 +143,10 @@ pub fn prepare_approval(new: &mut Value, old: &Value, now: Timestamp) {
 fn prepare_status(new: &mut Value, old: &Value, now: Timestamp) {
     for kind in APPROVAL_CONDITIONS {
         let old_condition = conditions(old).find(|condition| condition["type"] == kind);
-        let sent = items_mut(new, &["status", "conditions"]).find(|condition| condition["type"] == kind);
-        if let (Some(old_condition), Some(sent)) = (old_condition, sent) {
-            sent.clone_from(old_condition);
+        let new_condition =
+            items_mut(new, &["status", "conditions"]).find(|condition| condition["type"] == kind);
+        if let (Some(old_condition), Some(new_condition)) = (old_condition, new_condition) {
+            new_condition.clone_from(old_condition);
         }
     }
     set_condition_times(new, old, now);
@@ -155,11 +156,14 @@ fn prepare_status(new: &mut Value, old: &Value, now: Timestamp) {
 fn set_condition_times(new: &mut Value, old: &Value, now: Timestamp) {
     let now = format!("{now:.0}");
     let state = |condition: &Value| (condition["type"].to_string(), condition["status"].to_string());
-    let since: BTreeMap<_, _> = conditions(old)
+    let old_transition_times: BTreeMap<_, _> = conditions(old)
         .filter_map(|condition| Some((state(condition), condition["lastTransitionTime"].as_str()?)))
         .collect();
     for condition in items_mut(new, &["status", "conditions"]) {
-        let transition = since.get(&state(condition)).copied().unwrap_or(&now);
+        let transition = old_transition_times
+            .get(&state(condition))
+            .copied()
+            .unwrap_or(&now);
         default_field(condition, "lastTransitionTime", transition);
         default_field(condition, "lastUpdateTime", now.as_str());
     }
@@ -167,26 +171,28 @@ fn set_condition_times(new: &mut Value, old: &Value, now: Timestamp) {
 
 /// Validates a write to `/approval`.
 pub fn validate_approval(request: Field) {
-    let (list, mut seen) = (request.at("status.conditions"), BTreeSet::new());
+    let (list, mut condition_types) = (request.at("status.conditions"), BTreeSet::new());
     for condition in list.items() {
         let kind = condition.text_at("type");
         condition.at("type").required();
-        let states: &[&str] = if IRREVERSIBLE_CONDITIONS.contains(&kind) {
+        let allowed_statuses: &[&str] = if IRREVERSIBLE_CONDITIONS.contains(&kind) {
             &["True"]
         } else {
             &["False", "True", "Unknown"]
         };
-        condition.at("status").required().one_of(states);
-        if !seen.insert(kind) {
+        condition.at("status").required().one_of(allowed_statuses);
+        if !condition_types.insert(kind) {
             condition.at("type").duplicate();
         }
     }
     list.must(
-        !APPROVAL_CONDITIONS.iter().all(|kind| seen.contains(kind)),
+        !APPROVAL_CONDITIONS
+            .iter()
+            .all(|kind| condition_types.contains(kind)),
         "Approved and Denied conditions are mutually exclusive",
     );
     for kind in IRREVERSIBLE_CONDITIONS {
-        if !seen.contains(kind) && count_conditions(request.old(), kind) > 0 {
+        if !condition_types.contains(kind) && count_conditions(request.old(), kind) > 0 {
             list.forbidden(format_args!(
                 "updates may not remove a condition of type \"{kind}\""
             ));

@@ -143,28 +143,29 @@ fn validate_data_source(source: Field) {
 /// and attributes class.
 fn validate_change(claim: Field) {
     let (spec, annotations) = (claim.at("spec"), claim.at("metadata.annotations"));
-    let (class, annotated) = (spec.at("storageClassName"), annotations.key(CLASS_ANNOTATION));
-    let gets_class = class.old().is_null() && (annotated.old().is_null() || annotated.old() == class.value);
-    let moved_into_field = gets_class && !annotated.is_set();
-    if !moved_into_field && annotated.text() != annotated.old().as_str().unwrap_or_default() {
-        annotated
+    let (class, class_annotation) = (spec.at("storageClassName"), annotations.key(CLASS_ANNOTATION));
+    let may_set_class =
+        class.old().is_null() && (class_annotation.old().is_null() || class_annotation.old() == class.value);
+    let moved_into_field = may_set_class && !class_annotation.is_set();
+    if !moved_into_field && class_annotation.text() != class_annotation.old().as_str().unwrap_or_default() {
+        class_annotation
             .or_empty()
             .renamed(CLASS_ANNOTATION)
             .invalid("field is immutable");
     }
     let amount = |value: &Value| Quantity::from_json(value).unwrap_or_else(|_| Quantity::zero());
     let size = spec.at("resources.requests.storage");
-    let (desired, before) = (amount(size.value), amount(size.old()));
+    let (desired, old_size) = (amount(size.value), amount(size.old()));
     let bound = claim.at("status.phase").text() == "Bound";
     let mutable_fields = [
         ("", "volumeName", spec.at("volumeName").old().is_null()),
-        ("", "storageClassName", gets_class),
+        ("", "storageClassName", may_set_class),
         ("", "volumeAttributesClassName", bound),
-        ("resources.requests", "storage", bound || desired == before),
+        ("resources.requests", "storage", bound || desired == old_size),
     ];
     let immutable_part = |spec: &Value| {
         let mut spec = spec.clone();
-        for (parent, field, _) in mutable_fields.iter().filter(|(.., is_free)| *is_free) {
+        for (parent, field, _) in mutable_fields.iter().filter(|(.., is_mutable)| *is_mutable) {
             drop_at(&mut spec, parent, &[field]);
         }
         edit(&mut spec, "resources", |resources| {
@@ -178,19 +179,19 @@ fn validate_change(claim: Field) {
              volumeAttributesClassName for bound claims",
         );
     }
-    if desired < before && desired <= amount(claim.at("status.capacity.storage").value) {
+    if desired < old_size && desired <= amount(claim.at("status.capacity.storage").value) {
         size.forbidden("field can not be less than status.capacity");
     }
     check_volume_mode_unchanged(claim);
     let attributes = spec.at("volumeAttributesClassName");
     if attributes.changed() && attributes.is_empty() && claim.has("status.currentVolumeAttributesClassName") {
-        let to = if attributes.is_set() {
+        let new_value = if attributes.is_set() {
             "empty string"
         } else {
             "nil"
         };
         attributes.forbidden(format_args!(
-            "update to {to} is forbidden when status.currentVolumeAttributesClassName is not nil"
+            "update to {new_value} is forbidden when status.currentVolumeAttributesClassName is not nil"
         ));
     }
 }

@@ -114,7 +114,7 @@ fn default_secret(secret: &mut Value) {
 fn validate_secret(secret: Field) {
     let data = secret.at("data");
     check_data_size(data, validate_binary_entries(data));
-    let needed: &[&str] = match secret.text_at("type") {
+    let required_keys: &[&str] = match secret.text_at("type") {
         TLS => &["tls.crt", "tls.key"],
         "kubernetes.io/basic-auth" if !data.has("username") && !data.has("password") => {
             &["username", "password"]
@@ -134,7 +134,7 @@ fn validate_secret(secret: Field) {
         }
         _ => return,
     };
-    for entry in needed
+    for entry in required_keys
         .iter()
         .map(|key| data.key(key))
         .filter(|entry| !entry.is_set())

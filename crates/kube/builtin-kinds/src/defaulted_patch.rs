@@ -17,15 +17,18 @@ pub fn json_patch_with_defaults(
 ) -> Result<Value, PatchError> {
     match json_patch(object, operations) {
         Err(PatchError::DoesNotApply(_) | PatchError::TestFailed { .. }) => {}
-        Ok(_) if list(operations).iter().any(|it| lacks_source(object, it)) => {}
+        Ok(_)
+            if list(operations)
+                .iter()
+                .any(|operation| lacks_source(object, operation)) => {}
         outcome => return outcome,
     }
-    let (mut object, mut view) = (object.clone(), defaulted());
+    let (mut object, mut with_defaults) = (object.clone(), defaulted());
     // Apply the whole patch first, because its limits cover all operations together.
-    json_patch(&view, operations)?;
+    json_patch(&with_defaults, operations)?;
     for operation in list(operations) {
         let single = json!([operation]);
-        view = json_patch(&view, &single)?;
+        with_defaults = json_patch(&with_defaults, &single)?;
         if !lacks_source(&object, operation)
             && let Ok(patched) = json_patch(&object, &single)
         {
@@ -37,7 +40,11 @@ pub fn json_patch_with_defaults(
             object = json_patch(&object, &removal).unwrap_or(object);
         }
         if operation["op"] != "test" && operation["op"] != "remove" {
-            copy_path(&mut object, &view, operation["path"].as_str().unwrap_or_default());
+            copy_path(
+                &mut object,
+                &with_defaults,
+                operation["path"].as_str().unwrap_or_default(),
+            );
         }
     }
     Ok(object)
@@ -55,7 +62,9 @@ pub fn restore_dropped(defaulted: &mut Value, object: &Value) {
         (Value::Array(defaulted), Value::Array(items)) => {
             for (index, item) in items.iter().enumerate() {
                 if defaulted.len() < items.len()
-                    && defaulted.get(index).is_none_or(|it| it["name"] != item["name"])
+                    && defaulted
+                        .get(index)
+                        .is_none_or(|existing| existing["name"] != item["name"])
                 {
                     defaulted.insert(index, item.clone());
                 }
@@ -66,32 +75,35 @@ pub fn restore_dropped(defaulted: &mut Value, object: &Value) {
     }
 }
 
-/// Copying a missing field does not fail in Kubernetes: it writes null.
+/// Returns whether an operation's `from` field is missing in the object. In Kubernetes, copying a missing field does
+/// not fail but writes null.
 fn lacks_source(object: &Value, operation: &Value) -> bool {
     operation["from"]
         .as_str()
         .is_some_and(|from| object.pointer(from).is_none())
 }
 
-/// Copies the value at a JSON pointer from `view`. Missing maps on the way are created empty; a missing list is copied
-/// whole, because its items are addressed by position.
-fn copy_path(object: &mut Value, view: &Value, path: &str) {
+/// Copies the value at a JSON pointer from `with_defaults`. Missing parent maps are created empty; a missing list is
+/// copied whole, because its items are addressed by position.
+fn copy_path(object: &mut Value, with_defaults: &Value, path: &str) {
     let mut tokens = path.split('/').skip(1).peekable();
-    let (mut object, mut view) = (object, view);
+    let (mut object, mut with_defaults) = (object, with_defaults);
     while let Some(token) = tokens.next() {
-        if view.is_object() && object.is_null() {
+        if with_defaults.is_object() && object.is_null() {
             *object = json!({});
         }
-        if view.is_object() && object.is_object() {
+        if with_defaults.is_object() && object.is_object() {
             let key = token.replace("~1", "/").replace("~0", "~");
-            (object, view) = (&mut object[&key], &view[&key]);
+            (object, with_defaults) = (&mut object[&key], &with_defaults[&key]);
             continue;
         }
-        let is_in_both = |at: &usize| object.get(*at).is_some() && view.get(*at).is_some();
+        let is_in_both = |index: &usize| object.get(*index).is_some() && with_defaults.get(*index).is_some();
         match token.parse().ok().filter(is_in_both) {
-            Some(at) if tokens.peek().is_some() => (object, view) = (&mut object[at], &view[at]),
+            Some(index) if tokens.peek().is_some() => {
+                (object, with_defaults) = (&mut object[index], &with_defaults[index])
+            }
             Some(_) | None => break,
         }
     }
-    *object = view.clone();
+    *object = with_defaults.clone();
 }

@@ -12,7 +12,7 @@ struct Column {
     /// The resources for which Kubernetes 1.34 has such rules.
     in_kubernetes: ResourceSet,
     /// The resources whose rules `is_implemented` cannot detect, because they are in another hook or in the server.
-    elsewhere: &'static str,
+    implemented_elsewhere: &'static str,
 }
 
 enum ResourceSet {
@@ -35,7 +35,7 @@ const COLUMNS: [Column; 8] = [
              validatingadmissionpolicies validatingadmissionpolicybindings validatingwebhookconfigurations \
              volumeattachments",
         ),
-        elsewhere: "",
+        implemented_elsewhere: "",
     },
     Column {
         title: "preparation",
@@ -50,14 +50,14 @@ const COLUMNS: [Column; 8] = [
              replicasets replicationcontrollers resourceclaims resourceclaimtemplates resourceslices \
              serviceaccounts services statefulsets volumeattachments",
         ),
-        elsewhere: "",
+        implemented_elsewhere: "",
     },
     Column {
         title: "validation",
         meaning: "invalid values are rejected",
         is_implemented: |rules| rules.validate.is_some(),
         in_kubernetes: ResourceSet::AllBut("componentstatuses selfsubjectreviews serviceaccounts"),
-        elsewhere: "bindings selfsubjectrulesreviews tokenreviews",
+        implemented_elsewhere: "bindings selfsubjectrulesreviews tokenreviews",
     },
     Column {
         title: "immutability",
@@ -71,7 +71,7 @@ const COLUMNS: [Column; 8] = [
              runtimeclasses secrets servicecidrs services statefulsets storageclasses volumeattachments \
              volumeattributesclasses",
         ),
-        elsewhere: "customresourcedefinitions",
+        implemented_elsewhere: "customresourcedefinitions",
     },
     Column {
         title: "status",
@@ -84,7 +84,7 @@ const COLUMNS: [Column; 8] = [
              resourceclaims resourcequotas services statefulsets validatingadmissionpolicies \
              volumeattachments",
         ),
-        elsewhere: "",
+        implemented_elsewhere: "",
     },
     Column {
         title: "warnings",
@@ -96,7 +96,7 @@ const COLUMNS: [Column; 8] = [
              pods podtemplates replicasets replicationcontrollers runtimeclasses secrets serviceaccounts \
              services statefulsets storageclasses",
         ),
-        elsewhere: "",
+        implemented_elsewhere: "",
     },
     Column {
         title: "generation",
@@ -109,14 +109,14 @@ const COLUMNS: [Column; 8] = [
              prioritylevelconfigurations replicasets replicationcontrollers resourceslices statefulsets \
              validatingadmissionpolicies validatingadmissionpolicybindings validatingwebhookconfigurations",
         ),
-        elsewhere: "",
+        implemented_elsewhere: "",
     },
     Column {
         title: "conversion",
         meaning: "the same objects are served in two versions",
         is_implemented: |rules| rules.convert.is_some(),
         in_kubernetes: ResourceSet::Only("events horizontalpodautoscalers"),
-        elsewhere: "",
+        implemented_elsewhere: "",
     },
 ];
 
@@ -146,7 +146,8 @@ impl Column {
         };
         match (
             exists,
-            (self.is_implemented)(crate::for_resource(group, resource.plural)) || is_in(self.elsewhere),
+            (self.is_implemented)(crate::for_resource(group, resource.plural))
+                || is_in(self.implemented_elsewhere),
         ) {
             (false, _) => "-",
             (true, true) => "done",
@@ -156,7 +157,7 @@ impl Column {
 }
 
 #[test]
-fn the_page_of_kinds_is_current() {
+fn the_kinds_reference_is_up_to_date() {
     let mut lines = vec![HEAD.to_owned()];
     lines.extend(COLUMNS.map(|column| format!("- {}: {}", column.title, column.meaning)));
     let titles = COLUMNS.map(|column| column.title).join(" | ");
@@ -165,7 +166,11 @@ fn the_page_of_kinds_is_current() {
     for resource in resources() {
         let version = machinery::resource::join_api_version(resource.group, resource.version);
         let cells = COLUMNS.map(|column| column.cell(resource)).join(" | ");
-        let subresources: Vec<&str> = resource.subresources.iter().map(|one| one.name).collect();
+        let subresources: Vec<&str> = resource
+            .subresources
+            .iter()
+            .map(|subresource| subresource.name)
+            .collect();
         lines.push(format!(
             "| {} | {version} | {cells} | {} |",
             resource.kind,
@@ -180,14 +185,14 @@ fn the_page_of_kinds_is_current() {
 }
 
 #[test]
-fn the_page_names_only_resources_that_are_served() {
+fn the_kinds_reference_lists_only_served_resources() {
     for Column {
         in_kubernetes: ResourceSet::Only(list) | ResourceSet::AllBut(list),
-        elsewhere,
+        implemented_elsewhere,
         ..
     } in COLUMNS
     {
-        for plural in list.split(' ').chain(elsewhere.split_whitespace()) {
+        for plural in list.split(' ').chain(implemented_elsewhere.split_whitespace()) {
             assert!(
                 resources().iter().any(|resource| resource.plural == plural),
                 "{plural}"

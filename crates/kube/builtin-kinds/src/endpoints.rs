@@ -137,10 +137,10 @@ fn validate_endpoint(endpoint: Field) {
         .required_as("must contain at least 1 address")
         .max_items(100);
     let check_family = |address: Field, format: Format| {
-        let is_readable = address.passes(|address| {
+        let is_well_formed = address.passes(|address| {
             address.is(format);
         });
-        if is_readable {
+        if is_well_formed {
             let matches_family = parse_ip(address.is(ip::routable_ip).text()).map(ip::family) == Some(kind);
             addresses
                 .with_value(address.value)

@@ -150,12 +150,12 @@ fn validate_subject(subject: Field) {
 
 /// Validates a list that is either `*` alone or explicit names, and returns it in the latter case.
 fn explicit_names<'a>(list: Field<'a>, noun: &str) -> Option<Field<'a>> {
-    let all = list.list().iter().any(|item| item == "*");
+    let has_wildcard = list.list().iter().any(|item| item == "*");
     list.must(
-        !all || list.len() == 1,
+        !has_wildcard || list.len() == 1,
         format_args!("if '*' is present, must not specify other {noun}"),
     );
-    (!all).then_some(list)
+    (!has_wildcard).then_some(list)
 }
 
 fn validate_wildcard_or_names(list: Field, noun: &str, format: Format) {
@@ -223,7 +223,7 @@ fn validate_non_resource_rule(rule: Field) {
         ];
         constraints
             .into_iter()
-            .flat_map(|(holds, why)| problem_unless(holds, why))
+            .flat_map(|(is_valid, why)| problem_unless(is_valid, why))
             .take(1)
             .collect()
     });

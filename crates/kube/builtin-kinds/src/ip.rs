@@ -30,7 +30,9 @@ pub(crate) fn strict_ip(text: &str) -> Vec<String> {
     match (parse_ip(text), text.parse::<IpAddr>()) {
         (None, _) => formats::ip(text),
         (Some(_), Err(_)) => vec!["must not have leading 0s".to_owned()],
-        (Some(meant), Ok(written)) if meant == written => canonical_form_problems(text, &meant.to_string()),
+        (Some(normalized), Ok(parsed)) if normalized == parsed => {
+            canonical_form_problems(text, &normalized.to_string())
+        }
         (Some(_), Ok(_)) => vec!["must not be an IPv4-mapped IPv6 address".to_owned()],
     }
 }
@@ -117,19 +119,19 @@ pub(crate) fn warn_load_balancer(object: Field) {
 }
 
 const FUTURE_REJECTION_NOTE: &str = "will be considered invalid in a future Kubernetes release";
-const RFC: &str = "should be in RFC 5952 canonical format";
+const CANONICAL_FORMAT_NOTE: &str = "should be in RFC 5952 canonical format";
 
 /// Warns about a non-canonical IP address.
 pub(crate) fn warn_ip(field: Field) {
     let Some(address) = parse_ip(field.text()).filter(|address| address.to_string() != field.text()) else {
         return;
     };
-    let written = quote(field.text());
+    let quoted = quote(field.text());
     field.warn(match address {
         IpAddr::V4(_) => {
-            format!("non-standard IP address {written} {FUTURE_REJECTION_NOTE}: use \"{address}\"")
+            format!("non-standard IP address {quoted} {FUTURE_REJECTION_NOTE}: use \"{address}\"")
         }
-        IpAddr::V6(_) => format!("IPv6 address {written} {RFC} (\"{address}\")"),
+        IpAddr::V6(_) => format!("IPv6 address {quoted} {CANONICAL_FORMAT_NOTE} (\"{address}\")"),
     });
 }
 
@@ -138,19 +140,21 @@ pub(crate) fn warn_cidr(field: Field) {
     let Some((address, prefix)) = parse_cidr(field.text()) else {
         return;
     };
-    let (network, written) = (IpNet::new_assert(address, prefix).trunc(), quote(field.text()));
+    let (network, quoted) = (IpNet::new_assert(address, prefix).trunc(), quote(field.text()));
     if address != network.addr() {
         let bits = if address.is_ipv4() { 32 } else { 128 };
         field.warn(format_args!(
-            "CIDR value {written} is ambiguous in this context (should be \"{network}\" or \"{address}/{bits}\"?)"
+            "CIDR value {quoted} is ambiguous in this context (should be \"{network}\" or \"{address}/{bits}\"?)"
         ));
     }
     if has_leading_zeros(field.text(), prefix) {
         field.warn(format_args!(
-            "non-standard CIDR value {written} {FUTURE_REJECTION_NOTE}: use \"{network}\""
+            "non-standard CIDR value {quoted} {FUTURE_REJECTION_NOTE}: use \"{network}\""
         ));
     } else if address == network.addr() && network.to_string() != field.text() {
-        field.warn(format_args!("IPv6 CIDR value {written} {RFC} (\"{network}\")"));
+        field.warn(format_args!(
+            "IPv6 CIDR value {quoted} {CANONICAL_FORMAT_NOTE} (\"{network}\")"
+        ));
     }
 }
 
@@ -176,10 +180,10 @@ mod tests {
             (routable_ip, "::", "unspecified"),
         ];
         for (format, text, problem) in table {
-            let found = format(text).concat();
+            let message = format(text).concat();
             assert!(
-                found.contains(problem) && found.is_empty() == problem.is_empty(),
-                "{text}: {found}"
+                message.contains(problem) && message.is_empty() == problem.is_empty(),
+                "{text}: {message}"
             );
         }
     }

@@ -20,7 +20,7 @@ pub(crate) static LEASE: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// Coordinated leader election is off by default.
+/// Drops the fields of coordinated leader election, whose feature gate is off by default.
 fn drop_disabled(lease: &mut Value) {
     paths::remove(lease, &["spec.strategy", "spec.preferredHolder"]);
 }

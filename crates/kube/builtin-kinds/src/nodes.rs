@@ -1,4 +1,4 @@
-//! Nodes. A kubelet registers one with its status.
+//! Nodes. A create keeps the status, because a kubelet registers its Node together with the status.
 
 use std::collections::BTreeSet;
 
@@ -56,8 +56,8 @@ fn validate(node: Field) {
     if networks.len() < 2 {
         return;
     }
-    let is_readable = !families.contains(&None);
-    if !is_readable {
+    let are_all_valid = !families.contains(&None);
+    if !are_all_valid {
         let cause = Cause {
             reason: "InternalError".to_owned(),
             message: "Internal error: invalid PodCIDRs".to_owned(),
@@ -66,7 +66,7 @@ fn validate(node: Field) {
         networks.report(|problems| problems.extend(vec![cause]));
     }
     networks.must(
-        is_readable && families.len() == networks.len(),
+        are_all_valid && families.len() == networks.len(),
         "may specify no more than one CIDR for each IP family",
     );
 }

@@ -107,12 +107,12 @@ fn semantically_equal(one: &Value, other: &Value, parents: (&str, &str)) -> bool
 
 /// Returns whether two values differ outside `paths`.
 pub(crate) fn differ_except(one: &Value, other: &Value, paths: &[&str]) -> bool {
-    let rest = |value: &Value| {
+    let without_paths = |value: &Value| {
         let mut value = value.clone();
         remove(&mut value, paths);
         value
     };
-    one != other && differ(&rest(one), &rest(other))
+    one != other && differ(&without_paths(one), &without_paths(other))
 }
 
 /// Applies `defaults` to the absent fields of the objects at a path.

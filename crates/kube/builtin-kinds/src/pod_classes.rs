@@ -71,21 +71,21 @@ fn system_priority(name: &str) -> Option<i64> {
 fn validate_new_priority(class: Field) {
     const HIGHEST: i64 = 1_000_000_000;
     let (name, value) = (class.at("metadata.name").text(), class.at("value"));
-    let reserved = |why: String| {
+    let reject_reserved = |why: String| {
         let rule = "priority class names with 'system-' prefix are reserved for system use only";
         class
             .at("metadata.name")
             .forbidden(format_args!("{rule}. error: {why}"));
     };
     match system_priority(name) {
-        Some(fixed) if value.int() != Some(fixed) => {
-            reserved(format!("value of {name} PriorityClass must be {fixed}"))
+        Some(system_value) if value.int() != Some(system_value) => {
+            reject_reserved(format!("value of {name} PriorityClass must be {system_value}"))
         }
         Some(_) if class.at("globalDefault").is_true() => {
-            reserved(format!("globalDefault of {name} PriorityClass must be false"))
+            reject_reserved(format!("globalDefault of {name} PriorityClass must be false"))
         }
         None if name.starts_with("system-") => {
-            reserved(format!("{name} is not a known system priority class"))
+            reject_reserved(format!("{name} is not a known system priority class"))
         }
         None if value.int() > Some(HIGHEST) => value.forbidden(format_args!(
             "maximum allowed value of a user defined priority is {HIGHEST}"

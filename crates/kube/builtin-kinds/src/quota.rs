@@ -152,27 +152,30 @@ fn validate_limit(limit: Field) {
 
 fn check_order(limit: Field, low: &str, high: &str, reported: &str) {
     let is_request_to_limit = (low, high) == ("defaultRequest", "default");
-    let words = |map| match map {
+    let display_name = |map| match map {
         "defaultRequest" => "default request",
         "default" if is_request_to_limit => "default limit",
         other => other,
     };
     for (name, error_field) in limit.at(reported).entries() {
-        let [Some(less), Some(more)] = [low, high].map(|map| limit.at(map).key(name).quantity()) else {
+        let [Some(low_value), Some(high_value)] = [low, high].map(|map| limit.at(map).key(name).quantity())
+        else {
             continue;
         };
         error_field.must(
-            less <= more,
+            low_value <= high_value,
             format_args!(
-                "{} value {less} is greater than {} value {more}",
-                words(low),
-                words(high)
+                "{} value {low_value} is greater than {} value {high_value}",
+                display_name(low),
+                display_name(high)
             ),
         );
         if is_request_to_limit && (is_extended(name) || name.starts_with("hugepages-")) {
             error_field.must(
-                less == more,
-                format_args!("default value {more} must equal to defaultRequest value {less} in {name}"),
+                low_value == high_value,
+                format_args!(
+                    "default value {high_value} must equal to defaultRequest value {low_value} in {name}"
+                ),
             );
         }
     }

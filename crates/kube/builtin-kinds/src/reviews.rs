@@ -64,14 +64,14 @@ fn validate_access_review(review: Field) {
             value.is(label_value);
         });
     });
-    let is_bare = metadata
+    let is_metadata_empty = metadata
         .entries()
         .all(|(name, field)| field.is_empty() || matches!(name, "namespace" | "managedFields"));
     if kind.text() != "LocalSubjectAccessReview" {
-        metadata.must(is_bare, "must be empty");
+        metadata.must(is_metadata_empty, "must be empty");
         return;
     }
-    metadata.must(is_bare, "must be empty except for namespace");
+    metadata.must(is_metadata_empty, "must be empty except for namespace");
     let namespace = resource.at("namespace").or_empty();
     namespace.must(
         !resource.is_set() || namespace.text() == metadata.at("namespace").text(),

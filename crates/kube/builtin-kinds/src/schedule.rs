@@ -26,8 +26,8 @@ pub(crate) fn zone_problem(zone: &str) -> Option<String> {
         let why = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
         return Some(why.to_owned());
     }
-    let known = ZONES.lines().skip(1).any(|name| name == zone);
-    (!known).then(|| format!("unknown time zone {zone}"))
+    let is_known = ZONES.lines().skip(1).any(|name| name == zone);
+    (!is_known).then(|| format!("unknown time zone {zone}"))
 }
 
 /// Returns the error for an invalid schedule.
@@ -36,8 +36,8 @@ pub(crate) fn schedule_problem(schedule: &str) -> Option<String> {
         return Some("cannot use TZ or CRON_TZ in schedule, use timeZone field instead".to_owned());
     }
     if let Some(word) = schedule.strip_prefix('@') {
-        let known = MACROS.contains(&word) || word.strip_prefix("every ").is_some_and(is_duration);
-        return (!known).then(|| format!("unrecognized descriptor: {schedule}"));
+        let is_known = MACROS.contains(&word) || word.strip_prefix("every ").is_some_and(is_duration);
+        return (!is_known).then(|| format!("unrecognized descriptor: {schedule}"));
     }
     let fields: Vec<&str> = schedule.split_whitespace().collect();
     if fields.len() != FIELDS.len() {
@@ -62,8 +62,8 @@ pub(crate) fn schedule_problem(schedule: &str) -> Option<String> {
 
 /// Returns whether a string is a Go duration such as `1h30m`.
 fn is_duration(text: &str) -> bool {
-    let is_go = text.chars().all(|c| c.is_ascii_digit() || ".hmsuµn".contains(c));
-    is_go
+    let has_go_syntax = text.chars().all(|c| c.is_ascii_digit() || ".hmsuµn".contains(c));
+    has_go_syntax
         && text
             .parse::<jiff::SignedDuration>()
             .is_ok_and(|span| span.is_positive())
@@ -75,14 +75,14 @@ fn is_range(part: &str, field: &Field) -> bool {
         .split_once('/')
         .map_or((part, None), |(range, step)| (range, Some(step)));
     let is_step = step.is_none_or(|step| step.parse::<u32>().is_ok_and(|step| step > 0));
-    let is_in = match range.split_once('-') {
+    let is_in_bounds = match range.split_once('-') {
         _ if range == "*" || range == "?" => true,
         Some((from, to)) => parse_number(from, field)
             .zip(parse_number(to, field))
             .is_some_and(|(from, to)| from <= to),
         None => parse_number(range, field).is_some(),
     };
-    is_step && is_in
+    is_step && is_in_bounds
 }
 
 fn parse_number(text: &str, (_, min, max, words): &Field) -> Option<u32> {

@@ -73,11 +73,11 @@ fn validate_parameters(parameters: Field) {
 
 /// Limits the total size of a map's keys and values.
 fn check_map_size(map: Field) {
-    let all: String = map
+    let concatenated: String = map
         .entries()
         .flat_map(|(key, value)| [key, value.text()])
         .collect();
-    map.with_value(&all.into()).max_length(256 * 1_024);
+    map.with_value(&concatenated.into()).max_length(256 * 1_024);
 }
 
 /// Checks that no topology term is empty or a duplicate.
@@ -159,10 +159,12 @@ pub(crate) static CSI_NODE: Strategy = Strategy {
     }),
     validate_update: Some(|node| {
         let drivers = node.at("spec.drivers");
-        let before = drivers.with_value(drivers.old()).list().iter();
-        let before: BTreeMap<_, _> = before.map(|driver| (driver["name"].as_str(), driver)).collect();
+        let old_drivers = drivers.with_value(drivers.old()).list().iter();
+        let old_drivers: BTreeMap<_, _> = old_drivers
+            .map(|driver| (driver["name"].as_str(), driver))
+            .collect();
         for driver in drivers.list() {
-            let is_unchanged = before
+            let is_unchanged = old_drivers
                 .get(&driver["name"].as_str())
                 .is_none_or(|old| *old == driver);
             drivers

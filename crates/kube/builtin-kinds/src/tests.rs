@@ -22,12 +22,12 @@ pub(crate) fn rejections(rule: crate::Rule, object: &Value, old: Option<&Value>)
 #[test]
 fn rules_stop_at_the_error_limit() {
     let list = Value::from(vec![0; 5_000]);
-    for (blamed, expected) in [(Value::Null, 1_000), (Value::from("x".repeat(1 << 20)), 16)] {
+    for (invalid_value, expected) in [(Value::Null, 1_000), (Value::from("x".repeat(1 << 20)), 16)] {
         let mut visited = 0;
         Problems::default().check(&list, None, |list| {
             for item in list.items() {
                 visited += 1;
-                item.with_value(&blamed).invalid("is wrong");
+                item.with_value(&invalid_value).invalid("is wrong");
             }
         });
         assert_eq!(visited, expected);

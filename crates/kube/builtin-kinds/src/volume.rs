@@ -100,12 +100,12 @@ fn set_transition_time(status: &mut Value, old: &Value, now: jiff::Timestamp) {
     if !status[TRANSITION_TIME].is_null() && status[TRANSITION_TIME] != old[TRANSITION_TIME] {
         return;
     }
-    let since = if status["phase"] == old["phase"] {
+    let transition_time = if status["phase"] == old["phase"] {
         old[TRANSITION_TIME].clone()
     } else {
         format!("{now:.0}").into()
     };
-    set_field(status, TRANSITION_TIME, since);
+    set_field(status, TRANSITION_TIME, transition_time);
 }
 
 fn validate(volume: Field) {
@@ -156,7 +156,7 @@ pub(crate) fn validate_inline(spec: Field) {
     spec.at("csi")
         .required_as(&format!("has to be specified {INLINE}"));
     claim::validate_access_modes(spec.at("accessModes").required());
-    for (field, only, why) in [
+    for (field, allowed, why) in [
         (POLICY, "Retain", "may only be"),
         (
             "volumeMode",
@@ -164,8 +164,8 @@ pub(crate) fn validate_inline(spec: Field) {
             "may not specify volumeMode other than",
         ),
     ] {
-        if spec.at(field).text() != only {
-            spec.at(field).absent(format_args!("{why} {only} {INLINE}"));
+        if spec.at(field).text() != allowed {
+            spec.at(field).absent(format_args!("{why} {allowed} {INLINE}"));
         }
     }
     validate_source(spec);
@@ -182,12 +182,12 @@ fn validate_source(spec: Field) {
             .required_as("Local volume requires node affinity");
     }
     for &(name, rule) in present {
-        const SECOND: &str = "may not specify more than 1 volume type";
+        const MULTIPLE_SOURCES: &str = "may not specify more than 1 volume type";
         match name {
             // Kubernetes accepts `flexVolume` as a second source.
             "flexVolume" => rule(spec.at(name)),
-            "cephfs" => spec.at("cephFS").forbidden(SECOND),
-            _ => spec.at(name).forbidden(SECOND),
+            "cephfs" => spec.at("cephFS").forbidden(MULTIPLE_SOURCES),
+            _ => spec.at(name).forbidden(MULTIPLE_SOURCES),
         }
     }
 }
@@ -263,13 +263,13 @@ fn is_equivalent_affinity(new: &Value, old: &Value) -> bool {
         (rest, keys)
     };
     let ((new, new_keys), (old, old_keys)) = (split(new), split(old));
-    let follows = |(new, old): (&Value, &Value)| {
+    let is_same_or_stable = |(new, old): (&Value, &Value)| {
         new == old
             || warnings::NODE_LABELS
                 .iter()
                 .any(|(beta, _, stable)| old == beta && new == stable)
     };
-    new == old && new_keys.iter().zip(&old_keys).all(follows)
+    new == old && new_keys.iter().zip(&old_keys).all(is_same_or_stable)
 }
 
 fn warn(volume: Field) {
@@ -320,14 +320,14 @@ mod tests {
     #[test]
     fn the_transition_time_defaults_to_the_phase_change() {
         let old = json!({"phase": "Pending", TRANSITION_TIME: "old"});
-        for (phase, given, noted) in [
+        for (phase, sent, expected) in [
             ("Pending", None, "old"),
             ("Bound", Some("old"), "1970-01-01T00:00:00Z"),
-            ("Bound", Some("told"), "told"),
+            ("Bound", Some("explicit"), "explicit"),
         ] {
-            let mut status = json!({"phase": phase, TRANSITION_TIME: given});
+            let mut status = json!({"phase": phase, TRANSITION_TIME: sent});
             set_transition_time(&mut status, &old, jiff::Timestamp::UNIX_EPOCH);
-            assert_eq!(status[TRANSITION_TIME], noted);
+            assert_eq!(status[TRANSITION_TIME], expected);
         }
     }
 }

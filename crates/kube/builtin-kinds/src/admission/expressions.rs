@@ -134,7 +134,7 @@ impl Scope {
     /// Validates a variable's expression, and declares the variable for later expressions.
     pub(super) fn define(&mut self, name: &str, expression: Field<'_>) {
         self.variables.get_or_insert_with(|| object_schema([]));
-        let found = self.check(expression, Purpose::Variable, "expression is not specified");
+        let result_type = self.check(expression, Purpose::Variable, "expression is not specified");
         if let Some(variables) = self
             .variables
             .as_mut()
@@ -142,7 +142,7 @@ impl Scope {
         {
             variables
                 .properties
-                .insert(name.into(), Link::inline(schema_of_type(&found)));
+                .insert(name.into(), Link::inline(schema_of_type(&result_type)));
         }
     }
 
@@ -174,18 +174,18 @@ impl Scope {
         );
         names.extend((purpose != Purpose::Message).then_some(("authorizer", Declared::Authorizer)));
         let program = Program::parse(expression).map_err(|error| error.to_string());
-        let found = program
+        let result_type = program
             .and_then(|program| program.result_type_in(&names))
             .map_err(|problem| format!("compilation failed: {problem}"))?;
-        let expected = match (purpose, found.as_str()) {
+        let expected = match (purpose, result_type.as_str()) {
             (Purpose::Variable, _)
             | (Purpose::Condition, "bool")
             | (Purpose::Message, "string")
-            | (Purpose::Annotation, "string" | "null") => return Ok(found),
+            | (Purpose::Annotation, "string" | "null") => return Ok(result_type),
             (Purpose::Condition, _) => "bool",
             (Purpose::Message, _) => "string",
             (Purpose::Annotation, _) => "one of [string null_type]",
         };
-        Err(format!("must evaluate to {expected} but got {found}"))
+        Err(format!("must evaluate to {expected} but got {result_type}"))
     }
 }

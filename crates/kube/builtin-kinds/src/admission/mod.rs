@@ -72,35 +72,35 @@ fn validate_rule(rule: Field<'_>) {
 }
 
 /// Checks that a list is not empty, and that a wildcard is its only item if present.
-fn validate_patterns<'a>(list: Field<'a>, wildcard: &str, what: &str) -> Field<'a> {
+fn validate_patterns<'a>(list: Field<'a>, wildcard: &str, noun: &str) -> Field<'a> {
     let is_alone = list.len() == 1 || list.items().all(|item| item.text() != wildcard);
     list.required().must(
         is_alone,
-        format_args!("if '{wildcard}' is present, must not specify other {what}"),
+        format_args!("if '{wildcard}' is present, must not specify other {noun}"),
     )
 }
 
 /// Checks that no resource follows a wildcard that covers it.
 fn validate_resources(list: Field<'_>) {
-    let mut before = BTreeSet::new();
+    let mut earlier_names = BTreeSet::new();
     for item in list.items() {
         let name = item.required().text();
         if let Some((resource, subresource)) = name.split_once('/') {
             for wildcard in [format!("{resource}/*"), format!("*/{subresource}")] {
                 item.must(
-                    !before.contains(wildcard.as_str()),
+                    !earlier_names.contains(wildcard.as_str()),
                     format_args!("if '{wildcard}' is present, must not specify {name}"),
                 );
             }
         }
-        before.insert(name);
+        earlier_names.insert(name);
     }
-    let plain = list
+    let top_level_resources = list
         .items()
         .map(|item| item.text())
         .filter(|name| !name.is_empty() && !name.contains('/'));
     validate_patterns(list, "*/*", "resources").must(
-        !before.contains("*") || plain.last() == Some("*"),
+        !earlier_names.contains("*") || top_level_resources.last() == Some("*"),
         "if '*' is present, must not specify other resources without subresources",
     );
 }

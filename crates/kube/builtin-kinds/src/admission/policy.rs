@@ -76,13 +76,13 @@ fn validate_policy_spec(spec: Field<'_>) {
             list.missing("validations or auditAnnotations must contain at least one item");
         }
     }
-    validations.each(|each| validate_validation_rule(each, &scope));
+    validations.each(|validation| validate_validation_rule(validation, &scope));
     annotations
         .must(
             annotations.len() <= 20,
             "must not have more than 20 auditAnnotations",
         )
-        .each(|each| validate_audit_annotation(each, &scope))
+        .each(|annotation| validate_audit_annotation(annotation, &scope))
         .unique_by("key");
 }
 
@@ -94,17 +94,24 @@ fn validate_match_resources(resources: Field<'_>) {
 }
 
 fn validate_param_kind(kind: Field<'_>) {
-    kind.at("apiVersion").required().then(|both| {
-        let (group, version) = both.text().split_once('/').unwrap_or(("", both.text()));
+    kind.at("apiVersion").required().then(|api_version| {
+        let (group, version) = api_version
+            .text()
+            .split_once('/')
+            .unwrap_or(("", api_version.text()));
         if version.contains('/') {
-            return both.invalid(format_args!("unexpected GroupVersion string: {}", both.text()));
+            return api_version.invalid(format_args!(
+                "unexpected GroupVersion string: {}",
+                api_version.text()
+            ));
         }
         for (part, format) in [(group, dns_subdomain as Format), (version, dns1035_label)] {
             let problems = format(part);
-            both.with_value(&part.into())
+            api_version
+                .with_value(&part.into())
                 .must(part.is_empty() || problems.is_empty(), problems.join(","));
         }
-        both.must(!version.is_empty(), "version must be specified");
+        api_version.must(!version.is_empty(), "version must be specified");
     });
     kind.at("kind").required().then(|kind| {
         let problems = dns1035_label(&kind.text().to_lowercase()).join(",");
@@ -116,7 +123,7 @@ fn validate_param_kind(kind: Field<'_>) {
 }
 
 fn validate_validation_rule(validation: Field<'_>, scope: &Scope) {
-    let is_given = |text: &Field<'_>| {
+    let is_specified = |text: &Field<'_>| {
         let is_blank = text.text().trim().is_empty();
         text.must(text.is_empty() || !is_blank, "must be non-empty if specified");
         !is_blank
@@ -126,10 +133,10 @@ fn validate_validation_rule(validation: Field<'_>, scope: &Scope) {
         Purpose::Condition,
         "expression is not specified",
     );
-    if let Some(expression) = validation.get("messageExpression").filter(is_given) {
+    if let Some(expression) = validation.get("messageExpression").filter(is_specified) {
         scope.check(expression, Purpose::Message, "");
     }
-    if let Some(message) = validation.get("message").filter(is_given) {
+    if let Some(message) = validation.get("message").filter(is_specified) {
         message.must(
             !message.text().trim().contains(['\n', '\r']),
             "must not contain line breaks",

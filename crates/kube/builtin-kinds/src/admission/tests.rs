@@ -84,7 +84,7 @@ fn rejects_a_resource_covered_by_an_earlier_wildcard() {
         ("*/log pods/log", false),
         ("pods */*", false),
     ] {
-        let found = rejections(validate_resources, &Value::from_iter(list.split(' ')), None);
-        assert_eq!(found.is_empty(), is_valid, "{list}");
+        let errors = rejections(validate_resources, &Value::from_iter(list.split(' ')), None);
+        assert_eq!(errors.is_empty(), is_valid, "{list}");
     }
 }

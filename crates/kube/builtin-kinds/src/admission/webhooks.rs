@@ -91,7 +91,7 @@ fn validate_review_versions(versions: Field<'_>) {
 /// Validates a `WebhookClientConfig`.
 pub(crate) fn validate_client_config(config: Field<'_>) {
     match (config.get("url"), config.get("service")) {
-        (Some(given), None) => validate_url(given),
+        (Some(url), None) => validate_url(url),
         (None, Some(service)) => {
             // Kubernetes swaps the paths of `name` and `namespace` in these errors.
             service.at("namespace").renamed("name").required();
@@ -108,13 +108,13 @@ pub(crate) fn validate_client_config(config: Field<'_>) {
 }
 
 fn validate_url(url: Field<'_>) {
-    const FORM: &str = "; desired format: https://host[/path]";
+    const FORMAT_HINT: &str = "; desired format: https://host[/path]";
     let (rest, fragment) = url.text().split_once('#').unwrap_or((url.text(), ""));
     let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let has_scheme = address
+    let scheme_and_rest = address
         .split_once(':')
         .filter(|(scheme, _)| !scheme.contains('/'));
-    let (scheme, rest) = has_scheme.unwrap_or(("", address));
+    let (scheme, rest) = scheme_and_rest.unwrap_or(("", address));
     let authority = rest
         .strip_prefix("//")
         .and_then(|rest| rest.split('/').next())
@@ -135,7 +135,7 @@ fn validate_url(url: Field<'_>) {
             url.text().contains(|c: char| c.is_ascii_control()),
             "invalid control character in URL",
         ),
-        (has_scheme.is_some() && !is_scheme, "missing protocol scheme"),
+        (scheme_and_rest.is_some() && !is_scheme, "missing protocol scheme"),
         (
             !port.bytes().all(|byte| byte.is_ascii_digit()),
             "invalid port after host",
@@ -146,20 +146,20 @@ fn validate_url(url: Field<'_>) {
         ),
         (!address.split('%').skip(1).all(is_escape), "invalid URL escape"),
     ];
-    if let Some((_, error)) = errors.iter().find(|(found, _)| *found) {
+    if let Some((_, error)) = errors.iter().find(|(applies, _)| *applies) {
         return url.missing(&format!(
-            "url must be a valid URL: parse {}: {error}{FORM}",
+            "url must be a valid URL: parse {}: {error}{FORMAT_HINT}",
             url.value
         ));
     }
-    for (holds, part, why, form) in [
+    for (is_valid, part, why, format_hint) in [
         (
             scheme.eq_ignore_ascii_case("https"),
             scheme,
             "'https' is the only allowed URL scheme",
-            FORM,
+            FORMAT_HINT,
         ),
-        (!host.is_empty(), host, "host must be specified", FORM),
+        (!host.is_empty(), host, "host must be specified", FORMAT_HINT),
         (
             host == authority,
             user,
@@ -180,7 +180,7 @@ fn validate_url(url: Field<'_>) {
         ),
     ] {
         url.with_value(&part.into())
-            .must(holds, format_args!("{why}{form}"));
+            .must(is_valid, format_args!("{why}{format_hint}"));
     }
 }
 

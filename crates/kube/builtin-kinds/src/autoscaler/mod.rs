@@ -1,4 +1,5 @@
-//! HorizontalPodAutoscalers. They are stored and validated as `autoscaling/v2`; [`v1`] converts.
+//! HorizontalPodAutoscalers. They are stored and validated as `autoscaling/v2`; [`v1`] converts to and from
+//! `autoscaling/v1`.
 
 mod v1;
 
@@ -27,9 +28,9 @@ pub(crate) static AUTOSCALER: Strategy = Strategy {
     }),
     update: Some(|autoscaler, _| v1::as_v2(autoscaler, drop_gated)),
     validate: Some(|autoscaler| {
-        let mut newest = autoscaler.value.clone();
-        v1::convert(&mut newest, v1::V2);
-        validate(autoscaler.at("spec").with_value(&newest["spec"]));
+        let mut v2_autoscaler = autoscaler.value.clone();
+        v1::convert(&mut v2_autoscaler, v1::V2);
+        validate(autoscaler.at("spec").with_value(&v2_autoscaler["spec"]));
     }),
     validate_status: Some(|autoscaler| {
         autoscaler.at("status.currentReplicas").not_negative();
@@ -41,9 +42,9 @@ pub(crate) static AUTOSCALER: Strategy = Strategy {
 
 fn default(autoscaler: &mut Value) {
     let policy = |kind: &str, value: i64| json!({"type": kind, "value": value, "periodSeconds": 15});
-    let (four_pods, all) = (policy("Pods", 4), policy("Percent", 100));
+    let (four_pods, all_pods) = (policy("Pods", 4), policy("Percent", 100));
     field_mut(autoscaler, "spec");
-    for (place, defaults) in [
+    for (path, defaults) in [
         (
             "spec",
             json!({"minReplicas": 1, "metrics": [v1::cpu_target(&json!(v1::DEFAULT_PERCENT))]}),
@@ -52,11 +53,11 @@ fn default(autoscaler: &mut Value) {
         ("spec.behavior.*", json!({"selectPolicy": "Max"})),
         (
             "spec.behavior.scaleUp",
-            json!({"stabilizationWindowSeconds": 0, "policies": [four_pods, all]}),
+            json!({"stabilizationWindowSeconds": 0, "policies": [four_pods, all_pods]}),
         ),
-        ("spec.behavior.scaleDown", json!({"policies": [all]})),
+        ("spec.behavior.scaleDown", json!({"policies": [all_pods]})),
     ] {
-        default_at(autoscaler, place, &defaults);
+        default_at(autoscaler, path, &defaults);
     }
 }
 

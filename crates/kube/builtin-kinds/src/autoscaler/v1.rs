@@ -193,11 +193,11 @@ impl Shape {
                 let items: Vec<String> = items(value).map(|item| shape.write(item)).collect();
                 format!("[{}]", items.join(","))
             }
-            Fields(slots) => {
-                let field = |&(name, path, shape, absent): &FieldMapping| {
+            Fields(mappings) => {
+                let field = |&(name, path, shape, default_json): &FieldMapping| {
                     let value = lookup(value, path);
                     let json = if value.is_null() {
-                        absent?.to_owned()
+                        default_json?.to_owned()
                     } else {
                         shape.write(value)
                     };
@@ -205,7 +205,7 @@ impl Shape {
                 };
                 format!(
                     "{{{}}}",
-                    slots.iter().filter_map(field).collect::<Vec<_>>().join(",")
+                    mappings.iter().filter_map(field).collect::<Vec<_>>().join(",")
                 )
             }
         }
@@ -229,16 +229,17 @@ impl Shape {
                 .all(Value::is_string)
                 .then(|| value.clone()),
             List(shape) => value.as_array()?.iter().map(|item| shape.read(item)).collect(),
-            Fields(slots) => {
-                let mut read = json!({});
+            Fields(mappings) => {
+                let mut decoded = json!({});
                 for (key, value) in value.as_object()?.iter().filter(|(_, value)| !value.is_null()) {
-                    if let Some((_, path, shape, _)) =
-                        slots.iter().find(|slot| slot.0.eq_ignore_ascii_case(key))
+                    if let Some((_, path, shape, _)) = mappings
+                        .iter()
+                        .find(|mapping| mapping.0.eq_ignore_ascii_case(key))
                     {
-                        *entry_at(&mut read, path)? = shape.read(value)?;
+                        *entry_at(&mut decoded, path)? = shape.read(value)?;
                     }
                 }
-                Some(read)
+                Some(decoded)
             }
         }
     }
@@ -338,21 +339,25 @@ fn to_v2(autoscaler: &mut Value) {
             .and_then(|value| shape.read(&value))
             && value != json!([])
             && value != json!({})
-            && let Some(place) = entry_at(autoscaler, path)
+            && let Some(destination) = entry_at(autoscaler, path)
         {
-            *place = value;
+            *destination = value;
         }
     }
     drop_annotations(autoscaler);
     // In the older layout, the field that is set determines the target type.
-    for (sources, field, set, unset) in [
+    for (sources, field, type_if_set, type_if_unset) in [
         ("*", "averageUtilization", "Utilization", "AverageValue"),
         ("object", "averageValue", "AverageValue", "Value"),
         ("external", "value", "Value", "AverageValue"),
     ] {
         edit(autoscaler, &format!("spec.metrics.*.{sources}"), |source| {
             if let Some(target) = field_mut(source, "target") {
-                let kind = if target[field].is_null() { unset } else { set };
+                let kind = if target[field].is_null() {
+                    type_if_unset
+                } else {
+                    type_if_set
+                };
                 set_field(target, "type", kind);
             }
         });
@@ -387,7 +392,7 @@ mod tests {
         let rules =
             json!({"selectPolicy": "Min", "policies": [{"type": "Pods", "value": 1, "periodSeconds": 5}]});
         let queue = json!({"metric": {"name": "queue"}, "target": {"type": "Value", "value": "3"}});
-        let newest = json!({
+        let original = json!({
             "apiVersion": V2, "metadata": {"name": "h"},
             "spec": {
                 "behavior": {"scaleDown": rules},
@@ -395,7 +400,7 @@ mod tests {
             },
             "status": {"conditions": [{"type": "AbleToScale", "status": "True"}], "currentMetrics": null},
         });
-        let mut autoscaler = newest.clone();
+        let mut autoscaler = original.clone();
         convert(&mut autoscaler, V1);
         assert_eq!(autoscaler["spec"], json!({TARGET: 50}));
         assert_eq!(
@@ -403,7 +408,7 @@ mod tests {
             r#"[{"type":"External","external":{"metricName":"queue","targetValue":"3"}}]"#
         );
         convert(&mut autoscaler, V2);
-        assert_eq!(autoscaler, newest);
+        assert_eq!(autoscaler, original);
     }
 
     #[test]

@@ -123,8 +123,8 @@ fn validate(crd: Field<'_>) {
 }
 
 /// Joins a name's validation errors into one message.
-fn join_problems(lead: &str, problems: &[String]) -> Vec<String> {
-    Vec::from_iter((!problems.is_empty()).then(|| format!("{lead}{}", problems.join(","))))
+fn join_problems(prefix: &str, problems: &[String]) -> Vec<String> {
+    Vec::from_iter((!problems.is_empty()).then(|| format!("{prefix}{}", problems.join(","))))
 }
 
 fn label_problems(text: &str) -> Vec<String> {
@@ -152,9 +152,9 @@ fn validate_names(names: Field<'_>) {
         !kind.is_set() || kind.value != list.value,
         "kind and listKind may not be the same",
     );
-    for words in ["shortNames", "categories"] {
-        names.at(words).each(|word| {
-            word.is(label_problems);
+    for list_name in ["shortNames", "categories"] {
+        names.at(list_name).each(|item| {
+            item.is(label_problems);
         });
     }
 }
@@ -170,11 +170,11 @@ fn validate_conversion(conversion: Field<'_>) {
     let client = conversion
         .at("webhook.clientConfig")
         .renamed("webhookClientConfig");
-    let reviews = conversion
+    let review_versions = conversion
         .at("webhook.conversionReviewVersions")
         .renamed("conversionReviewVersions");
     if strategy.text() != "Webhook" {
-        for field in [client, reviews.optional()] {
+        for field in [client, review_versions.optional()] {
             field.absent("should not be set when strategy is not set to Webhook");
         }
         return;
@@ -189,15 +189,15 @@ fn validate_conversion(conversion: Field<'_>) {
         client.at("caBundle").must(has_usable_bundle(crd.value), why);
     }
     let mut seen = BTreeSet::new();
-    for version in reviews.items() {
+    for version in review_versions.items() {
         if seen.insert(version.text()) {
             version.is(names::dns1035_label_problems);
         } else {
             version.invalid("duplicate version");
         }
     }
-    let is_supported = seen.is_empty() || REVIEW_VERSIONS.iter().any(|known| seen.contains(known));
-    reviews
+    let is_supported = seen.is_empty() || REVIEW_VERSIONS.iter().any(|supported| seen.contains(supported));
+    review_versions
         .required()
         .must(is_supported, "must include at least one of v1, v1beta1");
 }
@@ -219,12 +219,12 @@ fn validate_stored_versions(crd: Field<'_>) {
     let mut unknown: BTreeSet<&str> = stored.items().map(|name| name.text()).collect();
     for version in versions.list() {
         let name = version["name"].as_str().unwrap_or_default();
-        let holds = unknown.remove(name) || version["storage"] != true;
-        stored.must(holds, format_args!("must have the storage version {name}"));
+        let is_valid = unknown.remove(name) || version["storage"] != true;
+        stored.must(is_valid, format_args!("must have the storage version {name}"));
     }
     for version in (0..stored.len())
         .rev()
-        .map(|at| stored.item(at))
+        .map(|index| stored.item(index))
         .filter(|version| unknown.remove(version.text()))
     {
         let name = version.text();

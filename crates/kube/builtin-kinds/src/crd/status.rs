@@ -28,12 +28,12 @@ pub struct TakenNames<'a> {
 /// Whether a condition of a CRD is true.
 pub fn is_condition_true(crd: &Value, condition: &str) -> bool {
     let mut conditions = list(&crd["status"]["conditions"]).iter();
-    conditions.any(|found| found["type"] == condition && found["status"] == "True")
+    conditions.any(|entry| entry["type"] == condition && entry["status"] == "True")
 }
 
 fn has_conflict(crd: &Value) -> bool {
     let mut conditions = list(&crd["status"]["conditions"]).iter();
-    conditions.any(|found| found["type"] == "NamesAccepted" && found["status"] == "False")
+    conditions.any(|entry| entry["type"] == "NamesAccepted" && entry["status"] == "False")
 }
 
 fn set_condition(crd: &mut Value, condition: &str, (status, reason, message): State<'_>, now: &str) {
@@ -181,9 +181,9 @@ impl Approval {
     }
 
     pub(super) fn message(self, annotation: &str) -> String {
-        let requirement_message = |how: &str| {
+        let requirement_message = |detail: &str| {
             format!(
-                "protected groups must have approval annotation {APPROVAL:?}{how}, see \
+                "protected groups must have approval annotation {APPROVAL:?}{detail}, see \
                  https://github.com/kubernetes/enhancements/pull/1111"
             )
         };
@@ -206,7 +206,7 @@ mod tests {
     fn a_crd_stays_established_once_its_names_are_accepted() {
         let mut crd =
             json!({"spec": {"group": "example.com", "names": {"plural": "wheels", "kind": "Wheel"}}});
-        for (short, taken, want, accepted) in [
+        for (short_name, taken, expected_reasons, accepted) in [
             ("w", "w", ["ShortNamesConflict", "NotAccepted"], json!(null)),
             ("w", "x", ["NoConflicts", "InitialNamesAccepted"], json!(["w"])),
             (
@@ -216,14 +216,17 @@ mod tests {
                 json!(["w"]),
             ),
         ] {
-            crd["spec"]["names"]["shortNames"] = json!([short]);
+            crd["spec"]["names"]["shortNames"] = json!([short_name]);
             let taken = TakenNames {
                 resources: [taken].into(),
                 ..TakenNames::default()
             };
             update_status(&mut crd, &taken, "now");
             let status = &crd["status"];
-            assert_eq!([0, 1].map(|at| status["conditions"][at]["reason"].clone()), want);
+            assert_eq!(
+                [0, 1].map(|index| status["conditions"][index]["reason"].clone()),
+                expected_reasons
+            );
             assert_eq!(status["acceptedNames"]["shortNames"], accepted);
             assert_eq!(status["acceptedNames"]["plural"], "wheels");
         }

@@ -29,17 +29,26 @@ pub(super) fn validate(spec: Field<'_>) {
         version.at("name").or_empty().is(label_problems);
         validate_deprecation(version);
     });
-    let all = versions.list();
+    let version_list = versions.list();
     let preserve = spec.at("preserveUnknownFields");
-    if preserve.is_true() && schema_nodes(all).any(|node| !node["default"].is_null()) {
+    if preserve.is_true() && schema_nodes(version_list).any(|node| !node["default"].is_null()) {
         preserve.invalid("must be false in order to use defaults in the schema");
     }
-    let names: BTreeSet<_> = all.iter().map(|version| version["name"].as_str()).collect();
-    let stored = all.iter().filter(|version| version["storage"] == true).count();
+    let names: BTreeSet<_> = version_list
+        .iter()
+        .map(|version| version["name"].as_str())
+        .collect();
+    let storage_count = version_list
+        .iter()
+        .filter(|version| version["storage"] == true)
+        .count();
     versions
-        .must(names.len() == all.len(), "must contain unique version names")
         .must(
-            stored == 1,
+            names.len() == version_list.len(),
+            "must contain unique version names",
+        )
+        .must(
+            storage_count == 1,
             "must have exactly one version marked as storage version",
         );
     let first = &versions.value[0];
@@ -60,12 +69,12 @@ pub(super) fn validate(spec: Field<'_>) {
 /// agree, it runs once and reports under `spec`.
 fn validate_per_version_field(spec: Field<'_>, part: &str, mut rule: impl FnMut(Field<'_>, &[Value])) {
     let versions = spec.at("versions");
-    let all = versions.list();
-    if all_equal(all, part) {
-        let shared = if part == "schema" { "validation" } else { part };
-        spec.at(shared)
+    let all_versions = versions.list();
+    if all_equal(all_versions, part) {
+        let shared_name = if part == "schema" { "validation" } else { part };
+        spec.at(shared_name)
             .with_value(&versions.value[0][part])
-            .then(|part| rule(part, all));
+            .then(|part| rule(part, all_versions));
     } else {
         for version in versions.items() {
             version
@@ -85,12 +94,12 @@ fn validate_deprecation(version: Field<'_>) {
     warning
         .must(warning.len() <= 256, "must be <= 256 characters long")
         .must(!warning.is_empty(), "must not be an empty string");
-    if let Some(at) = warning
+    if let Some(index) = warning
         .text()
         .find(|c: char| c.is_control() || (c.is_whitespace() && c != ' '))
     {
         warning.invalid(format_args!(
-            "must only contain printable UTF-8 characters; non-printable character found at index {at}"
+            "must only contain printable UTF-8 characters; non-printable character found at index {index}"
         ));
     }
 }
@@ -120,7 +129,7 @@ fn validate_root_with_status(schema: Field<'_>) {
     const ALLOWED: &str = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength \
         MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example \
         XPreserveUnknownFields XValidations";
-    const WHERE: &str = "at the root of the schema if the status subresource is enabled";
+    const LOCATION: &str = "at the root of the schema if the status subresource is enabled";
     let is_allowed = |keyword: &str| {
         let name = keyword.replace("-kubernetes-", "").replace('-', "");
         ALLOWED
@@ -129,29 +138,29 @@ fn validate_root_with_status(schema: Field<'_>) {
     };
     let kind = schema.at("type");
     if !matches!(kind.text(), "" | "object") {
-        kind.invalid(format_args!("only \"object\" is allowed as the type {WHERE}"));
+        kind.invalid(format_args!("only \"object\" is allowed as the type {LOCATION}"));
     } else if !schema.entries().all(|(keyword, _)| is_allowed(keyword)) {
-        schema.invalid(format_args!("only [{ALLOWED}] fields are allowed {WHERE}"));
+        schema.invalid(format_args!("only [{ALLOWED}] fields are allowed {LOCATION}"));
     }
 }
 
 /// Validates a JSONPath from the object's root. It must be under one of the `below` fields, if any are given.
-fn validate_json_path(path: Field<'_>, below: &[&str]) {
+fn validate_json_path(path: Field<'_>, parents: &[&str]) {
     if !path.is_set() {
         return;
     }
-    let is_below = |field: &&str| {
+    let is_under = |field: &&str| {
         path.text()
             .strip_prefix(field)
             .is_some_and(|rest| rest.starts_with('.'))
     };
     if !path.text().starts_with('.') {
         path.invalid("must be a simple json path starting with .");
-    } else if !below.is_empty() && !below.iter().any(is_below) {
-        let either = if below.len() > 1 { "either " } else { "" };
+    } else if !parents.is_empty() && !parents.iter().any(is_under) {
+        let either = if parents.len() > 1 { "either " } else { "" };
         path.invalid(format_args!(
             "should be a json path under {either}{}",
-            below.join(" or ")
+            parents.join(" or ")
         ));
     }
 }
@@ -171,9 +180,9 @@ fn validate_columns(columns: Field<'_>, _: &[Value]) {
     columns.each(|column| {
         column.at("name").required();
         column.at("type").required_as(&format!("must be one of {TYPES}"));
-        for (field, known) in [(column.at("type"), TYPES), (column.at("format"), FORMATS)] {
-            let holds = field.is_empty() || known.split(',').any(|word| word == field.text());
-            field.must(holds, format_args!("must be one of {known}"));
+        for (field, allowed_values) in [(column.at("type"), TYPES), (column.at("format"), FORMATS)] {
+            let is_valid = field.is_empty() || allowed_values.split(',').any(|word| word == field.text());
+            field.must(is_valid, format_args!("must be one of {allowed_values}"));
         }
         validate_json_path(column.at("jsonPath").renamed("JSONPath").required(), &[]);
     });
@@ -181,17 +190,17 @@ fn validate_columns(columns: Field<'_>, _: &[Value]) {
 
 fn validate_selectable_fields(fields: Field<'_>, versions: &[Value]) {
     // Kubernetes finds the schema only if it and the selectable fields are both shared or both per-version.
-    let all = list(&fields.root().value["spec"]["versions"]);
-    let is_shared = versions.len() == all.len();
+    let all_versions = list(&fields.root().value["spec"]["versions"]);
+    let is_shared = versions.len() == all_versions.len();
     let schema = &versions[0]["schema"]["openAPIV3Schema"];
-    if schema.is_null() || is_shared != all_equal(all, "schema") {
+    if schema.is_null() || is_shared != all_equal(all_versions, "schema") {
         return fields.with_value(&Value::from("")).invalid(if is_shared {
             "may only be set when validations.schema is included"
         } else {
             "may only be set when `version.schema.openAPIV3Schema` is not included"
         });
     }
-    let mut seen = BTreeSet::new();
+    let mut paths = BTreeSet::new();
     for field in fields.items() {
         field.at("jsonPath").required().then(|path| match schema_at_path(schema, path.text()) {
             Err(why) => path.invalid(format_args!("is an invalid path: {why}")),
@@ -202,16 +211,16 @@ fn validate_selectable_fields(fields: Field<'_>, versions: &[Value]) {
                     "must point to a field of type string, boolean or integer. Enum string fields and strings with \
                      formats are allowed.",
                 );
-                if !seen.insert(path.text().to_owned()) {
+                if !paths.insert(path.text().to_owned()) {
                     path.duplicate();
                 }
             }
         });
     }
-    if seen.len() > MAX_SELECTABLE_FIELDS {
+    if paths.len() > MAX_SELECTABLE_FIELDS {
         let cause = Cause::too_many(
             &fields.to_string(),
-            seen.len() as u64,
+            paths.len() as u64,
             MAX_SELECTABLE_FIELDS as u64,
         );
         fields.report(|problems| problems.extend(vec![cause]));
@@ -224,12 +233,12 @@ fn schema_at_path<'a>(schema: &'a Value, path: &str) -> Result<&'a Value, String
         return Err("array notation is not allowed".to_owned());
     }
     let mut names = path.split('.');
-    if let Some(stray) = names.next().filter(|first| !first.is_empty()) {
-        return Err(format!("expected [ or . but got: {stray}"));
+    if let Some(prefix) = names.next().filter(|first| !first.is_empty()) {
+        return Err(format!("expected [ or . but got: {prefix}"));
     }
     names.try_fold(schema, |node, name| {
-        let mut below = [&node["properties"][name], &node["additionalProperties"]].into_iter();
-        below
+        let mut children = [&node["properties"][name], &node["additionalProperties"]].into_iter();
+        children
             .find(|node| node.is_object())
             .ok_or_else(|| "does not refer to a valid field".to_owned())
     })
@@ -247,9 +256,9 @@ pub(super) fn prune_schemas(spec: &mut Value) {
                 ("properties", Value::Object(fields)) => fields
                     .values_mut()
                     .for_each(|field| prune_subschemas(field, keywords)),
-                ("allOf" | "anyOf" | "oneOf", Value::Array(all)) => {
-                    all.iter_mut().for_each(|one| prune_subschemas(one, keywords))
-                }
+                ("allOf" | "anyOf" | "oneOf", Value::Array(subschemas)) => subschemas
+                    .iter_mut()
+                    .for_each(|subschema| prune_subschemas(subschema, keywords)),
                 _ => {}
             }
         }
@@ -274,19 +283,19 @@ pub(super) fn prune_schemas(spec: &mut Value) {
 
 /// Returns the schema nodes that describe fields in these versions.
 fn schema_nodes(versions: &[Value]) -> impl Iterator<Item = &Value> {
-    let mut left: Vec<&Value> = versions
+    let mut pending: Vec<&Value> = versions
         .iter()
         .map(|version| &version["schema"]["openAPIV3Schema"])
         .collect();
     std::iter::from_fn(move || {
-        let node = left.pop()?;
-        left.extend(
+        let node = pending.pop()?;
+        pending.extend(
             node["properties"]
                 .as_object()
                 .into_iter()
                 .flat_map(|fields| fields.values()),
         );
-        left.extend(
+        pending.extend(
             node.get("items")
                 .into_iter()
                 .chain(node.get("additionalProperties")),
@@ -320,11 +329,11 @@ mod tests {
         // Validating this field's default has a CEL cost of 810,000.
         let field = json!({"type": "string", "maxLength": 9_000, "default": "x".repeat(9_000),
             "x-kubernetes-validations": [{"rule": format!("self.contains('{}')", "x".repeat(9_000))}]});
-        let version = |at: usize| {
-            let root = json!({"type": "object", "title": at.to_string(), "properties": {"f": field}});
-            json!({"name": format!("v{at}"), "storage": at == 0, "schema": {"openAPIV3Schema": root}})
+        let version = |index: usize| {
+            let root = json!({"type": "object", "title": index.to_string(), "properties": {"f": field}});
+            json!({"name": format!("v{index}"), "storage": index == 0, "schema": {"openAPIV3Schema": root}})
         };
-        for (count, want) in [
+        for (count, expected) in [
             (
                 13,
                 "Invalid versions[12].schema.openAPIV3Schema.properties[f].default",
@@ -332,7 +341,10 @@ mod tests {
             (MAX_VERSIONS + 1, "TooMany versions"),
         ] {
             let versions: Value = (0..count).map(version).collect();
-            assert_eq!(rejections(validate, &json!({"versions": versions}), None), want);
+            assert_eq!(
+                rejections(validate, &json!({"versions": versions}), None),
+                expected
+            );
         }
     }
 }

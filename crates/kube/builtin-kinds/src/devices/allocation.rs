@@ -76,17 +76,14 @@ pub(super) fn validate(claim: Field) {
         .max_items(MAX_ITEMS)
         .each(|result| requests.check_reference(result.at("request").or_empty()))
         .each(validate_device);
-    for applied in allocation
+    for config in allocation
         .at("devices.config")
         .max_items(2 * MAX_ITEMS)
         .each(validate_configuration)
         .items()
     {
-        applied
-            .at("source")
-            .required()
-            .one_of(&["FromClaim", "FromClass"]);
-        requests.check_references(applied);
+        config.at("source").required().one_of(&["FromClaim", "FromClass"]);
+        requests.check_references(config);
     }
     allocation
         .at("nodeSelector")
@@ -100,11 +97,14 @@ fn validate_consumers(claim: Field) {
             consumer.at(name).required();
         }
     }
-    let before = consumers.with_value(consumers.old()).list();
+    let old_consumers = consumers.with_value(consumers.old()).list();
     if !claim.has("status.allocation") {
         consumers.absent("may not be specified when `allocated` is not set");
     } else if claim.has("metadata.deletionTimestamp")
-        && consumers.list().iter().any(|one| !before.contains(one))
+        && consumers
+            .list()
+            .iter()
+            .any(|consumer| !old_consumers.contains(consumer))
     {
         consumers.forbidden(
             "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set",

@@ -94,26 +94,29 @@ impl Requests {
 
     /// Validates a reference of the form `REQUEST` or `REQUEST/SUBREQUEST`.
     pub(super) fn check_reference(&self, reference: Field) {
-        let known = match reference.text().split_once('/') {
-            Some((request, alternative)) => self.0.get(request).is_some_and(|all| all.contains(alternative)),
+        let exists = match reference.text().split_once('/') {
+            Some((request, subrequest)) => self
+                .0
+                .get(request)
+                .is_some_and(|subrequests| subrequests.contains(subrequest)),
             None => self.0.contains_key(reference.text()),
         };
         for part in reference.text().split('/').take(2) {
             reference.with_text(part, dns_label);
         }
         reference.must(
-            known,
+            exists,
             "must be the name of a request in the claim \
              or the name of a request and a subrequest separated by '/'",
         );
     }
 
     /// Checks that each item of a `requests` list names one of the claim's requests.
-    pub(super) fn check_references(&self, applied: Field) {
-        applied
+    pub(super) fn check_references(&self, parent: Field) {
+        parent
             .at("requests")
             .max_items(MAX_ITEMS)
-            .each(|one| self.check_reference(one))
+            .each(|item| self.check_reference(item))
             .unique();
     }
 }
@@ -127,14 +130,14 @@ fn validate(claim: Field) {
         .items()
     {
         request.at("name").or_empty().is(dns_label);
-        for alternative in request
+        for subrequest in request
             .at("firstAvailable")
             .max_items(8)
             .distinct_by("name")
             .items()
         {
-            alternative.at("name").or_empty().is(dns_label);
-            validate_device_request(alternative);
+            subrequest.at("name").or_empty().is(dns_label);
+            validate_device_request(subrequest);
         }
         request.at("exactly").then(validate_device_request);
         check_exactly_one(
@@ -145,11 +148,11 @@ fn validate(claim: Field) {
     }
     for constraint in devices.at("constraints").max_items(MAX_ITEMS).items() {
         requests.check_references(constraint);
-        let matched = constraint.at("matchAttribute");
+        let match_attribute = constraint.at("matchAttribute");
         let name = constraint
             .get("distinctAttribute")
-            .filter(|_| !matched.is_set())
-            .unwrap_or(matched);
+            .filter(|_| !match_attribute.is_set())
+            .unwrap_or(match_attribute);
         name.required().then(|name| {
             validate_attribute_name(
                 name.must(name.text().contains('/'), "must include a domain"),
@@ -160,7 +163,7 @@ fn validate(claim: Field) {
     devices
         .at("config")
         .max_items(MAX_ITEMS)
-        .each(|one| requests.check_references(one))
+        .each(|item| requests.check_references(item))
         .each(validate_configuration);
 }
 

@@ -53,7 +53,7 @@ fn validate_selectors(selectors: Field) {
 
 /// The schema of `device` in CEL selectors. Attributes and capacities are keyed by domain, then by name.
 static DEVICE: LazyLock<Schema> = LazyLock::new(|| {
-    let map = |of| json!({"type": "object", "additionalProperties": of});
+    let map = |value_schema| json!({"type": "object", "additionalProperties": value_schema});
     let values = map(map(json!({"x-kubernetes-preserve-unknown-fields": true})));
     let fields = json!({"driver": {"type": "string"}, "attributes": values, "capacity": values});
     Schema::from_openapi(&json!({"type": "object", "properties": fields})).expect("the schema is well-formed")
@@ -110,9 +110,9 @@ fn validate_attribute_name(error_field: Field, name: &str) {
         .is(c_identifier);
 }
 
-/// Checks that exactly one member of a union is set. `set` is the number that are.
-fn check_exactly_one(union: Field, set: usize, members: &str) {
-    match set {
+/// Checks that exactly one member of a union is set. `set_count` is the number of members that are set.
+fn check_exactly_one(union: Field, set_count: usize, members: &str) {
+    match set_count {
         0 => union.missing(&format!("exactly one of {members} is required")),
         1 => {}
         _ => union.invalid(format_args!(

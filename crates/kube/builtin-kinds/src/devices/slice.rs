@@ -53,14 +53,14 @@ fn validate(spec: Field) {
     validate_pool_name(spec.at("pool.name"));
     spec.at("pool.resourceSliceCount").or_zero().positive();
     spec.at("pool.generation").not_negative();
-    let (node, all) = (spec.at("nodeName"), spec.at("allNodes"));
+    let (node, all_nodes) = (spec.at("nodeName"), spec.at("allNodes"));
     node.must(
         node.value != "",
         "must be either unset or set to a non-empty string",
     )
     .optional()
     .is(dns_subdomain);
-    all.must(all.value != false, "must be either unset or set to true");
+    all_nodes.must(all_nodes.value != false, "must be either unset or set to true");
     let selector = spec
         .at("nodeSelector")
         .then(scheduling::validate_node_selector)
@@ -68,7 +68,7 @@ fn validate(spec: Field) {
             let terms = selector.at("nodeSelectorTerms");
             terms.must(terms.len() == 1, "must have exactly one node selector term");
         });
-    let node_selections = [!node.is_empty(), selector.is_set(), all.is_true()]
+    let node_selections = [!node.is_empty(), selector.is_set(), all_nodes.is_true()]
         .into_iter()
         .filter(|set| *set);
     check_exactly_one(
@@ -94,11 +94,11 @@ fn validate_device(device: Field) {
         validate_attribute_name(entry, name);
     }
     for (_, attribute) in attributes.entries() {
-        const ONE: &str = "exactly one value must be specified";
+        const EXACTLY_ONE: &str = "exactly one value must be specified";
         attribute
             .optional()
-            .required_as(ONE)
-            .must(attribute.len() < 2, ONE);
+            .required_as(EXACTLY_ONE)
+            .must(attribute.len() < 2, EXACTLY_ONE);
         attribute.at("string").max_length(64);
         attribute.at("version").is(semver_problems).max_length(64);
     }
@@ -106,7 +106,7 @@ fn validate_device(device: Field) {
 
 fn semver_problems(text: &str) -> Vec<String> {
     let (text, build) = text.split_once('+').unwrap_or((text, "0"));
-    let (release, preview) = text.split_once('-').unwrap_or((text, "0"));
+    let (release, prerelease) = text.split_once('-').unwrap_or((text, "0"));
     let is_identifier = |part: &str| {
         !part.is_empty()
             && part
@@ -116,13 +116,13 @@ fn semver_problems(text: &str) -> Vec<String> {
     let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
     let unpadded =
         |part: &str| is_identifier(part) && (part == "0" || !part.starts_with('0') || !digits(part));
-    let holds = release
+    let is_valid = release
         .split('.')
         .map(|part| digits(part) && unpadded(part))
         .eq([true; 3])
-        && preview.split('.').all(unpadded)
+        && prerelease.split('.').all(unpadded)
         && build.split('.').all(is_identifier);
-    problem_unless(holds, "must be a string compatible with semver.org spec 2.0.0")
+    problem_unless(is_valid, "must be a string compatible with semver.org spec 2.0.0")
 }
 
 #[cfg(test)]

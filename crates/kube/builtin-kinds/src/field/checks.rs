@@ -93,8 +93,8 @@ impl Field<'_> {
     }
 
     /// Reports the field as invalid unless the condition holds, even if the field is absent.
-    pub fn must(self, holds: bool, why: impl Display) -> Self {
-        if !holds {
+    pub fn must(self, is_valid: bool, why: impl Display) -> Self {
+        if !is_valid {
             self.invalid(why);
         }
         self
@@ -126,20 +126,23 @@ impl Field<'_> {
 
     /// Checks that a number is in `min..=max`.
     pub fn between(self, min: i64, max: i64) -> Self {
-        let holds = self.int().is_none_or(|number| (min..=max).contains(&number));
-        self.must(holds, format_args!("must be between {min} and {max}, inclusive"))
+        let is_valid = self.int().is_none_or(|number| (min..=max).contains(&number));
+        self.must(
+            is_valid,
+            format_args!("must be between {min} and {max}, inclusive"),
+        )
     }
 
     /// Checks that a number is at least `min`.
     pub fn at_least(self, min: i64) -> Self {
-        let holds = self.int().is_none_or(|number| number >= min);
-        self.must(holds, format_args!("must be greater than or equal to {min}"))
+        let is_valid = self.int().is_none_or(|number| number >= min);
+        self.must(is_valid, format_args!("must be greater than or equal to {min}"))
     }
 
     /// Checks that a number is at most `max`.
     pub fn at_most(self, max: i64) -> Self {
-        let holds = self.int().is_none_or(|number| number <= max);
-        self.must(holds, format_args!("must be less than or equal to {max}"))
+        let is_valid = self.int().is_none_or(|number| number <= max);
+        self.must(is_valid, format_args!("must be less than or equal to {max}"))
     }
 
     /// Checks that a number or quantity is not negative.
@@ -168,10 +171,10 @@ impl Field<'_> {
 
     /// Validates a count, or a percentage of at most 100.
     pub fn count_or_percent(self) -> Self {
-        let is_share = formats::parse_percentage(self.text()).is_none_or(|percent| percent <= 100);
+        let is_at_most_100 = formats::parse_percentage(self.text()).is_none_or(|percent| percent <= 100);
         self.at_least(0)
             .is(formats::percent)
-            .must(is_share, "must not be greater than 100%")
+            .must(is_at_most_100, "must not be greater than 100%")
     }
 
     /// Checks that a string has at most `limit` bytes (`Too long`).
@@ -226,17 +229,17 @@ impl Field<'_> {
         names.iter().filter(|name| self.has(name)).count()
     }
 
-    /// Checks that exactly one member of a union is set, and validates it. `what` names the union, such as "volume
-    /// type".
-    pub fn exactly_one_of(self, what: &str, members: &[(&str, super::Rule)]) -> Self {
+    /// Checks that exactly one member of a union is set, and validates it. `union_name` is its name in errors,
+    /// such as "volume type".
+    pub fn exactly_one_of(self, union_name: &str, members: &[(&str, super::Rule)]) -> Self {
         let mut present = members.iter().filter(|(name, _)| self.has(name));
         match present.next() {
             Some((name, rule)) => rule(self.at(name)),
-            None => self.missing(&format!("must specify a {what}")),
+            None => self.missing(&format!("must specify a {union_name}")),
         }
         for (name, _) in present {
             self.at(name)
-                .forbidden(format_args!("may not specify more than 1 {what}"));
+                .forbidden(format_args!("may not specify more than 1 {union_name}"));
         }
         self
     }

@@ -15,8 +15,8 @@ pub use machinery::names::{
 pub type Format = fn(&str) -> Vec<String>;
 
 /// Returns `problem` unless the condition holds.
-pub fn problem_unless(holds: bool, problem: &str) -> Vec<String> {
-    if holds {
+pub fn problem_unless(is_valid: bool, problem: &str) -> Vec<String> {
+    if is_valid {
         Vec::new()
     } else {
         vec![problem.to_owned()]
@@ -92,8 +92,8 @@ pub fn parse_ip(text: &str) -> Option<IpAddr> {
 
 /// Parses a CIDR into its address and prefix length. Host bits may be set.
 pub fn parse_cidr(text: &str) -> Option<(IpAddr, u8)> {
-    let (written, length) = text.split_once('/')?;
-    let address = written.parse().ok().or_else(|| parse_ip(written))?;
+    let (address_text, length) = text.split_once('/')?;
+    let address = address_text.parse().ok().or_else(|| parse_ip(address_text))?;
     let length = u8::try_from(parse_decimal(length)?).ok()?;
     (length <= if address.is_ipv4() { 32 } else { 128 }).then_some((address, length))
 }

@@ -228,11 +228,11 @@ impl<'a> Field<'a> {
 
     /// Returns the stored object's value at this path. It is null if absent, and on create.
     pub fn old(&self) -> &'a Value {
-        let above = self.parent.map_or(self.context.old.unwrap_or(&NULL), Field::old);
+        let old_parent = self.parent.map_or(self.context.old.unwrap_or(&NULL), Field::old);
         match self.step {
-            Step::Fields(path) => lookup(above, path),
-            Step::Index(index) => &above[index],
-            Step::Key(key) => &above[key],
+            Step::Fields(path) => lookup(old_parent, path),
+            Step::Index(index) => &old_parent[index],
+            Step::Key(key) => &old_parent[key],
         }
     }
 
@@ -273,9 +273,9 @@ impl Field<'_> {
     }
 
     /// Adds a warning for the client, prefixed with the path unless this is the root.
-    pub fn warn(&self, what: impl Display) {
+    pub fn warn(&self, message: impl Display) {
         let separator = if self.parent.is_some() { ": " } else { "" };
-        self.report(|problems| problems.warn(format!("{self}{separator}{what}")));
+        self.report(|problems| problems.warn(format!("{self}{separator}{message}")));
     }
 
     /// Reports a custom error. `add` is not called once the error limit is reached.
@@ -288,10 +288,10 @@ impl Field<'_> {
 
     /// Applies a rule and returns whether it reported no error.
     pub fn passes(self, rule: impl FnOnce(Self)) -> bool {
-        let found = || self.context.problems.borrow().count();
-        let before = found();
+        let error_count = || self.context.problems.borrow().count();
+        let before = error_count();
         rule(self);
-        found() == before
+        error_count() == before
     }
 }
 

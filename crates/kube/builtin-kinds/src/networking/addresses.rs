@@ -32,7 +32,7 @@ fn validate_parent_ref(parent: Field) {
     parent.at("namespace").is(path_segment);
 }
 
-/// Whether a second family is added, which is all that an update may do.
+/// Returns whether an update adds a second IP family, which is the only change allowed.
 fn adds_ip_family(cidrs: Field) -> bool {
     cidrs.len() == 2 && cidrs.old()[1].is_null()
 }
@@ -60,9 +60,9 @@ fn validate_cidrs(object: Field) {
 
 fn validate_cidrs_update(object: Field) {
     let cidrs = object.at("spec.cidrs");
-    let before = cidrs.with_value(cidrs.old()).len();
-    if cidrs.len() == before || adds_ip_family(cidrs) {
-        for cidr in cidrs.items().take(before) {
+    let old_count = cidrs.with_value(cidrs.old()).len();
+    if cidrs.len() == old_count || adds_ip_family(cidrs) {
+        for cidr in cidrs.items().take(old_count) {
             cidr.immutable();
         }
     } else {
@@ -79,16 +79,22 @@ mod tests {
 
     #[test]
     fn an_update_may_only_add_a_family() {
-        let of = |cidrs: &[&str]| json!({"spec": {"cidrs": cidrs}});
-        let (one, two) = (of(&["10.0.0.0/24"]), of(&["10.0.0.0/24", "fd00::/112"]));
-        assert_eq!(rejections(validate_cidrs_update, &two, Some(&one)), "");
+        let service_cidr = |cidrs: &[&str]| json!({"spec": {"cidrs": cidrs}});
+        let (single_stack, dual_stack) = (
+            service_cidr(&["10.0.0.0/24"]),
+            service_cidr(&["10.0.0.0/24", "fd00::/112"]),
+        );
         assert_eq!(
-            rejections(validate_cidrs_update, &one, Some(&two)),
+            rejections(validate_cidrs_update, &dual_stack, Some(&single_stack)),
+            ""
+        );
+        assert_eq!(
+            rejections(validate_cidrs_update, &single_stack, Some(&dual_stack)),
             "Invalid spec.cidrs"
         );
-        let same = of(&["10.0.0.0/24", "10.0.1.0/24"]);
+        let same_family = service_cidr(&["10.0.0.0/24", "10.0.1.0/24"]);
         assert_eq!(
-            rejections(validate_cidrs, &same, Some(&one)),
+            rejections(validate_cidrs, &same_family, Some(&single_stack)),
             "Invalid spec.cidrs"
         );
     }

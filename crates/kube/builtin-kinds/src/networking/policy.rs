@@ -103,13 +103,13 @@ fn validate_peer(peer: Field) {
 }
 
 fn validate_ip_block(block: Field) {
-    let Some(whole) = parse_network(block.at("cidr").required().is(cidr).text()) else {
+    let Some(network) = parse_network(block.at("cidr").required().is(cidr).text()) else {
         return;
     };
     block.at("except").each(|except| {
-        let part = parse_network(except.is(cidr).text());
+        let excluded = parse_network(except.is(cidr).text());
         except.must(
-            part.is_none_or(|part| encloses(whole, part)),
+            excluded.is_none_or(|excluded| encloses(network, excluded)),
             "must be a strict subset of `cidr`",
         );
     });

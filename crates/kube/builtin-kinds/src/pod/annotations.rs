@@ -34,8 +34,11 @@ pub(super) fn validate(annotations: Field, spec: Field) {
                 "must set spec.nodeName if mirror pod annotation is set",
             );
         } else if key == DELETION_COST {
-            let is_plain = text == "0" || !text.starts_with(['+', '0']);
-            entry.must(is_plain && text.parse::<i32>().is_ok(), "must be a 32bit integer");
+            let is_canonical = text == "0" || !text.starts_with(['+', '0']);
+            entry.must(
+                is_canonical && text.parse::<i32>().is_ok(),
+                "must be a 32bit integer",
+            );
         } else if key == TOLERATIONS && (1..=TOLERATIONS_LIMIT).contains(&text.len()) {
             match serde_json::from_str::<Vec<Value>>(text) {
                 Ok(list) => scheduling::validate_tolerations(entry.renamed(key).with_value(&list.into())),
@@ -68,7 +71,7 @@ pub(super) fn validate_update(annotations: Field) {
         .entries()
         .filter(|(key, _)| annotations.value.get(key).is_none());
     for (key, _) in annotations.entries().chain(removed) {
-        let what = match key {
+        let description = match key {
             MIRROR => "mirror pod annotation",
             _ if key.starts_with(APP_ARMOR) => "AppArmor annotations",
             _ => continue,
@@ -80,7 +83,7 @@ pub(super) fn validate_update(annotations: Field) {
             } else {
                 "remove or update"
             };
-            entry.forbidden(format_args!("may not {verb} {what}"));
+            entry.forbidden(format_args!("may not {verb} {description}"));
         }
     }
 }
@@ -107,7 +110,7 @@ pub(super) fn check_annotations_match_fields(pod: Field) {
     let (Some(annotations), spec) = (pod.get("metadata.annotations"), pod.at("spec")) else {
         return;
     };
-    let agree = |field: Field, key: &str, what: &str, read: fn(&str) -> Option<Value>| {
+    let check_match = |field: Field, key: &str, profile_kind: &str, read: fn(&str) -> Option<Value>| {
         let Some(annotated) = annotations.value[key]
             .as_str()
             .map(|text| read(text).unwrap_or_default())
@@ -116,19 +119,19 @@ pub(super) fn check_annotations_match_fields(pod: Field) {
         };
         match field.text_at("type") {
             kind @ ("Localhost" | "RuntimeDefault" | "Unconfined") if annotated["type"] != kind => {
-                field
-                    .at("type")
-                    .forbidden(format_args!("{what} type in annotation and field must match"));
+                field.at("type").forbidden(format_args!(
+                    "{profile_kind} type in annotation and field must match"
+                ));
             }
             "Localhost" if annotated != *field.value => {
-                field
-                    .at("localhostProfile")
-                    .forbidden(format_args!("{what} profile in annotation and field must match"));
+                field.at("localhostProfile").forbidden(format_args!(
+                    "{profile_kind} profile in annotation and field must match"
+                ));
             }
             _ => {}
         }
     };
-    agree(
+    check_match(
         spec.at("securityContext.seccompProfile"),
         POD_SECCOMP,
         "seccomp",
@@ -140,21 +143,21 @@ pub(super) fn check_annotations_match_fields(pod: Field) {
         if !seen.insert(name.to_owned()) {
             return;
         }
-        agree(
+        check_match(
             container.at("securityContext.seccompProfile"),
             &format!("{SECCOMP}{name}"),
             "seccomp",
             seccomp_profile,
         );
         if spec.text_at("os.name") != "windows" {
-            let [own, inherited] =
-                [&container, &spec].map(|holder| holder.at("securityContext.appArmorProfile"));
-            let field = if own.is_set() {
-                own
+            let [container_profile, pod_profile] =
+                [&container, &spec].map(|owner| owner.at("securityContext.appArmorProfile"));
+            let field = if container_profile.is_set() {
+                container_profile
             } else {
-                own.with_value(inherited.value)
+                container_profile.with_value(pod_profile.value)
             };
-            agree(
+            check_match(
                 field,
                 &format!("{APP_ARMOR}{name}"),
                 "apparmor",

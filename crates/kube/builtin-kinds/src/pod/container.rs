@@ -10,7 +10,7 @@ use super::{downward, is_sidecar, probes, resources, security};
 use crate::Field;
 use crate::formats::{config_key, dns_label, dns_subdomain, env_name, port_name};
 
-const LONG_RUNNING: [&str; 4] = ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
+const PROBES_AND_LIFECYCLE: [&str; 4] = ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
 
 /// The parts of a pod that its containers can reference.
 pub(super) struct Scope<'a> {
@@ -32,7 +32,7 @@ impl Scope<'_> {
             probes::validate(container, self.spec);
         } else {
             container.forbid_fields(
-                &LONG_RUNNING,
+                &PROBES_AND_LIFECYCLE,
                 "may not be set for init containers without restartPolicy=Always",
             );
         }
@@ -44,7 +44,7 @@ impl Scope<'_> {
         container.at("resources").optional().absent(WHY);
         container
             .forbid_fields(&["ports", "resizePolicy"], WHY)
-            .forbid_fields(&LONG_RUNNING, WHY);
+            .forbid_fields(&PROBES_AND_LIFECYCLE, WHY);
         for mount in container.at("volumeMounts").items() {
             mount.forbid_fields(&["subPath", "subPathExpr"], WHY);
         }

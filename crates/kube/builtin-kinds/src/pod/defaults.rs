@@ -151,26 +151,28 @@ fn is_registry(text: &str) -> bool {
 }
 
 fn is_repository_part(part: &str) -> bool {
-    let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+    let is_lower_alphanumeric = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
     let is_separator = |text: &str| matches!(text, "." | "_" | "__") || text.bytes().all(|byte| byte == b'-');
-    part.starts_with(is_plain) && part.ends_with(is_plain) && part.split(is_plain).all(is_separator)
+    part.starts_with(is_lower_alphanumeric)
+        && part.ends_with(is_lower_alphanumeric)
+        && part.split(is_lower_alphanumeric).all(is_separator)
 }
 
 /// Drops the fields of a pod or template whose feature gates are off by default.
 pub(crate) fn drop_disabled(pod: &mut Value) {
     edit(pod, "spec", |spec| {
         remove(spec, &DISABLED_IN_SPEC);
-        let mut images = BTreeSet::new();
+        let mut image_volumes = BTreeSet::new();
         drop_items(spec, "volumes", |volume| {
             let is_image = !volume["image"].is_null();
-            images.extend(is_image.then(|| volume["name"].as_str().unwrap_or_default().to_owned()));
+            image_volumes.extend(is_image.then(|| volume["name"].as_str().unwrap_or_default().to_owned()));
             is_image
         });
         for list in CONTAINER_LISTS {
             for container in items_mut(spec, &[list]) {
                 remove(container, &DISABLED_IN_CONTAINER);
                 drop_items(container, "volumeMounts", |mount| {
-                    images.contains(mount["name"].as_str().unwrap_or_default())
+                    image_volumes.contains(mount["name"].as_str().unwrap_or_default())
                 });
                 if list != "initContainers" || !is_sidecar(container) {
                     remove(container, &["restartPolicy"]);

@@ -31,7 +31,7 @@ const RESOURCES: &[&str] = &[
     "requests.ephemeral-storage",
     "requests.memory",
 ];
-const BYTES: &str = "1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei";
+const BYTE_DIVISORS: &str = "1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei";
 
 /// Validates an `ObjectFieldSelector`.
 pub(super) fn validate_field_ref(reference: Field, supported: &[&str]) {
@@ -42,7 +42,7 @@ pub(super) fn validate_field_ref(reference: Field, supported: &[&str]) {
         path => path,
     };
     let reject =
-        |why: &str, what: &str| field.invalid(format_args!("error converting fieldPath: {why}: {what}"));
+        |why: &str, value: &str| field.invalid(format_args!("error converting fieldPath: {why}: {value}"));
     let version = reference.text_at("apiVersion");
     match path.strip_suffix("']").and_then(|path| path.split_once("['")) {
         _ if version != "v1" => reject("unsupported pod version", version),
@@ -56,7 +56,7 @@ pub(super) fn validate_field_ref(reference: Field, supported: &[&str]) {
         None if supported.contains(&path) => {}
         None if [ENV_FIELD_PATHS, VOLUME_FIELD_PATHS, UNSUPPORTED_FIELD_PATHS]
             .iter()
-            .any(|known| known.contains(&path)) =>
+            .any(|paths| paths.contains(&path)) =>
         {
             field.unsupported(supported)
         }
@@ -75,14 +75,14 @@ pub(super) fn validate_resource_ref(reference: Field) {
 
 fn validate_divisor(reference: Field) {
     let (resource, divisor) = (reference.at("resource"), reference.text_at("divisor"));
-    if let Some((what, allowed)) = allowed_divisors(resource.text())
+    if let Some((resource_name, allowed)) = allowed_divisors(resource.text())
         && !allowed
             .split([',', ' '])
             .chain(["", "0"])
-            .any(|one| one == divisor)
+            .any(|candidate| candidate == divisor)
     {
         resource.renamed("divisor").invalid(format_args!(
-            "only divisor's values {allowed} are supported with the {what} resource"
+            "only divisor's values {allowed} are supported with the {resource_name} resource"
         ));
     }
 }
@@ -94,9 +94,11 @@ fn allowed_divisors(resource: &str) -> Option<(&'static str, &'static str)> {
         .or(resource.strip_prefix("requests."))?
     {
         "cpu" => Some(("cpu", "1m and 1")),
-        "memory" => Some(("memory", BYTES)),
-        "ephemeral-storage" => Some(("local ephemeral storage", BYTES)),
-        other => other.starts_with("hugepages-").then_some(("hugepages", BYTES)),
+        "memory" => Some(("memory", BYTE_DIVISORS)),
+        "ephemeral-storage" => Some(("local ephemeral storage", BYTE_DIVISORS)),
+        other => other
+            .starts_with("hugepages-")
+            .then_some(("hugepages", BYTE_DIVISORS)),
     }
 }
 

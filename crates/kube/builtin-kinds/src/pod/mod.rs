@@ -73,8 +73,8 @@ fn create(pod: &mut Value) {
 
 /// Returns the deletion grace period. Only a pod that may be running needs one.
 fn grace_period(pod: &Value, requested: Option<i64>) -> i64 {
-    let has_ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-    if has_ended || pod["spec"]["nodeName"].is_null() {
+    let is_terminal = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    if is_terminal || pod["spec"]["nodeName"].is_null() {
         return 0;
     }
     requested
@@ -113,7 +113,7 @@ fn validate_pod_only_fields(spec: Field, pod_name: &str) {
         );
     });
     let volumes = spec.at("volumes");
-    let mut own_claims = std::collections::BTreeSet::new();
+    let mut ephemeral_claims = std::collections::BTreeSet::new();
     for volume in volumes
         .items()
         .filter(|volume| volume.has("ephemeral") && !volume.at("name").is_empty())
@@ -125,12 +125,12 @@ fn validate_pod_only_fields(spec: Field, pod_name: &str) {
                 .at("name")
                 .invalid(format_args!("PVC name {claim:?}: {problem}"));
         }
-        own_claims.insert(claim);
+        ephemeral_claims.insert(claim);
     }
     for volume in volumes.items() {
         let claim = volume.at("persistentVolumeClaim.claimName");
         claim.must(
-            !own_claims.contains(claim.text()),
+            !ephemeral_claims.contains(claim.text()),
             "must not reference a PVC that gets created for an ephemeral volume",
         );
         for source in volume

@@ -72,7 +72,7 @@ pub(crate) fn resource_name(name: &str) -> Vec<String> {
 
 /// Validates a container resource name.
 pub(crate) fn container_resource(name: &str) -> Vec<String> {
-    let narrower = if name.contains('/') {
+    let container_problems = if name.contains('/') {
         problem_unless(
             is_native(name) || is_extended(name),
             "doesn't follow extended resource name standard",
@@ -83,7 +83,7 @@ pub(crate) fn container_resource(name: &str) -> Vec<String> {
             "must be a standard resource for containers",
         )
     };
-    [resource_name(name), narrower].concat()
+    [resource_name(name), container_problems].concat()
 }
 
 fn validate_container_amount(name: &str, amount: Field) {
@@ -100,9 +100,9 @@ fn validate_pod_amount(name: &str, amount: Field) {
 }
 
 /// Validates a container's `ResourceRequirements`, given the names of its pod's claims.
-pub(super) fn validate_container(resources: Field, known: &BTreeSet<&str>) {
+pub(super) fn validate_container(resources: Field, pod_claims: &BTreeSet<&str>) {
     validate_requirements(resources, validate_container_amount);
-    validate_claims(resources.at("claims"), known);
+    validate_claims(resources.at("claims"), pod_claims);
 }
 
 /// Validates the pod overhead, whose errors Kubernetes reports under `limits`.
@@ -113,31 +113,33 @@ pub(crate) fn validate_overhead(overhead: Field) {
     );
 }
 
-fn validate_requirements(resources: Field, allowed: fn(&str, Field)) {
+fn validate_requirements(resources: Field, validate_name: fn(&str, Field)) {
     let (limits, requests) = (resources.at("limits"), resources.at("requests"));
     let all = || limits.entries().chain(requests.entries());
     for (name, amount) in all() {
-        allowed(name, amount);
+        validate_name(name, amount);
         validate_quantity(name, amount);
         if let Some(size) = name.strip_prefix(HUGE_PAGES) {
             let size = Quantity::parse(size)
                 .ok()
                 .filter(|size| size.signum() > 0 && size.milli() % 1_000 == 0);
-            let rest = size
+            let remainder = size
                 .zip(amount.quantity())
                 .and_then(|(size, amount)| amount.value().checked_rem(size.value()));
             amount.must(
-                rest == Some(0),
+                remainder == Some(0),
                 format_args!("{} is not positive integer multiple of {name}", amount.text()),
             );
         }
     }
     for (name, request) in requests.entries() {
-        let is_exact = !is_native(name) || name.starts_with(HUGE_PAGES);
+        let must_equal_limit = !is_native(name) || name.starts_with(HUGE_PAGES);
         let request = requests.with_value(request.value);
         match (request.quantity(), limits.key(name).quantity()) {
-            (_, None) if is_exact => limits.missing("Limit must be set for non overcommitable resources"),
-            (Some(requested), Some(limit)) if is_exact && requested != limit => {
+            (_, None) if must_equal_limit => {
+                limits.missing("Limit must be set for non overcommitable resources")
+            }
+            (Some(requested), Some(limit)) if must_equal_limit && requested != limit => {
                 request.invalid(format_args!("must be equal to {name} limit of {limit}"))
             }
             (Some(requested), Some(limit)) if requested > limit => request.invalid(format_args!(
@@ -153,7 +155,7 @@ fn validate_requirements(resources: Field, allowed: fn(&str, Field)) {
 }
 
 /// Validates claim references. A claim is referenced either whole or per request.
-fn validate_claims(claims: Field, known: &BTreeSet<&str>) {
+fn validate_claims(claims: Field, pod_claims: &BTreeSet<&str>) {
     let mut used: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for claim in claims.items() {
         let (name, request) = (
@@ -168,14 +170,14 @@ fn validate_claims(claims: Field, known: &BTreeSet<&str>) {
         if !requests.insert(request) || requests.len() > 1 && requests.contains("") {
             name.duplicate();
         }
-        if !known.contains(name.text()) {
+        if !pod_claims.contains(name.text()) {
             name.not_found();
         }
     }
 }
 
 /// Validates pod-level resources, which must cover those of the containers.
-pub(super) fn validate_pod_level(spec: Field, known: &BTreeSet<&str>) {
+pub(super) fn validate_pod_level(spec: Field, pod_claims: &BTreeSet<&str>) {
     let Some(resources) = spec.get("resources") else {
         return;
     };
@@ -186,7 +188,7 @@ pub(super) fn validate_pod_level(spec: Field, known: &BTreeSet<&str>) {
         resources
             .at("claims")
             .absent("claims may not be set for Resources at pod-level"),
-        known,
+        pod_claims,
     );
     validate_requirements(resources, validate_pod_amount);
     for (list, prefix) in [("requests", ""), ("limits", HUGE_PAGES)] {
@@ -230,14 +232,16 @@ pub(super) fn validate_pod_level(spec: Field, known: &BTreeSet<&str>) {
 fn peak_total(spec: &Value, list: &str) -> Amounts {
     let (mut running, mut peak) = (Amounts::new(), Amounts::new());
     let init = items(&spec["initContainers"]).map(|container| (container, is_sidecar(container)));
-    for (container, stays) in init.chain(items(&spec["containers"]).map(|container| (container, true))) {
+    for (container, keeps_running) in
+        init.chain(items(&spec["containers"]).map(|container| (container, true)))
+    {
         for (name, amount) in container["resources"][list].as_object().into_iter().flatten() {
             let amount = Quantity::from_json(amount).unwrap_or_default();
             let sum = running
                 .get(name)
                 .and_then(|others| amount.checked_add(others))
                 .unwrap_or(amount);
-            if stays {
+            if keeps_running {
                 running.insert(name.clone(), sum.clone());
             }
             if peak.get(name).is_none_or(|peak| *peak <= sum) {
@@ -296,20 +300,20 @@ pub(super) fn qos_class(spec: &Value) -> &'static str {
     } else {
         vec![spec]
     };
-    let (mut any, mut all) = (false, true);
-    for (holder, name) in resource_owners
+    let (mut has_resources, mut is_guaranteed) = (false, true);
+    for (owner, name) in resource_owners
         .iter()
-        .flat_map(|holder| COMPUTE.map(|name| (holder, name)))
+        .flat_map(|owner| COMPUTE.map(|name| (owner, name)))
     {
         let [request, limit] = ["requests", "limits"].map(|list| {
-            Quantity::from_json(holder["resources"][list].get(name)?)
+            Quantity::from_json(owner["resources"][list].get(name)?)
                 .ok()
                 .filter(|amount| amount.signum() > 0)
         });
-        any |= request.is_some() || limit.is_some();
-        all &= limit.is_some() && request == limit;
+        has_resources |= request.is_some() || limit.is_some();
+        is_guaranteed &= limit.is_some() && request == limit;
     }
-    match (any, all) {
+    match (has_resources, is_guaranteed) {
         (false, _) => "BestEffort",
         (true, false) => "Burstable",
         (true, true) => "Guaranteed",

@@ -65,12 +65,12 @@ pub(super) fn validate_pod(spec: Field) {
     }
     if spec.value["hostUsers"] == false {
         const WHY: &str = "when `hostUsers` is false";
-        for (name, shown) in [
+        for (name, error_name) in [
             ("hostNetwork", "hostNetwork"),
             ("hostPID", "HostPID"),
             ("hostIPC", "HostIPC"),
         ] {
-            spec.at(name).renamed(shown).absent(WHY);
+            spec.at(name).renamed(error_name).absent(WHY);
         }
         each_container(spec, |container| {
             container.at("volumeDevices").absent(WHY);
@@ -227,9 +227,9 @@ fn windows_user(name: &str) -> Vec<String> {
             "'s User cannot contain the following characters: \"/\\:;|=,+*?<>@[]",
         ),
     ];
-    let first = errors.into_iter().find(|(found, _)| *found);
+    let first = errors.into_iter().find(|(applies, _)| *applies);
     first
-        .map(|(_, what)| format!("runAsUserName{what}"))
+        .map(|(_, problem)| format!("runAsUserName{problem}"))
         .into_iter()
         .collect()
 }
@@ -237,7 +237,7 @@ fn windows_user(name: &str) -> Vec<String> {
 /// Checks that either no container sets `hostProcess`, or all do and the pod uses the host network.
 fn validate_host_processes(spec: Field) {
     let pod_setting = spec.at(HOST_PROCESS).value.as_bool();
-    let (mut any, mut all) = (false, true);
+    let (mut any_host_process, mut all_host_process) = (false, true);
     each_container(spec, |container| {
         let container_setting = container.at(HOST_PROCESS);
         let is_host_process = container_setting.value.as_bool().or(pod_setting).unwrap_or(false);
@@ -248,12 +248,12 @@ fn validate_host_processes(spec: Field) {
                 !is_host_process
             ),
         );
-        any |= is_host_process;
-        all &= is_host_process;
+        any_host_process |= is_host_process;
+        all_host_process &= is_host_process;
     });
-    if any {
+    if any_host_process {
         spec.must(
-            all,
+            all_host_process,
             "If pod contains any hostProcess containers then all containers must be HostProcess containers",
         );
         spec.at("hostNetwork").must(

@@ -62,10 +62,10 @@ fn validate_resource_claim(claim: Field) {
 fn validate_containers(spec: Field, scope: &Scope) {
     let [regular, init, ephemeral] =
         ["containers", "initContainers", "ephemeralContainers"].map(|list| spec.at(list));
-    let mut taken = BTreeSet::new();
+    let mut host_ports = BTreeSet::new();
     for container in regular.required().items() {
         scope.validate_regular(container);
-        validate_host_ports(container, &mut taken);
+        validate_host_ports(container, &mut host_ports);
         if spec.at("hostNetwork").is_true() {
             container.at("ports").each(validate_port_on_host_network);
         }
@@ -92,7 +92,7 @@ fn validate_containers(spec: Field, scope: &Scope) {
     }
 }
 
-fn validate_host_ports(container: Field, taken: &mut BTreeSet<String>) {
+fn validate_host_ports(container: Field, host_ports: &mut BTreeSet<String>) {
     for port in container.at("ports").items() {
         let Some(number) = port.get("hostPort") else {
             continue;
@@ -103,7 +103,7 @@ fn validate_host_ports(container: Field, taken: &mut BTreeSet<String>) {
             port.text_at("hostIP"),
             number.value
         );
-        if let Some(key) = taken.replace(key) {
+        if let Some(key) = host_ports.replace(key) {
             number.with_value(&Value::from(key)).duplicate();
         }
     }
@@ -136,11 +136,11 @@ fn validate_dns(spec: Field) {
     servers
         .must(servers.len() <= 3, "must not have more than 3 nameservers")
         .all(ip);
-    let with_spaces: usize = searches.items().map(|search| search.len() + 1).sum();
+    let length_with_spaces: usize = searches.items().map(|search| search.len() + 1).sum();
     searches
         .must(searches.len() <= 32, "must not have more than 32 search paths")
         .must(
-            with_spaces <= 2_049,
+            length_with_spaces <= 2_049,
             "must not have more than 2048 characters (including spaces) in the search list",
         )
         .all(search_domain);

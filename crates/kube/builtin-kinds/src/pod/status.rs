@@ -21,17 +21,17 @@ pub(super) fn prepare(pod: &mut Value, old: &Value) {
     let (Some(status), old) = (field_mut(pod, "status"), &old["status"]) else {
         return;
     };
-    let keep = |new: &mut Value, old: &Value, name: &str| {
+    let preserve = |new: &mut Value, old: &Value, name: &str| {
         if let Some(value) = old.get(name) {
             default_field(new, name, value.clone());
         }
     };
     remove(status, &DISABLED);
-    keep(status, old, "qosClass");
-    keep(status, old, "observedGeneration");
-    let mut before: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+    preserve(status, old, "qosClass");
+    preserve(status, old, "observedGeneration");
+    let mut old_conditions: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for condition in items(&old["conditions"]).rev() {
-        before
+        old_conditions
             .entry(condition["type"].as_str().unwrap_or_default())
             .or_default()
             .push(condition);
@@ -39,9 +39,9 @@ pub(super) fn prepare(pod: &mut Value, old: &Value) {
     edit(status, "conditions.*", |condition| {
         if let Some(old) = condition["type"]
             .as_str()
-            .and_then(|kind| before.get_mut(kind)?.pop())
+            .and_then(|kind| old_conditions.get_mut(kind)?.pop())
         {
-            keep(condition, old, "observedGeneration");
+            preserve(condition, old, "observedGeneration");
         }
     });
 }
@@ -86,9 +86,9 @@ pub(super) fn validate(pod: Field) {
     }
 }
 
-fn validate_observed_generation(holder: Field) {
-    holder.at("observedGeneration").must(
-        holder.int_at("observedGeneration") >= 0,
+fn validate_observed_generation(parent: Field) {
+    parent.at("observedGeneration").must(
+        parent.int_at("observedGeneration") >= 0,
         "must be a non-negative integer",
     );
 }
@@ -98,13 +98,13 @@ fn check_stays_terminated(statuses: Field, policy: &str, spec: Field) {
     if policy == "Always" {
         return;
     }
-    let mut alive: BTreeSet<&str> = statuses
+    let mut not_terminated: BTreeSet<&str> = statuses
         .items()
         .filter(|status| !status.has("state.terminated"))
         .map(|status| status.text_at("name"))
         .collect();
     for sidecar in items(&spec.value["initContainers"]).filter(|container| is_sidecar(container)) {
-        alive.remove(sidecar["name"].as_str().unwrap_or_default());
+        not_terminated.remove(sidecar["name"].as_str().unwrap_or_default());
     }
     for old in statuses
         .with_value(statuses.old())
@@ -112,7 +112,7 @@ fn check_stays_terminated(statuses: Field, policy: &str, spec: Field) {
         .filter(|old| old.has("state.terminated"))
     {
         let is_retried = policy == "OnFailure" && old.int_at("state.terminated.exitCode") != 0;
-        if !is_retried && alive.contains(old.text_at("name")) {
+        if !is_retried && not_terminated.contains(old.text_at("name")) {
             old.at("state")
                 .forbidden("may not be transitioned to non-terminated state");
         }

@@ -1,4 +1,4 @@
-//! What pod subresources may change: `ephemeralcontainers` adds containers, `resize` changes requests and limits, and
+//! Writes to pod subresources: `ephemeralcontainers` adds containers, `resize` changes requests and limits, and
 //! `binding` sets the node. Everything else keeps its stored value.
 
 use std::collections::BTreeMap;
@@ -37,15 +37,15 @@ pub fn validate_ephemeral(pod: Field) {
     }
     super::validate(pod);
     let list = pod.at("spec.ephemeralContainers");
-    let now: BTreeMap<&str, &Value> = names(list.value).zip(list.list()).collect();
-    for (name, before) in names(list.old()).zip(items(list.old())) {
-        let what = match now.get(name) {
-            Some(container) if *container == before => continue,
+    let new_containers: BTreeMap<&str, &Value> = names(list.value).zip(list.list()).collect();
+    for (name, old_container) in names(list.old()).zip(items(list.old())) {
+        let change = match new_containers.get(name) {
+            Some(container) if *container == old_container => continue,
             Some(_) => "changed",
             None => "removed",
         };
         list.forbidden(format_args!(
-            "existing ephemeral containers {name:?} may not be {what}"
+            "existing ephemeral containers {name:?} may not be {change}"
         ));
     }
 }
@@ -84,7 +84,7 @@ pub fn with_resources(new: &Value, old: &Value) -> Value {
 /// QoS class.
 pub fn validate_resize(pod: Field) {
     let (spec, old) = (pod.at("spec"), pod.with_value(pod.old()));
-    let fixed = [
+    let unresizable = [
         (
             [pod, old]
                 .iter()
@@ -94,8 +94,10 @@ pub fn validate_resize(pod: Field) {
         (is_static(old), "static pods"),
         (old.text_at("spec.os.name") == "windows", "windows pods"),
     ];
-    if let Some((_, which)) = fixed.iter().find(|(applies, _)| *applies) {
-        return pod.key("").forbidden(format_args!("{which} cannot be resized"));
+    if let Some((_, description)) = unresizable.iter().find(|(applies, _)| *applies) {
+        return pod
+            .key("")
+            .forbidden(format_args!("{description} cannot be resized"));
     }
     super::validate(pod);
     let class = old.at("status.qosClass").renamed("spec");
@@ -143,7 +145,8 @@ fn check_same_containers(spec: Field) {
 
 fn validate_container_resize(container: Field, spec: Field, container_type: &str) {
     let resources = container.at("resources");
-    let mut changes_more = container.at("resizePolicy").changed() || !resources.at("claims").old().is_null();
+    let mut changes_immutable_field =
+        container.at("resizePolicy").changed() || !resources.at("claims").old().is_null();
     for name in ["requests", "limits"] {
         let list = resources.at(name);
         let old = list.with_value(list.old());
@@ -154,10 +157,10 @@ fn validate_container_resize(container: Field, spec: Field, container_type: &str
             .entries()
             .chain(list.entries())
             .filter(|(resource, _)| !matches!(*resource, "cpu" | "memory"));
-        changes_more |= old.is_set()
+        changes_immutable_field |= old.is_set()
             && others.any(|(resource, _)| list.key(resource).quantity() != old.key(resource).quantity());
     }
-    if changes_more {
+    if changes_immutable_field {
         spec.forbidden(format_args!(
             "only cpu and memory resources{container_type} are mutable"
         ));
@@ -221,11 +224,11 @@ fn set_condition(pod: &mut Value, mut condition: Value, now: &str) {
 
 fn check_bindable(pod: &Value, binding: &Value) -> Result<(), ApiError> {
     let name = meta::name(pod);
-    for (field, word) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
-        let [desired, found] = [binding, pod].map(|object| text(&object["metadata"][field]));
-        if !desired.is_empty() && desired != found {
+    for (field, label) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
+        let [desired, actual] = [binding, pod].map(|object| text(&object["metadata"][field]));
+        if !desired.is_empty() && desired != actual {
             let why = format!(
-                "Precondition failed: {word} in precondition: {desired}, {word} in object meta: {found}"
+                "Precondition failed: {label} in precondition: {desired}, {label} in object meta: {actual}"
             );
             return Err(ApiError::conflict("", "pods", name, &why));
         }

@@ -76,7 +76,7 @@ pub(crate) fn without_node_selection(spec: &Value) -> Value {
 fn check_no_toleration_removed(tolerations: Field) {
     let [new, old] = [tolerations.value, tolerations.old()].map(|list| {
         items(list)
-            .map(|one| ["key", "operator", "value", "effect"].map(|name| one[name].as_str()))
+            .map(|toleration| ["key", "operator", "value", "effect"].map(|name| toleration[name].as_str()))
             .collect::<BTreeSet<_>>()
     });
     if !old.is_subset(&new) {
@@ -85,10 +85,10 @@ fn check_no_toleration_removed(tolerations: Field) {
 }
 
 fn check_no_gate_added(gates: Field) {
-    let mut known: BTreeSet<&str> = names(gates.old()).collect();
+    let mut gate_names: BTreeSet<&str> = names(gates.old()).collect();
     for gate in (0..gates.list().len()).rev().map(|index| gates.item(index)) {
         let name = gate.text_at("name");
-        if known.insert(name) {
+        if gate_names.insert(name) {
             gate.at("name").forbidden(format_args!(
                 "only deletion is allowed, but found new scheduling gate '{name}'"
             ));
@@ -99,9 +99,10 @@ fn check_no_gate_added(gates: Field) {
 /// Checks that an update only narrows the node selection of a pod with scheduling gates.
 fn check_node_selection_narrows(spec: Field) {
     let selector = spec.at("nodeSelector");
-    let is_kept = machinery::json::entries(selector.old()).all(|(key, old)| selector.value[key] == *old);
+    let keeps_old_entries =
+        machinery::json::entries(selector.old()).all(|(key, old)| selector.value[key] == *old);
     selector.must(
-        is_kept,
+        keeps_old_entries,
         "only additions to spec.nodeSelector are allowed (no mutations or deletions)",
     );
     let terms = spec.at(NODE_TERMS);

@@ -87,7 +87,7 @@ pub(crate) fn warn_template(template: Field) {
     warn_scheduling(spec);
     template
         .at("metadata.annotations")
-        .then(|found| warn_annotations(found, spec));
+        .then(|annotations| warn_annotations(annotations, spec));
     for volume in spec.at("volumes").items() {
         volume
             .at("ephemeral.volumeClaimTemplate.spec")
@@ -195,28 +195,28 @@ fn warn_pod_selector(term: Field) {
 }
 
 fn warn_annotations(annotations: Field, spec: Field) {
-    let replaced = |key: &str, since: &str, field: &str| {
+    let warn_replaced = |key: &str, since: &str, field: &str| {
         annotations.key(key).then(|entry| {
             entry.warn(format_args!(
                 "non-functional in {since}+; use the {field:?} field instead"
             ))
         });
     };
-    let seccomp = |holder: Field, key: &str| {
-        if !holder.has("securityContext.seccompProfile") {
-            replaced(key, "v1.27", "seccompProfile");
+    let warn_seccomp = |owner: Field, key: &str| {
+        if !owner.has("securityContext.seccompProfile") {
+            warn_replaced(key, "v1.27", "seccompProfile");
         }
     };
     for (key, since, field) in ANNOTATIONS {
-        replaced(key, since, field);
+        warn_replaced(key, since, field);
     }
-    seccomp(spec, POD_SECCOMP);
+    warn_seccomp(spec, POD_SECCOMP);
     // A pod's field may have been filled from the annotation by now.
     let is_pod = spec.root().text_at("kind") == "Pod";
     each_container(spec, |container| {
         const FIELD: &str = "securityContext.appArmorProfile";
         let name = container.text_at("name");
-        seccomp(container, &format!("{SECCOMP}{name}"));
+        warn_seccomp(container, &format!("{SECCOMP}{name}"));
         annotations.key(&format!("{APP_ARMOR}{name}")).then(|entry| {
             if (is_pod || !container.has(FIELD))
                 && profile_from_annotation(entry.text()).as_ref() != Some(spec.at(FIELD).value)
@@ -267,8 +267,8 @@ fn warn_ports(spec: Field) {
         let first = *numbers
             .entry((port.int_at("containerPort"), port.text_at("protocol")))
             .or_insert(port);
-        if let Some(how) = port_conflict(port, first).filter(|_| is_other(first)) {
-            port.warn(format_args!("{how} port definition with {first}"));
+        if let Some(conflict) = port_conflict(port, first).filter(|_| is_other(first)) {
+            port.warn(format_args!("{conflict} port definition with {first}"));
         }
         let name = port.text_at("name");
         let first = *names.entry(name).or_insert(port);

@@ -88,31 +88,32 @@ pub struct Pool<'a> {
 }
 
 impl Pool<'_> {
-    /// Allocates a Service's cluster IP and node ports, and returns the new allocations. `before` is the stored spec,
-    /// or null on create.
+    /// Allocates a Service's cluster IP and node ports, and returns the new allocations. `old_spec` is the stored
+    /// spec, or null on create.
     ///
     /// # Errors
     /// The first allocation that fails. The spec is then partly modified.
-    pub fn assign(self, spec: &mut Value, before: &Value) -> Result<BTreeSet<Claim>, AllocationError> {
+    pub fn assign(self, spec: &mut Value, old_spec: &Value) -> Result<BTreeSet<Claim>, AllocationError> {
         let mut allocation = Allocation {
             pool: self,
             allocated: BTreeSet::new(),
         };
-        if before.is_null() {
-            sync_cluster_ips(spec, before);
+        if old_spec.is_null() {
+            sync_cluster_ips(spec, old_spec);
         }
         if has_cluster_ip(spec) {
-            families::resolve(spec, before)?;
+            families::resolve(spec, old_spec)?;
             // A Service created through `status` gets no cluster IP until it requests one.
-            let is_due = before.is_null() || !has_cluster_ip(before) || !spec["clusterIP"].is_null();
-            if is_due && before["clusterIP"].is_null() && spec["clusterIP"] != "None" {
+            let needs_cluster_ip =
+                old_spec.is_null() || !has_cluster_ip(old_spec) || !spec["clusterIP"].is_null();
+            if needs_cluster_ip && old_spec["clusterIP"].is_null() && spec["clusterIP"] != "None" {
                 allocation.allocate_cluster_ip(spec)?;
             }
         }
         if may_have_node_ports(spec) {
-            allocation.allocate_node_ports(spec, before)?;
+            allocation.allocate_node_ports(spec, old_spec)?;
         }
-        if has_health_check(spec) && before["healthCheckNodePort"].is_null() {
+        if has_health_check(spec) && old_spec["healthCheckNodePort"].is_null() {
             allocation.allocate_health_check_port(spec)?;
         }
         Ok(allocation.allocated)
@@ -180,26 +181,26 @@ impl Allocation<'_> {
         Ok(())
     }
 
-    fn allocate_node_ports(&mut self, spec: &mut Value, before: &Value) -> Result<(), AllocationError> {
-        let (is_given, is_new) = (allocates_node_ports(spec), before.is_null());
+    fn allocate_node_ports(&mut self, spec: &mut Value, old_spec: &Value) -> Result<(), AllocationError> {
+        let (auto_allocates, is_new) = (allocates_node_ports(spec), old_spec.is_null());
         // On create, only entries with the same port number may share a node port.
         let group = |port: &Value| port["port"].as_i64().filter(|_| is_new);
         let mut shared: BTreeMap<i64, i64> = ports(spec)
             .rev()
             .filter_map(|port| group(port).zip(port["nodePort"].as_i64()))
             .collect();
-        let mut own: BTreeSet<_> = allocated_node_ports(before)
+        let mut owned_ports: BTreeSet<_> = allocated_node_ports(old_spec)
             .into_iter()
             .map(|number| (None, number))
             .collect();
         let mut seen = BTreeSet::new();
         for (index, port) in items_mut(spec, &["ports"]).enumerate() {
-            let (group, named) = (group(port), port["nodePort"].as_i64());
-            if named.is_none() && !is_given {
+            let (group, requested_port) = (group(port), port["nodePort"].as_i64());
+            if requested_port.is_none() && !auto_allocates {
                 continue;
             }
-            let number = match named.or_else(|| shared.get(&group?).copied()) {
-                Some(number) if own.contains(&(group, number)) => number,
+            let number = match requested_port.or_else(|| shared.get(&group?).copied()) {
+                Some(number) if owned_ports.contains(&(group, number)) => number,
                 Some(number) => self.take_port(number).map_err(|why| {
                     let path = format!("spec.ports[{index}].nodePort");
                     AllocationError::Invalid(vec![Cause::invalid(&path, &json!(number), why)])
@@ -213,7 +214,7 @@ impl Allocation<'_> {
             if !is_new && !seen.insert((number, port["protocol"].to_string())) {
                 return Err(AllocationError::DuplicatePort(number));
             }
-            own.insert((group, number));
+            owned_ports.insert((group, number));
             set_field(port, "nodePort", number);
         }
         Ok(())
@@ -258,8 +259,8 @@ impl Allocation<'_> {
     }
 }
 
-fn range_full_error(what: &str) -> AllocationError {
-    AllocationError::Failed(format!("failed to allocate a {what}: range is full"))
+fn range_full_error(resource: &str) -> AllocationError {
+    AllocationError::Failed(format!("failed to allocate a {resource}: range is full"))
 }
 
 /// Returns the addresses of an IPv4 CIDR, except the first and the last.

@@ -18,7 +18,7 @@ fn is_headless_without_selector(spec: &Value) -> bool {
 }
 
 /// Sets `ipFamilyPolicy` and `ipFamilies`. Validation has three stages and stops at the first that fails.
-pub(super) fn resolve(spec: &mut Value, before: &Value) -> Result<(), AllocationError> {
+pub(super) fn resolve(spec: &mut Value, old_spec: &Value) -> Result<(), AllocationError> {
     let is_manual = is_headless_without_selector(spec);
     default_field(
         spec,
@@ -27,12 +27,12 @@ pub(super) fn resolve(spec: &mut Value, before: &Value) -> Result<(), Allocation
     );
     let is_single = spec["ipFamilyPolicy"] == SINGLE;
     if is_single
-        && spec["ipFamilies"] == before["ipFamilies"]
+        && spec["ipFamilies"] == old_spec["ipFamilies"]
         && let Some(families) = spec.get_mut("ipFamilies").and_then(Value::as_array_mut)
     {
         families.truncate(1);
     }
-    let (new, old) = (json!({"spec": spec}), json!({"spec": before}));
+    let (new, old) = (json!({"spec": spec}), json!({"spec": old_spec}));
     for stage in [check_well_formed as Rule, check_consistent, check_available] {
         let mut problems = Problems::default();
         problems.check(&new, Some(&old), |service| stage(service.at("spec")));
@@ -81,11 +81,11 @@ pub(super) fn check_well_formed(spec: Field) {
             "'None' must be the first and only value",
         )
         .must(addresses.len() <= 2, "may only hold up to 2 values");
-    let Some(found) = addresses.items().map(family_of).collect::<Option<BTreeSet<_>>>() else {
+    let Some(address_families) = addresses.items().map(family_of).collect::<Option<BTreeSet<_>>>() else {
         return;
     };
     addresses.must(
-        found.len() == addresses.len(),
+        address_families.len() == addresses.len(),
         "may specify no more than one IP for each IP family",
     );
     for (index, address) in addresses.items().enumerate() {
@@ -105,11 +105,11 @@ fn check_consistent(spec: Field) {
         spec.at("ipFamilies"),
     );
     if policy.text() == SINGLE {
-        for (list, what) in [(addresses, "cluster IPs"), (families, "IP families")] {
+        for (list, noun) in [(addresses, "cluster IPs"), (families, "IP families")] {
             policy.must(
                 list.len() < 2,
                 format_args!(
-                    "must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
+                    "must be 'RequireDualStack' or 'PreferDualStack' when multiple {noun} are specified"
                 ),
             );
         }
@@ -126,11 +126,11 @@ fn check_consistent(spec: Field) {
 
 fn check_available(spec: Field) {
     let policy = spec.at("ipFamilyPolicy");
-    let is_as_preferred = policy.text() == "PreferDualStack"
+    let is_unchanged_prefer_dual_stack = policy.text() == "PreferDualStack"
         && !["type", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]
             .iter()
             .any(|field| spec.at(field).changed());
-    if is_headless_without_selector(spec.value) || is_as_preferred {
+    if is_headless_without_selector(spec.value) || is_unchanged_prefer_dual_stack {
         return;
     }
     policy.must(

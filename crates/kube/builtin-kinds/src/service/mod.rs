@@ -159,23 +159,26 @@ fn default(service: &mut Value) {
 }
 
 fn update(new: &mut Value, old: &Value) {
-    let (Some(spec), before) = (new.get_mut("spec"), &old["spec"]) else {
+    let (Some(spec), old_spec) = (new.get_mut("spec"), &old["spec"]) else {
         return;
     };
-    for (has, field) in ALLOCATED_FIELDS {
-        if has(before) && has(spec) && spec[field].is_null() {
-            set_field(spec, field, before[field].clone());
+    for (has_property, field) in ALLOCATED_FIELDS {
+        if has_property(old_spec) && has_property(spec) && spec[field].is_null() {
+            set_field(spec, field, old_spec[field].clone());
         }
     }
-    sync_cluster_ips(spec, before);
-    for (has, fields) in DEPENDENT_FIELDS {
-        if has(before) && !has(spec) && fields.iter().all(|field| spec[field] == before[field]) {
+    sync_cluster_ips(spec, old_spec);
+    for (has_property, fields) in DEPENDENT_FIELDS {
+        if has_property(old_spec)
+            && !has_property(spec)
+            && fields.iter().all(|field| spec[field] == old_spec[field])
+        {
             for field in fields {
                 set_field(spec, field, Value::Null);
             }
         }
     }
-    carry_node_ports(spec, before);
+    carry_node_ports(spec, old_spec);
     if !is_load_balancer(spec)
         && let Some(status) = field_mut(new, "status")
     {
@@ -184,18 +187,18 @@ fn update(new: &mut Value, old: &Value) {
 }
 
 /// Syncs `clusterIPs` with `clusterIP` for clients that know only the latter.
-fn sync_cluster_ips(spec: &mut Value, before: &Value) {
-    if spec["clusterIPs"] == before["clusterIPs"] || spec["clusterIPs"].is_null() {
+fn sync_cluster_ips(spec: &mut Value, old_spec: &Value) {
+    if spec["clusterIPs"] == old_spec["clusterIPs"] || spec["clusterIPs"].is_null() {
         let list = spec.get("clusterIP").map(|address| json!([address]));
         set_field(spec, "clusterIPs", list);
     }
 }
 
 /// Carries node ports over by port name, or clears them if the new Service type has none.
-fn carry_node_ports(spec: &mut Value, before: &Value) {
+fn carry_node_ports(spec: &mut Value, old_spec: &Value) {
     let requested_ports = node_ports(spec);
-    if allocates_node_ports(before) && allocates_node_ports(spec) {
-        let reusable: BTreeMap<&str, i64> = ports(before)
+    if allocates_node_ports(old_spec) && allocates_node_ports(spec) {
+        let reusable: BTreeMap<&str, i64> = ports(old_spec)
             .filter_map(|port| Some((text(&port["name"]), port["nodePort"].as_i64()?)))
             .filter(|(_, number)| !requested_ports.contains(number))
             .collect();
@@ -204,9 +207,9 @@ fn carry_node_ports(spec: &mut Value, before: &Value) {
                 default_field(port, "nodePort", number);
             }
         }
-    } else if may_have_node_ports(before)
+    } else if may_have_node_ports(old_spec)
         && !may_have_node_ports(spec)
-        && requested_ports.is_subset(&node_ports(before))
+        && requested_ports.is_subset(&node_ports(old_spec))
     {
         for port in items_mut(spec, &["ports"]) {
             set_field(port, "nodePort", Value::Null);

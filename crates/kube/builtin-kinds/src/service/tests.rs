@@ -4,7 +4,7 @@ use super::*;
 use crate::Problems;
 
 /// Returns the stored spec, or the rejected fields.
-fn write(spec: &Value, before: Option<&Value>, taken: &mut BTreeSet<Claim>) -> Result<Value, String> {
+fn write(spec: &Value, old_spec: Option<&Value>, taken: &mut BTreeSet<Claim>) -> Result<Value, String> {
     let fields = |causes: Vec<machinery::Cause>| {
         causes
             .into_iter()
@@ -12,10 +12,10 @@ fn write(spec: &Value, before: Option<&Value>, taken: &mut BTreeSet<Claim>) -> R
             .collect::<Vec<_>>()
             .join(" ")
     };
-    let (mut new, old) = (json!({"spec": spec}), json!({"spec": before}));
+    let (mut new, old) = (json!({"spec": spec}), json!({"spec": old_spec}));
     default_field(&mut new["spec"], "ports", json!([{"port": 80}]));
     default(&mut new);
-    if before.is_some() {
+    if old_spec.is_some() {
         update(&mut new, &old);
     }
     let networks = ["10.0.0.0/30", "fd00::/112", "10.9.9.9/32", "10.1.0.0/27"].map(String::from);
@@ -45,13 +45,13 @@ fn write(spec: &Value, before: Option<&Value>, taken: &mut BTreeSet<Claim>) -> R
 #[test]
 fn allocates_cidrs_in_order_and_the_static_band_last() {
     let mut taken = BTreeSet::new();
-    let all: Vec<Value> = (0..32)
+    let specs: Vec<Value> = (0..32)
         .map(|_| write(&json!({}), None, &mut taken).unwrap())
         .collect();
     for (index, address) in [(0, "10.0.0.1"), (2, "10.1.0.24"), (16, "10.1.0.1")] {
-        assert_eq!(all[index]["clusterIP"], address);
+        assert_eq!(specs[index]["clusterIP"], address);
     }
-    assert_eq!(all.iter().flat_map(claims).collect::<BTreeSet<_>>().len(), 32);
+    assert_eq!(specs.iter().flat_map(claims).collect::<BTreeSet<_>>().len(), 32);
     assert!(
         write(&json!({}), None, &mut taken)
             .unwrap_err()
@@ -62,7 +62,7 @@ fn allocates_cidrs_in_order_and_the_static_band_last() {
 #[test]
 fn requested_values_must_be_free_and_in_range() {
     let mut taken = BTreeSet::new();
-    let on_node = |port: i64| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
+    let with_node_port = |port: i64| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
     for (spec, rejected) in [
         (json!({"clusterIP": "10.1.0.5"}), ""),
         (json!({"clusterIP": "10.1.0.05"}), "spec.clusterIPs"),
@@ -78,9 +78,9 @@ fn requested_values_must_be_free_and_in_range() {
             json!({"ipFamilyPolicy": "RequireDualStack"}),
             "spec.ipFamilyPolicy",
         ),
-        (on_node(30_000), ""),
-        (on_node(30_000), "spec.ports[0].nodePort"),
-        (on_node(32_768), "spec.ports[0].nodePort"),
+        (with_node_port(30_000), ""),
+        (with_node_port(30_000), "spec.ports[0].nodePort"),
+        (with_node_port(32_768), "spec.ports[0].nodePort"),
     ] {
         assert_eq!(
             write(&spec, None, &mut taken).err().unwrap_or_default(),
@@ -113,13 +113,13 @@ fn every_service_type_change_is_valid() {
         ("LoadBalancer", 2),
     ];
     for (from, _) in types {
-        for (to, held) in types {
+        for (to, claim_count) in types {
             let mut taken = BTreeSet::new();
             let old = write(&json!({"type": from, "externalName": "a.b"}), None, &mut taken).unwrap();
             let mut new = old.clone();
             new["type"] = json!(to);
             let new = write(&new, Some(&old), &mut taken).unwrap();
-            assert_eq!(claims(&new).count(), held, "{from} to {to}");
+            assert_eq!(claims(&new).count(), claim_count, "{from} to {to}");
         }
     }
 }

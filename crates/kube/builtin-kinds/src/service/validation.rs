@@ -61,17 +61,17 @@ fn validate_by_type(spec: Field) {
 
 fn validate_ports(spec: Field) {
     let ports = spec.at("ports").unique_by("name").then(endpoints::validate_ports);
-    let (mut in_cluster, mut on_nodes) = (BTreeSet::new(), BTreeSet::new());
+    let (mut service_ports, mut node_ports) = (BTreeSet::new(), BTreeSet::new());
     for port in ports.items() {
         let (protocol, node_port) = (port.text_at("protocol"), port.at("nodePort"));
         port.at("targetPort").port();
         if spec.text_at("type") == "ClusterIP" {
             node_port.absent("may not be used when `type` is 'ClusterIP'");
         }
-        if node_port.is_set() && !on_nodes.insert((protocol, node_port.int())) {
+        if node_port.is_set() && !node_ports.insert((protocol, node_port.int())) {
             node_port.duplicate();
         }
-        if !in_cluster.insert((protocol, port.at("port").int())) {
+        if !service_ports.insert((protocol, port.at("port").int())) {
             port.duplicate();
         }
     }
@@ -129,16 +129,19 @@ fn validate_load_balancer(spec: Field, annotations: Field) {
 }
 
 pub(super) fn validate_update(service: Field) {
-    const ONCE: &str = "may not change once set";
+    const IMMUTABLE_ONCE_SET: &str = "may not change once set";
     let spec = service.at("spec");
     let holds_before_and_after = |has: super::Property| has(spec.old()) && has(spec.value);
     let (addresses, class) = (spec.at("clusterIPs"), spec.at("loadBalancerClass"));
     if holds_before_and_after(has_cluster_ip) && addresses.changed() && !addresses.old().is_null() {
-        addresses.item(0).with_value(addresses.value).invalid(ONCE);
+        addresses
+            .item(0)
+            .with_value(addresses.value)
+            .invalid(IMMUTABLE_ONCE_SET);
     }
     class.must(
         !holds_before_and_after(is_load_balancer) || !class.changed(),
-        ONCE,
+        IMMUTABLE_ONCE_SET,
     );
     let port = spec.at("healthCheckNodePort");
     if holds_before_and_after(has_health_check) && port.changed() && !port.old().is_null() {
@@ -171,22 +174,22 @@ pub(super) fn warn(service: Field) {
         ));
     }
     let spec = service.at("spec");
-    let ignored = |field: Field, when: &str| {
+    let warn_ignored = |field: Field, when: &str| {
         field.then(|field| service.warn(format_args!("{field} is ignored {when}")));
     };
     spec.at("clusterIPs").each(ip::warn_ip);
     if is_headless(spec.value) {
         let affinity = spec.at("sessionAffinity").renamed("SessionAffinity");
         for field in [spec.at("loadBalancerIP"), spec.at("externalIPs"), affinity] {
-            ignored(field, "for headless services");
+            warn_ignored(field, "for headless services");
         }
     }
     spec.at("externalIPs").each(ip::warn_ip);
     ip::warn_ip(spec.at("loadBalancerIP"));
     spec.at("loadBalancerSourceRanges").each(ip::warn_cidr);
     if has_cluster_ip(spec.value) {
-        ignored(spec.at("externalName"), "when spec.type is not \"ExternalName\"");
+        warn_ignored(spec.at("externalName"), "when spec.type is not \"ExternalName\"");
     } else {
-        ignored(spec.at("externalIPs"), "when spec.type is \"ExternalName\"");
+        warn_ignored(spec.at("externalIPs"), "when spec.type is \"ExternalName\"");
     }
 }

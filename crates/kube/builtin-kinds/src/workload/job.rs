@@ -71,12 +71,12 @@ fn default(job: &mut Value) {
             i32::MAX
         };
         default_field(spec, "backoffLimit", retries);
-        let replaced = if spec["podFailurePolicy"].is_null() {
+        let replacement_policy = if spec["podFailurePolicy"].is_null() {
             "TerminatingOrFailed"
         } else {
             "Failed"
         };
-        default_field(spec, "podReplacementPolicy", replaced);
+        default_field(spec, "podReplacementPolicy", replacement_policy);
         default_failure_policy(spec);
     });
 }

@@ -22,7 +22,7 @@ pub(super) fn validate(job: Field) {
     validate_finished_indexes(status, spec);
     if [COMPLETE, FAILED]
         .iter()
-        .any(|end| is_condition_true(&status.value["conditions"], end))
+        .any(|terminal| is_condition_true(&status.value["conditions"], terminal))
     {
         validate_finished(status, spec);
     }
@@ -34,23 +34,23 @@ fn is_condition_true(conditions: &Value, kind: &str) -> bool {
 
 /// Checks that a Job's conditions move towards either success or failure, and are never reverted.
 fn validate_conditions(conditions: Field) {
-    let is = |kind| is_condition_true(conditions.value, kind);
-    for good in [COMPLETE, SUCCESS_CRITERIA_MET] {
-        for bad in [FAILED, FAILURE_TARGET] {
+    let is_true = |kind| is_condition_true(conditions.value, kind);
+    for success in [COMPLETE, SUCCESS_CRITERIA_MET] {
+        for failure in [FAILED, FAILURE_TARGET] {
             conditions.must(
-                !(is(good) && is(bad)),
-                format_args!("cannot set {good}=True and {bad}=true conditions"),
+                !(is_true(success) && is_true(failure)),
+                format_args!("cannot set {success}=True and {failure}=true conditions"),
             );
         }
     }
-    for (end, interim) in [(FAILED, FAILURE_TARGET), (COMPLETE, SUCCESS_CRITERIA_MET)] {
+    for (terminal, interim) in [(FAILED, FAILURE_TARGET), (COMPLETE, SUCCESS_CRITERIA_MET)] {
         conditions.must(
-            !is(end) || is(interim),
-            format_args!("cannot set {end}=True condition without the {interim}=true condition"),
+            !is_true(terminal) || is_true(interim),
+            format_args!("cannot set {terminal}=True condition without the {interim}=true condition"),
         );
-        for kind in [end, interim] {
+        for kind in [terminal, interim] {
             conditions.must(
-                is(kind) || !is_condition_true(conditions.old(), kind),
+                is_true(kind) || !is_condition_true(conditions.old(), kind),
                 format_args!("cannot disable the terminal {kind}=True condition"),
             );
         }
@@ -66,10 +66,10 @@ fn validate_counts(status: Field, spec: Field) {
     );
     // An elastic Indexed Job can be scaled down, which removes succeeded indexes.
     let is_elastic = is_indexed(spec) && spec.value["completions"] == spec.value["parallelism"];
-    for (name, may_fall) in [("failed", false), ("succeeded", is_elastic)] {
+    for (name, may_decrease) in [("failed", false), ("succeeded", is_elastic)] {
         let count = status.at(name).or_zero();
         count.must(
-            may_fall || status.int_at(name) >= count.old().as_i64().unwrap_or(0),
+            may_decrease || status.int_at(name) >= count.old().as_i64().unwrap_or(0),
             format_args!("cannot decrease the {name} counter"),
         );
     }
@@ -142,7 +142,7 @@ fn validate_finished_indexes(status: Field, spec: Field) {
     let Some(completions) = spec.at("completions").int() else {
         return;
     };
-    let mut all = ["completedIndexes", "failedIndexes"]
+    let mut ranges = ["completedIndexes", "failedIndexes"]
         .map(|name| {
             if status.at(name).changed() {
                 parse_indexes(status, name, completions)
@@ -151,8 +151,8 @@ fn validate_finished_indexes(status: Field, spec: Field) {
             }
         })
         .concat();
-    all.sort_unstable();
-    if let Some(pair) = all.windows(2).find(|pair| pair[0].1 >= pair[1].0) {
+    ranges.sort_unstable();
+    if let Some(pair) = ranges.windows(2).find(|pair| pair[0].1 >= pair[1].0) {
         failed.invalid(format_args!(
             "failedIndexes and completedIndexes overlap at index: {}",
             pair[1].0

@@ -139,10 +139,10 @@ fn is_zero(amount: Field) -> bool {
 }
 
 /// Validates `status.replicas` and the counts that may not exceed it.
-fn validate_replica_counts(status: Field, own_parts: &[&str]) {
+fn validate_replica_counts(status: Field, extra_counts: &[&str]) {
     status.not_negative_fields(&["replicas", "unavailableReplicas", "observedGeneration"]);
     let within = |part: &str, whole: &str| status.int_at(part) <= status.int_at(whole);
-    for part in own_parts.iter().chain(&["readyReplicas", "availableReplicas"]) {
+    for part in extra_counts.iter().chain(&["readyReplicas", "availableReplicas"]) {
         status
             .at(part)
             .or_zero()
@@ -164,7 +164,7 @@ fn validate_collision_count(status: Field) {
         .must(count.int() >= count.old().as_i64(), "cannot be decremented");
 }
 
-/// The count of terminating replicas is behind a feature gate that is off by default.
+/// Drops `status.terminatingReplicas`, whose feature gate is off by default.
 fn drop_disabled_status(object: &mut Value, _: &Value, _: jiff::Timestamp) {
     crate::paths::remove(object, &["status.terminatingReplicas"]);
 }

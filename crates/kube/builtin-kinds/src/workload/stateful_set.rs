@@ -121,9 +121,12 @@ fn validate_effective_template(spec: Field) {
         .items()
         .map(|claim| claim.text_at("metadata.name"))
         .collect();
-    let mut used = template.value.clone();
-    remove(&mut used, &["spec.hostname", "spec.subdomain"]);
-    if let Some(volumes) = used.get_mut("spec").and_then(|spec| list_mut(spec, "volumes")) {
+    let mut effective = template.value.clone();
+    remove(&mut effective, &["spec.hostname", "spec.subdomain"]);
+    if let Some(volumes) = effective
+        .get_mut("spec")
+        .and_then(|spec| list_mut(spec, "volumes"))
+    {
         volumes.retain(|volume| !names.contains(volume["name"].as_str().unwrap_or_default()));
         volumes.splice(
             ..0,
@@ -132,7 +135,7 @@ fn validate_effective_template(spec: Field) {
                 .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})),
         );
     }
-    pod::validate_new_template(template.with_value(&used));
+    pod::validate_new_template(template.with_value(&effective));
 }
 
 fn validate_update(set: Field) {

@@ -39,12 +39,12 @@ fn validation_errors(strategy: &Strategy, sent: &Value, write: &str) -> BTreeSet
         ),
     };
     let old = (verb != "create").then_some(&old);
-    let found: Vec<String> = rules
+    let errors: Vec<String> = rules
         .into_iter()
         .flatten()
         .map(|rule| rejections(rule, &new, old))
         .collect();
-    found
+    errors
         .iter()
         .flat_map(|list| list.split_terminator(", "))
         .map(str::to_owned)
