@@ -35,24 +35,24 @@ where
     F: Fn(Setup) -> R,
     R: Future<Output = Arc<dyn ObjectSource>>,
 {
-    let wide = Setup {
+    let large_window = Setup {
         window_events: 10_000,
     };
-    objects::writes_check_preconditions(&*factory(wide).await).await;
-    objects::objects_carry_their_revision(&*factory(wide).await).await;
-    objects::only_changes_advance_the_revision(&*factory(wide).await).await;
-    objects::lists_are_ordered_filtered_and_scoped(&*factory(wide).await).await;
-    objects::pages_read_at_the_first_pages_revision(&*factory(wide).await).await;
-    watches::watches_deliver_every_change_once_in_order(&*factory(wide).await).await;
-    watches::watches_resume_from_any_revision(&*factory(wide).await).await;
-    watches::watches_wake_up(factory(wide).await).await;
-    watches::bookmarks_advance_for_idle_resources(&*factory(wide).await).await;
-    objects::rejects_future_revisions(&*factory(wide).await).await;
-    watches::a_list_then_a_watch_misses_nothing(factory(wide).await).await;
-    objects::concurrent_writers_lose_no_updates(factory(wide).await).await;
-    let narrow = Setup { window_events: 8 };
-    watches::old_revisions_expire(&*factory(narrow).await).await;
-    watches::other_namespaces_neither_wake_nor_expire_a_watch(&*factory(narrow).await).await;
+    objects::writes_check_preconditions(&*factory(large_window).await).await;
+    objects::objects_carry_their_revision(&*factory(large_window).await).await;
+    objects::only_changes_advance_the_revision(&*factory(large_window).await).await;
+    objects::lists_are_ordered_filtered_and_scoped(&*factory(large_window).await).await;
+    objects::pages_read_at_the_first_pages_revision(&*factory(large_window).await).await;
+    watches::watches_deliver_every_change_once_in_order(&*factory(large_window).await).await;
+    watches::watches_resume_from_any_revision(&*factory(large_window).await).await;
+    watches::watches_wake_up(factory(large_window).await).await;
+    watches::bookmarks_advance_for_idle_resources(&*factory(large_window).await).await;
+    objects::rejects_future_revisions(&*factory(large_window).await).await;
+    watches::a_list_then_a_watch_misses_nothing(factory(large_window).await).await;
+    objects::concurrent_writers_lose_no_updates(factory(large_window).await).await;
+    let small_window = Setup { window_events: 8 };
+    watches::old_revisions_expire(&*factory(small_window).await).await;
+    watches::other_namespaces_neither_wake_nor_expire_a_watch(&*factory(small_window).await).await;
 }
 
 /// A draft of an object with a name, a label `n` and some content.
@@ -96,13 +96,13 @@ async fn put(
 async fn create(source: &dyn ObjectSource, key: &Key, content: &str) -> Arc<Object> {
     put(source, key, Expect::Absent, content)
         .await
-        .expect("the key is free")
+        .expect("the object does not exist yet")
 }
 
 async fn update(source: &dyn ObjectSource, key: &Key, content: &str) -> Arc<Object> {
     put(source, key, Expect::Present, content)
         .await
-        .expect("the object is there")
+        .expect("the object exists")
 }
 
 async fn delete(source: &dyn ObjectSource, key: &Key, expect: Expect) -> Result<Arc<Object>, Error> {
@@ -156,8 +156,8 @@ async fn watch(
 async fn next(watch: &mut Box<dyn Watch>) -> Vec<Arc<Event>> {
     tokio::time::timeout(TIMEOUT, watch.next())
         .await
-        .expect("the watch answers")
-        .expect("the watch goes on")
+        .expect("the watch returns before the timeout")
+        .expect("the watch stays open")
 }
 
 /// The next `count` events.

@@ -120,14 +120,14 @@ impl PackedHead {
 
     pub fn label(&self, key: &str) -> Option<&str> {
         self.labels()
-            .find(|(found, _)| *found == key)
+            .find(|(candidate, _)| *candidate == key)
             .map(|(_, value)| value)
     }
 
     /// A selectable field's value.
     pub fn field(&self, path: &str) -> Option<&str> {
         self.fields()
-            .find(|(found, _)| *found == path)
+            .find(|(candidate, _)| *candidate == path)
             .map(|(_, value)| value)
     }
 
@@ -167,13 +167,13 @@ impl fmt::Debug for PackedHead {
 #[derive(Clone)]
 struct Pairs<'a> {
     reader: Reader<'a>,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> Pairs<'a> {
     fn new(mut reader: Reader<'a>) -> Self {
-        let left = reader.count().unwrap_or_default();
-        Self { reader, left }
+        let remaining = reader.count().unwrap_or_default();
+        Self { reader, remaining }
     }
 
     /// Returns a reader positioned after the pairs.
@@ -188,7 +188,7 @@ impl<'a> Iterator for Pairs<'a> {
     type Item = (&'a str, &'a str);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         Some((self.reader.text().ok()?, self.reader.text().ok()?))
     }
 }
@@ -233,7 +233,7 @@ mod tests {
     fn measures_a_head_and_rejects_a_truncated_one() {
         let mut bytes = sample().pack();
         let size = bytes.len();
-        bytes.extend_from_slice(b"behind");
+        bytes.extend_from_slice(b"trailing");
         assert_eq!(PackedHead::measure(&bytes), Ok(size));
         for cut in 0..size {
             assert_eq!(PackedHead::measure(&bytes[..cut]), Err(Malformed), "cut at {cut}");

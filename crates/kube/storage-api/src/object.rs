@@ -1,3 +1,5 @@
+//! The stored data types: keys, revisions, object versions and watch events.
+
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -6,8 +8,8 @@ use smol_str::SmolStr;
 
 use crate::head::{Head, PackedHead};
 
-/// A resource in storage: `pods` for the core group, else `apps/deployments`. One per group and plural, whatever
-/// version is served. Cheap to clone.
+/// A resource in storage: `pods` for the core group, else `apps/deployments`. There is one per group and plural,
+/// shared by all served versions. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Resource(SmolStr);
 
@@ -202,8 +204,8 @@ impl EncodingCache {
     /// The number of encoding slots.
     pub const COUNT: usize = 4;
 
-    /// The encoding numbered `form` (below [`EncodingCache::COUNT`]), made by `encode` on first use.
-    pub fn get_or_encode(&self, form: usize, encode: impl FnOnce() -> Bytes) -> Bytes {
-        self.0.get_or_init(Box::default)[form].get_or_init(encode).clone()
+    /// Returns the encoding in `slot` (less than [`EncodingCache::COUNT`]), calling `encode` on first use.
+    pub fn get_or_encode(&self, slot: usize, encode: impl FnOnce() -> Bytes) -> Bytes {
+        self.0.get_or_init(Box::default)[slot].get_or_init(encode).clone()
     }
 }

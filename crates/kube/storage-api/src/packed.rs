@@ -32,7 +32,7 @@ impl<'a> Reader<'a> {
         self.0
     }
 
-    /// Whether everything is read.
+    /// Returns whether all bytes have been read.
     pub fn is_done(&self) -> bool {
         self.0.is_empty()
     }
@@ -40,7 +40,7 @@ impl<'a> Reader<'a> {
     /// Reads one byte.
     ///
     /// # Errors
-    /// [`Malformed`] at the end.
+    /// [`Malformed`] if no bytes remain.
     pub fn byte(&mut self) -> Result<u8, Malformed> {
         let (first, rest) = self.0.split_first().ok_or(Malformed)?;
         self.0 = rest;
@@ -143,7 +143,7 @@ mod tests {
             Err(Malformed),
             "the count exceeds the remaining bytes"
         );
-        assert_eq!(Reader::new(&[2, b'a']).text(), Err(Malformed), "cut");
+        assert_eq!(Reader::new(&[2, b'a']).text(), Err(Malformed), "truncated string");
         assert_eq!(Reader::new(&[1, 0xff]).text(), Err(Malformed), "invalid UTF-8");
     }
 }

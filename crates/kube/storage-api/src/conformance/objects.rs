@@ -4,35 +4,37 @@ use super::*;
 
 pub(super) async fn writes_check_preconditions(source: &dyn ObjectSource) {
     let key = pod("a", "x");
-    let missing =
-        |result: Result<Arc<Object>, Error>| matches!(result, Err(Error::NotFound(found)) if found == key);
-    assert!(missing(put(source, &key, Expect::Present, "1").await));
-    assert!(missing(
+    let is_not_found =
+        |result: Result<Arc<Object>, Error>| matches!(result, Err(Error::NotFound(actual)) if actual == key);
+    assert!(is_not_found(put(source, &key, Expect::Present, "1").await));
+    assert!(is_not_found(
         put(source, &key, Expect::Revision(Revision(1)), "1").await
     ));
-    assert!(missing(delete(source, &key, Expect::Any).await));
+    assert!(is_not_found(delete(source, &key, Expect::Any).await));
     assert!(get(source, &key).await.is_none());
     let first = create(source, &key, "1").await;
     let again = put(source, &key, Expect::Absent, "2").await;
-    assert!(matches!(again, Err(Error::AlreadyExists(found)) if found == key));
+    assert!(matches!(again, Err(Error::AlreadyExists(actual)) if actual == key));
     let second = put(source, &key, Expect::Revision(first.revision), "2")
         .await
-        .expect("it is at this revision");
+        .expect("the revision precondition holds");
     for result in [
         put(source, &key, Expect::Revision(first.revision), "3").await,
         delete(source, &key, Expect::Revision(first.revision)).await,
     ] {
         assert!(matches!(result, Err(Error::Conflict { found, .. }) if found == second.revision));
     }
-    let third = put(source, &key, Expect::Any, "3").await.expect("anything goes");
-    let newest = get(source, &key).await.expect("it is there");
+    let third = put(source, &key, Expect::Any, "3")
+        .await
+        .expect("an unconditional write succeeds");
+    let newest = get(source, &key).await.expect("the object exists");
     assert_eq!(newest.revision, third.revision);
     assert_eq!(newest.json, third.json);
     delete(source, &key, Expect::Revision(third.revision))
         .await
-        .expect("it is at this revision");
+        .expect("the revision precondition holds");
     assert!(get(source, &key).await.is_none());
-    assert!(missing(delete(source, &key, Expect::Present).await));
+    assert!(is_not_found(delete(source, &key, Expect::Present).await));
 }
 
 pub(super) async fn objects_carry_their_revision(source: &dyn ObjectSource) {
@@ -42,11 +44,16 @@ pub(super) async fn objects_carry_their_revision(source: &dyn ObjectSource) {
         let object = create(source, &key, "c").await;
         assert_spliced(&object, &draft(&key.name, "c", "c"));
         assert_eq!(object.key, key);
-        let read = get(source, &key).await.expect("it is there");
+        let read = get(source, &key).await.expect("the object exists");
         assert_spliced(&read, &draft(&key.name, "c", "c"));
-        let gone = delete(source, &key, Expect::Present).await.expect("it is there");
-        assert!(gone.revision > object.revision, "a removal has its own revision");
-        assert_spliced(&gone, &draft(&key.name, "c", "c"));
+        let deleted = delete(source, &key, Expect::Present)
+            .await
+            .expect("the object exists");
+        assert!(
+            deleted.revision > object.revision,
+            "a delete has its own revision"
+        );
+        assert_spliced(&deleted, &draft(&key.name, "c", "c"));
     }
 }
 
@@ -59,21 +66,21 @@ pub(super) async fn only_changes_advance_the_revision(source: &dyn ObjectSource)
     assert_eq!(source.revision(), created);
     put(source, &key, Expect::Absent, "2")
         .await
-        .expect_err("it is taken");
+        .expect_err("the object already exists");
     assert_eq!(
         source.revision(),
         created,
         "a rejected write does not advance the revision"
     );
     let other = Key::new(&Resource::new("apps", "deployments"), "a", "x");
-    let elsewhere = create(source, &other, "1").await.revision;
-    assert!(elsewhere > created, "all resources share one counter");
-    let gone = delete(source, &key, Expect::Any)
+    let other_revision = create(source, &other, "1").await.revision;
+    assert!(other_revision > created, "all resources share one counter");
+    let deleted = delete(source, &key, Expect::Any)
         .await
-        .expect("it is there")
+        .expect("the object exists")
         .revision;
-    assert!(gone > elsewhere);
-    assert_eq!(list(source, unfiltered_request(&pods())).await.revision, gone);
+    assert!(deleted > other_revision);
+    assert_eq!(list(source, unfiltered_request(&pods())).await.revision, deleted);
 }
 
 pub(super) async fn lists_are_ordered_filtered_and_scoped(source: &dyn ObjectSource) {
@@ -97,11 +104,11 @@ pub(super) async fn lists_are_ordered_filtered_and_scoped(source: &dyn ObjectSou
         ..unfiltered_request(&resource)
     };
     assert_eq!(names(&list(source, scoped).await), ["b/x", "b/y"]);
-    let nowhere = ListRequest {
+    let empty_namespace = ListRequest {
         namespace: Some("c"),
         ..unfiltered_request(&resource)
     };
-    assert_eq!(names(&list(source, nowhere).await), [""; 0]);
+    assert_eq!(names(&list(source, empty_namespace).await), [""; 0]);
     let filter = |object: &Object| object.head.label("n") == Some("2");
     let limited = ListRequest {
         filter: &filter,
@@ -143,14 +150,14 @@ pub(super) async fn pages_read_at_the_first_pages_revision(source: &dyn ObjectSo
     update(source, &pod("a", "x4"), "new").await;
     delete(source, &pod("a", "x5"), Expect::Any)
         .await
-        .expect("it is there");
+        .expect("the object exists");
     delete(source, &pod("a", "x6"), Expect::Any)
         .await
-        .expect("it is there");
+        .expect("the object exists");
     create(source, &pod("a", "x6"), "new").await;
     create(source, &pod("a", "x55"), "new").await;
     update(source, &pod("a", "x4"), "newer").await;
-    let mut found = names(&first);
+    let mut listed = names(&first);
     let mut after = ("a".to_owned(), "x2".to_owned());
     loop {
         let request = ListRequest {
@@ -165,7 +172,7 @@ pub(super) async fn pages_read_at_the_first_pages_revision(source: &dyn ObjectSo
             assert!(object.revision <= first.revision);
             assert_eq!(object.head.label("n"), Some("old"));
         }
-        found.extend(names(&page));
+        listed.extend(names(&page));
         if !page.more {
             break;
         }
@@ -177,25 +184,31 @@ pub(super) async fn pages_read_at_the_first_pages_revision(source: &dyn ObjectSo
         after = (last.namespace.to_string(), last.name.to_string());
     }
     let expected: Vec<_> = (0..10).map(|index| format!("a/x{index}")).collect();
-    assert_eq!(found, expected);
-    let now = names(&list(source, unfiltered_request(&resource)).await);
-    assert_eq!(now.len(), 10);
-    assert!(now.contains(&"a/x55".to_owned()) && !now.contains(&"a/x5".to_owned()));
+    assert_eq!(listed, expected);
+    let current_names = names(&list(source, unfiltered_request(&resource)).await);
+    assert_eq!(current_names.len(), 10);
+    assert!(current_names.contains(&"a/x55".to_owned()) && !current_names.contains(&"a/x5".to_owned()));
 }
 
 pub(super) async fn rejects_future_revisions(source: &dyn ObjectSource) {
-    let newest = source.revision();
-    let future = Revision(newest.0 + 1);
+    let current = source.revision();
+    let future = Revision(current.0 + 1);
     let resource = pods();
     let request = ListRequest {
         at: Some(future),
         ..unfiltered_request(&resource)
     };
-    let is_future = |error: &Error| matches!(error, Error::Future { requested, newest: found } if *requested == future && *found == newest);
-    let error = source.list(&request).await.expect_err("it is not reached");
+    let is_future = |error: &Error| {
+        matches!(error, Error::Future { requested, newest }
+            if *requested == future && *newest == current)
+    };
+    let error = source
+        .list(&request)
+        .await
+        .expect_err("a list at a future revision fails");
     assert!(is_future(&error), "{error}");
     match watch(source, None, future).await {
-        Ok(_) => panic!("a revision that is not reached can be watched from"),
+        Ok(_) => panic!("a watch from a future revision must fail"),
         Err(error) => assert!(is_future(&error), "{error}"),
     }
 }
@@ -209,12 +222,12 @@ pub(super) async fn concurrent_writers_lose_no_updates(source: Arc<dyn ObjectSou
         writers.push(tokio::spawn(async move {
             let mut done = 0;
             while done < 10 {
-                let object = get(&*source, &key).await.expect("it is there");
+                let object = get(&*source, &key).await.expect("the object exists");
                 let count: u64 = object
                     .head
                     .label("n")
                     .and_then(|n| n.parse().ok())
-                    .expect("it counts");
+                    .expect("the label is a number");
                 let expect = Expect::Revision(object.revision);
                 match put(&*source, &key, expect, &(count + 1).to_string()).await {
                     Ok(_) => done += 1,
@@ -225,8 +238,8 @@ pub(super) async fn concurrent_writers_lose_no_updates(source: Arc<dyn ObjectSou
         }));
     }
     for writer in writers {
-        writer.await.expect("the writer goes on");
+        writer.await.expect("the writer task does not panic");
     }
-    let object = get(&*source, &key).await.expect("it is there");
+    let object = get(&*source, &key).await.expect("the object exists");
     assert_eq!(object.head.label("n"), Some("80"), "no update is lost");
 }

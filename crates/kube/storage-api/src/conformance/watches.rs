@@ -8,16 +8,18 @@ use super::*;
 
 pub(super) async fn watches_deliver_every_change_once_in_order(source: &dyn ObjectSource) {
     let start = source.revision();
-    let mut all = watch(source, None, start).await.expect("now can be watched from");
+    let mut all = watch(source, None, start)
+        .await
+        .expect("a watch can start at the current revision");
     let mut scoped = watch(source, Some("b"), start)
         .await
-        .expect("now can be watched from");
+        .expect("a watch can start at the current revision");
     let (a, b) = (pod("a", "x"), pod("b", "x"));
     let first = create(source, &a, "1").await;
     let second = create(source, &b, "1").await;
     create(source, &Key::new(&Resource::new("", "nodes"), "", "n"), "1").await;
     let third = update(source, &a, "2").await;
-    let fourth = delete(source, &b, Expect::Any).await.expect("it is there");
+    let fourth = delete(source, &b, Expect::Any).await.expect("the object exists");
     let events = collect(&mut all, 4).await;
     let described: Vec<_> = events.iter().map(|event| describe(event)).collect();
     let expected = [
@@ -58,13 +60,15 @@ pub(super) async fn watches_resume_from_any_revision(source: &dyn ObjectSource) 
     }
     for resume in 0..expected.len() {
         let after = resume.checked_sub(1).map_or(start, |index| expected[index].0);
-        let mut watch = watch(source, None, after).await.expect("nothing is expired");
+        let mut watch = watch(source, None, after)
+            .await
+            .expect("the revision has not expired");
         let events = collect(&mut watch, expected.len() - resume).await;
-        let found: Vec<_> = events
+        let received: Vec<_> = events
             .iter()
             .map(|event| (event.revision(), event.kind))
             .collect();
-        assert_eq!(found, expected[resume..]);
+        assert_eq!(received, expected[resume..]);
     }
 }
 
@@ -74,7 +78,7 @@ pub(super) async fn watches_wake_up(source: Arc<dyn ObjectSource>) {
     for _ in 0..20 {
         let mut watch = watch(&*source, None, start)
             .await
-            .expect("now can be watched from");
+            .expect("a watch can start at the current revision");
         waiting.push(tokio::spawn(async move { collect(&mut watch, 30).await.len() }));
     }
     for index in 0..30 {
@@ -82,27 +86,30 @@ pub(super) async fn watches_wake_up(source: Arc<dyn ObjectSource>) {
         tokio::task::yield_now().await;
     }
     for watch in waiting {
-        assert_eq!(watch.await.expect("the watch goes on"), 30);
+        assert_eq!(watch.await.expect("the watcher task does not panic"), 30);
     }
 }
 
 pub(super) async fn bookmarks_advance_for_idle_resources(source: &dyn ObjectSource) {
-    let mut quiet = watch(source, None, source.revision())
+    let mut idle = watch(source, None, source.revision())
         .await
-        .expect("now can be watched from");
+        .expect("a watch can start at the current revision");
     let nodes = Resource::new("", "nodes");
     for index in 0..5 {
         create(source, &Key::new(&nodes, "", &format!("n{index}")), "1").await;
     }
     assert_eq!(
-        quiet.seen(),
+        idle.seen(),
         source.revision(),
         "an idle watch advances to the current revision"
     );
     let object = create(source, &pod("a", "x"), "1").await;
-    assert!(quiet.seen() < object.revision, "this event is not seen yet");
-    collect(&mut quiet, 1).await;
-    assert_eq!(quiet.seen(), object.revision);
+    assert!(
+        idle.seen() < object.revision,
+        "the event has not been delivered yet"
+    );
+    collect(&mut idle, 1).await;
+    assert_eq!(idle.seen(), object.revision);
 }
 
 pub(super) async fn a_list_then_a_watch_misses_nothing(source: Arc<dyn ObjectSource>) {
@@ -117,7 +124,7 @@ pub(super) async fn a_list_then_a_watch_misses_nothing(source: Arc<dyn ObjectSou
                 } else {
                     put(&*source, &key, Expect::Any, "1")
                         .await
-                        .expect("anything goes");
+                        .expect("an unconditional write succeeds");
                 }
                 tokio::task::yield_now().await;
             }
@@ -133,7 +140,7 @@ pub(super) async fn a_list_then_a_watch_misses_nothing(source: Arc<dyn ObjectSou
         }
         let mut watch = watch(&*source, None, page.revision)
             .await
-            .expect("it is just listed");
+            .expect("a watch can start at the list's revision");
         let target = source.revision();
         while watch.seen() < target {
             for event in next(&mut watch).await {
@@ -147,14 +154,16 @@ pub(super) async fn a_list_then_a_watch_misses_nothing(source: Arc<dyn ObjectSou
             }
         }
     }
-    writer.await.expect("the writer goes on");
+    writer.await.expect("the writer task does not panic");
 }
 
 pub(super) async fn old_revisions_expire(source: &dyn ObjectSource) {
     let resource = pods();
     let key = pod("a", "x");
     let start = source.revision();
-    let mut slow = watch(source, None, start).await.expect("now can be watched from");
+    let mut slow = watch(source, None, start)
+        .await
+        .expect("a watch can start at the current revision");
     create(source, &key, "0").await;
     let mut revisions = Vec::new();
     for index in 0..20 {
@@ -162,21 +171,29 @@ pub(super) async fn old_revisions_expire(source: &dyn ObjectSource) {
     }
     let is_expired =
         |error: &Error| matches!(error, Error::Expired { requested, oldest } if *requested < *oldest);
-    let error = slow.next().await.expect_err("its events are gone");
+    let error = slow
+        .next()
+        .await
+        .expect_err("the watch's unread events were evicted");
     assert!(is_expired(&error), "{error}");
     match watch(source, None, start).await {
-        Ok(_) => panic!("events that are gone can be watched"),
+        Ok(_) => panic!("a watch from an expired revision must fail"),
         Err(error) => assert!(is_expired(&error), "{error}"),
     }
     let request = ListRequest {
         at: Some(start),
         ..unfiltered_request(&resource)
     };
-    let error = source.list(&request).await.expect_err("that state is gone");
+    let error = source
+        .list(&request)
+        .await
+        .expect_err("a list at an expired revision fails");
     assert!(is_expired(&error), "{error}");
     // The window holds eight events, so a watch can start at the ninth newest revision.
     let after = revisions[revisions.len() - 9];
-    let mut recent = watch(source, None, after).await.expect("these events are kept");
+    let mut recent = watch(source, None, after)
+        .await
+        .expect("the revision is still in the window");
     assert_eq!(collect(&mut recent, 8).await.len(), 8);
     let request = ListRequest {
         at: Some(after),
@@ -195,12 +212,16 @@ pub(super) async fn other_namespaces_neither_wake_nor_expire_a_watch(source: &dy
             self.0.store(true, Ordering::SeqCst);
         }
     }
-    let from = |namespace| watch(source, Some(namespace), source.revision());
-    let mut quiet = from("quiet").await.expect("the present is known");
-    let mut busy = from("busy").await.expect("the present is known");
+    let watch_namespace = |namespace| watch(source, Some(namespace), source.revision());
+    let mut idle = watch_namespace("idle")
+        .await
+        .expect("a watch can start at the current revision");
+    let mut busy = watch_namespace("busy")
+        .await
+        .expect("a watch can start at the current revision");
     let woken = Arc::new(WakeRecorder::default());
     let waker = Waker::from(Arc::clone(&woken));
-    let mut waiting = quiet.next();
+    let mut waiting = idle.next();
     assert!(
         waiting
             .as_mut()
@@ -212,9 +233,9 @@ pub(super) async fn other_namespaces_neither_wake_nor_expire_a_watch(source: &dy
     }
     assert!(!woken.0.load(Ordering::SeqCst));
     drop(waiting);
-    assert_eq!(quiet.seen(), source.revision());
-    let own = create(source, &pod("quiet", "p"), "").await;
-    assert!(quiet.seen() < own.revision);
-    assert_eq!(collect(&mut quiet, 1).await[0].revision(), own.revision);
+    assert_eq!(idle.seen(), source.revision());
+    let idle_pod = create(source, &pod("idle", "p"), "").await;
+    assert!(idle.seen() < idle_pod.revision);
+    assert_eq!(collect(&mut idle, 1).await[0].revision(), idle_pod.revision);
     assert!(matches!(busy.next().await, Err(Error::Expired { .. })));
 }
