@@ -2,7 +2,7 @@
 //!
 //! Without a directory it discards writes, which excludes the cost of syncs.
 
-#![allow(clippy::print_stdout, reason = "it is there to print")]
+#![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
 
 use std::io;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ struct NullFile;
 
 impl Disk for NullDisk {
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.0.lock().expect("nothing panics here").clone())
+        Ok(self.0.lock().expect("the lock is not poisoned").clone())
     }
     fn read(&self, _: &str) -> io::Result<Vec<u8>> {
         Ok(Vec::new())
@@ -63,10 +63,10 @@ impl DiskFile for NullFile {
     }
 }
 
-fn report(what: &str, count: usize, elapsed: Duration) {
+fn report(label: &str, count: usize, elapsed: Duration) {
     let each = elapsed / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
     let rate = count as f64 / elapsed.as_secs_f64();
-    println!("{what:<44} {count:>8} in {elapsed:>10.2?}  {each:>10.2?} each  {rate:>12.0} /s");
+    println!("{label:<44} {count:>8} in {elapsed:>10.2?}  {each:>10.2?} each  {rate:>12.0} /s");
 }
 
 fn pods() -> Resource {
@@ -94,7 +94,7 @@ async fn load(store: &Arc<Store>, resource: &str, count: usize, expect: Expect) 
                 store
                     .write(write(&resource, index, expect, &content))
                     .await
-                    .expect("the write is granted");
+                    .expect("the write succeeds");
             }
         });
     }
@@ -157,24 +157,27 @@ async fn watchers(store: &Arc<Store>, count: usize) {
             namespace: None,
             after,
         };
-        let mut watch = store.watch(&request).await.expect("now can be watched from");
+        let mut watch = store
+            .watch(&request)
+            .await
+            .expect("a watch can start at the current revision");
         watchers.spawn(async move {
-            let mut seen = 0;
-            while seen < 1_000 {
-                seen += watch.next().await.expect("nobody is that slow").len();
+            let mut received = 0;
+            while received < 1_000 {
+                received += watch.next().await.expect("the watch does not expire").len();
             }
         });
     }
     let start = Instant::now();
     load(store, "nodes", 1_000, Expect::Absent).await;
-    let written = start.elapsed();
+    let write_time = start.elapsed();
     watchers.join_all().await;
-    report(&format!("creates before {count} watchers"), 1_000, written);
-    report("events seen by them", 1_000 * count, start.elapsed());
+    report(&format!("creates with {count} watchers"), 1_000, write_time);
+    report("events delivered to watchers", 1_000 * count, start.elapsed());
 }
 
 async fn run(disk: Arc<dyn Disk>, objects: usize) -> Arc<Store> {
-    let store = Store::open(disk, Options::default(), Mode::Thread).expect("the disk is good");
+    let store = Store::open(disk, Options::default(), Mode::Thread).expect("the store opens");
     if store.revision() > Revision(1) {
         println!("opened at revision {}", store.revision());
         return store;
@@ -197,13 +200,13 @@ async fn main() {
         }
         Some(directory) => {
             let directory = PathBuf::from(directory);
-            let disk = Arc::new(SystemDisk::open(&directory).expect("the directory is free"));
+            let disk = Arc::new(SystemDisk::open(&directory).expect("the directory is not locked"));
             let store = run(disk, 20_000).await;
             store.close().await;
             drop(store);
             let start = Instant::now();
-            let disk = Arc::new(SystemDisk::open(&directory).expect("the directory is free"));
-            let store = Store::open(disk, Options::default(), Mode::Thread).expect("the disk is good");
+            let disk = Arc::new(SystemDisk::open(&directory).expect("the directory is not locked"));
+            let store = Store::open(disk, Options::default(), Mode::Thread).expect("the store opens");
             let stats = store.stats();
             println!(
                 "recovery of {} objects and {} events in {:.2?}",

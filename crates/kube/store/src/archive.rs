@@ -34,19 +34,19 @@ const END_LENGTH: u32 = 8 + 8 + 32;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    #[error("it is not a backup")]
+    #[error("the file is not a backup")]
     BadMagic,
     #[error(
-        "it has format {0}, but this version reads format {VERSION}: use the newer version that wrote it"
+        "the archive has format {0}, but this version reads format {VERSION}: use the newer version that wrote it"
     )]
     Version(u8),
-    #[error("it is truncated after {0} bytes")]
+    #[error("the archive is truncated after {0} bytes")]
     Truncated(u64),
-    #[error("it is corrupt: {0}")]
+    #[error("the archive is corrupt: {0}")]
     Corrupt(String),
-    #[error("it cannot be read or written")]
+    #[error("the archive cannot be read or written")]
     Io(#[from] io::Error),
-    #[error("its contents cannot be written")]
+    #[error("the archive's contents cannot be written")]
     Unpack(#[source] io::Error),
 }
 
@@ -73,7 +73,7 @@ impl Output {
     }
 
     fn record(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        let length = u32::try_from(payload.len()).expect("payloads are split before");
+        let length = u32::try_from(payload.len()).expect("callers split large payloads into chunks");
         self.write(&[kind])?;
         self.write(&length.to_le_bytes())?;
         self.write(payload)
@@ -297,7 +297,7 @@ impl Input<'_> {
 
     fn read_trailer(mut self, length: usize, target: Target) -> Result<Contents, ArchiveError> {
         if length != END_LENGTH as usize {
-            return Err(corruption_error(&self, "its trailer has an invalid length"));
+            return Err(corruption_error(&self, "the trailer has an invalid length"));
         }
         let (mut revision, mut objects) = ([0; 8], [0; 8]);
         self.fill(&mut revision)?;
@@ -306,11 +306,11 @@ impl Input<'_> {
         let mut recorded = [0; 32];
         self.fill(&mut recorded)?;
         if checksum[..] != recorded {
-            return Err(ArchiveError::Corrupt("its checksum is wrong".to_owned()));
+            return Err(ArchiveError::Corrupt("the checksum is wrong".to_owned()));
         }
         let mut more = [0; 1];
         if self.from.read(&mut more)? > 0 {
-            return Err(ArchiveError::Corrupt("data follows its trailer".to_owned()));
+            return Err(ArchiveError::Corrupt("data follows the trailer".to_owned()));
         }
         target.close().map_err(ArchiveError::Unpack)?;
         Ok(Contents {

@@ -96,7 +96,7 @@ fn encode_prefix(out: &mut Vec<u8>, kind: u8, key: &Key, revision: Revision) {
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     encryption: Encryption,
-    /// The number of records read that the current write provider did not write.
+    /// The number of decoded records that were written with a provider other than their resource's first.
     pub(crate) stale: u64,
 }
 
@@ -123,7 +123,7 @@ impl Decoder {
         let providers = self.encryption.providers(&key.resource);
         let Some(position) = providers
             .iter()
-            .position(|it| it.key().map(NamedKey::name) == name)
+            .position(|provider| provider.key().map(NamedKey::name) == name)
         else {
             return Err(DecodeError::Key(match name {
                 Some(name) => KeyError::Missing(key, name.to_owned()),
@@ -216,13 +216,13 @@ mod tests {
                 assert_eq!(read.splice, object.splice);
                 assert_eq!(read.head.unpack(), object.head.unpack());
             }
-            Record::Delete(..) => panic!("a put was written"),
+            Record::Delete(..) => panic!("expected a put record"),
         }
         match record(&mut reader).unwrap() {
             Record::Delete(key, revision) => {
                 assert_eq!((key, revision), (object.key, Revision(u64::MAX)));
             }
-            Record::Put(_) => panic!("a removal was written"),
+            Record::Put(_) => panic!("expected a delete record"),
         }
         assert!(reader.is_done());
     }

@@ -37,10 +37,10 @@ fn check(key: &Key, expect: Expect, previous: Option<&Object>) -> Result<(), Err
         (Expect::Any, _) | (Expect::Absent, None) | (Expect::Present, Some(_)) => Ok(()),
         (Expect::Absent, Some(_)) => Err(Error::AlreadyExists(key.clone())),
         (Expect::Present | Expect::Revision(_), None) => Err(Error::NotFound(key.clone())),
-        (Expect::Revision(revision), Some(found)) if found.revision == revision => Ok(()),
-        (Expect::Revision(_), Some(found)) => Err(Error::Conflict {
+        (Expect::Revision(revision), Some(current)) if current.revision == revision => Ok(()),
+        (Expect::Revision(_), Some(current)) => Err(Error::Conflict {
             key: key.clone(),
-            found: found.revision,
+            found: current.revision,
         }),
     }
 }
@@ -97,13 +97,13 @@ mod tests {
         let modified = r#"Modified {"resourceVersion":"10"}"#;
         let deleted = r#"Deleted {"resourceVersion":"10"}"#;
         let missing = r#"pods "default/web" not found"#;
-        let taken = r#"pods "default/web" already exists"#;
+        let already_exists = r#"pods "default/web" already exists"#;
         let conflict = r#"pods "default/web" was changed: it is at revision 9"#;
         let nine = Expect::Revision(Revision(9));
         let eight = Expect::Revision(Revision(8));
         for (expect, absent, present) in [
             (Expect::Any, added, modified),
-            (Expect::Absent, added, taken),
+            (Expect::Absent, added, already_exists),
             (Expect::Present, missing, modified),
             (nine, missing, modified),
             (eight, missing, conflict),
@@ -121,7 +121,7 @@ mod tests {
         }
         for (expect, absent, present) in [
             (Expect::Any, missing, deleted),
-            (Expect::Absent, missing, taken),
+            (Expect::Absent, missing, already_exists),
             (Expect::Present, missing, deleted),
             (nine, missing, deleted),
             (eight, missing, conflict),

@@ -42,9 +42,9 @@ impl Writer {
         state.snapshot_estimate() + state.size().0 as u64 * self.encryption.overhead()
     }
 
-    /// Returns the reserve needed once `more` bytes are stored.
-    pub(crate) fn reserve(&self, more: u64) -> Reserve {
-        Reserve::new(self.reserve_bytes, self.snapshot_estimate() + more)
+    /// Returns the reserve needed once `extra_bytes` more bytes are stored.
+    pub(crate) fn reserve(&self, extra_bytes: u64) -> Reserve {
+        Reserve::new(self.reserve_bytes, self.snapshot_estimate() + extra_bytes)
     }
 
     /// Makes the buffered frame durable, reclaiming space if necessary.
@@ -112,12 +112,12 @@ impl Writer {
         // A running snapshot may be about to delete the files that it replaces.
         self.join_snapshot()?;
         let estimate = self.snapshot_estimate();
-        let replaced = self.log_bytes + self.snapshot_size;
+        let replaced_bytes = self.log_bytes + self.snapshot_size;
         let would_fail = self
             .disk_full
             .failed_snapshot_bytes
-            .is_some_and(|tried| estimate > tried / 4 * 3);
-        if would_fail || !reserve::is_worth_compacting(self.reserve_bytes, estimate, replaced) {
+            .is_some_and(|failed_bytes| estimate > failed_bytes / 4 * 3);
+        if would_fail || !reserve::is_worth_compacting(self.reserve_bytes, estimate, replaced_bytes) {
             return Ok(waited);
         }
         let compacted = match self.compact() {
@@ -157,7 +157,7 @@ impl Writer {
         header.count = objects.len() as u64;
         match write_snapshot(self.disk.as_ref(), &header, &objects, &self.encryption) {
             Ok(bytes) => {
-                tracing::debug!(bytes, "made a snapshot of the object store to free room");
+                tracing::debug!(bytes, "wrote a snapshot of the object store to free disk space");
                 self.shared.counters.snapshots.add(1);
                 self.log_bytes = 0;
                 self.snapshot_size = bytes;
@@ -173,22 +173,22 @@ impl Writer {
 
     /// Commits each write alone, so that one that does not fit cannot fail the others.
     pub(crate) fn commit_individually(&mut self, writes: Vec<Write>) -> Committed {
-        let mut all = Committed::default();
+        let mut committed = Committed::default();
         for write in writes {
-            all.append(self.commit(vec![write]));
+            committed.append(self.commit(vec![write]));
         }
-        all
+        committed
     }
 
     /// Commits the deletes of a batch that did not fit, and rejects its other writes.
     pub(crate) fn commit_deletes(&mut self, count: usize, deletes: Vec<(usize, Write)>) -> Committed {
-        let mut all = Committed::rejected(count, &Error::Full);
+        let mut committed = Committed::rejected(count, &Error::Full);
         if deletes.len() < count {
             for (index, write) in deletes {
-                all.replace(index, self.commit(vec![write]));
+                committed.replace(index, self.commit(vec![write]));
             }
         }
-        all
+        committed
     }
 }
 

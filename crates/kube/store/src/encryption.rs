@@ -22,7 +22,8 @@ pub struct Encryption(Arc<[Rule]>);
 #[derive(Debug, Clone)]
 pub struct Rule {
     pub resources: Resources,
-    /// The first writes, and all read. Records of the others are rewritten when the store opens.
+    /// The first provider is used for writing, and all are used for reading. Records written with any other provider
+    /// are rewritten when the store opens.
     pub providers: Arc<[Provider]>,
 }
 
@@ -111,7 +112,7 @@ impl NamedKey {
     pub fn encrypt(&self, revision: Revision, context: &[u8], text: &mut Vec<u8>) {
         self.key
             .seal_in_place_append_tag(nonce(revision), Aad::from(context), text)
-            .expect("objects are far shorter than what the cipher takes");
+            .expect("objects are far below the cipher's size limit");
     }
 
     /// Returns `None` unless this key encrypted exactly these bytes in this context.

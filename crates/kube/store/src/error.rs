@@ -43,10 +43,11 @@ pub enum OpenError {
 /// An object cannot be read with its resource's encryption providers.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    #[error("{0} is encrypted with the key {1:?}: add this key for it to the encryption configuration")]
+    #[error("{0} is encrypted with the key {1:?}: add this key to its resource's encryption providers")]
     Missing(Key, String),
     #[error(
-        "{0} cannot be decrypted with the key {1:?}: its secret is not the one that it was written with, or the file was tampered with"
+        "{0} cannot be decrypted with the key {1:?}: the key's secret has changed since the object was written, or \
+         the file was tampered with"
     )]
     Wrong(Key, String),
     #[error(

@@ -52,8 +52,8 @@ impl<'a> FrameReader<'a> {
         Ok(Some(&self.last[FRAME..]))
     }
 
-    /// Returns what follows the last frame: a count of zeros, then the other bytes. Those are empty if it is all
-    /// preallocated space.
+    /// Returns the data after the last frame as a count of skipped zeros and the remaining bytes. No bytes remain if
+    /// only preallocated space follows.
     pub(crate) fn rest(&mut self) -> Result<(usize, &[u8]), OpenError> {
         let (mut zeros, blank) = (0, vec![0; BLOCK]);
         while blank.starts_with(&self.pending) {

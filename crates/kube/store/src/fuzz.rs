@@ -10,7 +10,7 @@ use crate::state::Limits;
 const LIMITS: Limits = Limits::new(1_000, 1 << 20);
 
 fn input(bytes: &[u8]) -> FrameReader<'_> {
-    FrameReader::new("fuzz", Box::new(bytes)).expect("memory can be read")
+    FrameReader::new("fuzz", Box::new(bytes)).expect("reading from memory cannot fail")
 }
 
 /// Replays the bytes as a segment, at the log position that their header declares.

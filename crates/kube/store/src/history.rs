@@ -78,11 +78,11 @@ impl EventQueue {
             });
         }
         let first = self.events.partition_point(|event| event.revision() <= after);
-        let mut taken = 0;
+        let mut total_bytes = 0;
         let fitting = self.events.range(first..).take_while(|event| {
-            let is_first = taken == 0;
-            taken += event.object.json.len();
-            is_first || taken <= bytes
+            let is_first = total_bytes == 0;
+            total_bytes += event.object.json.len();
+            is_first || total_bytes <= bytes
         });
         Ok(fitting.cloned().collect())
     }
@@ -118,7 +118,7 @@ impl History {
             .map_or(self.dropped_through, |queue| queue.evicted)
     }
 
-    /// Returns the queue of a namespace, or of all. A watched one always exists.
+    /// Returns the queue of a namespace, or of all. A watched namespace always has a queue.
     pub(crate) fn queue(&self, namespace: Option<&str>) -> Option<&EventQueue> {
         namespace.map_or(Some(&self.all), |namespace| self.namespaces.get(namespace))
     }
@@ -176,7 +176,7 @@ impl History {
 
     fn drop_unused(&mut self, namespace: &str) {
         let queue = self.namespaces.get(namespace);
-        if let Some(unused) = queue.filter(|it| it.watches == 0 && it.events.is_empty()) {
+        if let Some(unused) = queue.filter(|queue| queue.watches == 0 && queue.events.is_empty()) {
             self.dropped_through = self.dropped_through.max(unused.evicted);
             self.namespaces.remove(namespace);
         }

@@ -20,8 +20,8 @@ pub struct Options {
     pub plain_bytes: u64,
     /// A log segment is closed once it has this many bytes. Default 64 MiB.
     pub segment_bytes: u64,
-    /// A snapshot is taken when the log since the last one exceeds both this and the objects' size. On open, 4 MiB
-    /// suffice if that is four times the objects' size. Default 64 MiB.
+    /// A snapshot is taken when the log since the last one exceeds both this and the objects' size. On open, one is
+    /// also taken if the log has at least 4 MiB and is four times the objects' size. Default 64 MiB.
     pub snapshot_bytes: u64,
     /// Disk space reserved for deletes, half of it also for updates of up to 16 KiB. These still succeed when other
     /// writes fail with [`storage_api::Error::Full`]. Space for a snapshot (at most 32 times this) is reserved too, so

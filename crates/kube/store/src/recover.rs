@@ -100,7 +100,7 @@ pub(crate) fn corruption_error(file: &str, offset: usize, reason: String) -> Ope
 
 fn bad_header(file: &str, error: BadHeader) -> OpenError {
     match error {
-        BadHeader::Corrupt => corruption_error(file, 0, "its header is invalid".to_owned()),
+        BadHeader::Corrupt => corruption_error(file, 0, "the header is invalid".to_owned()),
         BadHeader::Version(found) => OpenError::Format {
             file: file.to_owned(),
             found,
@@ -175,7 +175,7 @@ fn is_unfinished(mut file: FrameReader<'_>) -> Result<bool, OpenError> {
 
 /// The newest valid snapshot, and the error of the newest one if that is corrupt.
 struct BaseSnapshot {
-    found: Option<(Header, State)>,
+    loaded: Option<(Header, State)>,
     bytes: u64,
     corruption: Option<(u64, OpenError)>,
 }
@@ -187,7 +187,7 @@ fn newest_snapshot(
     decoder: &mut Decoder,
 ) -> Result<BaseSnapshot, OpenError> {
     let mut base = BaseSnapshot {
-        found: None,
+        loaded: None,
         bytes: 0,
         corruption: None,
     };
@@ -195,8 +195,8 @@ fn newest_snapshot(
         let name = snapshot::file_name(Revision(*revision));
         let mut file = FrameReader::open(disk, &name)?;
         match load_snapshot(&name, *revision, &mut file, limits, decoder) {
-            Ok(found) => {
-                base.found = Some(found);
+            Ok(loaded) => {
+                base.loaded = Some(loaded);
                 base.bytes = file.end as u64;
                 break;
             }
@@ -221,20 +221,27 @@ pub(crate) fn load_snapshot(
     let (header, salt) =
         Header::decode(Kind::Snapshot, &file.last).map_err(|error| bad_header(name, error))?;
     if header.revision != revision {
-        let reason = format!("it is the snapshot of revision {}", header.revision);
+        let reason = format!(
+            "the header has revision {}, which does not match the file name",
+            header.revision
+        );
         return Err(corruption_error(name, 0, reason));
     }
     let mut state = State::new(Revision(revision), limits);
-    let mut stray = None;
+    let mut invalid_key = None;
     snapshot::read(file, &header, salt, decoder, |object| {
         if object.revision.0 > revision || state.get(&object.key).is_some() {
-            stray.get_or_insert_with(|| object.key.to_string());
+            invalid_key.get_or_insert_with(|| object.key.to_string());
         } else {
             state.load(Arc::new(object));
         }
     })?;
-    match stray {
-        Some(key) => Err(corruption_error(name, 0, format!("{key} does not belong here"))),
+    match invalid_key {
+        Some(key) => Err(corruption_error(
+            name,
+            0,
+            format!("{key} is a duplicate or is newer than the snapshot"),
+        )),
         None => Ok((header, state)),
     }
 }
@@ -256,11 +263,11 @@ pub(crate) struct Replay {
 impl Replay {
     fn new(base: BaseSnapshot, limits: Limits) -> Self {
         let BaseSnapshot {
-            found,
+            loaded,
             bytes: _,
             corruption,
         } = base;
-        let (base, state) = match found {
+        let (base, state) = match loaded {
             Some((header, state)) => (Some(header), state),
             None => (None, State::new(FIRST_REVISION, limits)),
         };
@@ -281,7 +288,7 @@ impl Replay {
     pub(crate) fn starting_at(header: &Header, limits: Limits) -> Self {
         let state = State::new(Revision(header.revision), limits);
         let base = BaseSnapshot {
-            found: Some((*header, state)),
+            loaded: Some((*header, state)),
             bytes: 0,
             corruption: None,
         };
@@ -307,9 +314,9 @@ impl Replay {
             offset = file.end;
         }
         let (zeros, rest) = file.rest()?;
-        if is_last && let Some(found) = frame::find(rest, 0, salt) {
-            let found = offset + zeros + found;
-            let reason = format!("a checksum is wrong, but the log continues at byte {found}");
+        if is_last && let Some(next_frame) = frame::find(rest, 0, salt) {
+            let next_frame = offset + zeros + next_frame;
+            let reason = format!("a checksum is wrong, but the log continues at byte {next_frame}");
             return Err(corruption_error(&name, offset, reason));
         }
         if zeros + rest.len() > 0 {
@@ -335,7 +342,7 @@ impl Replay {
             return Err(corruption_error(
                 name,
                 0,
-                "it is a segment of another log".to_owned(),
+                "the segment belongs to another log".to_owned(),
             ));
         } else if number != self.next {
             format!("the log continues in \"{name}\", but the segments in between are missing")
@@ -380,7 +387,9 @@ impl Replay {
             }
             self.state.apply(Arc::new(event), &mut dropped);
         }
-        dropped.compress().for_each(|it| self.state.replace(it));
+        dropped
+            .compress()
+            .for_each(|resident| self.state.replace(resident));
         Ok(())
     }
 

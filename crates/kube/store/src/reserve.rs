@@ -152,8 +152,8 @@ mod tests {
             (Some((350, true)), (320, true), WriteClass::Finalizing),
             (Some((350, true)), (350, true), WriteClass::SmallUpdate),
         ] {
-            let found = WriteClass::for_put(&version(object), previous.map(version).as_ref());
-            assert_eq!(found, class, "{previous:?} becomes {object:?}");
+            let actual = WriteClass::for_put(&version(object), previous.map(version).as_ref());
+            assert_eq!(actual, class, "update from {previous:?} to {object:?}");
         }
         assert_eq!(
             WriteClass::SmallUpdate.max(WriteClass::Delete),
@@ -176,8 +176,8 @@ mod tests {
             (4 * MIB, 6 * MIB, true),
             (4 * MIB, 2 * MIB, false),
         ] {
-            let found = is_worth_compacting(MIB / 2, stored, replaced);
-            assert_eq!(found, expected, "{replaced} become {stored}");
+            let actual = is_worth_compacting(MIB / 2, stored, replaced);
+            assert_eq!(actual, expected, "replacing {replaced} bytes with {stored}");
         }
     }
 
@@ -190,7 +190,11 @@ mod tests {
             (MIB, 4 * MIB, true),
             (2 * MIB, 7 * MIB, false),
         ] {
-            assert_eq!(is_log_long(64 * MIB, stored, log), expected, "{log} for {stored}");
+            assert_eq!(
+                is_log_long(64 * MIB, stored, log),
+                expected,
+                "{log} log bytes, {stored} stored bytes"
+            );
         }
         assert!(
             is_log_long(4_000, 0, 4_000),

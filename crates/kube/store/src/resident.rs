@@ -84,7 +84,7 @@ impl ResidentObject {
         let inflated = Decompress::new(false).decompress_vec(deflated, &mut json, FlushDecompress::Finish);
         assert!(
             inflated.is_ok() && json.len() == *length,
-            "{} was compressed in this process",
+            "cannot decompress {}, which this process compressed",
             head.key
         );
         let (front, back) = json.split_at(*splice);

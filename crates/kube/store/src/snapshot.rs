@@ -125,7 +125,10 @@ pub(crate) fn read(
             }
             Ok(END) if count == header.count => return Ok(()),
             Ok(END) => {
-                let reason = format!("the snapshot has {count} objects of {}", header.count);
+                let reason = format!(
+                    "the snapshot has {count} objects, but its header declares {}",
+                    header.count
+                );
                 return Err(corruption(&reason));
             }
             Ok(_) | Err(Malformed) => return Err(corruption("a record of the snapshot has an unknown type")),

@@ -20,7 +20,7 @@ pub(crate) struct State {
     /// The events of all resources, oldest first.
     window: VecDeque<Arc<Event>>,
     window_bytes: usize,
-    /// The last key that was written while its resource flooded the window.
+    /// The last key that was written while its resource's events filled most of the window (a flood).
     flood: Option<Key>,
     limits: Limits,
     revision: Revision,
@@ -34,7 +34,7 @@ pub(crate) struct State {
     closed: Option<String>,
 }
 
-/// The size limits of the watch window, and what is compressed outside it.
+/// The size limits of the watch window, and the settings for compressing objects outside it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     /// At least one event is always kept.
@@ -122,7 +122,7 @@ impl Table {
         }
     }
 
-    /// Moves the versions of a key that only reads before `revision` could see to `dropped`.
+    /// Removes a key's versions that are visible only before `revision`, and adds them to `dropped`.
     fn prune(&mut self, key: &Key, revision: Revision, dropped: &mut Vec<ResidentObject>) {
         let Some(names) = self.namespaces.get_mut(key.namespace.as_str()) else {
             return;
@@ -269,16 +269,16 @@ impl State {
         table.or_insert_with(|| Table::new(base)).put(&object.key, slot);
     }
 
-    fn update_totals(&mut self, before: Option<&Object>, now: Option<&Object>) {
-        if let Some(before) = before {
+    fn update_totals(&mut self, old: Option<&Object>, new: Option<&Object>) {
+        if let Some(old) = old {
             self.objects -= 1;
-            self.live_bytes -= before.json.len() as u64;
-            self.snapshot_estimate -= codec::put_size(before);
+            self.live_bytes -= old.json.len() as u64;
+            self.snapshot_estimate -= codec::put_size(old);
         }
-        if let Some(now) = now {
+        if let Some(new) = new {
             self.objects += 1;
-            self.live_bytes += now.json.len() as u64;
-            self.snapshot_estimate += codec::put_size(now);
+            self.live_bytes += new.json.len() as u64;
+            self.snapshot_estimate += codec::put_size(new);
         }
     }
 
@@ -286,7 +286,7 @@ impl State {
     /// outside the lock.
     pub(crate) fn apply(&mut self, event: Arc<Event>, dropped: &mut Dropped) {
         let (key, revision) = (&event.object.key, event.revision());
-        debug_assert!(revision > self.revision, "revisions grow");
+        debug_assert!(revision > self.revision, "revisions must increase");
         let object = match event.kind {
             EventKind::Added | EventKind::Modified => Some(event.object.clone()),
             EventKind::Deleted => None,
@@ -320,7 +320,8 @@ impl State {
     }
 
     /// Returns the oldest event of a key's resource, in its namespace or overall, if those events fill most of the
-    /// window. They are evicted first, whoever writes, so that a flood cannot expire other lists and watches.
+    /// window. They are evicted first, even by writes to other resources, so that a flood of writes cannot expire
+    /// other lists and watches.
     fn oldest_of_flood(&self, key: &Key) -> Option<Revision> {
         let history = self.history(&key.resource)?;
         let oldest_over = |namespace, eighths| {
@@ -344,7 +345,11 @@ impl State {
             table.prune(&event.object.key, revision, &mut dropped.objects);
         }
         let key = &event.object.key;
-        if self.should_compress(key) && self.get(key).is_some_and(|it| it.head().revision == revision) {
+        if self.should_compress(key)
+            && self
+                .get(key)
+                .is_some_and(|newest| newest.head().revision == revision)
+        {
             dropped.to_compress.push(Arc::clone(&event.object));
         }
         dropped.events.push(event);
@@ -358,8 +363,8 @@ impl State {
     pub(crate) fn replace(&mut self, resident: ResidentObject) {
         let Object { key, revision, .. } = &**resident.head();
         let table = self.tables.get_mut(&key.resource);
-        let entry = table.and_then(|it| it.namespaces.get_mut(&key.namespace)?.get_mut(&key.name));
-        if let Some(entry) = entry.filter(|it| it.newest.revision == *revision) {
+        let entry = table.and_then(|table| table.namespaces.get_mut(&key.namespace)?.get_mut(&key.name));
+        if let Some(entry) = entry.filter(|entry| entry.newest.revision == *revision) {
             entry.newest.object = Some(resident);
         }
     }
@@ -407,12 +412,12 @@ impl State {
         at: Revision,
         after: Option<(&str, &str)>,
         mut visits: usize,
-        found: &mut Vec<ResidentObject>,
+        objects: &mut Vec<ResidentObject>,
     ) -> Option<(SmolStr, SmolStr)> {
         let mut last = None;
         let table = self.tables.get(request.resource)?;
         table.visit(request.namespace, after, |namespace, name, entry| {
-            found.extend(entry.version_at(at).cloned());
+            objects.extend(entry.version_at(at).cloned());
             visits -= 1;
             if visits > 0 {
                 return ControlFlow::Continue(());
@@ -448,6 +453,6 @@ impl Dropped {
     pub(crate) fn compress(self) -> impl Iterator<Item = ResidentObject> {
         self.to_compress
             .into_iter()
-            .map(|it| ResidentObject::compress(&it))
+            .map(|object| ResidentObject::compress(&object))
     }
 }

@@ -95,7 +95,7 @@ impl Stats {
             registry.register(name, help, ConstGauge::new(value));
         }
         let mut text = String::new();
-        encode_registry(&mut text, &registry).expect("a string takes every write");
+        encode_registry(&mut text, &registry).expect("writing to a String cannot fail");
         text
     }
 }
@@ -158,7 +158,7 @@ mod tests {
             "tombolo_store_read_only 1",
             "tombolo_store_objects 5",
         ] {
-            assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+            assert!(text.lines().any(|actual| actual == line), "{line} in\n{text}");
         }
         assert_eq!(text.lines().count(), 3 * 14);
     }

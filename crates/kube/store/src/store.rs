@@ -60,7 +60,7 @@ enum Backend {
 
 #[expect(
     clippy::large_enum_variant,
-    reason = "nearly all are writes; a box would cost each of them"
+    reason = "nearly all commands are writes, and boxing would add an allocation to each"
 )]
 enum Command {
     Write(Write, oneshot::Sender<WriteResult>),
@@ -88,14 +88,14 @@ impl Store {
             return Err(OpenError::Missing);
         }
         writer::clean_up(disk.as_ref(), recovered.base.as_ref(), &recovered.untrimmed)
-            .map_err(disk_error("tidy", ""))?;
+            .map_err(disk_error("clean up", ""))?;
         let incarnation = match (recovered.incarnation, options.new_incarnation) {
             (Some(incarnation), false) if decoder.stale > 0 => {
                 rewrite(disk.as_ref(), incarnation, &options, &mut recovered)
                     .map_err(open_failure("change the encryption of"))?;
                 tracing::info!(
                     records = decoder.stale,
-                    "the object store was rewritten with the first encryption providers"
+                    "rewrote the object store with each resource's current encryption provider"
                 );
                 incarnation
             }
@@ -124,7 +124,7 @@ impl Store {
                     last,
                     options.segment_bytes,
                 )
-                .map_err(disk_error("mend", &crate::segment::file_name(tail.number)))?
+                .map_err(disk_error("repair", &crate::segment::file_name(tail.number)))?
             }
             None => {
                 let header = Header {
@@ -275,7 +275,7 @@ impl Store {
         };
         assert!(
             is_draft(&draft.json, draft.splice),
-            "a draft has an empty resource version at its splice"
+            "a draft must have an empty resource version at its splice offset"
         );
         let size = draft.json.len();
         if size > self.object_limit {
@@ -298,7 +298,7 @@ impl Store {
                 };
                 committed.wake();
                 let Committed { mut results, .. } = committed;
-                results.pop().expect("each write has an answer")
+                results.pop().expect("each write has a result")
             }
             Backend::Thread { commands, .. } => {
                 let (reply, receiver) = oneshot::channel();
@@ -351,7 +351,7 @@ impl Store {
                     remaining += 1;
                 }
             }
-            // The first page has counted the rest. Doing so again for each page would take quadratic time.
+            // Only the first page counts the remaining objects. Counting on every page would take quadratic time.
             let is_continued = request.at.is_some() && request.after.is_some();
             if position.is_none() || is_continued && remaining > 0 {
                 return Ok(Page {
@@ -423,7 +423,7 @@ fn begin_incarnation(
     recovered: &mut Recovered,
 ) -> Result<u128, OpenError> {
     let incarnation = new_incarnation(options);
-    // This backup or an older one may have been restored before. Only the clock keeps their revisions apart.
+    // This backup or an older one may have been restored before. Only the clock prevents reusing revisions.
     let now = options.env.now().as_microsecond().unsigned_abs();
     let revision =
         Revision(now.max(recovered.state.revision().0 + MIN_REVISION_JUMP + now % MIN_REVISION_JUMP));
@@ -578,7 +578,7 @@ impl ObjectSource for Store {
     }
 
     fn list_heads<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
-        Box::pin(self.list_as(request, |it| Arc::clone(it.head())))
+        Box::pin(self.list_as(request, |resident| Arc::clone(resident.head())))
     }
 
     fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {

@@ -43,8 +43,8 @@ impl Cursor {
 
     fn queue<'a>(&self, state: &'a State) -> &'a EventQueue {
         let history = state.history(&self.resource);
-        let queue = history.and_then(|it| it.queue(self.namespace.as_deref()));
-        queue.expect("a lane stays while it is watched")
+        let queue = history.and_then(|history| history.queue(self.namespace.as_deref()));
+        queue.expect("an event queue exists as long as it has a watcher")
     }
 
     /// Takes the available events, if any.

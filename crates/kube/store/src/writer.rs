@@ -73,7 +73,7 @@ impl Committed {
 
     /// Replaces the result at `index` with that of a single-write batch.
     pub(crate) fn replace(&mut self, index: usize, mut other: Self) {
-        self.results[index] = other.results.pop().expect("each write has an answer");
+        self.results[index] = other.results.pop().expect("each write has a result");
         self.signals.append(&mut other.signals);
     }
 
@@ -140,7 +140,7 @@ impl Writer {
                 signals: Vec::new(),
             };
         }
-        // On failure the rejections are void too: they may depend on other writes in the batch.
+        // If persisting fails, the precondition errors are discarded too: they may depend on other writes in the batch.
         match self.persist(class) {
             Ok(()) => {
                 let counters = &self.shared.counters;
@@ -163,20 +163,23 @@ impl Writer {
     }
 
     fn fail(&mut self, reason: &str) {
-        tracing::error!(error = reason, "the object store's disk failed, it is closed");
+        tracing::error!(
+            error = reason,
+            "the object store's disk failed; closing the store"
+        );
         self.failed = Some(reason.to_owned());
         self.shared.write().close(reason);
     }
 
     /// Decides each write and encodes the frame into the buffer. Only accepted writes have an event.
     fn stage(&mut self, writes: Vec<Write>) -> Staged {
-        let (mut revision, found) = {
+        let (mut revision, stored) = {
             let state = self.shared.read();
-            let found: Vec<_> = writes
+            let stored: Vec<_> = writes
                 .iter()
                 .map(|write| state.get(&write.key).map(ResidentObject::load))
                 .collect();
-            (state.revision(), found)
+            (state.revision(), stored)
         };
         let is_batch = writes.len() > 1;
         let mut staged: BTreeMap<Key, Option<Arc<Object>>> = BTreeMap::new();
@@ -185,10 +188,10 @@ impl Writer {
         let mut class = WriteClass::Delete;
         frame::begin(&mut self.buffer);
         self.buffer.push(BATCH);
-        for (write, found) in writes.into_iter().zip(found) {
+        for (write, stored) in writes.into_iter().zip(stored) {
             let previous = match staged.get(&write.key) {
                 Some(staged) => staged.clone(),
-                None => found,
+                None => stored,
             };
             match decide(write, previous, Revision(revision.0 + 1)) {
                 Ok(event) => {
@@ -262,8 +265,8 @@ impl Writer {
         for event in events {
             let key = &event.object.key;
             let history = state.history(&key.resource);
-            for signal in history.iter().flat_map(|it| it.signals(&key.namespace)) {
-                if !signals.iter().any(|it| Arc::ptr_eq(it, signal)) {
+            for signal in history.iter().flat_map(|history| history.signals(&key.namespace)) {
+                if !signals.iter().any(|existing| Arc::ptr_eq(existing, signal)) {
                     signals.push(Arc::clone(signal));
                 }
             }
@@ -350,7 +353,7 @@ impl Writer {
     fn record_snapshot(&mut self, result: Result<u64, Failure>, log_bytes: u64) -> Result<(), Failure> {
         match result {
             Ok(bytes) => {
-                tracing::debug!(bytes, "made a snapshot of the object store");
+                tracing::debug!(bytes, "wrote a snapshot of the object store");
                 self.shared.counters.snapshots.add(1);
                 self.snapshot_size = bytes;
                 Ok(())

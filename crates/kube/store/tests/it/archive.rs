@@ -130,7 +130,10 @@ fn rejects_truncated_and_modified_archives() {
     let mut longer = bytes.clone();
     longer.push(0);
     let error = read(&longer, "keys").unwrap_err();
-    assert_eq!(error.to_string(), "it is corrupt: data follows its trailer");
+    assert_eq!(
+        error.to_string(),
+        "the archive is corrupt: data follows the trailer"
+    );
     let error = read(b"apiVersion: v1, of something else", "keys").unwrap_err();
     assert!(matches!(error, ArchiveError::BadMagic), "{error}");
     let mut newer = bytes;

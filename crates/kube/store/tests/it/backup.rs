@@ -43,16 +43,16 @@ async fn a_backup_is_consistent_and_opens_as_a_new_incarnation() {
         .watch(&request)
         .await
         .err()
-        .expect("all before is expired");
+        .expect("revisions from before the restore have expired");
     assert!(matches!(error, Error::Expired { .. }), "{error}");
     let object = restored.write(put("x1", "2")).await.unwrap();
     assert_eq!(object.revision.0, first.0 + 1);
     let (after, incarnation) = (content(&restored).await, restored.incarnation());
     drop(restored);
     copy.restart();
-    let again = open(&copy, small_options(), Mode::Inline).unwrap();
-    assert_eq!(content(&again).await, after);
-    assert_eq!(again.incarnation(), incarnation);
+    let reopened_store = open(&copy, small_options(), Mode::Inline).unwrap();
+    assert_eq!(content(&reopened_store).await, after);
+    assert_eq!(reopened_store.incarnation(), incarnation);
 }
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn restoring_twice_never_reuses_a_revision() {
             store.backup(copy).unwrap();
         }
         let first = open(&copies[0], restore_options(), Mode::Inline).unwrap();
-        let seen = first.write(put("first", "1")).await.unwrap().revision;
+        let first_revision = first.write(put("first", "1")).await.unwrap().revision;
         store = open(&copies[1], restore_options(), Mode::Inline).unwrap();
         for _ in 0..3 {
             store.write(put("second", "1")).await.unwrap();
@@ -100,11 +100,11 @@ async fn restoring_twice_never_reuses_a_revision() {
         let request = WatchRequest {
             resource: &Resource::new("", "pods"),
             namespace: None,
-            after: seen,
+            after: first_revision,
         };
         assert!(
             store.watch(&request).await.is_err(),
-            "it would miss that \"first\" is gone"
+            "a watch from the other restore's revision must fail, or it would miss that \"first\" does not exist"
         );
     }
 }
@@ -147,7 +147,11 @@ async fn a_backup_is_atomic_under_crashes() {
             copy.crash_at(step);
             let steps = disk.steps();
             let result = store.backup(&copy);
-            assert_eq!(disk.steps(), steps, "{context}: the store's disk is left alone");
+            assert_eq!(
+                disk.steps(),
+                steps,
+                "{context}: the backup must not modify the store's disk"
+            );
             if !copy.is_crashed() {
                 assert_eq!(result.unwrap().revision, store.revision());
                 assert!(
@@ -163,8 +167,8 @@ async fn a_backup_is_atomic_under_crashes() {
             check_intact(&store, &disk, &before, &context).await;
             copy.restart();
             match restored(&copy, &context).await {
-                Some(found) => {
-                    assert_eq!(found, before, "{context}");
+                Some(objects) => {
+                    assert_eq!(objects, before, "{context}");
                     complete += 1;
                 }
                 None => missing += 1,
@@ -214,7 +218,7 @@ async fn a_failed_backup_can_be_retried_in_place() {
 #[tokio::test]
 async fn rejects_an_unfinished_backup_without_changing_it() {
     let copy = SimDisk::new(1);
-    copy.insert_durable("snapshot.tmp", b"the half of it");
+    copy.insert_durable("snapshot.tmp", b"partial snapshot");
     let error = open(&copy, restore_options(), Mode::Inline).unwrap_err();
     let expected = "the directory has no object store to restore: if it should contain a backup, that \
                     backup is incomplete; create it again";

@@ -180,7 +180,7 @@ async fn a_fault_at_any_step_of_batches_on_a_full_disk_loses_nothing_acknowledge
     let batched = 2 * case.batches.len() as u64;
     assert!(
         stats.batches > batched + 10,
-        "{stats:?}: many are committed apart"
+        "{stats:?}: many writes should be committed individually"
     );
     assert_eq!(case.run_without_faults().await, (steps, stats));
     case.inject_fault_at_every_step(steps, 3).await;

@@ -11,13 +11,13 @@ async fn count_compressed(store: &Store) -> usize {
     let request = ListRequest {
         resource: &Resource::new("", "pods"),
         namespace: None,
-        filter: &|it| it.head.label("n").is_some(),
+        filter: &|object| object.head.label("n").is_some(),
         at: None,
         after: None,
         limit: 0,
     };
     let heads = store.list_heads(&request).await.unwrap().objects;
-    heads.iter().filter(|it| it.json.is_empty()).count()
+    heads.iter().filter(|object| object.json.is_empty()).count()
 }
 
 #[tokio::test]
@@ -52,7 +52,10 @@ async fn compression_is_transparent_to_readers() {
             .unwrap();
         let before = expected.insert(name, (written.revision, written.json.to_vec()));
         let previous = watch.next().await.unwrap()[0].previous.clone();
-        assert_eq!(previous.map(|it| (it.revision, it.json.to_vec())), before);
+        assert_eq!(
+            previous.map(|object| (object.revision, object.json.to_vec())),
+            before
+        );
         assert_eq!(content(&store).await, expected);
     }
     assert_eq!(

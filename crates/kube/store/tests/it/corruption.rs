@@ -51,10 +51,10 @@ async fn detects_any_changed_byte() {
     for file in 0..files.len() {
         for byte in (0..files[file].1.len()).step_by(3) {
             match open_with_flipped_byte(&files, file, byte).await {
-                Ok(found) if found == expected => {}
+                Ok(actual) if actual == expected => {}
                 // A corrupt final frame is indistinguishable from a torn one.
-                Ok(found) => {
-                    let lost = found
+                Ok(actual) => {
+                    let lost = actual
                         .iter()
                         .filter(|entry| expected.get(entry.0) != Some(entry.1))
                         .count();
@@ -67,7 +67,7 @@ async fn detects_any_changed_byte() {
             }
         }
     }
-    assert!(rejected > 100, "{rejected} refused");
+    assert!(rejected > 100, "only {rejected} corruptions were rejected");
 }
 
 #[tokio::test]

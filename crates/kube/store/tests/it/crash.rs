@@ -17,7 +17,7 @@ async fn count_steps(options: &Options) -> u64 {
     run(&store, &workload(), &mut outcome).await;
     assert!(outcome.error.is_none());
     let snapshots = store.stats().snapshots;
-    assert!(snapshots >= 3, "the workload makes {snapshots} snapshots");
+    assert!(snapshots >= 3, "the workload took only {snapshots} snapshots");
     disk.steps()
 }
 
@@ -138,7 +138,11 @@ async fn sync_fails_at(step: u64, mode: Mode) {
             assert!(matches!(error, Error::Closed(_)), "{context}: {error}");
             // In thread mode a background snapshot may still be finishing.
             if mode == Mode::Inline {
-                assert_eq!(disk.steps(), before, "{context}: nothing is tried again");
+                assert_eq!(
+                    disk.steps(),
+                    before,
+                    "{context}: the failed operation must not be retried"
+                );
             }
         }
     }
@@ -165,7 +169,7 @@ impl Hook for FailSnapshotAt {
     fn before(&self, _: DiskOp, file: &str) -> io::Result<()> {
         let is_snapshot = std::thread::current().name() == Some("store-snapshot");
         if is_snapshot && self.changes.fetch_add(1, Ordering::Relaxed) == self.at {
-            return Err(io::Error::other(format!("no luck with \"{file}\"")));
+            return Err(io::Error::other(format!("injected failure on \"{file}\"")));
         }
         Ok(())
     }
@@ -189,8 +193,12 @@ async fn a_failed_background_snapshot_closes_the_store() {
             assert!(outcome.error.is_none() && changes >= 10, "{context}: {reason}");
             return;
         }
-        assert_eq!(changes, at + 1, "{context}: nothing is tried again");
-        assert!(reason.contains("no luck"), "{context}: {reason}");
+        assert_eq!(
+            changes,
+            at + 1,
+            "{context}: the failed operation must not be retried"
+        );
+        assert!(reason.contains("injected failure"), "{context}: {reason}");
         if let Some(error) = &outcome.error {
             let is_same = matches!(error, Error::Closed(actual) if *actual == reason);
             assert!(is_same, "{context}: {error}");

@@ -53,7 +53,10 @@ async fn exhaust_descriptors_at_each_step(options: Options, mode: Mode, capacity
             }
         }
         if requested.load(Ordering::SeqCst) <= step {
-            assert!(step >= 3, "{context}: a segment, a listing, a snapshot");
+            assert!(
+                step >= 3,
+                "{context}: creating a segment, listing files and writing a snapshot each need a descriptor"
+            );
             return;
         }
         let crashed = open(&disk.after_crash(step), options.clone(), Mode::Inline).unwrap();
@@ -64,7 +67,10 @@ async fn exhaust_descriptors_at_each_step(options: Options, mode: Mode, capacity
         while store.stats().snapshots == snapshots {
             run(&store, &workload(), &mut outcome).await;
             assert!(outcome.error.is_none(), "{context}: {:?}", outcome.error);
-            assert!(outcome.revision.0 < 100_000, "{context}: no snapshot any more");
+            assert!(
+                outcome.revision.0 < 100_000,
+                "{context}: snapshots did not resume"
+            );
         }
         drop(store);
         disk.restart();

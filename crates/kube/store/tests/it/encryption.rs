@@ -40,14 +40,14 @@ async fn sample_stores(providers: &str) -> Vec<(SimDisk, Outcome)> {
 async fn files_and_backups_hold_no_plain_text() {
     for (disk, outcome) in sample_stores("key=1").await {
         assert!(!contains_text(&disk, PLAIN));
-        let (at_rest, running) = (SimDisk::new(2), SimDisk::new(3));
+        let (closed_backup, live_backup) = (SimDisk::new(2), SimDisk::new(3));
         let options = encrypted_options("key=1");
-        Store::backup_closed(&disk, &at_rest, &options.encryption).unwrap();
+        Store::backup_closed(&disk, &closed_backup, &options.encryption).unwrap();
         open(&disk, options, Mode::Inline)
             .unwrap()
-            .backup(&running)
+            .backup(&live_backup)
             .unwrap();
-        for copy in [at_rest, running] {
+        for copy in [closed_backup, live_backup] {
             assert!(!contains_text(&copy, PLAIN));
             let restore = Options {
                 new_incarnation: true,
@@ -62,7 +62,7 @@ async fn files_and_backups_hold_no_plain_text() {
 
 #[tokio::test]
 async fn reports_wrong_keys_without_changing_files() {
-    for (written, given, message) in [
+    for (written, configured, message) in [
         ("key=1", "identity", "is encrypted with the key \"key\""),
         ("key=1", "other=1 identity", "is encrypted with the key \"key\""),
         ("key=1", "key=2", "cannot be decrypted with the key \"key\""),
@@ -70,7 +70,7 @@ async fn reports_wrong_keys_without_changing_files() {
     ] {
         for (disk, mut outcome) in sample_stores(written).await {
             let before = files(&disk);
-            let error = open(&disk, encrypted_options(given), Mode::Inline).unwrap_err();
+            let error = open(&disk, encrypted_options(configured), Mode::Inline).unwrap_err();
             assert!(
                 matches!(error, OpenError::Key(_)) && error.to_string().contains(message),
                 "{error}"
@@ -79,7 +79,7 @@ async fn reports_wrong_keys_without_changing_files() {
             check(
                 &open(&disk, encrypted_options(written), Mode::Inline).unwrap(),
                 &mut outcome,
-                given,
+                configured,
             )
             .await;
         }
@@ -89,28 +89,28 @@ async fn reports_wrong_keys_without_changing_files() {
 #[tokio::test]
 async fn key_rotation_leaves_no_old_data_under_any_fault() {
     let faults: [fn(&SimDisk, u64); 3] = [SimDisk::crash_at, SimDisk::fail_sync_at, SimDisk::fill_at];
-    for (old, new, trace) in [
+    for (old, new, old_marker) in [
         ("identity", "new-key=2", PLAIN),
         ("old-key=1", "new-key=2", "old-key"),
         ("old-key=1", "identity", "old-key"),
     ] {
-        let both = encrypted_options(&format!("{new} {old}"));
+        let both_providers = encrypted_options(&format!("{new} {old}"));
         for (disk, mut outcome) in sample_stores(old).await {
-            assert!(contains_text(&disk, trace));
+            assert!(contains_text(&disk, old_marker));
             let reference = disk.after_crash(0);
             let first = reference.steps();
-            drop(open(&reference, both.clone(), Mode::Inline).unwrap());
+            drop(open(&reference, both_providers.clone(), Mode::Inline).unwrap());
             for step in first + 1..=reference.steps() + 1 {
                 for (seed, fault) in (0..12).zip(faults.iter().cycle()) {
                     let context = format!("{old} to {new}, step {step}, seed {seed}");
                     let mut copy = disk.after_crash(0);
                     fault(&copy, step);
-                    if open(&copy, both.clone(), Mode::Inline).is_err() {
+                    if open(&copy, both_providers.clone(), Mode::Inline).is_err() {
                         copy = copy.after_crash(seed);
-                        open(&copy, both.clone(), Mode::Inline).expect(&context);
+                        open(&copy, both_providers.clone(), Mode::Inline).expect(&context);
                     }
                     let copy = copy.after_crash(seed);
-                    assert!(!contains_text(&copy, trace), "{context}");
+                    assert!(!contains_text(&copy, old_marker), "{context}");
                     let store = open(&copy, encrypted_options(new), Mode::Inline).expect(&context);
                     check(&store, &mut outcome, &context).await;
                 }

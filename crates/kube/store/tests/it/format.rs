@@ -26,7 +26,7 @@ fn files(path: &str) -> Vec<(String, Vec<u8>)> {
     files
 }
 
-/// The files in `tests/data/v1` hold `x0`..`x9` but `x3`; each was written at least twice.
+/// The files in `tests/data/v1` hold `x0`..`x9` except `x3`; each was written at least twice.
 #[tokio::test]
 async fn format_1_opens() {
     let disk = SimDisk::new(1);
@@ -34,21 +34,21 @@ async fn format_1_opens() {
         disk.insert_durable(&name, &bytes);
     }
     let store = open(&disk, small_options(), Mode::Inline).unwrap();
-    let found = content(&store).await;
-    let names: Vec<_> = found.keys().map(String::as_str).collect();
+    let objects = content(&store).await;
+    let names: Vec<_> = objects.keys().map(String::as_str).collect();
     assert_eq!(names, ["x0", "x1", "x2", "x4", "x5", "x6", "x7", "x8", "x9"]);
     assert_eq!(store.revision(), Revision(42));
     assert_eq!(store.incarnation(), "000102030405060708090a0b0c0d0e0f");
-    let json = std::str::from_utf8(&found["x9"].1).unwrap();
+    let json = std::str::from_utf8(&objects["x9"].1).unwrap();
     let expected =
         r#"{"metadata":{"name":"x9","resourceVersion":"41","labels":{"n":"l"}},"content":"round 3 of 9"}"#;
     assert_eq!(json, expected);
     store.write(put("x3", "again")).await.unwrap();
 }
 
-/// Writes the files of the current format to the folder named by `TOMBOLO_WRITE_FORMAT`: once for each format.
+/// Writes the files of the current format to the folder named by `TOMBOLO_WRITE_FORMAT`. Run it once per format.
 #[tokio::test]
-async fn writes_the_current_format_if_asked() {
+async fn writes_format_fixtures_on_request() {
     let Some(target) = std::env::var_os("TOMBOLO_WRITE_FORMAT") else {
         return;
     };

@@ -57,15 +57,18 @@ async fn deleting_objects_frees_space() {
                 }
                 let deletes: Vec<_> = (0..count).step_by(part).map(Op::Delete).collect();
                 run(&store, &deletes, &mut outcome).await;
-                assert!(outcome.error.is_none(), "{context}, round {round}: a removal");
+                assert!(
+                    outcome.error.is_none(),
+                    "{context}, round {round}: a delete failed"
+                );
                 if restarts & 2 != 0 {
                     store = reopen(&disk, store);
                 }
-                let again: Vec<_> = (0..count)
+                let puts: Vec<_> = (0..count)
                     .step_by(part)
                     .map(|index| Op::Put(index, LARGE))
                     .collect();
-                run(&store, &again, &mut outcome).await;
+                run(&store, &puts, &mut outcome).await;
                 assert!(
                     outcome.error.is_none(),
                     "{context}, round {round}: {:?}",
@@ -144,7 +147,7 @@ async fn a_small_reserve_suffices_to_delete_everything() {
         disk.set_capacity(Some(CAPACITY));
         let store = open(&disk, options(), Mode::Inline).unwrap();
         let mut count = 0;
-        while store.write(put(&name(count), "of many")).await.is_ok() {
+        while store.write(put(&name(count), "content")).await.is_ok() {
             count += 1;
         }
         for index in 0..count {
@@ -217,8 +220,8 @@ async fn a_crash_on_a_full_disk_loses_neither_data_nor_space() {
             let deletes: Vec<_> = (0..25).map(Op::Delete).collect();
             run(&store, &deletes, &mut outcome).await;
             assert!(outcome.error.is_none(), "{context}: {:?}", outcome.error);
-            let again: Vec<_> = (0..8).map(|index| Op::Put(index, LARGE)).collect();
-            run(&store, &again, &mut outcome).await;
+            let puts: Vec<_> = (0..8).map(|index| Op::Put(index, LARGE)).collect();
+            run(&store, &puts, &mut outcome).await;
             assert!(outcome.error.is_none(), "{context}: {:?}", outcome.error);
             let store = reopen(&disk, store);
             check(&store, &mut outcome, &context).await;
@@ -227,9 +230,9 @@ async fn a_crash_on_a_full_disk_loses_neither_data_nor_space() {
 }
 
 fn open_with_crashes(disk: &SimDisk, first: u64, context: &str) -> Arc<Store> {
-    for later in first.. {
+    for step_offset in first.. {
         disk.restart();
-        disk.crash_at(disk.steps() + later);
+        disk.crash_at(disk.steps() + step_offset);
         match open(disk, options(), Mode::Inline) {
             Ok(store) if !disk.is_crashed() => {
                 disk.crash_at(u64::MAX);

@@ -100,7 +100,10 @@ fn write_and_kill(directory: &Path, acks: usize, expected: &mut Revisions) -> ([
         match write.change {
             Change::Put(_) => {
                 let before = expected.insert(name, numbers[2]);
-                assert!(before.is_none_or(|before| before < numbers[2]), "revisions grow");
+                assert!(
+                    before.is_none_or(|before| before < numbers[2]),
+                    "revisions must increase"
+                );
             }
             Change::Delete => {
                 let before = expected.remove(&name);
@@ -130,7 +133,7 @@ async fn a_killed_process_loses_nothing_acknowledged() {
         let disk = Arc::new(SystemDisk::open(directory.path()).unwrap());
         let store = Store::open(disk, options(), Mode::Thread).unwrap();
         assert!(store.revision().0 >= newest);
-        let found: Revisions = content(&store)
+        let recovered: Revisions = content(&store)
             .await
             .into_iter()
             .map(|(name, (revision, _))| (name, revision.0))
@@ -138,7 +141,7 @@ async fn a_killed_process_loses_nothing_acknowledged() {
         // Each writer's pending write may have been committed.
         for (writer, index) in next.into_iter().enumerate() {
             let (name, write) = nth_write(writer, index);
-            let (before, now) = (expected.get(&name).copied(), found.get(&name).copied());
+            let (before, now) = (expected.get(&name).copied(), recovered.get(&name).copied());
             let is_done = match write.change {
                 Change::Put(_) => now > before,
                 Change::Delete => now.is_none(),
@@ -149,6 +152,6 @@ async fn a_killed_process_loses_nothing_acknowledged() {
                 None => expected.remove(&name),
             };
         }
-        assert_eq!(found, expected, "round {round}");
+        assert_eq!(recovered, expected, "round {round}");
     }
 }

@@ -29,19 +29,19 @@ enum Step {
     Crash,
     /// The store is closed and opened.
     Reopen,
-    /// A list, paged by `limit`, as of `back` revisions ago.
+    /// A list, paged by `limit`, at a past revision.
     List {
         resource: usize,
         namespace: Option<usize>,
-        back: u64,
+        revisions_ago: u64,
         limit: usize,
-        odd: bool,
+        odd_revisions_only: bool,
     },
-    /// A watch from `back` revisions ago.
+    /// A watch from a past revision.
     Watch {
         resource: usize,
         namespace: Option<usize>,
-        back: u64,
+        revisions_ago: u64,
     },
 }
 
@@ -60,7 +60,7 @@ struct Entry {
 #[derive(Debug)]
 struct Model {
     states: BTreeMap<Revision, State>,
-    /// What changed at each revision.
+    /// The change made at each revision.
     changes: Vec<(Revision, EventKind, Key)>,
 }
 
@@ -73,7 +73,10 @@ impl Model {
     }
 
     fn newest(&self) -> (Revision, &State) {
-        let (revision, state) = self.states.last_key_value().expect("there is a first state");
+        let (revision, state) = self
+            .states
+            .last_key_value()
+            .expect("the model has an initial state");
         (*revision, state)
     }
 
@@ -82,7 +85,7 @@ impl Model {
             .states
             .range(..=revision)
             .next_back()
-            .expect("there is a first state");
+            .expect("the model has an initial state");
         state
     }
 
@@ -93,18 +96,18 @@ impl Model {
         content: Option<String>,
     ) -> Result<Revision, &'static str> {
         let (revision, state) = self.newest();
-        let found = state.get(key);
-        match (expect, found) {
+        let current = state.get(key);
+        match (expect, current) {
             (Expect::Absent, Some(_)) => return Err("AlreadyExists"),
             (Expect::Present | Expect::Revision(_), None) => return Err("NotFound"),
-            (Expect::Revision(required), Some(found)) if found.revision != required => {
+            (Expect::Revision(required), Some(current)) if current.revision != required => {
                 return Err("Conflict");
             }
             (Expect::Absent | Expect::Present | Expect::Any | Expect::Revision(_), _) => {}
         }
         let next = Revision(revision.0 + 1);
         let mut state = state.clone();
-        let kind = match (content, found.is_some()) {
+        let kind = match (content, current.is_some()) {
             (None, false) => return Err("NotFound"),
             (None, true) => {
                 state.remove(key);
@@ -150,19 +153,20 @@ fn step() -> impl Strategy<Value = Step> {
         );
     let namespace = || proptest::option::of(0..3_usize);
     let list = (0..3_usize, namespace(), 0..20_u64, 0..4_usize, any::<bool>()).prop_map(
-        |(resource, namespace, back, limit, odd)| Step::List {
+        |(resource, namespace, revisions_ago, limit, odd_revisions_only)| Step::List {
             resource,
             namespace,
-            back,
+            revisions_ago,
             limit,
-            odd,
+            odd_revisions_only,
         },
     );
-    let watch = (0..3_usize, namespace(), 0..20_u64).prop_map(|(resource, namespace, back)| Step::Watch {
-        resource,
-        namespace,
-        back,
-    });
+    let watch =
+        (0..3_usize, namespace(), 0..20_u64).prop_map(|(resource, namespace, revisions_ago)| Step::Watch {
+            resource,
+            namespace,
+            revisions_ago,
+        });
     prop_oneof![
         20 => write,
         1 => Just(Step::Crash),
@@ -245,33 +249,34 @@ impl Run {
             Step::List {
                 resource,
                 namespace,
-                back,
+                revisions_ago,
                 limit,
-                odd,
+                odd_revisions_only,
             } => {
                 let resource = Resource::from(RESOURCES[*resource]);
                 let namespace = namespace.map(|index| NAMESPACES[index]);
-                self.list(&resource, namespace, *back, *limit, *odd).await;
+                self.list(&resource, namespace, *revisions_ago, *limit, *odd_revisions_only)
+                    .await;
             }
             Step::Watch {
                 resource,
                 namespace,
-                back,
+                revisions_ago,
             } => {
                 let resource = Resource::from(RESOURCES[*resource]);
                 let namespace = namespace.map(|index| NAMESPACES[index]);
-                self.watch(&resource, namespace, *back).await;
+                self.watch(&resource, namespace, *revisions_ago).await;
             }
         }
         assert_eq!(self.store.revision(), self.model.newest().0);
     }
 
     async fn write(&mut self, key: &Key, expect: usize, delete: bool, length: usize) {
-        let found = self.model.newest().1.get(key).map(|entry| entry.revision);
+        let current_revision = self.model.newest().1.get(key).map(|entry| entry.revision);
         let expect = match expect {
             0 => Expect::Absent,
             1 => Expect::Present,
-            2 => Expect::Revision(found.unwrap_or(Revision(3))),
+            2 => Expect::Revision(current_revision.unwrap_or(Revision(3))),
             3 => Expect::Revision(Revision(self.model.newest().0.0 / 2)),
             _ => Expect::Any,
         };
@@ -285,16 +290,16 @@ impl Run {
                 Change::Put(draft(&key.name, "l", &content))
             },
         };
-        let found = self.store.write(write).await;
+        let actual = self.store.write(write).await;
         let expected = self.model.write(key, expect, (!delete).then_some(content));
-        match (found, expected) {
+        match (actual, expected) {
             (Ok(object), Ok(revision)) => assert_eq!(object.revision, revision),
             (Err(error), Err(expected)) => assert_eq!(describe(&error), expected),
-            (found, expected) => panic!("{found:?} is not {expected:?}"),
+            (actual, expected) => panic!("got {actual:?}, expected {expected:?}"),
         }
         let (key, now) = (key, self.model.newest().1.get(key));
-        let found = self.store.get(key).await.unwrap();
-        assert_eq!(found.as_deref().map(|object| entry(object).1).as_ref(), now);
+        let actual = self.store.get(key).await.unwrap();
+        assert_eq!(actual.as_deref().map(|object| entry(object).1).as_ref(), now);
     }
 
     /// Returns the oldest revision that must be readable.
@@ -302,13 +307,20 @@ impl Run {
         self.store.oldest()
     }
 
-    async fn list(&self, resource: &Resource, namespace: Option<&str>, back: u64, limit: usize, odd: bool) {
+    async fn list(
+        &self,
+        resource: &Resource,
+        namespace: Option<&str>,
+        revisions_ago: u64,
+        limit: usize,
+        odd_revisions_only: bool,
+    ) {
         let newest = self.model.newest().0;
-        let at = Revision(newest.0.saturating_sub(back).max(1));
-        let filter = |object: &Object| !odd || object.revision.0 % 2 == 1;
-        let mut found: Vec<(Key, Entry)> = Vec::new();
+        let at = Revision(newest.0.saturating_sub(revisions_ago).max(1));
+        let filter = |object: &Object| !odd_revisions_only || object.revision.0 % 2 == 1;
+        let mut listed: Vec<(Key, Entry)> = Vec::new();
         loop {
-            let after = found
+            let after = listed
                 .last()
                 .map(|(key, _)| (key.namespace.clone(), key.name.clone()));
             let request = ListRequest {
@@ -331,7 +343,7 @@ impl Run {
             };
             assert_eq!(page.revision, at);
             assert!(limit == 0 || page.objects.len() <= limit);
-            found.extend(page.objects.iter().map(|object| entry(object)));
+            listed.extend(page.objects.iter().map(|object| entry(object)));
             if !page.more {
                 assert_eq!(page.remaining, Some(0));
                 break;
@@ -343,15 +355,15 @@ impl Run {
             .iter()
             .filter(|(key, _)| key.resource == *resource)
             .filter(|(key, _)| namespace.is_none_or(|namespace| key.namespace == namespace))
-            .filter(|(_, entry)| !odd || entry.revision.0 % 2 == 1)
+            .filter(|(_, entry)| !odd_revisions_only || entry.revision.0 % 2 == 1)
             .map(|(key, entry)| (key.clone(), entry.clone()))
             .collect();
-        assert_eq!(found, expected, "at {at}");
+        assert_eq!(listed, expected, "at {at}");
     }
 
-    async fn watch(&self, resource: &Resource, namespace: Option<&str>, back: u64) {
+    async fn watch(&self, resource: &Resource, namespace: Option<&str>, revisions_ago: u64) {
         let newest = self.model.newest().0;
-        let after = Revision(newest.0.saturating_sub(back).max(1));
+        let after = Revision(newest.0.saturating_sub(revisions_ago).max(1));
         let request = WatchRequest {
             resource,
             namespace,

@@ -145,15 +145,15 @@ async fn closing_completes_pending_writes_and_ends_watches() {
             Err(error) => assert!(matches!(error, Error::Closed(_)), "{error}"),
         }
     }
-    let mut seen = 0;
+    let mut received = 0;
     let error = loop {
         match watch.next().await {
-            Ok(events) => seen += events.len(),
+            Ok(events) => received += events.len(),
             Err(error) => break error,
         }
     };
     assert!(matches!(error, Error::Closed(_)), "{error}");
-    assert_eq!(seen, written);
+    assert_eq!(received, written);
     assert!(matches!(store.write(put("x", "1")).await, Err(Error::Closed(_))));
     assert!(matches!(store.get(&key("x")).await, Err(Error::Closed(_))));
     store.close().await;
@@ -277,11 +277,11 @@ async fn a_thousand_watchers_see_a_thousand_creations() {
         };
         let mut watch = store.watch(&request).await.unwrap();
         watchers.spawn(async move {
-            let mut seen = 1;
-            while seen < 1_001 {
+            let mut last_revision = 1;
+            while last_revision < 1_001 {
                 for event in watch.next().await.unwrap() {
-                    seen += 1;
-                    assert_eq!(event.revision(), Revision(seen));
+                    last_revision += 1;
+                    assert_eq!(event.revision(), Revision(last_revision));
                 }
             }
         });
@@ -300,16 +300,21 @@ async fn a_thousand_watchers_see_a_thousand_creations() {
     }
     writers.join_all().await;
     let all = tokio::time::timeout(Duration::from_secs(60), watchers.join_all());
-    assert_eq!(all.await.expect("every watcher gets there").len(), 1_000);
+    assert_eq!(
+        all.await
+            .expect("every watcher receives all events before the timeout")
+            .len(),
+        1_000
+    );
 }
 
 #[tokio::test]
 async fn a_flood_expires_only_its_own_history() {
     for (flooded, read, namespace, is_retained) in [
         (1, "leases", None, true),
-        (1, "pods", Some("quiet"), true),
+        (1, "pods", Some("low-traffic"), true),
         (1, "pods", Some("idle"), true),
-        (1, "pods", Some("loud-0"), false),
+        (1, "pods", Some("busy-0"), false),
         (1, "pods", None, false),
         (5, "leases", None, true),
         (5, "pods", None, false),
@@ -326,14 +331,14 @@ async fn a_flood_expires_only_its_own_history() {
             store.write(write)
         };
         for resource in ["leases", "pods"] {
-            write(resource, "quiet").await.unwrap();
+            write(resource, "low-traffic").await.unwrap();
         }
         for index in 0..100 {
-            write("pods", &format!("loud-{}", index % flooded)).await.unwrap();
+            write("pods", &format!("busy-{}", index % flooded)).await.unwrap();
         }
         // Other resources keep writing a little.
         for _ in 0..2 {
-            write("leases", "quiet").await.unwrap();
+            write("leases", "low-traffic").await.unwrap();
         }
         let resource = &Resource::new("", read);
         let watch = WatchRequest {
@@ -354,7 +359,7 @@ async fn a_flood_expires_only_its_own_history() {
             assert_eq!(
                 expired,
                 (!is_retained).then_some(true),
-                "{read} in {namespace:?} beside {flooded}"
+                "reading {read} in {namespace:?} with {flooded} flooded namespaces"
             );
         }
     }

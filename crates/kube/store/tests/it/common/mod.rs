@@ -158,14 +158,17 @@ impl Outcome {
                     self.pending.is_empty(),
                     "a write was acknowledged after an unacknowledged one"
                 );
-                assert!(object.revision > self.revision, "revisions grow");
-                assert!(op.apply(&mut self.expected, object.revision), "{op:?} is granted");
+                assert!(object.revision > self.revision, "revisions must increase");
+                assert!(
+                    op.apply(&mut self.expected, object.revision),
+                    "the store accepted {op:?}, but the model rejects it"
+                );
                 self.revision = object.revision;
             }
             Err(Error::NotFound(_)) => {
                 let is_missing =
                     matches!(op, Op::Delete(index) if !self.expected.contains_key(&name(*index)));
-                assert!(is_missing, "{op:?} is refused");
+                assert!(is_missing, "{op:?} failed with NotFound unexpectedly");
             }
             // A write rejected as `Full` must never reappear.
             Err(error @ Error::Full) => self.error = Some(error),
@@ -225,36 +228,36 @@ pub(crate) async fn run_batches(store: &Store, gate: &Gate, batches: &[Vec<Op>],
     }
 }
 
-/// Returns whether applying some of the pending writes, in order, turns `start` into `found`.
-fn is_reachable(start: (&Expected, Revision), pending: &[Op], found: (&Expected, Revision)) -> bool {
+/// Returns whether applying some of the pending writes, in order, turns `start` into `actual`.
+fn is_reachable(start: (&Expected, Revision), pending: &[Op], actual: (&Expected, Revision)) -> bool {
     let (objects, revision) = start;
-    if revision >= found.1 {
-        return start == found;
+    if revision >= actual.1 {
+        return start == actual;
     }
     let Some((op, rest)) = pending.split_first() else {
         return false;
     };
     let next = Revision(revision.0 + 1);
     let mut applied = objects.clone();
-    (op.apply(&mut applied, next) && is_reachable((&applied, next), rest, found))
-        || is_reachable(start, rest, found)
+    (op.apply(&mut applied, next) && is_reachable((&applied, next), rest, actual))
+        || is_reachable(start, rest, actual)
 }
 
 /// Checks that a reopened store has all acknowledged writes, and each pending one completely or not at all.
 pub(crate) async fn check(store: &Store, outcome: &mut Outcome, context: &str) {
-    let (found, revision) = (content(store).await, store.revision());
+    let (actual, revision) = (content(store).await, store.revision());
     let acknowledged = Revision(outcome.revision.0.max(1));
     assert!(
         is_reachable(
             (&outcome.expected, acknowledged),
             &outcome.pending,
-            (&found, revision)
+            (&actual, revision)
         ),
-        "{context}: {found:#?} at {revision} is not {:#?} at {acknowledged} and some of {:?}",
+        "{context}: got {actual:#?} at {revision}, expected {:#?} at {acknowledged} plus a subset of {:?}",
         outcome.expected,
         outcome.pending
     );
-    outcome.expected = found;
+    outcome.expected = actual;
     outcome.revision = revision;
     outcome.pending.clear();
     outcome.error = None;
