@@ -26,8 +26,8 @@ impl Backoff {
         let delay = self.base.saturating_mul(factor).min(self.max);
         self.attempts = self.attempts.saturating_add(1);
         let half = delay / 2;
-        let share = (random % 1_000) as u32;
-        half + half * share / 1_000
+        let jitter_per_mille = (random % 1_000) as u32;
+        half + half * jitter_per_mille / 1_000
     }
 
     /// Returns the number of delays since the last reset.

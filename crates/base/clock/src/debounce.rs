@@ -30,14 +30,14 @@ impl Window {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct OpenWindow {
-    first: Duration,
+    first_edit: Duration,
     /// When the key is due.
     due: Duration,
     /// Until this time, further edits are not delayed. It is later than `due` only if continuous edits hit the maximum
     /// delay; otherwise, consumers that act in sequence would each find a new window open.
     closes_at: Duration,
     /// The key's time in [`Debouncer::due`], unless it has been popped.
-    at: Duration,
+    queued_for: Duration,
 }
 
 /// The keys that are being debounced.
@@ -59,23 +59,26 @@ impl<K> Default for Debouncer<K> {
 
 impl<K: Ord + Clone> Debouncer<K> {
     pub fn edited(&mut self, key: K, window: Window, now: Duration) {
-        let before = self.open.get(&key).copied();
-        if let Some(before) = &before {
-            self.due.remove(&(before.at, key.clone()));
+        let previous = self.open.get(&key).copied();
+        if let Some(previous) = &previous {
+            self.due.remove(&(previous.queued_for, key.clone()));
         }
-        let open = match before.filter(|open| now < open.due.max(open.closes_at)) {
-            Some(open) if now >= open.due => OpenWindow { at: now, ..open },
-            Some(open) => OpenWindow::from(open.first, window, now),
+        let open = match previous.filter(|open| now < open.due.max(open.closes_at)) {
+            Some(open) if now >= open.due => OpenWindow {
+                queued_for: now,
+                ..open
+            },
+            Some(open) => OpenWindow::from(open.first_edit, window, now),
             None => OpenWindow::from(now, window, now),
         };
-        self.due.insert((open.at, key.clone()));
+        self.due.insert((open.queued_for, key.clone()));
         self.open.insert(key, open);
     }
 
     /// Returns a key's remaining delay, or `None` if it is not being debounced.
     pub fn remaining(&self, key: &K, now: Duration) -> Option<Duration> {
         let open = self.open.get(key)?;
-        open.due.checked_sub(now).filter(|left| !left.is_zero())
+        open.due.checked_sub(now).filter(|delay| !delay.is_zero())
     }
 
     /// Removes and returns the next key that is due.
@@ -95,25 +98,25 @@ impl<K: Ord + Clone> Debouncer<K> {
 
     pub fn forget(&mut self, key: &K) {
         if let Some(open) = self.open.remove(key) {
-            self.due.remove(&(open.at, key.clone()));
+            self.due.remove(&(open.queued_for, key.clone()));
         }
     }
 }
 
 impl OpenWindow {
-    fn from(first: Duration, window: Window, now: Duration) -> Self {
-        let (quiet, last) = (now + window.quiet_period, first + window.max_delay);
-        let due = quiet.min(last);
-        let closes_at = if last < quiet {
+    fn from(first_edit: Duration, window: Window, now: Duration) -> Self {
+        let (quiet_period_end, deadline) = (now + window.quiet_period, first_edit + window.max_delay);
+        let due = quiet_period_end.min(deadline);
+        let closes_at = if deadline < quiet_period_end {
             due + window.quiet_period
         } else {
             due
         };
         Self {
-            first,
+            first_edit,
             due,
             closes_at,
-            at: due,
+            queued_for: due,
         }
     }
 }
@@ -129,34 +132,34 @@ mod tests {
     /// Returns the times at which a key is due, given edits at these times.
     fn due_times(quiet_period: u64, edits: &[u64]) -> Vec<u64> {
         let mut debouncer = Debouncer::default();
-        let (mut counted, mut edits) = (Vec::new(), edits.iter().copied().peekable());
+        let (mut times, mut edits) = (Vec::new(), edits.iter().copied().peekable());
         for now in 0..20_000 {
             while debouncer.pop(ms(now)).is_some() {
                 assert_eq!(debouncer.remaining(&"a", ms(now)), None, "{now}");
-                counted.push(now);
+                times.push(now);
             }
             while edits.next_if_eq(&now).is_some() {
                 debouncer.edited("a", Window::of(ms(quiet_period)), ms(now));
             }
         }
         assert_eq!(debouncer.next_due(), None);
-        counted
+        times
     }
 
     #[test]
     fn a_key_is_due_after_its_quiet_period() {
-        let stream: Vec<u64> = (0..60).map(|n| n * 100).collect();
+        let continuous_edits: Vec<u64> = (0..60).map(|n| n * 100).collect();
         for (case, quiet_period, edits, expected) in [
-            ("one", 250, &[10][..], &[260][..]),
-            ("two together", 250, &[10, 20], &[270]),
-            ("two apart", 250, &[10, 300], &[260, 550]),
+            ("one edit", 250, &[10][..], &[260][..]),
+            ("two edits in one window", 250, &[10, 20], &[270]),
+            ("two edits in separate windows", 250, &[10, 300], &[260, 550]),
             (
                 "soon after the end of a window",
                 250,
                 &[10, 270, 280],
                 &[260, 530],
             ),
-            ("no wait", 0, &[10, 20], &[11, 21]),
+            ("no quiet period", 0, &[10, 20], &[11, 21]),
             (
                 "the maximum delay is twice the quiet period",
                 3_000,
@@ -166,12 +169,15 @@ mod tests {
         ] {
             assert_eq!(due_times(quiet_period, edits), expected, "{case}");
         }
-        let got = due_times(250, &stream);
-        assert_eq!(got[0], 2_000, "continuous edits do not delay a key forever");
-        assert!(got.windows(2).all(|pair| pair[1] - pair[0] <= 2_300), "{got:?}");
+        let times = due_times(250, &continuous_edits);
+        assert_eq!(times[0], 2_000, "continuous edits do not delay a key forever");
         assert!(
-            got.last().is_some_and(|last| *last > 5_900),
-            "the last edit counts: {got:?}"
+            times.windows(2).all(|pair| pair[1] - pair[0] <= 2_300),
+            "{times:?}"
+        );
+        assert!(
+            times.last().is_some_and(|last| *last > 5_900),
+            "the key is due after the last edit: {times:?}"
         );
     }
 

@@ -1,7 +1,7 @@
-//! A directory of files behind a trait, so that a simulated disk can lose what was not synced.
+//! A directory of files behind a trait, so that a simulated disk can lose unsynced data.
 //!
-//! The contract is the weakest that file systems give: bytes are durable after [`DiskFile::sync`], names after
-//! [`Disk::sync_directory`]. Calls block; callers run them off their async workers.
+//! The trait makes only the weakest file system guarantees: data is durable after [`DiskFile::sync`], and directory
+//! entries after [`Disk::sync_directory`]. Calls block; callers run them off their async workers.
 
 mod sim;
 mod system;

@@ -11,7 +11,7 @@ pub trait Clock: Send + Sync + fmt::Debug {
     fn now(&self) -> Timestamp;
 }
 
-/// A source of random bytes. A simulation's is seeded.
+/// A source of random bytes. Simulations use a seeded one.
 pub trait Random: Send + Sync + fmt::Debug {
     /// Fills the whole buffer.
     fn fill(&self, buffer: &mut [u8]);
@@ -59,7 +59,7 @@ impl Env {
         u64::from_le_bytes(bytes)
     }
 
-    /// A random (version 4) UUID in its canonical text form, as Kubernetes gives to `metadata.uid`.
+    /// A random (version 4) UUID in its canonical text form, as Kubernetes uses for `metadata.uid`.
     pub fn uuid(&self) -> String {
         let mut bytes = [0; 16];
         self.random.fill(&mut bytes);
@@ -105,7 +105,7 @@ pub struct SystemClock;
 impl Clock for SystemClock {
     #[expect(
         clippy::disallowed_methods,
-        reason = "this is the one place that asks the system"
+        reason = "this is the only place that reads the system clock"
     )]
     fn now(&self) -> Timestamp {
         Timestamp::now()
@@ -118,9 +118,9 @@ pub struct OsRandom;
 impl Random for OsRandom {
     #[expect(
         clippy::disallowed_methods,
-        reason = "this is the one place that asks the system"
+        reason = "this is the only place that reads system randomness"
     )]
     fn fill(&self, buffer: &mut [u8]) {
-        getrandom::fill(buffer).expect("the operating system has randomness");
+        getrandom::fill(buffer).expect("the operating system provides randomness");
     }
 }

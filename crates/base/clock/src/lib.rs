@@ -1,7 +1,7 @@
 //! Traits for wall time, randomness and disk access, plus backoff and debouncing.
 //!
 //! Nothing outside this crate asks the operating system for the time or for randomness: code takes an [`Env`] (or a
-//! value from it) as an argument, so that a simulation can hand in its own. Monotonic time is tokio's, which a paused
+//! value from it) as an argument, so that a simulation can inject its own. Monotonic time is tokio's, which a paused
 //! runtime controls. The entry types are [`Env`] and [`disk::Disk`].
 //!
 //! It also has helpers that every layer needs: [`MutexExt`], [`fnv1a`] and the cache [`Recent`].

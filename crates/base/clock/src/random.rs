@@ -24,7 +24,7 @@ impl SplitMix {
 
     #[expect(
         clippy::should_implement_trait,
-        reason = "it never ends, so it is no iterator"
+        reason = "the sequence is infinite, so an Option would always be Some"
     )]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -1,4 +1,4 @@
-//! A simulated disk that keeps no more than the `Disk` contract promises.
+//! A simulated disk that gives only the durability guarantees of the `Disk` trait.
 //!
 //! Until a file is synced its writes are only buffered; a crash keeps any of them, in any order, each whole, torn at
 //! any byte or with any of its sectors missing. The same holds for directory entries until the directory is synced. A
@@ -16,7 +16,7 @@ use super::{Disk, DiskFile};
 /// The largest unit that a disk writes atomically, in bytes.
 const SECTOR: usize = 512;
 
-/// A disk in memory, for one process at a time. Clones are the same disk.
+/// A disk in memory, for one process at a time. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct SimDisk(Arc<Mutex<Inner>>);
 
@@ -64,7 +64,7 @@ enum NameChange {
 }
 
 impl SimDisk {
-    /// An empty disk without a limit.
+    /// Creates an empty disk with unlimited capacity.
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(Inner {
             random: SplitMix::new(seed),
@@ -340,8 +340,8 @@ impl Inner {
     /// Frees the files that no directory entry can refer to, even after a crash.
     fn free_unlinked_files(&mut self) {
         let names = self.names.values().chain(self.durable_names.values());
-        let kept: BTreeSet<u64> = names.copied().collect();
-        self.files.retain(|id, _| kept.contains(id));
+        let linked: BTreeSet<u64> = names.copied().collect();
+        self.files.retain(|id, _| linked.contains(id));
     }
 }
 
@@ -373,8 +373,8 @@ fn tear_write(random: &mut SplitMix, offset: u64, bytes: &[u8]) -> Vec<(u64, Vec
     let mut parts = Vec::new();
     let mut start = 0;
     while start < bytes.len() {
-        let in_sector =
-            usize::try_from((offset + start as u64) % SECTOR as u64).expect("below a sector's size");
+        let in_sector = usize::try_from((offset + start as u64) % SECTOR as u64)
+            .expect("an offset within a sector fits in usize");
         let end = bytes.len().min(start + SECTOR - in_sector);
         if random.coin() {
             parts.push((offset + start as u64, bytes[start..end].to_vec()));
@@ -527,11 +527,11 @@ impl DiskFile for SimFile {
 
     fn reserve(&mut self, size: u64) -> io::Result<()> {
         let (mut inner, outcome) = self.step()?;
-        let before = inner
+        let current_size = inner
             .files
             .get(&self.id)
             .map_or(0, |file| file.content.len() as u64);
-        if size > before {
+        if size > current_size {
             if size > self.max_size(&inner) {
                 return fail_if_crashed(outcome).and(Err(disk_full_error()));
             }

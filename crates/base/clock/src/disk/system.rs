@@ -1,9 +1,9 @@
-//! The operating system's disk: one private directory, held by one process at a time.
+//! The operating system's disk: one private directory, locked by one process at a time.
 
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "this is the one place that touches files"
+    reason = "this is the only module that accesses the file system"
 )]
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions, TryLockError};
@@ -132,15 +132,15 @@ impl DiskFile for SystemFile {
 
     /// Writes zeros, because only setting the length would create a sparse file without allocating space.
     fn reserve(&mut self, size: u64) -> io::Result<()> {
-        let before = self.0.metadata()?.len();
-        let mut offset = before;
+        let original_size = self.0.metadata()?.len();
+        let mut offset = original_size;
         while offset < size {
             let chunk = usize::try_from(size - offset)
                 .unwrap_or(usize::MAX)
                 .min(ZEROS.len());
             if let Err(error) = self.0.write_all_at(&ZEROS[..chunk], offset) {
                 // Release the partial reservation, because other writers may need the remaining space.
-                self.0.set_len(before)?;
+                self.0.set_len(original_size)?;
                 return Err(error);
             }
             offset += chunk as u64;

@@ -54,7 +54,8 @@ fn operations_fail_between_a_crash_and_the_restart() {
     disk.list().unwrap_err();
     disk.restart();
     disk.list().unwrap();
-    file.sync().expect_err("its process is gone");
+    file.sync()
+        .expect_err("a handle from before the restart is invalid");
 }
 
 #[test]
