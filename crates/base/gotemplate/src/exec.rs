@@ -33,13 +33,13 @@ enum Flow {
 /// The arguments of a command: the explicit ones, then the result of the previous command.
 #[derive(Default)]
 struct Arguments<'a> {
-    written: &'a [Operand],
+    explicit: &'a [Operand],
     piped: Option<Value>,
 }
 
 impl Arguments<'_> {
     fn len(&self) -> usize {
-        self.written.len() + usize::from(self.piped.is_some())
+        self.explicit.len() + usize::from(self.piped.is_some())
     }
 }
 
@@ -80,11 +80,11 @@ fn execute(
     data: &serde_json::Value,
     inputs: Option<Inputs<'_>>,
 ) -> Result<(String, bool)> {
-    let fixed = Inputs {
+    let fixed_inputs = Inputs {
         now: jiff::Timestamp::UNIX_EPOCH,
         random: &|bytes| bytes.fill(0),
     };
-    let (runtime, data) = Runtime::new(data, inputs.unwrap_or(fixed)).at(0)?;
+    let (runtime, data) = Runtime::new(data, inputs.unwrap_or(fixed_inputs)).at(0)?;
     let mut executor = Executor {
         templates,
         runtime: &runtime,
@@ -264,9 +264,12 @@ impl Executor<'_> {
 
     fn variable_mut(&mut self, variable: Variable, offset: usize) -> Result<&mut Value> {
         self.runtime.scan(self.variables.len()).at(offset)?;
-        let found = self.variables.iter_mut().rfind(|(known, _)| *known == variable);
+        let entry = self
+            .variables
+            .iter_mut()
+            .rfind(|(declared, _)| *declared == variable);
         let (_, value) =
-            found.ok_or_else(|| Located::new(offset, "the variable has not been declared with :="))?;
+            entry.ok_or_else(|| Located::new(offset, "the variable has not been declared with :="))?;
         Ok(value)
     }
 
@@ -276,10 +279,10 @@ impl Executor<'_> {
             if matches!(head.term, Term::Nil) {
                 return Err(Located::new(head.offset, "nil is not a command"));
             }
-            let written = arguments;
+            let explicit = arguments;
             piped = Some(nil_as_missing(self.eval_operand(
                 head,
-                Arguments { written, piped },
+                Arguments { explicit, piped },
                 dot,
             )?));
         }
@@ -355,7 +358,7 @@ impl Executor<'_> {
             }
             Value::Dict(dict) => match dict.get(name.as_bytes()) {
                 None if self.is_strict => strict::missing_key(name.as_bytes()),
-                found => return Ok(found.unwrap_or(Value::Missing)),
+                entry => return Ok(entry.unwrap_or(Value::Missing)),
             },
             Value::Nil => format!("cannot read .{name} of null"),
             _ => format!("cannot read .{name} of {}", receiver.type_name()),
@@ -363,12 +366,12 @@ impl Executor<'_> {
         Err(Located::new(offset, message))
     }
 
-    /// `and` and `or`: the first argument whose truth is `deciding`, or the last one.
-    fn short_circuit(&mut self, deciding: bool, arguments: Arguments<'_>, dot: &Value) -> Result<Value> {
+    /// Evaluates `and` or `or`: returns the first argument whose truth value is `stop_at`, or else the last one.
+    fn short_circuit(&mut self, stop_at: bool, arguments: Arguments<'_>, dot: &Value) -> Result<Value> {
         let mut value = Value::Missing;
-        for operand in arguments.written {
+        for operand in arguments.explicit {
             value = self.eval_operand(operand, Arguments::default(), dot)?;
-            if value.is_true() == deciding {
+            if value.is_true() == stop_at {
                 return Ok(value);
             }
         }
@@ -385,7 +388,7 @@ impl Executor<'_> {
         offset: usize,
     ) -> Result<Value> {
         function.check_count(arguments.len()).at(offset)?;
-        for (index, operand) in arguments.written.iter().enumerate() {
+        for (index, operand) in arguments.explicit.iter().enumerate() {
             let value = match coerce_literal(&operand.term, function.parameter(index)) {
                 Some(value) => value,
                 None => self.eval_operand(operand, Arguments::default(), dot)?,
@@ -399,7 +402,7 @@ impl Executor<'_> {
         if let Some(value) = arguments.piped {
             values.push(
                 function
-                    .check_argument(self.runtime, arguments.written.len(), value)
+                    .check_argument(self.runtime, arguments.explicit.len(), value)
                     .at(offset)?,
             );
         }

@@ -83,7 +83,7 @@ impl<'a> Lexer<'a> {
         self.offset += length;
     }
 
-    /// The length of the closing delimiter that starts here, with the white space that it trims.
+    /// The length of the closing delimiter that starts here, including the white space that it trims.
     fn closing_delimiter_length(&self) -> Option<usize> {
         let rest = self.rest();
         if rest.starts_with("}}") {

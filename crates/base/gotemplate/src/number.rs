@@ -8,7 +8,7 @@ fn split_sign(text: &str) -> (bool, &str) {
     )
 }
 
-/// The radix that a prefix such as `0x` gives, and the rest.
+/// Splits off a prefix such as `0x`, and returns its radix and the remaining text.
 fn split_radix(text: &str) -> Option<(u32, &str)> {
     let radix = match text.get(..2)? {
         "0x" | "0X" => 16,
@@ -58,7 +58,7 @@ fn parse_hex_float(text: &str) -> Option<f64> {
     Some(mantissa as f64 * exponent.exp2()).filter(|value| value.is_finite())
 }
 
-/// Converts as Go does on amd64, where whatever is out of range becomes the smallest integer.
+/// Converts as Go does on amd64, where an out-of-range value becomes `i64::MIN`.
 pub(crate) fn truncate(value: f64) -> i64 {
     if value.abs() < -(i64::MIN as f64) {
         value as i64
@@ -70,8 +70,8 @@ pub(crate) fn truncate(value: f64) -> i64 {
 /// No `float64` has more decimal digits than this; Rust's formatter refuses much larger precisions.
 const MAX_DIGITS: usize = 1_100;
 
-/// The significant digits of a finite magnitude and the exponent of the first; the fewest that identify it if no
-/// `precision`, the number of digits after the first, is given.
+/// Returns the significant digits of a finite magnitude, and the exponent of the first digit. `precision` is the number
+/// of digits after the first; without it, the result is the shortest that round-trips.
 pub(crate) fn decimal_digits(magnitude: f64, precision: Option<usize>) -> (String, i32) {
     let text = match precision {
         Some(precision) => format!("{magnitude:.*e}", precision.min(MAX_DIGITS)),
@@ -148,8 +148,8 @@ fn format_hexadecimal(magnitude: f64, precision: Option<usize>) -> String {
     } else {
         exponent + 52 - i64::from(shift)
     };
-    if let Some(kept @ 0..13) = precision {
-        let unit = (1u64 << (52 - 4 * kept)) as f64;
+    if let Some(digit_count @ 0..13) = precision {
+        let unit = (1u64 << (52 - 4 * digit_count)) as f64;
         mantissa = ((mantissa as f64 / unit).round_ties_even() * unit) as u64;
         if mantissa >> 53 == 1 {
             (mantissa, exponent) = (mantissa >> 1, exponent + 1);

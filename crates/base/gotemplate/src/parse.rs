@@ -14,7 +14,7 @@ struct Parser<'a> {
     position: usize,
     templates: Templates,
     /// The templates that have more than white space, which no later definition may replace.
-    filled: BTreeSet<Vec<u8>>,
+    non_blank: BTreeSet<Vec<u8>>,
     names: BTreeMap<&'a str, Variable>,
     /// The variables in scope, besides `$`.
     scope: Vec<Variable>,
@@ -35,7 +35,7 @@ pub(crate) fn parse(source: &str) -> Result<Templates> {
         tokens: lex(source)?,
         position: 0,
         templates: Templates::new(),
-        filled: BTreeSet::new(),
+        non_blank: BTreeSet::new(),
         names: BTreeMap::from([("$", Variable::ROOT)]),
         scope: Vec::new(),
         loops: 0,
@@ -196,7 +196,7 @@ impl<'a> Parser<'a> {
         parse_string(self.expect(Kind::String)?)
     }
 
-    /// The body of a `define` or a `block`, which sees neither the variables nor the loops around it.
+    /// Parses the body of a `define` or a `block`. Enclosing variables and loops are not in scope there.
     fn parse_definition(&mut self, keyword: Token<'a>, name: Vec<u8>) -> Result<()> {
         let outer = (std::mem::take(&mut self.scope), std::mem::take(&mut self.loops));
         let (body, end) = self.parse_nested(keyword.offset, Self::parse_body)?;
@@ -206,9 +206,9 @@ impl<'a> Parser<'a> {
     }
 
     fn define(&mut self, name: Vec<u8>, body: Vec<Node>, offset: usize) -> Result<()> {
-        if !self.filled.contains(&name) {
+        if !self.non_blank.contains(&name) {
             if !is_blank(&body) {
-                self.filled.insert(name.clone());
+                self.non_blank.insert(name.clone());
             }
             self.templates.insert(name, body);
         } else if !is_blank(&body) {
@@ -218,16 +218,16 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// Up to `max_count` variables before `:=` or `=`, and whether it is `=`.
+    /// Parses up to `max_count` variables before `:=` or `=`, and also returns whether the operator is `=`.
     fn parse_declarations(&mut self, max_count: usize) -> (Vec<Variable>, bool) {
         let start = self.position;
         let mut variables = Vec::new();
         while let Some(token) = self.accept(Kind::Variable) {
             let fresh = Variable(self.names.len());
             variables.push(*self.names.entry(token.text).or_insert(fresh));
-            if let Some(sign) = self.accept(Kind::Declare).or_else(|| self.accept(Kind::Assign)) {
+            if let Some(operator) = self.accept(Kind::Declare).or_else(|| self.accept(Kind::Assign)) {
                 self.scope.extend(&variables);
-                return (variables, sign.kind == Kind::Assign);
+                return (variables, operator.kind == Kind::Assign);
             }
             if variables.len() == max_count || self.accept(Kind::Comma).is_none() {
                 break;
@@ -298,7 +298,7 @@ impl<'a> Parser<'a> {
     }
 
     fn parse_term(&self, token: Token<'a>) -> Result<Term> {
-        let problem = |what: &str| Located::new(token.offset, format!("{what} {}", token.text));
+        let problem = |description: &str| Located::new(token.offset, format!("{description} {}", token.text));
         match (token.kind, token.text) {
             (Kind::Dot, _) => Ok(Term::Dot),
             (Kind::String, _) => parse_string(token).map(Term::String),
@@ -308,8 +308,8 @@ impl<'a> Parser<'a> {
                 Ok(Term::Int(code.into()))
             }
             (Kind::Variable, name) => {
-                let known = self.names.get(name);
-                let visible = known.filter(|variable| name == "$" || self.scope.contains(variable));
+                let declared = self.names.get(name);
+                let visible = declared.filter(|variable| name == "$" || self.scope.contains(variable));
                 visible
                     .copied()
                     .map(Term::Variable)

@@ -13,7 +13,7 @@ use crate::value::{Dict, Element, List, Str, Value};
 
 #[derive(Debug)]
 pub(crate) enum Fault {
-    /// An error that Go also reports. Some functions swallow this.
+    /// An error that Go also reports. Some functions ignore it and return a default.
     Invalid(String),
     /// A limit is reached, which always ends the rendering.
     Limit(String),
@@ -44,7 +44,8 @@ pub(crate) struct Runtime<'a> {
     dicts: RefCell<Vec<Rc<Dict>>>,
 }
 
-/// Frees containers one at a time. Left to reference counting, a long chain would overflow the stack and a cycle leak.
+/// Frees containers one at a time. With reference counting alone, a long chain would overflow the stack and a
+/// cycle would leak.
 impl Drop for Runtime<'_> {
     fn drop(&mut self) {
         for dict in self.dicts.get_mut() {
@@ -73,13 +74,13 @@ impl<'a> Runtime<'a> {
     }
 
     pub(crate) fn step(&self, count: usize) -> Result<()> {
-        let left = self.steps_left.get().checked_sub(count);
-        let left = left.ok_or_else(|| {
+        let remaining = self.steps_left.get().checked_sub(count);
+        let remaining = remaining.ok_or_else(|| {
             Fault::Limit(format!(
                 "rendering takes more than the limit of {MAX_STEPS} steps"
             ))
         })?;
-        self.steps_left.set(left);
+        self.steps_left.set(remaining);
         Ok(())
     }
 
@@ -95,12 +96,12 @@ impl<'a> Runtime<'a> {
     }
 
     pub(crate) fn allocate(&self, bytes: usize) -> Result<()> {
-        let left = self.bytes_left.get().checked_sub(bytes).ok_or_else(|| {
+        let remaining = self.bytes_left.get().checked_sub(bytes).ok_or_else(|| {
             Fault::Limit(format!(
                 "rendering allocates more than the limit of {MAX_ALLOCATED_BYTES} bytes"
             ))
         })?;
-        self.bytes_left.set(left);
+        self.bytes_left.set(remaining);
         Ok(())
     }
 

@@ -16,21 +16,21 @@ pub(crate) fn missing_key(key: &[u8]) -> String {
 pub(crate) fn check_call(function: &str, arguments: &[Value]) -> Result<(), Fault> {
     match (function, arguments) {
         ("index", [Value::Dict(dict), Value::String(key), rest @ ..]) => {
-            let found = dict.get(key).ok_or_else(|| missing_key(key))?;
+            let value = dict.get(key).ok_or_else(|| missing_key(key))?;
             match rest {
                 [Value::String(_), ..] if rest.len() <= crate::limits::MAX_CALL_DEPTH => {
-                    check_call(function, &[&[found], rest].concat())
+                    check_call(function, &[&[value], rest].concat())
                 }
                 _ => Ok(()),
             }
         }
-        ("int" | "int64" | "atoi", [Value::String(it)]) if text::lossy(it).parse::<i64>().is_err() => {
-            Err(format!("{function}: the string is not a number without a fraction").into())
+        ("int" | "int64" | "atoi", [Value::String(input)]) if text::lossy(input).parse::<i64>().is_err() => {
+            Err(format!("{function}: the string is not an integer").into())
         }
-        ("float64", [Value::String(it)]) if text::lossy(it).parse::<f64>().is_err() => {
+        ("float64", [Value::String(input)]) if text::lossy(input).parse::<f64>().is_err() => {
             Err("float64: the string is not a number".into())
         }
-        _ if NONDETERMINISTIC.split(' ').any(|it| it == function) => {
+        _ if NONDETERMINISTIC.split(' ').any(|name| name == function) => {
             Err(format!("{function} is not available, because it depends on time or randomness").into())
         }
         _ => Ok(()),

@@ -33,7 +33,7 @@ pub(crate) fn lossy(bytes: &[u8]) -> String {
 /// Go's `unicode.IsPrint`.
 pub(crate) fn is_printable(c: char) -> bool {
     static PRINTABLE: LazyLock<regex::Regex> =
-        LazyLock::new(|| regex::Regex::new(r"[\pL\pM\pN\pP\pS]").expect("a constant pattern"));
+        LazyLock::new(|| regex::Regex::new(r"[\pL\pM\pN\pP\pS]").expect("the pattern is valid"));
     if c.is_ascii() {
         !c.is_ascii_control()
     } else {
@@ -53,8 +53,8 @@ const ESCAPES: [(u8, u8); 8] = [
     (b'\\', b'\\'),
 ];
 
-/// A Go literal between `mark`s. Characters that `keeps` rejects are escaped.
-pub(crate) fn quote(bytes: &[u8], mark: char, keeps: fn(char) -> bool) -> String {
+/// Quotes bytes as a Go literal, delimited by `mark`. Characters that `is_allowed` rejects are escaped.
+pub(crate) fn quote(bytes: &[u8], mark: char, is_allowed: fn(char) -> bool) -> String {
     let mut out = String::from(mark);
     for (c, encoded) in runes(bytes) {
         let code = u32::from(c);
@@ -64,7 +64,7 @@ pub(crate) fn quote(bytes: &[u8], mark: char, keeps: fn(char) -> bool) -> String
             None if is_invalid(c, encoded) || c.is_ascii_control() => {
                 out += &format!("\\x{:02x}", encoded[0])
             }
-            None if keeps(c) => out.push(c),
+            None if is_allowed(c) => out.push(c),
             None if code <= 0xffff => out += &format!("\\u{code:04x}"),
             None => out += &format!("\\U{code:08x}"),
         }
@@ -79,7 +79,7 @@ enum Unit {
     Char(char),
 }
 
-/// Reads the first character or escape of the inside of a literal, and returns the rest.
+/// Reads the first character or escape sequence of a literal's content, and also returns the remaining text.
 fn unescape_next(text: &str, mark: char) -> Option<(Unit, &str)> {
     let mut chars = text.chars();
     let first = chars.next()?;
@@ -94,7 +94,7 @@ fn unescape_next(text: &str, mark: char) -> Option<(Unit, &str)> {
         '0'..='7' => (&text[1..], 3, 8),
         _ if letter == mark => return Some((Unit::Char(mark), chars.as_str())),
         _ => {
-            let (_, byte) = ESCAPES.iter().find(|(known, _)| char::from(*known) == letter)?;
+            let (_, byte) = ESCAPES.iter().find(|(escape, _)| char::from(*escape) == letter)?;
             return Some((Unit::Byte(*byte), chars.as_str()));
         }
     };

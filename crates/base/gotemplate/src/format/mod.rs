@@ -1,4 +1,4 @@
-//! Go's `fmt`: how one value is printed for one verb. `printf` reads format strings.
+//! Go's `fmt`: how one value is printed for one verb. `printf` parses format strings.
 
 mod printf;
 
@@ -64,12 +64,12 @@ impl Spec {
     }
 
     fn pad(self, out: &mut Buffer, text: impl AsRef<[u8]>) -> Result<()> {
-        let missing = self.width - text::runes(text.as_ref()).take(self.width).count();
+        let padding = self.width - text::runes(text.as_ref()).take(self.width).count();
         if self.minus {
             out.push(text)?;
-            return out.repeat(b" ", missing);
+            return out.repeat(b" ", padding);
         }
-        out.repeat(if self.zero { b"0" } else { b" " }, missing)?;
+        out.repeat(if self.zero { b"0" } else { b" " }, padding)?;
         out.push(text)
     }
 
@@ -180,12 +180,12 @@ impl Spec {
             'X' => ("0X", format!("{magnitude:X}")),
             _ => ("", magnitude.to_string()),
         };
-        let filled = if self.pads_with_zeros() {
+        let min_digits = if self.pads_with_zeros() {
             self.width.saturating_sub(sign.len())
         } else {
             0
         };
-        let digits = "0".repeat(self.precision.unwrap_or(filled).saturating_sub(digits.len())) + &digits;
+        let digits = "0".repeat(self.precision.unwrap_or(min_digits).saturating_sub(digits.len())) + &digits;
         let has_prefix = self.sharp && !(prefix == "0" && digits.starts_with('0'));
         let prefix = if has_prefix { prefix } else { "" };
         let octal = if self.verb == 'O' { "0o" } else { "" };
@@ -201,9 +201,9 @@ impl Spec {
             _ => {
                 let digits = format!("{code:04X}");
                 let zeros = "0".repeat(self.precision.unwrap_or(0).saturating_sub(digits.len()));
-                let shown = valid.filter(|c| self.sharp && text::is_printable(*c));
-                let shown = shown.map(|c| format!(" '{c}'")).unwrap_or_default();
-                self.pad_with_spaces(out, format!("U+{zeros}{digits}{shown}"))
+                let quoted_char = valid.filter(|c| self.sharp && text::is_printable(*c));
+                let quoted_char = quoted_char.map(|c| format!(" '{c}'")).unwrap_or_default();
+                self.pad_with_spaces(out, format!("U+{zeros}{digits}{quoted_char}"))
             }
         }
     }
@@ -245,8 +245,8 @@ impl Spec {
         if self.verb.is_ascii_uppercase() {
             digits.make_ascii_uppercase();
         }
-        let filled = if self.pads_with_zeros() { self.width } else { 0 };
-        let zeros = "0".repeat(filled.saturating_sub(sign.len() + digits.len()));
+        let zero_padded_width = if self.pads_with_zeros() { self.width } else { 0 };
+        let zeros = "0".repeat(zero_padded_width.saturating_sub(sign.len() + digits.len()));
         self.pad(out, format!("{sign}{zeros}{digits}"))
     }
 
@@ -261,13 +261,13 @@ impl Spec {
             Some(count) => &bytes[..text::runes(bytes).take(count).map(|(_, rune)| rune.len()).sum()],
             None => bytes,
         };
-        let fits_raw = |(c, rune)| {
+        let can_backquote = |(c, rune)| {
             !text::is_invalid(c, rune)
                 && !matches!(c, '\0'..='\x08' | '\n'..='\x1f' | '\x7f' | '`' | '\u{feff}')
         };
         if self.verb != 'q' && !self.go_syntax {
             self.pad(out, bytes)
-        } else if self.sharp && text::runes(bytes).all(fits_raw) {
+        } else if self.sharp && text::runes(bytes).all(can_backquote) {
             self.pad(out, [b"`", bytes, b"`"].concat())
         } else {
             self.pad(out, self.quote(bytes, '"'))
@@ -297,11 +297,11 @@ impl Spec {
     }
 }
 
-/// Applies the `#` flag to a float: there is always a point, and zeros make up the `significant` digits.
+/// Applies the `#` flag to a float: always writes a decimal point, and pads with zeros to `significant` digits.
 fn force_decimal_point(number: &str, exponent_mark: char, significant: usize) -> String {
     let (mantissa, exponent) = number.split_at(number.find(exponent_mark).unwrap_or(number.len()));
-    let present = mantissa.trim_start_matches(['0', '.']).replace('.', "").len();
+    let digit_count = mantissa.trim_start_matches(['0', '.']).replace('.', "").len();
     let point = if mantissa.contains('.') { "" } else { "." };
-    let zeros = "0".repeat(significant.saturating_sub(present + usize::from(mantissa == "0")));
+    let zeros = "0".repeat(significant.saturating_sub(digit_count + usize::from(mantissa == "0")));
     format!("{mantissa}{point}{zeros}{exponent}")
 }

@@ -1,4 +1,4 @@
-//! Reads a format string. As in Go, a mistake in it is reported in the output, as `%!d(MISSING)` and the like.
+//! Parses a format string. As in Go, errors are reported in the output, for example as `%!d(MISSING)`.
 
 use super::{Spec, write};
 use crate::runtime::{Result, Runtime};
@@ -11,7 +11,7 @@ const MAX_WIDTH: usize = 1_000_000;
 struct Scanner<'a> {
     rest: &'a [u8],
     values: &'a [Value],
-    /// The value that the next verb or `*` takes.
+    /// The index of the argument for the next verb or `*`.
     next: usize,
     /// Whether the format has had an index such as `[2]`.
     is_reordered: bool,
@@ -110,7 +110,7 @@ impl<'a> Scanner<'a> {
         Ok(index.is_some())
     }
 
-    /// Reads what follows a `%`, up to and including the verb.
+    /// Reads the flags, width, precision and verb after a `%`.
     fn read_spec(&mut self, runtime: &Runtime<'_>, out: &mut Buffer) -> Result<Option<Spec>> {
         self.has_bad_index = false;
         let (flags, rest) = self.rest.split_at(

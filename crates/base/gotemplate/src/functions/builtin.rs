@@ -25,7 +25,7 @@ pub(super) const TABLE: &[Row] = &[
     ("ne", "aa", |c| boolean(!equal(&c.values[0], &c.values[1])?)),
     ("lt", "aa", |c| boolean(order(c)?.is_some_and(Ordering::is_lt))),
     ("le", "aa", |c| boolean(order(c)?.is_some_and(Ordering::is_le))),
-    // Go defines these as negations, so they hold for NaN.
+    // Go defines these as negations, so they are true for NaN.
     ("gt", "aa", |c| boolean(order(c)?.is_none_or(Ordering::is_gt))),
     ("ge", "aa", |c| boolean(order(c)?.is_none_or(Ordering::is_ge))),
     ("len", "a", |c| match &c.values[0] {

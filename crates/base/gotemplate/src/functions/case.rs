@@ -83,7 +83,8 @@ fn is_connector(c: char) -> bool {
     c == '-' || c == '_' || c.is_whitespace()
 }
 
-/// Joins words and capitalizes each. Connectors stay at both ends, and between words all but the last.
+/// Joins words and capitalizes each. Leading and trailing connectors are kept; between words, only the last
+/// connector is removed.
 fn camel_case(text: &str) -> String {
     let words = text.trim_start_matches(is_connector);
     let mut out = text[..text.len() - words.len()].to_owned();
@@ -136,19 +137,19 @@ fn classify(c: char) -> Class {
 /// Splits off the first word: a run of one class, or a capital with the lowercase letters after it.
 fn first_word(text: &str) -> Option<(Class, &str, &str)> {
     let first = text.chars().next()?;
-    let run = |from: usize, wanted: Class| {
+    let run_end = |from: usize, class: Class| {
         let continues =
-            |c: char| classify(c) == wanted || (wanted == Class::Punctuation && matches!(c, '-' | '_'));
+            |c: char| classify(c) == class || (class == Class::Punctuation && matches!(c, '-' | '_'));
         text[from..]
             .find(|c| !continues(c))
             .map_or(text.len(), |length| from + length)
     };
-    let mut end = run(0, classify(first));
-    if classify(first) == Class::Upper && run(end, Class::Lower) > end {
-        // The last capital of several starts the next word, as in HTTPServer.
+    let mut end = run_end(0, classify(first));
+    if classify(first) == Class::Upper && run_end(end, Class::Lower) > end {
+        // In a run of capitals, the last one starts the next word, as in HTTPServer.
         end = match text[..end].char_indices().next_back() {
             Some((last, _)) if last > 0 => last,
-            _ => run(end, Class::Lower),
+            _ => run_end(end, Class::Lower),
         };
     }
     Some((classify(first), &text[..end], &text[end..]))

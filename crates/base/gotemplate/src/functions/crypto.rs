@@ -44,15 +44,18 @@ pub(super) const TABLE: &[Row] = &[
     }),
     ("encryptAES", "ss", |c| match &**c.bytes(1) {
         [] => string(""),
-        plain => string(
-            BASE64.encode(&encrypt(c.bytes(0), random_block(c), plain).map_err(|_| "encryption failed")?),
+        plaintext => string(
+            BASE64.encode(&encrypt(c.bytes(0), random_block(c), plaintext).map_err(|_| "encryption failed")?),
         ),
     }),
     ("decryptAES", "ss", |c| match &**c.bytes(1) {
         [] => string(""),
         encoded => {
-            let sealed = decode_base64(encoded).map_err(|_| "the ciphertext is not base64")?;
-            string(decrypt(c.bytes(0), sealed).ok_or("the ciphertext is damaged or the password is wrong")?)
+            let ciphertext = decode_base64(encoded).map_err(|_| "the ciphertext is not base64")?;
+            string(
+                decrypt(c.bytes(0), ciphertext)
+                    .ok_or("the ciphertext is damaged or the password is wrong")?,
+            )
         }
     }),
     (
@@ -85,17 +88,17 @@ fn key_from_password(password: &[u8]) -> std::result::Result<UnboundCipherKey, U
 }
 
 /// The IV, then AES-256-CBC of the text with PKCS #7 padding.
-fn encrypt(password: &[u8], iv: [u8; BLOCK], plain: &[u8]) -> std::result::Result<Vec<u8>, Unspecified> {
-    let padding = BLOCK - plain.len() % BLOCK;
-    let mut sealed = [&iv, plain, &vec![padding as u8; padding]].concat();
+fn encrypt(password: &[u8], iv: [u8; BLOCK], plaintext: &[u8]) -> std::result::Result<Vec<u8>, Unspecified> {
+    let padding = BLOCK - plaintext.len() % BLOCK;
+    let mut ciphertext = [&iv, plaintext, &vec![padding as u8; padding]].concat();
     EncryptingKey::cbc(key_from_password(password)?)?
-        .less_safe_encrypt(&mut sealed[BLOCK..], EncryptionContext::Iv128(iv.into()))?;
-    Ok(sealed)
+        .less_safe_encrypt(&mut ciphertext[BLOCK..], EncryptionContext::Iv128(iv.into()))?;
+    Ok(ciphertext)
 }
 
-fn decrypt(password: &[u8], mut sealed: Vec<u8>) -> Option<Vec<u8>> {
-    let (iv, body) = sealed.split_first_chunk_mut::<BLOCK>()?;
+fn decrypt(password: &[u8], mut ciphertext: Vec<u8>) -> Option<Vec<u8>> {
+    let (iv, body) = ciphertext.split_first_chunk_mut::<BLOCK>()?;
     let key = DecryptingKey::cbc(key_from_password(password).ok()?).ok()?;
-    let plain = key.decrypt(body, DecryptionContext::Iv128((*iv).into())).ok()?;
-    Some(plain[..plain.len().checked_sub(usize::from(*plain.last()?))?].to_vec())
+    let plaintext = key.decrypt(body, DecryptionContext::Iv128((*iv).into())).ok()?;
+    Some(plaintext[..plaintext.len().checked_sub(usize::from(*plaintext.last()?))?].to_vec())
 }

@@ -123,7 +123,7 @@ impl From<Time> for Value {
 fn time_argument<'a>(call: &Call<'a>, index: usize) -> &'a Time {
     match &call.values[index] {
         Value::Time(time) => time,
-        _ => unreachable!("the signature says time"),
+        _ => unreachable!("the argument was checked to be a time"),
     }
 }
 

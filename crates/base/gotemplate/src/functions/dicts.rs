@@ -116,14 +116,14 @@ fn dig(call: &Call<'_>) -> Result<Value> {
     });
     let mut value = tail[1].clone();
     for key in keys.collect::<Result<Vec<_>>>()? {
-        let found = match &value {
+        let child = match &value {
             Value::Dict(dict) if dict.element == Element::Any => dict.get(key),
             _ => return Err(format!("cannot look up a key in {}", value.describe()).into()),
         };
-        let Some(found) = found else {
+        let Some(child) = child else {
             return Ok(tail[0].clone());
         };
-        value = found;
+        value = child;
     }
     Ok(value)
 }

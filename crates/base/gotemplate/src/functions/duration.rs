@@ -39,7 +39,7 @@ fn since(call: &Call<'_>, moment: &Value) -> Result<i64> {
     ))
 }
 
-/// The duration in the largest unit that it exceeds.
+/// Formats a duration as a whole number of the largest unit that it exceeds.
 fn round(call: &Call<'_>) -> Result<Value> {
     let length = match &call.values[0] {
         Value::String(text) => machinery::duration::parse_nanos(&text::lossy(text)).unwrap_or(0),

@@ -26,7 +26,9 @@ fn lenient_encoding(encoding: &Encoding) -> Encoding {
     let mut specification = encoding.specification();
     specification.check_trailing_bits = false;
     specification.ignore.push_str("\r\n");
-    specification.encoding().expect("line breaks are in no alphabet")
+    specification
+        .encoding()
+        .expect("the alphabet contains no line breaks")
 }
 
 fn is_line_break(byte: &u8) -> bool {

@@ -344,8 +344,12 @@ impl<'a> Reader<'a> {
         if let Some(day_of_year) = self.day_of_year {
             date = date.with().day_of_year(day_of_year as i16).build().ok()?;
         }
-        let agrees = |read: Option<i32>, actual: i8| read.is_none_or(|read| read == i32::from(actual));
-        if !self.rest.is_empty() || !agrees(self.month, date.month()) || !agrees(self.day, date.day()) {
+        let is_consistent =
+            |parsed: Option<i32>, actual: i8| parsed.is_none_or(|parsed| parsed == i32::from(actual));
+        if !self.rest.is_empty()
+            || !is_consistent(self.month, date.month())
+            || !is_consistent(self.day, date.day())
+        {
             return None;
         }
         let clock = Clock::new(hour as i8, self.minute as i8, self.second as i8, self.nanosecond).ok()?;

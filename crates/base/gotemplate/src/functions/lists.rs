@@ -96,20 +96,20 @@ fn remaining_items(call: &Call<'_>, split: Option<(&Value, &[Value])>) -> Result
     }
 }
 
-fn contains(call: &Call<'_>, items: &[Value], wanted: &Value) -> Result<bool> {
+fn contains(call: &Call<'_>, items: &[Value], needle: &Value) -> Result<bool> {
     for item in items {
-        if deep_equal(call.runtime, item, wanted, 0)? {
+        if deep_equal(call.runtime, item, needle, 0)? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// The items of the first argument that `keeps` accepts, given those kept so far.
-fn filter(call: &Call<'_>, keeps: impl Fn(&[Value], &Value) -> Result<bool>) -> Result<Value> {
+/// Filters the list in the first argument. `predicate` receives the items kept so far and the next item.
+fn filter(call: &Call<'_>, predicate: impl Fn(&[Value], &Value) -> Result<bool>) -> Result<Value> {
     let mut kept = Vec::new();
     for item in call.items(0)? {
-        if keeps(&kept, item)? {
+        if predicate(&kept, item)? {
             kept.push(item.clone());
         }
     }

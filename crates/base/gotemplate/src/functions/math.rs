@@ -132,11 +132,11 @@ fn divide(call: &Call<'_>, combine: fn(i64, i64) -> i64) -> Result<Value> {
 fn min_or_max(call: &Call<'_>, sign: f64) -> Result<Value> {
     let rank = |value: &f64| (*value == f64::INFINITY, value.is_nan());
     let values = call.values.iter().map(|value| sign * to_float(value));
-    let furthest = values.max_by(|a, b| rank(a).cmp(&rank(b)).then(a.total_cmp(b)));
-    Ok(Value::Float(sign * furthest.unwrap_or(0.0)))
+    let extreme = values.max_by(|a, b| rank(a).cmp(&rank(b)).then(a.total_cmp(b)));
+    Ok(Value::Float(sign * extreme.unwrap_or(0.0)))
 }
 
-/// The numbers from `start` up to but not including `stop`; none if `step` leads away from it.
+/// The numbers from `start` up to but not including `stop`; empty if `step` has the wrong sign.
 fn stepped_range(start: i64, stop: i128, step: i64) -> impl Iterator<Item = Value> {
     std::iter::successors(Some(start), move |number| number.checked_add(step))
         .take_while(move |number| step != 0 && (stop - i128::from(*number)).signum() == step.signum().into())
@@ -193,11 +193,11 @@ impl Decimal {
     fn new(value: &Value) -> Result<Self> {
         let value = Some(to_float(value)).filter(|value| value.is_finite());
         let value = value.ok_or("an argument is not a finite number")?;
-        let (digits, first) = number::decimal_digits(value.abs(), None);
+        let (digits, first_digit_exponent) = number::decimal_digits(value.abs(), None);
         let magnitude = BigInt::from(atoi(&digits));
         Ok(Self {
             digits: if value < 0.0 { -magnitude } else { magnitude },
-            exponent: first + 1 - digits.len() as i32,
+            exponent: first_digit_exponent + 1 - digits.len() as i32,
         })
     }
 

@@ -1,5 +1,5 @@
-//! The functions of templates: Go's built-ins and sprig's. Each module has a table of them; this one checks arguments
-//! against a table's signatures.
+//! Template functions: Go's built-ins and sprig's. Each submodule has a function table; this module checks arguments
+//! against the signatures in those tables.
 
 mod builtin;
 mod case;
@@ -84,7 +84,7 @@ pub(crate) fn find(name: &str) -> Option<&'static Function> {
     FUNCTIONS.get(name)
 }
 
-/// A method of the value. Its signature leaves the receiver out; its body gets it as argument 0.
+/// Looks up a method of `receiver`. The signature omits the receiver, which is passed to the body as argument 0.
 pub(crate) fn method(receiver: &Value, name: &str) -> Option<&'static Function> {
     static TIME: LazyLock<Index> = LazyLock::new(|| index(&[date::METHODS]));
     static VERSION: LazyLock<Index> = LazyLock::new(|| index(&[semver::METHODS]));
@@ -121,16 +121,16 @@ pub(crate) enum Parameter {
 
 impl Function {
     pub(crate) fn check_count(&self, count: usize) -> Result<()> {
-        let (is_met, bound, wanted) = match self.signature.strip_suffix('*') {
+        let (is_valid, qualifier, expected) = match self.signature.strip_suffix('*') {
             Some(letters) => (count + 1 >= letters.len(), "at least ", letters.len() - 1),
             None => (count == self.signature.len(), "", self.signature.len()),
         };
-        if is_met {
+        if is_valid {
             return Ok(());
         }
-        let plural = if wanted == 1 { "" } else { "s" };
+        let plural = if expected == 1 { "" } else { "s" };
         Err(format!(
-            "{} takes {bound}{wanted} argument{plural}, got {count}",
+            "{} takes {qualifier}{expected} argument{plural}, got {count}",
             self.name
         )
         .into())
@@ -152,7 +152,7 @@ impl Function {
 
     /// Type-checks an argument. Go has no implicit conversions: an `int64` is not an `int`.
     pub(crate) fn check_argument(&self, runtime: &Runtime<'_>, index: usize, value: Value) -> Result<Value> {
-        let wanted = match (self.parameter(index), &value) {
+        let expected_type = match (self.parameter(index), &value) {
             (Parameter::Any, Value::Missing) => return Ok(Value::Nil),
             (Parameter::Any, _) => return Ok(value),
             (Parameter::Dict, Value::Missing) => return runtime.nil_dict(),
@@ -164,11 +164,11 @@ impl Function {
             (Parameter::Time, _) => "time.Time",
             (Parameter::Version, _) => "*semver.Version",
         };
-        if value.type_name() == wanted {
+        if value.type_name() == expected_type {
             return Ok(value);
         }
         Err(format!(
-            "argument {} of {} must be {wanted}, got {}",
+            "argument {} of {} must be {expected_type}, got {}",
             index + 1,
             self.name,
             value.describe()
@@ -189,7 +189,7 @@ impl Function {
     }
 }
 
-/// The arguments of a call, already checked against the signature. The accessors for its types rely on that.
+/// The arguments of a call, already checked against the signature. The typed accessors rely on that check.
 pub(crate) struct Call<'a> {
     runtime: &'a Runtime<'a>,
     values: &'a [Value],
@@ -203,7 +203,7 @@ impl<'a> Call<'a> {
     fn bytes(&self, index: usize) -> &'a Str {
         match &self.values[index] {
             Value::String(text) => text,
-            _ => unreachable!("the signature says string"),
+            _ => unreachable!("the argument was checked to be a string"),
         }
     }
 
@@ -215,7 +215,7 @@ impl<'a> Call<'a> {
     fn int(&self, index: usize) -> i64 {
         match self.values[index] {
             Value::Int(value) => value,
-            _ => unreachable!("the signature says int"),
+            _ => unreachable!("the argument was checked to be an int"),
         }
     }
 
@@ -227,7 +227,7 @@ impl<'a> Call<'a> {
     fn dict(&self, index: usize) -> &'a Rc<Dict> {
         match &self.values[index] {
             Value::Dict(dict) => dict,
-            _ => unreachable!("the signature says dict"),
+            _ => unreachable!("the argument was checked to be a dict"),
         }
     }
 

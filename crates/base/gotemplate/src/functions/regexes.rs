@@ -23,8 +23,8 @@ pub(super) const TABLE: &[Row] = &[
     }),
     ("regexFindAll mustRegexFindAll", "ssi", |c| {
         match find(c, c.count(2).unwrap_or(usize::MAX))? {
-            found if found.is_empty() => c.runtime.nil_list(Element::String),
-            found => c.strings(found.into_iter().map(|range| &c.bytes(1)[range])),
+            ranges if ranges.is_empty() => c.runtime.nil_list(Element::String),
+            ranges => c.strings(ranges.into_iter().map(|range| &c.bytes(1)[range])),
         }
     }),
     ("regexSplit mustRegexSplit", "ssi", split),
@@ -46,7 +46,8 @@ pub(super) const TABLE: &[Row] = &[
     }),
 ];
 
-/// The first size limit with which a pattern is compiled. The limit that it fits within estimates the cost of a search.
+/// The initial size limit for compiling a pattern. It is raised until the pattern fits, and the final limit is used to
+/// estimate the cost of a search.
 const SMALLEST_BYTES: usize = 4 << 10;
 const CACHED_PATTERNS: usize = 8;
 const POSIX_CLASSES: &str =
@@ -76,13 +77,13 @@ fn compile(call: &Call<'_>) -> Result<Rc<Pattern>> {
         )));
     }
     let translated = translate(str::from_utf8(source).map_err(|_| "the pattern is not UTF-8")?)?;
-    // Unicode classes are large, and slow to fold for (?i), whatever they compile to.
-    let classes = translated.matches(r"\p").count() + translated.matches(r"\P").count();
+    // Unicode classes are large, and slow to case-fold for (?i), regardless of their compiled size.
+    let unicode_classes = translated.matches(r"\p").count() + translated.matches(r"\P").count();
     let mut flags = translated
         .split("(?")
         .skip(1)
         .filter_map(|group| group.split([':', ')', '<']).next());
-    let folded = if flags.any(|flags| flags.contains('i')) {
+    let case_folded_classes = if flags.any(|flags| flags.contains('i')) {
         translated.matches('[').count()
     } else {
         0
@@ -95,7 +96,7 @@ fn compile(call: &Call<'_>) -> Result<Rc<Pattern>> {
     let mut size = SMALLEST_BYTES;
     let regex = loop {
         call.runtime
-            .step(size / 16 + 4 * source.len() + 2_000 * (classes + folded))?;
+            .step(size / 16 + 4 * source.len() + 2_000 * (unicode_classes + case_folded_classes))?;
         match builder.size_limit(size).build() {
             Ok(regex) => break regex,
             Err(regex::Error::CompiledTooBig(_)) if size < MAX_REGEX_BYTES => size *= 4,
@@ -133,7 +134,7 @@ fn compile(call: &Call<'_>) -> Result<Rc<Pattern>> {
     Ok(pattern)
 }
 
-/// The first `max_count` matches of a search in the second argument. Finding one may scan all the remaining text.
+/// Charges each match in the second argument against the step limit. Finding a match may scan all the remaining text.
 fn metered_matches<'a, T: 'a>(
     call: &'a Call<'_>,
     pattern: &'a Pattern,
@@ -143,14 +144,17 @@ fn metered_matches<'a, T: 'a>(
     let mut offset = 0;
     std::iter::from_fn(move || {
         let cost = pattern.weight * (1 + (call.bytes(1).len() - offset) / 16);
-        let found = call.runtime.step(cost).map(|()| matches.next()).transpose()?;
-        Some(found.inspect(|found| offset = end(found)))
+        let next_match = call.runtime.step(cost).map(|()| matches.next()).transpose()?;
+        Some(next_match.inspect(|next_match| offset = end(next_match)))
     })
 }
 
 fn find(call: &Call<'_>, max_count: usize) -> Result<Vec<Range<usize>>> {
     let pattern = compile(call)?;
-    let ranges = pattern.regex.find_iter(call.bytes(1)).map(|found| found.range());
+    let ranges = pattern
+        .regex
+        .find_iter(call.bytes(1))
+        .map(|matched| matched.range());
     let ranges = ranges.filter(|range| is_on_char_boundaries(call.bytes(1), range));
     metered_matches(call, &pattern, ranges, |range| range.end)
         .take(max_count)
@@ -173,7 +177,7 @@ fn is_match(call: &Call<'_>) -> Result<Value> {
 
 fn split(call: &Call<'_>) -> Result<Value> {
     let (text, max_count) = (call.bytes(1), call.count(2).unwrap_or(usize::MAX));
-    let found = find(call, max_count)?;
+    let separators = find(call, max_count)?;
     if max_count == 0 {
         return call.runtime.nil_list(Element::String);
     }
@@ -181,7 +185,7 @@ fn split(call: &Call<'_>) -> Result<Value> {
         return call.strings([""]);
     }
     let (mut parts, mut last) = (Vec::new(), 0..0);
-    for range in found {
+    for range in separators {
         if parts.len() + 1 == max_count {
             break;
         }
@@ -238,7 +242,7 @@ fn translate(mut rest: &str) -> Result<String> {
     let mut out = String::new();
     let mut is_in_class = false;
     while let Some(c) = rest.chars().next() {
-        let through = |end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
+        let length_through = |end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
         let mut length = c.len_utf8();
         let replacement = match c {
             '\\' => {
@@ -257,11 +261,11 @@ fn translate(mut rest: &str) -> Result<String> {
                     'b' | 'B' if !is_in_class => Some(format!(r"(?-u:\{letter})")),
                     '<' | '>' => Some(letter.into()),
                     'Q' if !is_in_class => {
-                        length = through(r"\E");
+                        length = length_through(r"\E");
                         Some(regex::escape(rest[2..length].trim_end_matches(r"\E")))
                     }
                     'p' | 'P' | 'x' if rest[2..].starts_with('{') => {
-                        length = through("}");
+                        length = length_through("}");
                         None
                     }
                     '1'..='7' if rest[2..].starts_with(|c: char| c.is_digit(8)) => None,
@@ -283,7 +287,7 @@ fn translate(mut rest: &str) -> Result<String> {
                 // The `regex` crate would take an unknown name as a set of its letters.
                 if !POSIX_CLASSES
                     .split(' ')
-                    .any(|known| known == name.strip_prefix('^').unwrap_or(name))
+                    .any(|class| class == name.strip_prefix('^').unwrap_or(name))
                 {
                     return Err("invalid pattern: unknown character class".into());
                 }

@@ -59,7 +59,7 @@ pub(super) const METHODS: &[Row] = &[
 fn version_argument<'a>(call: &Call<'a>, index: usize) -> &'a Version {
     match &call.values[index] {
         Value::Version(version) => version,
-        _ => unreachable!("the signature says version"),
+        _ => unreachable!("the argument was checked to be a version"),
     }
 }
 
@@ -154,25 +154,29 @@ impl Version {
 const BOUND: &str = r"v?[0-9xX*]+(?:\.[0-9xX*]+){0,2}(?:-[0-9A-Za-z.-]+)?(?:\+[0-9A-Za-z.-]+)?";
 const OPERATOR: &str = "(?:!=|>=|=>|<=|=<|~>|[=><~^])?";
 
-/// Returns the highest of the names that are versions in a range, or `None` if there is none or the range is invalid.
+/// Returns the name that is the highest version in `range`, or `None` if no name matches or the range is invalid.
 pub fn highest_version<'a>(range: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     // A build number or a commit ID of only digits would outrank every version.
-    let versions = names.filter(|it| it.split(['-', '+']).next().is_some_and(|it| it.contains('.')));
+    let versions = names.filter(|name| {
+        name.split(['-', '+'])
+            .next()
+            .is_some_and(|core| core.contains('.'))
+    });
     let matching = versions
-        .filter_map(|it| Some((Version::try_parse(it)?, it)))
-        .filter(|it| satisfies(range, &it.0).unwrap_or(false));
-    matching.max_by(|a, b| a.0.compare(&b.0)).map(|it| it.1)
+        .filter_map(|name| Some((Version::try_parse(name)?, name)))
+        .filter(|(version, _)| satisfies(range, version).unwrap_or(false));
+    matching.max_by(|a, b| a.0.compare(&b.0)).map(|(_, name)| name)
 }
 
 fn satisfies(constraints: &str, version: &Version) -> Result<bool> {
     static PATTERNS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
-        let (space, one) = (r"(?-u:\s)", format!(r"{OPERATOR}(?-u:\s)*{BOUND}"));
+        let (space, comparison) = (r"(?-u:\s)", format!(r"{OPERATOR}(?-u:\s)*{BOUND}"));
         [
             format!("{space}*({BOUND}){space}+-{space}+({BOUND}){space}*"),
-            format!("^{space}*{one}{space}*(?:(?:{space}+|,{space}*){one}{space}*)*$"),
+            format!("^{space}*{comparison}{space}*(?:(?:{space}+|,{space}*){comparison}{space}*)*$"),
             format!("({OPERATOR}){space}*({BOUND})"),
         ]
-        .map(|pattern| Regex::new(&pattern).expect("a constant pattern"))
+        .map(|pattern| Regex::new(&pattern).expect("the pattern is valid"))
     });
     let [range, conjunction, single] = &*PATTERNS;
     let mut any = false;
@@ -182,8 +186,8 @@ fn satisfies(constraints: &str, version: &Version) -> Result<bool> {
             return Err("invalid constraint".into());
         }
         let mut all = true;
-        for found in single.captures_iter(&alternative) {
-            all &= Bound::parse(&found[2])?.is_satisfied_by(&found[1], version);
+        for captures in single.captures_iter(&alternative) {
+            all &= Bound::parse(&captures[2])?.is_satisfied_by(&captures[1], version);
         }
         any |= all;
     }
@@ -221,7 +225,7 @@ impl Bound {
         let order = version.compare(bound);
         let prefix = |length: usize| version.numbers[..length].cmp(&bound.numbers[..length]);
         // `*` counts as 0.0.x in the comparisons that look at a prefix.
-        let loose = prefix(if fixed == 1 { 1 } else { 2 });
+        let prefix_order = prefix(if fixed == 1 { 1 } else { 2 });
         match operator {
             "" | "=" if fixed == 3 => order.is_eq(),
             "!=" => match fixed {
@@ -229,12 +233,12 @@ impl Bound {
                 2 => prefix(2).is_ne() || version.prerelease != bound.prerelease,
                 _ => order.is_ne(),
             },
-            ">" if matches!(fixed, 1 | 2) => loose.is_gt(),
+            ">" if matches!(fixed, 1 | 2) => prefix_order.is_gt(),
             ">" => order.is_gt(),
             "<" => order.is_lt(),
             ">=" | "=>" => order.is_ge(),
             "<=" | "=<" if fixed == 3 => order.is_le(),
-            "<=" | "=<" => loose.is_le(),
+            "<=" | "=<" => prefix_order.is_le(),
             "^" => {
                 let length = match (bound.numbers, fixed) {
                     ([1..=u64::MAX, ..], _) | (_, 1) => 1,
@@ -243,7 +247,9 @@ impl Bound {
                 };
                 order.is_ge() && prefix(length).is_eq()
             }
-            _ => order.is_ge() && (loose.is_eq() || (bound.numbers == [0; 3] && matches!(fixed, 0 | 3))),
+            _ => {
+                order.is_ge() && (prefix_order.is_eq() || (bound.numbers == [0; 3] && matches!(fixed, 0 | 3)))
+            }
         }
     }
 }

@@ -31,11 +31,11 @@ pub(super) const TABLE: &[Row] = &[
     ("hasSuffix", "ss", |c| boolean(c.bytes(1).ends_with(c.bytes(0)))),
     ("trunc", "is", |c| {
         let text = c.bytes(1);
-        let kept = text.len().min(c.int(0).unsigned_abs() as usize);
+        let length = text.len().min(c.int(0).unsigned_abs() as usize);
         string(if c.int(0) < 0 {
-            &text[text.len() - kept..]
+            &text[text.len() - length..]
         } else {
-            &text[..kept]
+            &text[..length]
         })
     }),
     ("substr", "iis", |c| {
@@ -111,19 +111,19 @@ fn build(write: impl FnOnce(&mut Buffer) -> Result<()>) -> Result<Value> {
     Ok(out.into())
 }
 
-fn trim(bytes: &[u8], cuts: impl Fn(char) -> bool) -> &[u8] {
-    let (mut kept, mut offset) = (None, 0);
+fn trim(bytes: &[u8], should_trim: impl Fn(char) -> bool) -> &[u8] {
+    let (mut range, mut offset) = (None, 0);
     for (c, rune) in text::runes(bytes) {
-        if !cuts(c) {
-            kept.get_or_insert(offset..offset).end = offset + rune.len();
+        if !should_trim(c) {
+            range.get_or_insert(offset..offset).end = offset + rune.len();
         }
         offset += rune.len();
     }
-    &bytes[kept.unwrap_or_default()]
+    &bytes[range.unwrap_or_default()]
 }
 
-/// At most `width` bytes that include the one at `offset`, with an ellipsis for each end that is cut. The width is at
-/// least 4, and at least 7 with an offset.
+/// Shortens text to at most `width` bytes that include the byte at `offset`, with an ellipsis at each truncated end.
+/// The width is at least 4, and at least 7 with an offset.
 fn abbreviate(text: &[u8], offset: usize, width: usize) -> Vec<u8> {
     if text.len() <= width {
         return text.to_vec();
@@ -136,7 +136,7 @@ fn abbreviate(text: &[u8], offset: usize, width: usize) -> Vec<u8> {
     }
 }
 
-/// At most `max_count` parts. An empty separator splits between characters.
+/// Splits text into at most `max_count` parts. An empty separator splits between characters.
 fn split<'a>(text: &'a [u8], separator: &'a [u8], max_count: usize) -> impl Iterator<Item = &'a [u8]> {
     let finder = memmem::Finder::new(separator);
     let mut rest = Some(text).filter(|text| !text.is_empty() || !separator.is_empty());
@@ -171,10 +171,10 @@ fn replace(out: &mut Buffer, text: &[u8], old: &[u8], new: &[u8]) -> Result<()> 
     )
 }
 
-fn indent(call: &Call<'_>, lead: &str) -> Result<Value> {
+fn indent(call: &Call<'_>, prefix: &str) -> Result<Value> {
     let width = call.count(0)?;
     build(|out| {
-        out.push(lead)?;
+        out.push(prefix)?;
         out.join(call.bytes(1).split(|byte| *byte == b'\n'), "\n", |out, line| {
             out.repeat(b" ", width)?;
             out.push(line)

@@ -13,14 +13,14 @@ const USER: &str = "$&+,;=";
 const PATH: &str = "$&+,/:;=@";
 const FRAGMENT: &str = "$&+,/:;=?@!()*";
 
-fn is_unescaped(byte: u8, kept: &str) -> bool {
-    byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) || kept.as_bytes().contains(&byte)
+fn is_unescaped(byte: u8, allowed: &str) -> bool {
+    byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) || allowed.as_bytes().contains(&byte)
 }
 
-pub(super) fn escape(bytes: &[u8], kept: &str) -> String {
+pub(super) fn escape(bytes: &[u8], allowed: &str) -> String {
     let mut out = String::new();
     for &byte in bytes {
-        if is_unescaped(byte, kept) {
+        if is_unescaped(byte, allowed) {
             out.push(byte.into());
         } else {
             out += &format!("%{byte:02X}");
@@ -41,7 +41,7 @@ fn unescape(text: &str) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// `user` or `user:password`, checked and escaped anew.
+/// Validates `user` or `user:password`, and escapes it again.
 fn parse_userinfo(text: &str) -> Result<String> {
     if !text.bytes().all(|byte| is_unescaped(byte, ":!$&'()*+,;=%@")) {
         return Err("invalid URL: a character is not allowed in the user information".into());
@@ -58,7 +58,7 @@ fn parse_host(text: &str, scheme: &str) -> Result<(Vec<u8>, Vec<u8>)> {
             let address = name.split_once("%25").map_or(name, |(address, _)| address);
             address
                 .parse::<std::net::Ipv6Addr>()
-                .map_err(|_| "invalid URL: the host is no IPv6 address")?;
+                .map_err(|_| "invalid URL: the host is not an IPv6 address")?;
             (name, port)
         }
         None if text.contains('[') => return Err("invalid URL: a [ must come first in the host".into()),
@@ -134,13 +134,13 @@ fn join(call: &Call<'_>) -> Result<Value> {
         Some(Value::String(text)) => call.runtime.scan(text.len()).map(|()| text),
         Some(other) => Err(format!("{key} must be a string, got {}", other.describe()).into()),
     };
-    let marked = |before: &str, text: &str, after: &str| match text {
+    let wrap_if_set = |before: &str, text: &str, after: &str| match text {
         "" => String::new(),
         _ => format!("{before}{text}{after}"),
     };
-    let mut out = marked("", &text::lossy(&part("scheme")?), ":");
-    let authority =
-        marked("", &parse_userinfo(&text::lossy(&part("userinfo")?))?, "@") + &escape(&part("host")?, HOST);
+    let mut out = wrap_if_set("", &text::lossy(&part("scheme")?), ":");
+    let authority = wrap_if_set("", &parse_userinfo(&text::lossy(&part("userinfo")?))?, "@")
+        + &escape(&part("host")?, HOST);
     let (path, opaque) = (part("path")?, part("opaque")?);
     let path = if *path == *b"*" {
         "*".into()
@@ -161,6 +161,6 @@ fn join(call: &Call<'_>) -> Result<Value> {
         out += &path;
     }
     out += &text::lossy(&opaque);
-    out += &marked("?", &text::lossy(&part("query")?), "");
-    string(out + &marked("#", &escape(&part("fragment")?, FRAGMENT), ""))
+    out += &wrap_if_set("?", &text::lossy(&part("query")?), "");
+    string(out + &wrap_if_set("#", &escape(&part("fragment")?, FRAGMENT), ""))
 }

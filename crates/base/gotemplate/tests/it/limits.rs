@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{INPUTS, render};
 
-/// Renders on half the stack that a thread has by default.
+/// Renders on a thread with half the default stack size.
 #[expect(
     clippy::disallowed_methods,
     reason = "only a new thread has a stack of known size"
@@ -15,7 +15,10 @@ fn render_on_small_stack(source: &str, data: &Value) -> Result<String, Error> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(1 << 20);
         let running = thread.spawn_scoped(scope, || render(source, data));
-        running.expect("a thread").join().expect("no panic")
+        running
+            .expect("the thread starts")
+            .join()
+            .expect("rendering does not panic")
     })
 }
 
@@ -140,7 +143,7 @@ fn strings_and_the_output_are_limited() {
 #[test]
 fn memory_is_limited() {
     // Use up most of the budget first, with fast operations.
-    let spent = "{{range 16}}{{$_ := repeat 4000000 `a`}}{{end}}";
+    let prelude = "{{range 16}}{{$_ := repeat 4000000 `a`}}{{end}}";
     for action in [
         "repeat 4000000 `a`",
         "until 9223372036854775807",
@@ -149,14 +152,14 @@ fn memory_is_limited() {
         "splitList `` (repeat 500000 `a`)",
         "fromJson (repeat 100000 `{`)",
     ] {
-        assert_stops_at(MAX_ALLOCATED_BYTES, &format!("{spent}{{{{{action}}}}}"));
+        assert_stops_at(MAX_ALLOCATED_BYTES, &format!("{prelude}{{{{{action}}}}}"));
     }
 }
 
 #[test]
 fn work_is_limited() {
     // Use up most of the budget first, with fast operations.
-    let spent = "{{$s := repeat 4000000 `a`}}{{range 15}}{{$_ := len $s}}{{end}}";
+    let prelude = "{{$s := repeat 4000000 `a`}}{{range 15}}{{$_ := len $s}}{{end}}";
     for action in [
         "range 9223372036854775807}}{{end",
         "$l := list}}{{range 64}}{{$l = list $l $l}}{{end}}{{toJson $l",
@@ -165,7 +168,7 @@ fn work_is_limited() {
         "randAlpha 9223372036854775807",
         "regexFindAll `.*b|a` (repeat 10000 `a`) -1",
     ] {
-        assert_stops_at(MAX_STEPS, &format!("{spent}{{{{{action}}}}}"));
+        assert_stops_at(MAX_STEPS, &format!("{prelude}{{{{{action}}}}}"));
     }
     assert_stops_at(MAX_STEPS, &format!("{{{{mulf {}}}}}", "1e300 ".repeat(5_000)));
 }

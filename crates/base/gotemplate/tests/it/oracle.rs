@@ -5,22 +5,25 @@ use std::io::{BufRead as _, BufReader};
 use crate::render;
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "a new recording needs no new build")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "reading at run time avoids a rebuild after recording"
+)]
 fn output_and_failures_match_go() {
     let data = serde_json::from_str(include_str!("../data/input.json")).unwrap();
-    let answers = std::fs::read(concat!(
+    let recording = std::fs::read(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/tests/data/answers.jsonl.gz"
     ))
     .unwrap();
-    let answers = flate2::read::GzDecoder::new(&answers[..]);
+    let recording = flate2::read::GzDecoder::new(&recording[..]);
     let (mut successes, mut differences) = (0, Vec::new());
-    for line in BufReader::new(answers).lines() {
+    for line in BufReader::new(recording).lines() {
         let (source, expected): (String, Option<String>) = serde_json::from_str(&line.unwrap()).unwrap();
         successes += usize::from(expected.is_some());
         let actual = render(&source, &data);
         if actual.as_ref().ok() != expected.as_ref() {
-            differences.push(format!("{source}\n    Go: {expected:?}\n  ours: {actual:?}"));
+            differences.push(format!("{source}\n    Go: {expected:?}\n  Rust: {actual:?}"));
         }
     }
     differences.sort_by_key(String::len);
