@@ -15,11 +15,11 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The interval between checks of a process. Go evades `RLIMIT_DATA`, so its memory is polled.
+/// The interval between checks of a process. `RLIMIT_DATA` does not limit Go programs, so memory is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a process has after SIGTERM to record that its operation failed.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
-/// How much of each output stream is read, unless [`Limits::directory_size`] is set.
+/// How much of each output stream is read, unless [`Limits::size`] is set.
 const OUTPUT_LIMIT: u64 = 1 << 20;
 /// The environment variables that a process inherits.
 const INHERITED_VARIABLES: [&str; 9] = [
@@ -71,7 +71,7 @@ pub struct Limits {
 #[derive(Debug)]
 pub struct Workspace {
     folder: TempDir,
-    /// The memory files, which last while they are open.
+    /// The in-memory files, which exist only while they are open.
     files: Vec<File>,
     variables: Vec<(&'static str, String)>,
 }
@@ -87,7 +87,7 @@ impl Workspace {
             .permissions(Permissions::from_mode(0o700))
             .tempdir();
         let folder = folder
-            .map_err(|error| io::Error::other(format!("it needs a writable /tmp or TMPDIR: {error}")))?;
+            .map_err(|error| io::Error::other(format!("a writable /tmp or TMPDIR is required: {error}")))?;
         Ok(Self {
             folder,
             files: Vec::new(),
@@ -146,10 +146,10 @@ impl Workspace {
         self.variables.push((variable, value.to_owned()));
     }
 
-    /// Runs a process to its end and returns its standard output. Dropping the future kills it.
+    /// Runs a process to completion and returns its standard output. Dropping the future kills it.
     ///
     /// # Errors
-    /// Unless it exits with 0 within the limits.
+    /// If the process does not exit with status 0 within the limits.
     pub async fn run(
         &self,
         program: &Path,
@@ -178,15 +178,15 @@ impl Workspace {
             .stderr(stderr.try_clone()?)
             .spawn();
         let mut process = Process(spawned.map_err(Error::Spawn)?);
-        let written = || {
+        let bytes_written = || {
             [&stdout, &stderr]
                 .iter()
-                .flat_map(|it| it.metadata())
-                .map(|it| it.len())
+                .flat_map(|file| file.metadata())
+                .map(|metadata| metadata.len())
                 .sum::<u64>()
                 + directory_size(self.path())
         };
-        let status = process.supervise(limits, stop, written).await?;
+        let status = process.supervise(limits, stop, bytes_written).await?;
         let (stdout, stderr) = (
             read(stdout, limits.size.unwrap_or(OUTPUT_LIMIT))?,
             read(stderr, OUTPUT_LIMIT)?,
@@ -210,18 +210,18 @@ impl Process {
         &mut self,
         limits: Limits,
         stop: &CancellationToken,
-        written: impl Fn() -> u64,
+        bytes_written: impl Fn() -> u64,
     ) -> Result<ExitStatus, Error> {
         let started = Instant::now();
         let mut terminated: Option<(Instant, Error)> = None;
         loop {
             let status = self.0.try_wait()?;
-            if let Some((_, error)) =
-                terminated.take_if(|it| status.is_some() || it.0.elapsed() > GRACE_PERIOD)
+            if let Some((_, error)) = terminated
+                .take_if(|(signalled_at, _)| status.is_some() || signalled_at.elapsed() > GRACE_PERIOD)
             {
                 return Err(error);
             }
-            if let Some(limit) = limits.size.filter(|limit| written() > *limit) {
+            if let Some(limit) = limits.size.filter(|limit| bytes_written() > *limit) {
                 return Err(Error::Size(limit));
             }
             if let Some(status) = status {
@@ -258,7 +258,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The ID of a process that has been waited for may belong to another one.
+        // Once the child has been reaped, another process may reuse its PID.
         if matches!(self.0.try_wait(), Ok(None)) {
             let _killed = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
         }
@@ -323,7 +323,7 @@ mod tests {
     async fn isolates_the_process_and_cleans_up() {
         let mut workspace = Workspace::new("test").unwrap();
         workspace.set_file("KUBECONFIG", b"token ").unwrap();
-        // cargo gives its tests this variable.
+        // Cargo sets CARGO_MANIFEST_DIR for tests; the child must not inherit it.
         let script = "cat \"$KUBECONFIG\" - && touch ~/cache && printf %s \"$CARGO_MANIFEST_DIR\"";
         assert_eq!(
             run_shell(&workspace, script, GENEROUS_LIMITS).await.unwrap(),
@@ -343,7 +343,7 @@ mod tests {
             time: Duration::ZERO,
             ..GENEROUS_LIMITS
         };
-        let tight = Limits {
+        let low_memory = Limits {
             memory: 8 << 20,
             ..GENEROUS_LIMITS
         };
@@ -363,7 +363,7 @@ mod tests {
         ];
         if cfg!(target_os = "linux") {
             let script = "x=$(head -c 20000000 /dev/zero | tr '\\0' x); while :; do :; done";
-            table.push((script, tight, "was killed because it used more than 8 MiB"));
+            table.push((script, low_memory, "was killed because it used more than 8 MiB"));
         }
         for (script, limits, expected) in table {
             let error = run_shell(&workspace, script, limits)

@@ -1,4 +1,4 @@
-//! Named tasks that end together: the first that fails stops the others.
+//! Named tasks that shut down together: the first that fails stops the others.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -63,7 +63,7 @@ impl Supervisor {
             tokio::select! {
                 biased;
                 () = self.shutdown.cancelled() => break,
-                ended = self.tasks.join_next() => match ended {
+                joined = self.tasks.join_next() => match joined {
                     Some(Ok((_, Ok(())))) => {}
                     Some(Ok((task, Err(source)))) => {
                         failure = Some(TaskError { task, source });
@@ -79,8 +79,8 @@ impl Supervisor {
         }
         self.shutdown.cancel();
         let drained = tokio::time::timeout(deadline, async {
-            while let Some(ended) = self.tasks.join_next().await {
-                if let Ok((task, Err(source))) = ended {
+            while let Some(joined) = self.tasks.join_next().await {
+                if let Ok((task, Err(source))) = joined {
                     tracing::debug!(task, error = %Chain(&*source), "task ended with an error while stopping");
                 }
             }
@@ -95,7 +95,7 @@ impl Supervisor {
     }
 }
 
-/// Shows an error with its causes, `: ` between them.
+/// Displays an error and its causes, separated by `: `.
 pub struct Chain<'a>(pub &'a (dyn StdError + 'static));
 
 impl fmt::Display for Chain<'_> {
@@ -122,12 +122,12 @@ mod tests {
             shutdown.cancelled().await;
             Ok::<(), BoxError>(())
         });
-        supervisor.spawn("fails", async { Err::<(), BoxError>("no luck".into()) });
+        supervisor.spawn("fails", async { Err::<(), BoxError>("test error".into()) });
         let error = supervisor
             .run(Duration::from_secs(1))
             .await
             .expect_err("one task fails");
-        assert_eq!(Chain(&error).to_string(), "fails failed: no luck");
+        assert_eq!(Chain(&error).to_string(), "fails failed: test error");
     }
 
     #[tokio::test]

@@ -39,8 +39,8 @@ const FORMER_TARGETS: [(&str, &[&str]); 17] = [
     ("twin", &["iot_plan"]),
 ];
 
-/// Repeats each directive that names a former target for the current ones. The original stays, because a target is a
-/// prefix: `api` also selects `apiserver`.
+/// Copies each directive that names a former target, once for each current name. The given directive is kept too,
+/// because targets match by prefix: `api` also selects `apiserver`.
 fn with_current_names(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
@@ -87,7 +87,10 @@ pub fn init_tracing(filter: &str, format: LogFormat) -> Result<(), super::BoxErr
 }
 
 /// Sends the log lines of this thread to a subscriber, until the guard is dropped.
-#[expect(clippy::disallowed_methods, reason = "this is what stands in for it")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this function is the wrapper that replaces set_default"
+)]
 pub fn trace_thread(subscriber: impl Subscriber + Send + Sync + 'static) -> DefaultGuard {
     // With a single subscriber, `tracing` caches a callsite's interest from the first thread that reaches it, and a
     // thread without a subscriber disables the callsite. With two subscribers, it consults both.
@@ -117,7 +120,7 @@ mod tests {
     #[test]
     fn a_thread_logs_a_callsite_that_a_thread_without_a_subscriber_reached_first() {
         let is_logged = || tracing::enabled!(tracing::Level::INFO);
-        let _listening = trace_thread(tracing_subscriber::registry());
+        let _guard = trace_thread(tracing_subscriber::registry());
         assert!(!std::thread::spawn(is_logged).join().unwrap());
         assert!(is_logged());
     }
