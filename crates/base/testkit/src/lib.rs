@@ -39,28 +39,32 @@ const FRAGMENTS: [&[u8]; 28] = [
     b"%2F",
 ];
 
-/// Runs `body` on every file of `folder`, then on `rounds` seeded mutations of them (deterministic).
+/// Runs `target` on every file of `folder`, then on `rounds` seeded mutations of them (deterministic).
 ///
 /// # Panics
-/// When the corpus is missing or empty, or when the body panics.
+/// When the corpus is missing or empty, or when the target panics.
 #[expect(clippy::disallowed_methods, reason = "a corpus is a folder of files")]
-pub fn replay(folder: impl AsRef<Path>, rounds: usize, body: fn(&[u8])) {
+pub fn replay(folder: impl AsRef<Path>, rounds: usize, target: fn(&[u8])) {
     let folder = folder.as_ref();
     let entries = std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut paths: Vec<_> = entries
-        .map(|entry| entry.expect("an entry of the corpus").path())
+        .map(|entry| entry.expect("the corpus directory is readable").path())
         .collect();
     paths.sort();
-    let read = |path: &std::path::PathBuf| std::fs::read(path).expect("a file of the corpus");
+    let read = |path: &std::path::PathBuf| std::fs::read(path).expect("the corpus file is readable");
     let corpus: Vec<Vec<u8>> = paths.iter().map(read).collect();
-    assert!(!corpus.is_empty(), "{} holds no corpus", folder.display());
-    corpus.iter().for_each(|bytes| body(bytes));
+    assert!(
+        !corpus.is_empty(),
+        "{} contains no corpus files",
+        folder.display()
+    );
+    corpus.iter().for_each(|bytes| target(bytes));
     let mut random = Random(0x5eed);
     for _ in 0..rounds {
         let mut bytes = corpus[random.below(corpus.len())].clone();
         let other = &corpus[random.below(corpus.len())];
         random.mutate(&mut bytes, other);
-        body(&bytes);
+        target(&bytes);
     }
 }
 
@@ -68,7 +72,7 @@ pub fn replay(folder: impl AsRef<Path>, rounds: usize, body: fn(&[u8])) {
 struct Random(u64);
 
 impl Random {
-    /// A number below `limit`, 0 if that is 0.
+    /// Returns a number below `limit`, or 0 if `limit` is 0.
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

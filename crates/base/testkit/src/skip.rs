@@ -3,20 +3,21 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "what a test can run depends on the machine"
+    reason = "skipping depends on the environment and files of the machine"
 )]
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-/// The variable that names the file to which [`skip`] appends. Each line is a reason, a tab and what was skipped.
+/// The variable that names the file to which [`skip`] appends. Each line is a reason, a tab and the skipped test.
 pub const SKIP_LOG: &str = "TOMBOLO_SKIP_LOG";
 
 /// The variable that turns [`skip`] into a failure. `.ci/run` sets it, after it has installed what the tests need.
 pub const FORBID_SKIPS: &str = "TOMBOLO_FORBID_SKIPS";
 
-/// Reports that the current test, or a part of it, is skipped. Call it on the test's own thread, which has its name.
+/// Reports that the current test, or a part of it, is skipped. Call it on the test's own thread, because the test name
+/// is read from the thread name.
 ///
 /// # Panics
 /// When [`FORBID_SKIPS`] is set.
@@ -41,12 +42,12 @@ pub fn skip_optional(reason: &str) {
 ///
 /// # Panics
 /// When the log cannot be written.
-pub fn report_skip(log: Option<&Path>, what: &str, reason: &str) {
+pub fn report_skip(log: Option<&Path>, name: &str, reason: &str) {
     // Unlike `eprintln!`, this is not captured by the test harness.
-    let _closed_pipe = writeln!(std::io::stderr(), "SKIPPED {what}: {reason}");
+    let _closed_pipe = writeln!(std::io::stderr(), "SKIPPED {name}: {reason}");
     if let Some(log) = log {
         // One write, so that the lines of parallel tests do not interleave.
-        let line = format!("{reason}\t{what}\n");
+        let line = format!("{reason}\t{name}\n");
         let file = OpenOptions::new().create(true).append(true).open(log);
         file.and_then(|mut file| file.write_all(line.as_bytes()))
             .unwrap_or_else(|error| panic!("{}: {error}", log.display()));
@@ -61,7 +62,7 @@ pub fn is_on_path(program: &str) -> bool {
 
 /// Returns whether all of these programs are on `PATH`, and otherwise [skips](skip) the test.
 pub fn requires(programs: &[&str]) -> bool {
-    let missing = Vec::from_iter(programs.iter().copied().filter(|it| !is_on_path(it)));
+    let missing = Vec::from_iter(programs.iter().copied().filter(|program| !is_on_path(program)));
     if !missing.is_empty() {
         skip(&format!("needs {}", missing.join(", ")));
     }
@@ -72,12 +73,12 @@ pub fn requires(programs: &[&str]) -> bool {
 pub fn compat_data(path: &str) -> Option<PathBuf> {
     let beside_workspace = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared");
     let shared = std::env::var_os("TOMBOLO_SHARED").map_or_else(beside_workspace, PathBuf::from);
-    let found = shared.join("compat").join(path);
-    if !found.exists() {
+    let data_path = shared.join("compat").join(path);
+    if !data_path.exists() {
         skip_optional(&format!(
             "needs compat/{path} in ../shared or TOMBOLO_SHARED (see CONTRIBUTING.md)"
         ));
         return None;
     }
-    Some(found)
+    Some(data_path)
 }
