@@ -125,9 +125,9 @@ impl<'a> Authorizer<'a> {
             namespace: part("namespace").into(),
             name: part("name").into(),
         };
-        let look_up = self.facts.get(Lookup::AccessCheck(Box::new(access)));
-        look_up
-            .map_err(|need| self.pending.set(self.pending.take().or(Some(need))))
+        let decision = self.facts.get(Lookup::AccessCheck(Box::new(access)));
+        decision
+            .map_err(|stop| self.pending.set(self.pending.take().or(Some(stop))))
             .ok()
     }
 

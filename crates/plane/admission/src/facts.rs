@@ -1,4 +1,4 @@
-//! The cluster state that a decision uses besides its request, and how it requests more.
+//! The cluster state that admission decisions read, and the lookups that fetch it.
 
 use std::collections::BTreeMap;
 
@@ -89,13 +89,13 @@ impl Facts {
         namespace: &str,
         filter: ObjectFilter,
     ) -> Result<&[Value], Stop> {
-        let found = self.get(Lookup::Objects {
+        let list = self.get(Lookup::Objects {
             api_version: api_version.into(),
             kind: kind.into(),
             namespace: namespace.into(),
             filter,
         })?;
-        Ok(items(found).as_slice())
+        Ok(items(list).as_slice())
     }
 
     pub(crate) fn object(

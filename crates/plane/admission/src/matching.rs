@@ -23,10 +23,10 @@ impl Matcher {
     pub(crate) fn from_match_resources(resources: &Value) -> Self {
         // An invalid selector matches everything, so that no request bypasses admission.
         let selector = |field| {
-            let read = resources
+            let parsed = resources
                 .get(field)
-                .and_then(|given| LabelSelector::from_value(given).ok());
-            read.unwrap_or_else(LabelSelector::everything)
+                .and_then(|value| LabelSelector::from_value(value).ok());
+            parsed.unwrap_or_else(LabelSelector::everything)
         };
         Self {
             rules: resources["resourceRules"]
@@ -94,14 +94,20 @@ impl Matcher {
 
     /// Returns the requested endpoint if a rule matches it, else the first equivalent endpoint that does.
     fn matching_endpoint(&self, rules: &[Value], attributes: &Attributes<'_>) -> Option<usize> {
-        let names = |rule: &Value, at: &Endpoint<'_>| {
-            matches_any(&rule["apiGroups"], at.group) && matches_any(&rule["apiVersions"], at.version)
+        let matches_group_version = |rule: &Value, endpoint: &Endpoint<'_>| {
+            matches_any(&rule["apiGroups"], endpoint.group)
+                && matches_any(&rule["apiVersions"], endpoint.version)
         };
         let rules = rules
             .iter()
             .filter(|rule| rule_matches(rule, &attributes.request));
-        let named = rules.filter_map(|rule| attributes.endpoints.iter().position(|at| names(rule, at)));
-        named
+        let indexes = rules.filter_map(|rule| {
+            attributes
+                .endpoints
+                .iter()
+                .position(|endpoint| matches_group_version(rule, endpoint))
+        });
+        indexes
             .min_by_key(|index| *index > 0)
             .filter(|index| *index == 0 || !self.is_exact)
     }
@@ -125,8 +131,8 @@ pub(crate) fn namespace<'a>(request: &Request<'_>, facts: &'a Facts) -> Result<&
     if request.namespace.is_empty() {
         return Ok(&Value::Null);
     }
-    let found = facts.object(("v1", "Namespace"), "", request.namespace)?;
-    Ok(found.ok_or_else(|| ApiError::not_found("", "namespaces", request.namespace))?)
+    let object = facts.object(("v1", "Namespace"), "", request.namespace)?;
+    Ok(object.ok_or_else(|| ApiError::not_found("", "namespaces", request.namespace))?)
 }
 
 /// An object that cannot have labels matches only the empty selector.
@@ -137,8 +143,8 @@ fn matches_object_selector(selector: &LabelSelector, object: &Value) -> bool {
             .is_some_and(|metadata| selector.matches_labels(&metadata["labels"]))
 }
 
-fn matches_any(patterns: &Value, word: &str) -> bool {
-    items(patterns).any(|pattern| pattern == "*" || pattern == word)
+fn matches_any(patterns: &Value, value: &str) -> bool {
+    items(patterns).any(|pattern| pattern == "*" || pattern == value)
 }
 
 /// Whether a rule matches a request, ignoring group and version.

@@ -130,19 +130,19 @@ impl Policy {
                 (!self.fails_open).then(|| denial_error(request, review, Reason::Invalid, message));
             return Ok(evaluation);
         }
-        // All parameters are looked up before any expression runs, which would otherwise run again for each.
-        let mut bound = Vec::new();
+        // Look up all parameters first. Otherwise each lookup would restart the evaluation and rerun the expressions.
+        let mut matched_bindings = Vec::new();
         for &binding in bindings {
             if binding
                 .matcher
                 .matches(attributes, &review.object, facts)?
                 .is_some()
             {
-                bound.push((binding, binding.params(&self.param_kind, request, facts)?));
+                matched_bindings.push((binding, binding.params(&self.param_kind, request, facts)?));
             }
         }
         let mut findings = Vec::new();
-        for (binding, params) in bound {
+        for (binding, params) in matched_bindings {
             let params = params.unwrap_or_else(|why| {
                 findings.push((
                     binding,
@@ -151,8 +151,8 @@ impl Policy {
                 &[]
             });
             for param in params {
-                let found = self.run(review, param, matching::namespace(request, facts)?, facts)?;
-                findings.extend(found.into_iter().map(|finding| (binding, finding)));
+                let param_findings = self.run(review, param, matching::namespace(request, facts)?, facts)?;
+                findings.extend(param_findings.into_iter().map(|finding| (binding, finding)));
             }
         }
         Ok(self.enforce(findings, request, review))
@@ -218,7 +218,7 @@ impl Policy {
     ) -> Evaluation {
         let mut evaluation = Evaluation::default();
         let Evaluation {
-            denial: first,
+            denial: first_denial,
             diagnostics,
             enforced,
         } = &mut evaluation;
@@ -227,9 +227,9 @@ impl Policy {
         for (binding, finding) in findings {
             let (actions, index, reason, message) = match finding {
                 Finding::Annotation(key, value) => {
-                    let known = values.entry(key).or_default();
-                    if !known.contains(&value) {
-                        known.push(value);
+                    let distinct = values.entry(key).or_default();
+                    if !distinct.contains(&value) {
+                        distinct.push(value);
                     }
                     continue;
                 }
@@ -243,7 +243,7 @@ impl Policy {
                 self.name, binding.name
             );
             for action in items(actions).map(text) {
-                let taken = match action {
+                let action_label = match action {
                     "Warn" => {
                         diagnostics
                             .warnings
@@ -261,7 +261,7 @@ impl Policy {
                         "audit"
                     }
                     _ => {
-                        first.get_or_insert_with(|| {
+                        first_denial.get_or_insert_with(|| {
                             denial_error(
                                 request,
                                 review,
@@ -272,7 +272,7 @@ impl Policy {
                         "deny"
                     }
                 };
-                enforced.push((binding.name.clone(), taken));
+                enforced.push((binding.name.clone(), action_label));
             }
         }
         for (key, values) in values {
@@ -321,7 +321,7 @@ impl Validation {
         let evaluated = self
             .message_expression
             .as_ref()
-            .and_then(|evaluated| evaluated.evaluate(environment, budget).ok());
+            .and_then(|expression| expression.evaluate(environment, budget).ok());
         let evaluated = evaluated.as_ref().map_or("", text).trim();
         let is_usable = (1..=MESSAGE_LIMIT).contains(&evaluated.len()) && !evaluated.contains('\n');
         if is_usable { evaluated } else { &self.message }.to_owned()
@@ -374,12 +374,12 @@ impl Binding {
             (None, Some(Ok(selector))) => ObjectFilter::Selected(selector.to_string()),
             _ => return Ok(Err("one of name or selector must be provided")),
         };
-        let found = facts.objects((meta::api_version(kind), meta::kind(kind)), namespace, filter)?;
-        if found.is_empty() && reference["parameterNotFoundAction"] != "Allow" {
+        let objects = facts.objects((meta::api_version(kind), meta::kind(kind)), namespace, filter)?;
+        if objects.is_empty() && reference["parameterNotFoundAction"] != "Allow" {
             return Ok(Err(
                 "no params found for policy binding with `Deny` parameterNotFoundAction",
             ));
         }
-        Ok(Ok(found))
+        Ok(Ok(objects))
     }
 }

@@ -55,7 +55,11 @@ impl<'a> Attributes<'a> {
         let (requested, matched) = (&self.endpoints[0], &self.endpoints[endpoint]);
         let kind =
             |Gvk { group, version, kind }: &Gvk| json!({"group": group, "version": version, "kind": kind});
-        let resource = |at: &Endpoint<'_>| json!({"group": at.group, "version": at.version, "resource": request.resource});
+        let resource = |served: &Endpoint<'_>| {
+            json!({
+                "group": served.group, "version": served.version, "resource": request.resource,
+            })
+        };
         let mut fields = json!({
             "kind": kind(&matched.kind), "resource": resource(matched), "subResource": request.subresource,
             "requestKind": kind(&requested.kind), "requestResource": resource(requested),

@@ -67,7 +67,8 @@ impl Webhook {
     /// Whether to call the webhook for a request that its matcher matches.
     ///
     /// # Errors
-    /// Needs authorization decisions; refuses if a condition fails, or if a dry run would have side effects.
+    /// Needs authorization decisions. Denies the request if a condition cannot be evaluated, or if a dry run would have
+    /// side effects.
     pub fn should_call(
         &self,
         request: &Request<'_>,
@@ -77,13 +78,13 @@ impl Webhook {
         let authorizer = Authorizer::new(review, facts);
         let values = authorizer.variables(review, &Value::Null, &Value::Null);
         let authorize = |check: &Value| authorizer.look_up(check);
-        let holds = all_conditions_match(&self.conditions, &mut Environment::new(&values, &[], &authorize));
-        match authorizer.finish(holds)? {
+        let matches = all_conditions_match(&self.conditions, &mut Environment::new(&values, &[], &authorize));
+        match authorizer.finish(matches)? {
             Ok(true) if self.has_side_effects && review.request["dryRun"] == true => {
                 let why = format!("admission webhook {:?} does not support dry run", self.name);
                 Err(ApiError::bad_request(why).into())
             }
-            Ok(holds) => Ok(holds),
+            Ok(matches) => Ok(matches),
             Err(_) if self.fails_open => Ok(false),
             Err(why) => Err(request.forbidden(&review.object, &why).into()),
         }

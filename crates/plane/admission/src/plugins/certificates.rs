@@ -25,8 +25,8 @@ pub(super) fn check_subject(request: &Request<'_>, object: &Value, _: &Facts) ->
     Err(request.forbidden(object, &why).into())
 }
 
-/// The organizations of a CSR's subject; `None` unless all of them can be read. A second PEM block is not allowed: a
-/// signer skips a damaged block that is read here, and signs the next.
+/// The organizations of a CSR's subject; `None` unless all of them can be read. A second PEM block is not allowed,
+/// because a signer would skip a damaged first block that this parser accepts, and sign the unchecked second one.
 fn organizations(encoded: &str) -> Option<Vec<String>> {
     let bytes = STANDARD.decode(encoded).ok()?;
     if String::from_utf8_lossy(&bytes).matches(PEM_HEADER).count() > 1 {
@@ -34,8 +34,8 @@ fn organizations(encoded: &str) -> Option<Vec<String>> {
     }
     let (_, pem) = parse_x509_pem(&bytes).ok()?;
     let (_, parsed) = X509CertificationRequest::from_der(&pem.contents).ok()?;
-    let all = parsed.certification_request_info.subject.iter_organization();
-    all.map(|name| name.as_str().ok().map(str::to_owned)).collect()
+    let names = parsed.certification_request_info.subject.iter_organization();
+    names.map(|name| name.as_str().ok().map(str::to_owned)).collect()
 }
 
 /// Approving or denying requires permission to `approve` for the signer.
@@ -52,7 +52,7 @@ pub(super) fn check_signer(request: &Request<'_>, object: &Value, facts: &Facts)
     check_permission(request, object, facts, "sign")
 }
 
-/// The permission is granted for one signer, or as `DOMAIN/*` for all of a domain.
+/// The permission is granted for one signer, or as `DOMAIN/*` for all signers of a domain.
 fn check_permission(request: &Request<'_>, object: &Value, facts: &Facts, verb: &str) -> Result<(), Stop> {
     let signer = text(&request.old["spec"]["signerName"]);
     let domain = signer.split('/').next().unwrap_or_default();

@@ -53,7 +53,7 @@ impl ClassKind {
             .filter(|class| {
                 self.default_annotations
                     .iter()
-                    .any(|mark| meta::annotation(class, mark) == Some("true"))
+                    .any(|key| meta::annotation(class, key) == Some("true"))
             })
             .min_by_key(|class| (Reverse(meta::creation_timestamp(class)), meta::name(class)));
         if let Some(class) = newest

@@ -1,4 +1,4 @@
-//! Restricts admin access, which reaches devices that others use, to namespaces labelled for it.
+//! Restricts admin access to namespaces with the admin-access label, because it exposes devices that are in use.
 
 use builtin_kinds::{Problems, lookup};
 use machinery::{ApiError, meta};
@@ -12,8 +12,8 @@ const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 /// Validates the device requests of a new ResourceClaim or template.
 pub(super) fn check_requests(request: &Request<'_>, object: &Value, facts: &Facts) -> Result<(), Stop> {
     let spec = object["spec"].get("spec").unwrap_or(&object["spec"]);
-    let admin_request =
-        items(&spec["devices"]["requests"]).position(|one| one["exactly"]["adminAccess"] == true);
+    let admin_request = items(&spec["devices"]["requests"])
+        .position(|device_request| device_request["exactly"]["adminAccess"] == true);
     admin_request.map_or(Ok(()), |index| {
         require_label(request, object, facts, &format!("spec.devices.requests[{index}]"))
     })

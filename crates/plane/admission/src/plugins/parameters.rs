@@ -1,4 +1,4 @@
-//! A policy can leak its parameters, so a user who points it at objects must be allowed to read them.
+//! A policy can leak its parameters, so its author must be allowed to read the objects that it references.
 
 use machinery::resource::split_api_version;
 use machinery::{ApiError, Cause, meta};
@@ -22,7 +22,7 @@ pub(super) fn check_policy(request: &Request<'_>, policy: &Value, facts: &Facts)
     Err(invalid_error(request, policy, "spec.paramKind", &why))
 }
 
-/// Setting `paramRef` requires permission to get what it refers to.
+/// Setting `paramRef` requires permission to get the referenced objects.
 pub(super) fn check_binding(request: &Request<'_>, binding: &Value, facts: &Facts) -> Result<(), Stop> {
     const POLICY: (&str, &str) = ("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicy");
     let (spec, old) = (&binding["spec"], &request.old["spec"]);
@@ -40,12 +40,12 @@ pub(super) fn check_binding(request: &Request<'_>, binding: &Value, facts: &Fact
     )? {
         return Ok(());
     }
-    let what = if facts.resource(kind)?.is_null() {
-        "for all resources, which it takes while the policy's paramKind is not known"
+    let scope = if facts.resource(kind)?.is_null() {
+        "for all resources, which is required while the policy's paramKind is unknown"
     } else {
         "on the object referenced by paramRef"
     };
-    let why = format!("user {} does not have \"get\" permission {what}", request.user);
+    let why = format!("user {} does not have \"get\" permission {scope}", request.user);
     Err(invalid_error(request, binding, "spec.paramRef", &why))
 }
 
@@ -53,7 +53,7 @@ pub(super) fn check_binding(request: &Request<'_>, binding: &Value, facts: &Fact
 fn may_get(kind: &Value, namespace: &str, name: &str, facts: &Facts) -> Result<bool, Stop> {
     let group = kind["apiVersion"]
         .as_str()
-        .map_or("*", |both| split_api_version(both).0);
+        .map_or("*", |api_version| split_api_version(api_version).0);
     facts.allows(AccessCheck {
         verb: "get".into(),
         group: group.into(),

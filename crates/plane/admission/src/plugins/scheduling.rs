@@ -28,9 +28,11 @@ pub(super) fn resolve_priority(request: &Request<'_>, pod: &mut Value, facts: &F
     let policy = class["preemptionPolicy"]
         .as_str()
         .unwrap_or("PreemptLowerPriority");
-    let differs = |what: &str, specified: &dyn std::fmt::Display, computed: &dyn std::fmt::Display| {
+    let mismatch_error = |field: &str,
+                          specified: &dyn std::fmt::Display,
+                          computed: &dyn std::fmt::Display| {
         let why = format!(
-            "the {what} ({specified}) must not be provided in pod spec; priority admission controller computed \
+            "the {field} ({specified}) must not be provided in pod spec; priority admission controller computed \
              {computed} from the given PriorityClass name"
         );
         Err(request.forbidden(pod, &why).into())
@@ -39,13 +41,13 @@ pub(super) fn resolve_priority(request: &Request<'_>, pod: &mut Value, facts: &F
         .as_i64()
         .filter(|specified| *specified != priority)
     {
-        return differs("integer value of priority", &specified, &priority);
+        return mismatch_error("integer value of priority", &specified, &priority);
     }
     if let Some(specified) = pod["spec"]["preemptionPolicy"]
         .as_str()
         .filter(|specified| *specified != policy)
     {
-        return differs("string value of PreemptionPolicy", &specified, &policy);
+        return mismatch_error("string value of PreemptionPolicy", &specified, &policy);
     }
     if let Some(spec) = field_mut(pod, "spec") {
         default_field(spec, "priority", priority);
@@ -79,7 +81,7 @@ pub(super) fn check_one_default(request: &Request<'_>, class: &Value, facts: &Fa
     Ok(())
 }
 
-/// The default PriorityClass: the lowest, if a race has made several.
+/// The default PriorityClass: the one with the lowest value, if a race has created several.
 fn default_class(facts: &Facts) -> Result<Option<&Value>, Stop> {
     let classes = facts.objects(PRIORITY_CLASS, "", ObjectFilter::Containing("globalDefault"))?;
     let defaults = classes.iter().filter(|class| class["globalDefault"] == true);
@@ -129,10 +131,10 @@ pub(super) fn apply_runtime_class(request: &Request<'_>, pod: &mut Value, facts:
             return Err(request.forbidden(pod, &why).into());
         }
     }
-    if let Some(own) = pod.pointer_mut("/spec/tolerations").and_then(Value::as_array_mut) {
-        own.extend(items(&scheduling["tolerations"]).cloned());
-        if own.len() <= MAX_COMPARED_TOLERATIONS {
-            *own = dedup_tolerations(std::mem::take(own));
+    if let Some(tolerations) = pod.pointer_mut("/spec/tolerations").and_then(Value::as_array_mut) {
+        tolerations.extend(items(&scheduling["tolerations"]).cloned());
+        if tolerations.len() <= MAX_COMPARED_TOLERATIONS {
+            *tolerations = dedup_tolerations(std::mem::take(tolerations));
         }
     }
     Ok(())
@@ -184,10 +186,10 @@ fn covers(wide: &Value, narrow: &Value) -> bool {
     let same = |field: &str| text(&wide[field]) == text(&narrow[field]);
     let any_or_same = |field: &str| text(&wide[field]).is_empty() || same(field);
     let seconds = |toleration: &Value| toleration["tolerationSeconds"].as_i64().unwrap_or(i64::MAX);
-    let taints = if wide["operator"] == "Exists" {
+    let covers_taints = if wide["operator"] == "Exists" {
         any_or_same("key")
     } else {
         narrow["operator"] == "Equal" && same("key") && same("value")
     };
-    wide == narrow || taints && any_or_same("effect") && seconds(wide) >= seconds(narrow)
+    wide == narrow || covers_taints && any_or_same("effect") && seconds(wide) >= seconds(narrow)
 }

@@ -29,7 +29,7 @@ pub(super) fn assign(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> R
         set_field(spec, "serviceAccountName", DEFAULT);
         set_field(spec, "serviceAccount", DEFAULT);
     }
-    let automount = |of: &Value| of["automountServiceAccountToken"].as_bool();
+    let automount = |owner: &Value| owner["automountServiceAccountToken"].as_bool();
     if automount(spec).or(automount(account)).unwrap_or(true) {
         mount_token(spec, facts)?;
     }
@@ -41,11 +41,11 @@ pub(super) fn assign(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> R
     check(request, pod, facts)
 }
 
-/// Refuses a new pod whose account is missing, or does not let it use its secrets.
+/// Refuses a new pod whose ServiceAccount is missing or does not list the Secrets that the pod uses.
 pub(super) fn check(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result<(), Stop> {
     let spec = &pod["spec"];
     let violation = if is_mirror(pod) {
-        mirror_violation(spec).map(|what| format!("a mirror pod may not {what}"))
+        mirror_violation(spec).map(|action| format!("a mirror pod may not {action}"))
     } else if spec["serviceAccountName"].is_null() && spec.is_object() {
         Some(format!(
             "no service account specified for pod {}/{}",
@@ -125,9 +125,9 @@ fn is_mirror(pod: &Value) -> bool {
 /// Returns a forbidden reference in a mirror pod, which would give its node access to credentials.
 fn mirror_violation(spec: &Value) -> Option<&'static str> {
     const SECRET_FIELDS: [&str; 3] = ["secretName", "secretRef", "nodePublishSecretRef"];
-    let projects = |what: &str| {
+    let projects = |kind: &str| {
         let mut sources = items(&spec["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
-        sources.any(|source| !source[what].is_null())
+        sources.any(|source| !source[kind].is_null())
     };
     let mut sources = items(&spec["volumes"]).filter_map(Value::as_object).flatten();
     let has_secrets = sources.any(|(_, source)| SECRET_FIELDS.iter().any(|field| !source[field].is_null()))
@@ -149,7 +149,7 @@ fn mirror_violation(spec: &Value) -> Option<&'static str> {
     ];
     violations
         .into_iter()
-        .find_map(|(found, what)| found.then_some(what))
+        .find_map(|(is_violated, action)| is_violated.then_some(action))
 }
 
 /// A description of a Secret reference for error messages, and the Secret's name.
@@ -170,16 +170,16 @@ fn env_secrets(spec: &Value, lists: Containers) -> impl Iterator<Item = SecretUs
         .iter()
         .flat_map(|(list, noun)| items(&spec[*list]).map(move |container| (noun, container)));
     containers.flat_map(|(noun, container)| {
-        let single = items(&container["env"]).filter_map(|variable| {
+        let env_vars = items(&container["env"]).filter_map(|variable| {
             let secret = variable["valueFrom"]["secretKeyRef"]["name"].as_str()?;
             Some((format!("envVar {}", text(&variable["name"])), secret))
         });
         let env_from = items(&container["envFrom"])
             .filter_map(|source| Some(("envFrom".to_owned(), source["secretRef"]["name"].as_str()?)));
         let name = text(&container["name"]);
-        single.chain(env_from).map(move |(how, secret)| {
+        env_vars.chain(env_from).map(move |(reference, secret)| {
             (
-                format!("{noun} {name} with {how} referencing secret.secretName"),
+                format!("{noun} {name} with {reference} referencing secret.secretName"),
                 secret,
             )
         })

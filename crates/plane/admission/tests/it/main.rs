@@ -12,7 +12,7 @@ use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk, builtin, meta};
 use serde_json::{Value, json};
 
-/// Stands in for the server.
+/// A fake API server that serves admission's lookups.
 #[derive(Default)]
 struct FakeCluster {
     objects: Vec<Value>,
@@ -56,30 +56,30 @@ impl FakeCluster {
                         .matches_labels(&object["metadata"]["labels"]),
                     ObjectFilter::Containing(word) => object.to_string().contains(word),
                 };
-                let exists =
+                let is_in_scope =
                     |object: &&Value| meta::kind(object) == kind && meta::namespace(object) == namespace;
                 self.objects
                     .iter()
-                    .filter(exists)
+                    .filter(is_in_scope)
                     .filter(is_selected)
                     .cloned()
                     .collect()
             }
             Lookup::Resource { api_version, kind } => {
                 builtin::resource_of_kind(&Gvk::new(&api_version, &kind))
-                    .map(|found| json!({"resource": found.plural, "namespaced": found.namespaced}))
+                    .map(|resource| json!({"resource": resource.plural, "namespaced": resource.namespaced}))
                     .unwrap_or_default()
             }
-            Lookup::AccessCheck(to) => {
-                let account = to.service_account.unwrap_or_default().1;
+            Lookup::AccessCheck(check) => {
+                let account = check.service_account.unwrap_or_default().1;
                 let mut words = vec![
                     account,
-                    to.verb,
-                    to.path,
-                    to.group,
-                    to.resource,
-                    to.namespace,
-                    to.name,
+                    check.verb,
+                    check.path,
+                    check.group,
+                    check.resource,
+                    check.namespace,
+                    check.name,
                 ];
                 words.retain(|word| !word.is_empty());
                 json!({"allowed": self.permissions.contains(&&*words.join(" ")), "reason": "listed", "error": ""})
@@ -89,9 +89,10 @@ impl FakeCluster {
     }
 }
 
-/// Ann's write of `shop/web` at `[GROUP ]RESOURCE[/SUBRESOURCE]`: a create unless there is an old object.
-fn request<'a>(at: &'a str, old: &'a Value) -> Request<'a> {
-    let (group, resource) = at.split_once(' ').unwrap_or(("", at));
+/// Builds a request by user `ann` for `shop/web`. `target` is `[GROUP ]RESOURCE[/SUBRESOURCE]`. The operation is an
+/// update if there is an old object, and otherwise a create.
+fn request<'a>(target: &'a str, old: &'a Value) -> Request<'a> {
+    let (group, resource) = target.split_once(' ').unwrap_or(("", target));
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let operation = if old.is_null() {
         Operation::Create
@@ -130,12 +131,12 @@ fn with_patch(mut base: Value, patch: &Value) -> Value {
     base
 }
 
-/// Asserts a denial that contains `words`, or no denial if `words` is empty.
+/// Asserts a denial that contains `expected`, or no denial if `expected` is empty.
 #[track_caller]
-fn assert_denial(found: Option<impl ToString>, words: &str) {
-    let found = found.map(|found| found.to_string()).unwrap_or_default();
+fn assert_denial(denial: Option<impl ToString>, expected: &str) {
+    let message = denial.map(|denial| denial.to_string()).unwrap_or_default();
     assert!(
-        found.contains(words) && found.is_empty() == words.is_empty(),
-        "{found:?} for {words:?}"
+        message.contains(expected) && message.is_empty() == expected.is_empty(),
+        "got {message:?}, expected {expected:?}"
     );
 }

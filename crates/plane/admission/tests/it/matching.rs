@@ -21,7 +21,7 @@ fn matching_endpoint(constraints: &Value, request: Request<'_>, object: &Value) 
 
 #[test]
 fn every_field_of_a_rule_must_match() {
-    for (change, at, matches) in [
+    for (change, target, matches) in [
         (json!({}), "pods", true),
         (json!({}), "pods/status", false),
         (
@@ -40,12 +40,12 @@ fn every_field_of_a_rule_must_match() {
         (json!({"resourceNames": ["db"]}), "pods", false),
         (json!({"resourceNames": ["db", "web"]}), "pods", true),
     ] {
-        let found = matching_endpoint(
+        let matched = matching_endpoint(
             &json!({"resourceRules": [rule(&change)]}),
-            request(at, &Value::Null),
+            request(target, &Value::Null),
             &json!({}),
         );
-        assert_eq!(found.is_some(), matches, "{change} at {at}");
+        assert_eq!(matched.is_some(), matches, "{change} at {target}");
     }
 }
 
@@ -75,10 +75,10 @@ fn requested_version_precedes_an_equivalent_one() {
 fn selectors_match_either_object_and_the_namespace() {
     let [prod, test] = ["prod", "test"].map(|env| json!({"metadata": {"labels": {"env": env}}}));
     let pod = |old| request("pods", old);
-    let global = |at, operation| Request {
+    let cluster_scoped = |target, operation| Request {
         namespace: "",
         operation,
-        ..request(at, &prod)
+        ..request(target, &prod)
     };
     for (selector, env, request, object, matches) in [
         ("objectSelector", "prod", pod(&test), &prod, true),
@@ -89,21 +89,21 @@ fn selectors_match_either_object_and_the_namespace() {
         (
             "namespaceSelector",
             "none",
-            global("nodes", Operation::Update),
+            cluster_scoped("nodes", Operation::Update),
             &test,
             true,
         ),
         (
             "namespaceSelector",
             "prod",
-            global("namespaces", Operation::Update),
+            cluster_scoped("namespaces", Operation::Update),
             &test,
             false,
         ),
         (
             "namespaceSelector",
             "prod",
-            global("namespaces", Operation::Delete),
+            cluster_scoped("namespaces", Operation::Delete),
             &Value::Null,
             true,
         ),

@@ -12,9 +12,9 @@ fn cluster() -> FakeCluster {
     let object = |kind: &str, name: &str, rest: Value| {
         with_patch(json!({"kind": kind, "metadata": {"name": name}}), &rest)
     };
-    let default = |of: &str, year: &str| {
-        let mark = format!("{of}.kubernetes.io/is-default-class");
-        json!({"metadata": {"creationTimestamp": year, "annotations": {mark: "true"}}})
+    let default = |prefix: &str, year: &str| {
+        let annotation = format!("{prefix}.kubernetes.io/is-default-class");
+        json!({"metadata": {"creationTimestamp": year, "annotations": {annotation: "true"}}})
     };
     let strict = json!({
         "metadata": {"namespace": "shop", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}},
@@ -57,8 +57,8 @@ fn cluster() -> FakeCluster {
 }
 
 /// Runs mutation and validation, and checks that mutation is idempotent.
-fn admit(at: &str, old: &Value, mut object: Value) -> Result<Value, ApiError> {
-    let (cluster, request) = (cluster(), request(at, old));
+fn admit(target: &str, old: &Value, mut object: Value) -> Result<Value, ApiError> {
+    let (cluster, request) = (cluster(), request(target, old));
     let mut mutate = || {
         for plugin in mutators(&request) {
             cluster.decide(|facts| plugin(&request, &mut object, facts))?;
@@ -120,7 +120,7 @@ fn new_pod_gets_account_and_class_defaults() {
 fn new_pod_may_not_contradict_its_account_or_classes() {
     let strict = |field: &str, item: Value| json!({"serviceAccountName": "strict", field: [item]});
     let sandbox = |field: &str, value: Value| json!({"runtimeClassName": "sandbox", field: value});
-    for (spec, words) in [
+    for (spec, expected_denial) in [
         (
             json!({"serviceAccountName": "none"}),
             "error looking up service account shop/none",
@@ -166,14 +166,14 @@ fn new_pod_may_not_contradict_its_account_or_classes() {
         (json!({"containers": [1], "volumes": 1, "tolerations": 1}), ""),
         (json!(1), ""),
     ] {
-        assert_denial(admit("pods", &Value::Null, pod(&spec)).err(), words);
+        assert_denial(admit("pods", &Value::Null, pod(&spec)).err(), expected_denial);
     }
 }
 
 #[test]
 fn a_mirror_pod_gets_no_credentials() {
     let mirror = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": ""}}});
-    for (spec, words) in [
+    for (spec, expected_denial) in [
         (json!({}), ""),
         (json!({"serviceAccountName": "default"}), "service accounts"),
         (
@@ -187,14 +187,14 @@ fn a_mirror_pod_gets_no_credentials() {
     ] {
         assert_denial(
             admit("pods", &Value::Null, with_patch(pod(&spec), &mirror)).err(),
-            words,
+            expected_denial,
         );
     }
 }
 
 #[test]
 fn an_object_without_a_class_gets_the_newest_default() {
-    for (at, spec, expected) in [
+    for (target, spec, expected) in [
         (
             "persistentvolumeclaims",
             json!({}),
@@ -212,7 +212,7 @@ fn an_object_without_a_class_gets_the_newest_default() {
         ),
     ] {
         assert_eq!(
-            admit(at, &Value::Null, json!({"spec": spec})).unwrap()["spec"],
+            admit(target, &Value::Null, json!({"spec": spec})).unwrap()["spec"],
             expected
         );
     }
@@ -220,7 +220,7 @@ fn an_object_without_a_class_gets_the_newest_default() {
 
 #[test]
 fn only_bound_expandable_claims_grow() {
-    for (class, phase, size, words) in [
+    for (class, phase, size, expected_denial) in [
         ("growing", "Bound", "2Gi", ""),
         ("growing", "Pending", "2Gi", "Only bound"),
         ("late", "Bound", "2Gi", "must support resize"),
@@ -229,13 +229,13 @@ fn only_bound_expandable_claims_grow() {
         let [old, new] = ["1Gi", size].map(|size| {
             json!({"spec": {"storageClassName": class, "resources": {"requests": {"storage": size}}}, "status": {"phase": phase}})
         });
-        assert_denial(admit("persistentvolumeclaims", &old, new).err(), words);
+        assert_denial(admit("persistentvolumeclaims", &old, new).err(), expected_denial);
     }
 }
 
 #[test]
 fn signing_and_approving_need_signer_permissions() {
-    for (part, signer, status, words) in [
+    for (subresource, signer, status, expected_denial) in [
         ("approval", "a.io/two", json!({}), ""),
         ("approval", "b.io/one", json!({}), "not permitted to approve"),
         ("status", "a.io/one", json!({"certificate": "x"}), ""),
@@ -247,15 +247,15 @@ fn signing_and_approving_need_signer_permissions() {
         ),
         ("status", "a.io/two", json!({}), ""),
     ] {
-        let at = format!("certificates.k8s.io certificatesigningrequests/{part}");
+        let target = format!("certificates.k8s.io certificatesigningrequests/{subresource}");
         assert_denial(
             admit(
-                &at,
+                &target,
                 &json!({"spec": {"signerName": signer}}),
                 json!({"status": status}),
             )
             .err(),
-            words,
+            expected_denial,
         );
     }
 }
@@ -284,11 +284,11 @@ fn new_objects_cannot_escalate_privileges() {
             json!({"spec": spec}),
         )
     };
-    let mut hidden = include_str!("people.csr").replace("END CERTIFICATE", "END OTHER");
-    hidden.push_str(include_str!("masters.csr"));
-    for ((at, object), words) in [
+    let mut two_blocks = include_str!("people.csr").replace("END CERTIFICATE", "END OTHER");
+    two_blocks.push_str(include_str!("masters.csr"));
+    for ((target, object), expected_denial) in [
         (client(include_str!("people.csr")), ""),
-        (client(&hidden), "failed to parse CSR"),
+        (client(&two_blocks), "failed to parse CSR"),
         (
             client(include_str!("masters.csr")),
             "system:masters group is not allowed",
@@ -306,6 +306,6 @@ fn new_objects_cannot_escalate_privileges() {
             "Only one default",
         ),
     ] {
-        assert_denial(admit(at, &Value::Null, object).err(), words);
+        assert_denial(admit(target, &Value::Null, object).err(), expected_denial);
     }
 }

@@ -6,7 +6,10 @@ use serde_json::{Value, json};
 use crate::{FakeCluster, assert_denial, attributes, request, with_patch};
 
 fn evaluate_object(policy: &Value, binding: &Value, request: Request<'_>, object: &Value) -> Evaluation {
-    let limit = |namespace, name, most| json!({"kind": "ConfigMap", "metadata": {"namespace": namespace, "name": name, "labels": {"is": name}}, "most": most});
+    let limit = |namespace, name, max_replicas| {
+        let metadata = json!({"namespace": namespace, "name": name, "labels": {"tier": name}});
+        json!({"kind": "ConfigMap", "metadata": metadata, "maxReplicas": max_replicas})
+    };
     let mut cluster = FakeCluster::new([
         limit("shop", "high", 9),
         limit("shop", "low", 1),
@@ -50,7 +53,7 @@ fn expressions_see_the_request_its_namespace_variables_and_the_authorizer() {
         ("itself", "variables.itself"),
     ]
     .map(|(name, expression)| json!({"name": name, "expression": expression}));
-    for (expression, words) in [
+    for (expression, expected_denial) in [
         ("object.replicas == 3 && oldObject == null && params == null", ""),
         (
             "request.userInfo.username == 'ann' && request.operation == 'CREATE' && !request.dryRun",
@@ -86,7 +89,7 @@ fn expressions_see_the_request_its_namespace_variables_and_the_authorizer() {
         ("1 +", "compilation error"),
     ] {
         let policy = json!({"variables": variables, "validations": [{"expression": expression}]});
-        assert_denial(evaluate(&policy, &json!({})).denial, words);
+        assert_denial(evaluate(&policy, &json!({})).denial, expected_denial);
     }
 }
 
@@ -112,7 +115,7 @@ fn a_costly_expression_does_not_disable_later_expressions() {
 
 #[test]
 fn failed_message_expression_uses_the_static_message() {
-    for (expression, words) in [
+    for (expression, expected_denial) in [
         ("'has ' + string(object.replicas)", "has 3"),
         ("object.nothing", "fixed"),
         ("' '", "fixed"),
@@ -123,20 +126,20 @@ fn failed_message_expression_uses_the_static_message() {
             .denial
             .unwrap();
         assert_eq!(denial.code, 403);
-        assert_denial(Some(denial), words);
+        assert_denial(Some(denial), expected_denial);
     }
 }
 
 #[test]
 fn every_parameter_must_pass() {
-    for (kind, reference, words) in [
+    for (kind, reference, expected_denial) in [
         ("ConfigMap", json!({"name": "high"}), ""),
         ("ConfigMap", json!({"name": "low"}), "failed expression"),
         ("ConfigMap", json!({"name": "low", "namespace": "other"}), ""),
         ("ConfigMap", json!({"selector": {}}), "failed expression"),
         (
             "ConfigMap",
-            json!({"selector": {"matchLabels": {"is": "high"}}}),
+            json!({"selector": {"matchLabels": {"tier": "high"}}}),
             "",
         ),
         (
@@ -157,9 +160,13 @@ fn every_parameter_must_pass() {
         ("Nothing", json!({"name": "a"}), "referenced by paramKind"),
     ] {
         let policy = json!({
-            "paramKind": {"apiVersion": "v1", "kind": kind}, "validations": [{"expression": "object.replicas <= params.most"}],
+            "paramKind": {"apiVersion": "v1", "kind": kind},
+            "validations": [{"expression": "object.replicas <= params.maxReplicas"}],
         });
-        assert_denial(evaluate(&policy, &json!({"paramRef": reference})).denial, words);
+        assert_denial(
+            evaluate(&policy, &json!({"paramRef": reference})).denial,
+            expected_denial,
+        );
     }
 }
 
@@ -181,29 +188,29 @@ fn actions_apply_to_violations_and_to_errors_that_are_not_ignored() {
         let Evaluation {
             denial, diagnostics, ..
         } = evaluate(&policy, &json!({"validationActions": actions}));
-        let found = (
+        let actual = (
             denial.map(|error| error.code),
             diagnostics.warnings.len(),
             diagnostics.annotations.len(),
         );
-        assert_eq!(found, expected, "{policy} {actions}");
+        assert_eq!(actual, expected, "{policy} {actions}");
     }
 }
 
 #[test]
 fn audit_annotations_join_the_distinct_values_of_all_parameters() {
     let annotations = [
-        ("most", "string(params.most)"),
+        ("max", "string(params.maxReplicas)"),
         ("none", "null"),
         ("who", "request.name"),
     ]
     .map(|(key, value)| json!({"key": key, "valueExpression": value}));
     let policy =
         json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "auditAnnotations": annotations});
-    let found = evaluate(&policy, &json!({"paramRef": {"selector": {}}}))
+    let actual = evaluate(&policy, &json!({"paramRef": {"selector": {}}}))
         .diagnostics
         .annotations;
-    assert_eq!(json!(found), json!([["p/most", "9, 1"], ["p/who", "web"]]));
+    assert_eq!(json!(actual), json!([["p/max", "9, 1"], ["p/who", "web"]]));
 }
 
 #[test]
@@ -235,10 +242,10 @@ fn member_policy_is_valid_and_matches_its_function() {
                 ..request("clusters.clusternet.io managedclusters", &old)
             };
             let kind = "clusters.clusternet.io/managedclusters";
-            let words = limits::denial(&options.member_label_prefixes, user, kind, &old, &new);
+            let expected_denial = limits::denial(&options.member_label_prefixes, user, kind, &old, &new);
             assert_denial(
                 evaluate_object(&policy["spec"], &json!({}), request, &new).denial,
-                words.unwrap_or_default(),
+                expected_denial.unwrap_or_default(),
             );
         }
     }

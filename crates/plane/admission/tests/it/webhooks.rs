@@ -24,7 +24,7 @@ fn verdict(webhook: &Webhook, response: &Value) -> Result<Verdict, String> {
 
 #[test]
 fn malformed_response_is_a_failure() {
-    for (phase, version, response, words) in [
+    for (phase, version, response, expected_error) in [
         (
             "Mutating",
             "v1",
@@ -66,7 +66,7 @@ fn malformed_response_is_a_failure() {
         ("Mutating", "v1beta1", json!({"uid": null, "patch": "W10="}), ""),
     ] {
         let webhook = webhook(phase, &json!({"admissionReviewVersions": ["v9", version]}));
-        assert_denial(verdict(&webhook, &response).err(), words);
+        assert_denial(verdict(&webhook, &response).err(), expected_error);
     }
 }
 
@@ -85,13 +85,13 @@ fn null_in_a_response_means_absent() {
     let webhook = webhook("Mutating", &json!({"admissionReviewVersions": ["v1"]}));
     let review = json!({"request": {"uid": "7"}, "response": {"uid": "7", "allowed": true,
         "patch": null, "patchType": null, "status": null, "warnings": null, "auditAnnotations": null}});
-    let (found, _) = webhook.parse_response(&review, &review).unwrap();
-    assert_eq!(found, Verdict::Allowed(Vec::new()));
+    let (actual, _) = webhook.parse_response(&review, &review).unwrap();
+    assert_eq!(actual, Verdict::Allowed(Vec::new()));
 }
 
 #[test]
 fn a_denial_always_has_a_failure_code() {
-    for (status, code, words) in [
+    for (status, code, expected_error) in [
         (
             json!(null),
             400,
@@ -105,41 +105,41 @@ fn a_denial_always_has_a_failure_code() {
         ),
         (json!({"code": 99_999, "details": 1}), 400, "without explanation"),
     ] {
-        let found = verdict(
+        let actual = verdict(
             &webhook("Validating", &json!({})),
             &json!({"allowed": null, "status": status}),
         );
-        let Ok(Verdict::Denied(error)) = found else {
-            panic!("{found:?}")
+        let Ok(Verdict::Denied(error)) = actual else {
+            panic!("{actual:?}")
         };
         assert_eq!(error.code, code);
-        assert_denial(Some(error), words);
+        assert_denial(Some(error), expected_error);
     }
 }
 
 #[test]
 fn a_false_match_condition_overrides_an_evaluation_error() {
-    let (holds, fails) = ("request.name == 'web'", "object.nothing == 1");
+    let (passes, fails) = ("request.name == 'web'", "object.nothing == 1");
     for (expressions, policy, effects, expected) in [
-        ([holds, holds], "Fail", "NoneOnDryRun", Ok(true)),
+        ([passes, passes], "Fail", "NoneOnDryRun", Ok(true)),
         ([fails, "false"], "Fail", "None", Ok(false)),
-        ([holds, fails], "Fail", "None", Err(403)),
-        ([holds, fails], "Ignore", "None", Ok(false)),
+        ([passes, fails], "Fail", "None", Err(403)),
+        ([passes, fails], "Ignore", "None", Ok(false)),
         (
-            [holds, "!authorizer.path('/x').check('get').allowed()"],
+            [passes, "!authorizer.path('/x').check('get').allowed()"],
             "Ignore",
             "None",
             Ok(true),
         ),
-        ([holds, holds], "Ignore", "Some", Err(400)),
+        ([passes, passes], "Ignore", "Some", Err(400)),
     ] {
         let conditions = expressions.map(|expression| json!({"expression": expression}));
         let change = json!({"matchConditions": conditions, "failurePolicy": policy, "sideEffects": effects});
         let (webhook, object) = (webhook("Validating", &change), json!({}));
         let mut attributes = attributes(request("pods", &Value::Null));
         attributes.options = json!({"dryRun": ["All"]});
-        let found = FakeCluster::default()
+        let actual = FakeCluster::default()
             .decide(|facts| webhook.should_call(&attributes.request, &attributes.review(0, &object), facts));
-        assert_eq!(found.map_err(|error| error.code), expected, "{change}");
+        assert_eq!(actual.map_err(|error| error.code), expected, "{change}");
     }
 }
