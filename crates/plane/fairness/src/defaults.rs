@@ -9,7 +9,7 @@ pub fn levels() -> [Value; 3] {
         }})
     };
     let exempt = json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
-    // Room for five requests of each of 5,000 agents, which all reconnect at once after a restart.
+    // The queues fit five requests from each of 5,000 agents, which all reconnect at once after a restart.
     let queuing = json!({"queues": 512, "handSize": 6, "queueLengthLimit": 50});
     [
         ("exempt", exempt),

@@ -24,7 +24,7 @@ pub fn limits(levels: &[Value]) -> Vec<Option<Limits>> {
         .iter()
         .map(|level| shares(level, "limited") + shares(level, "exempt"))
         .sum();
-    let of = |level: &Value| {
+    let limits_of = |level: &Value| {
         let queuing = &level["spec"]["limited"]["limitResponse"]["queuing"];
         let length = number(&queuing["queueLengthLimit"]);
         (level["spec"]["type"] != "Exempt").then(|| Limits {
@@ -35,7 +35,7 @@ pub fn limits(levels: &[Value]) -> Vec<Option<Limits>> {
             waiting_per_flow: length * number(&queuing["handSize"]),
         })
     };
-    levels.iter().map(of).collect()
+    levels.iter().map(limits_of).collect()
 }
 
 #[cfg(test)]
@@ -48,7 +48,7 @@ mod tests {
     fn divides_seats_by_shares_with_at_least_one_each() {
         let mut levels = crate::defaults::levels().to_vec();
         levels.push(json!({"spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 0}}}));
-        let of = |seats, waiting, waiting_per_flow| {
+        let limited = |seats, waiting, waiting_per_flow| {
             Some(Limits {
                 seats,
                 waiting,
@@ -57,7 +57,12 @@ mod tests {
         };
         assert_eq!(
             limits(&levels),
-            [None, of(29, 0, 0), of(572, 25_600, 300), of(1, 0, 0)]
+            [
+                None,
+                limited(29, 0, 0),
+                limited(572, 25_600, 300),
+                limited(1, 0, 0)
+            ]
         );
     }
 }

@@ -44,7 +44,7 @@ pub struct Queues<F, W> {
     /// Lowering the limits evicts no running or queued request.
     pub limits: Limits,
     flows: BTreeMap<F, Flow<W>>,
-    /// The flows that wait, by [`Flow::rank`].
+    /// The flows with queued requests, ordered by [`Flow::rank`].
     ranking: BTreeMap<(u64, u64), F>,
     running: u64,
     waiting: u64,
@@ -104,16 +104,16 @@ impl<F: Ord + Clone, W> Queues<F, W> {
         let (load, queued) = self
             .flows
             .get(&flow)
-            .map_or((0, 0), |it| (it.load, it.queue.len() as u64));
+            .map_or((0, 0), |state| (state.load, state.queue.len() as u64));
         let free_slots = self.limits.waiting.saturating_sub(self.waiting);
         self.counter += 1;
         let number = self.counter;
         if queued == 0 && self.has_seat_for(load) {
             self.running += 1;
-            self.update_flow(&flow, |it| it.load += weight as u64);
+            self.update_flow(&flow, |state| state.load += weight as u64);
         } else if queued < free_slots.min(self.limits.waiting_per_flow) {
             self.waiting += 1;
-            self.update_flow(&flow, |it| it.queue.insert(number, (weight, waiter())));
+            self.update_flow(&flow, |state| state.queue.insert(number, (weight, waiter())));
         } else if self.limits.waiting == 0 {
             return Err(Rejection::NoSeat);
         } else {
@@ -124,14 +124,14 @@ impl<F: Ord + Clone, W> Queues<F, W> {
 
     /// Removes a running or queued request.
     pub fn leave(&mut self, ticket: Ticket<F>) {
-        let waited = self.update_flow(&ticket.flow, |state| {
-            let waited = state.queue.remove(&ticket.number).is_some();
-            if !waited {
+        let was_queued = self.update_flow(&ticket.flow, |state| {
+            let was_queued = state.queue.remove(&ticket.number).is_some();
+            if !was_queued {
                 state.load -= ticket.weight as u64;
             }
-            waited
+            was_queued
         });
-        if waited {
+        if was_queued {
             self.waiting -= 1;
         } else {
             self.running -= 1;
@@ -222,19 +222,31 @@ mod tests {
                 99,
                 "aaaaaabc",
                 "aa...!bc",
-                "half of the seats and a bounded queue",
+                "a flow gets at most half of the seats, and its queue is bounded",
             ),
-            (4, 0, "aaab", "aa!b", "a level that rejects"),
-            (1, 4, "aaaabcd", "a..!..!", "half of the places to wait in"),
+            (4, 0, "aaab", "aa!b", "a level without queues rejects requests"),
+            (
+                1,
+                4,
+                "aaaabcd",
+                "a..!..!",
+                "a flow gets at most half of the queue slots",
+            ),
             (
                 500,
                 99,
                 "AAAAAaB-",
                 "AAAA..BA",
-                "few heavy ones, and a flow keeps its order",
+                "a flow runs only a few heavy requests, and stays in order",
             ),
             (1, 99, "aaaab--", "a....ab", "flows take turns"),
-            (4, 99, "baacad-", "baac..d", "who holds least is first"),
+            (
+                4,
+                99,
+                "baacad-",
+                "baac..d",
+                "the flow with the least load goes first",
+            ),
         ] {
             assert_eq!(run_script(seats, waiting, script), expected, "{why}");
         }

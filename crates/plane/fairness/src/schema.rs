@@ -101,9 +101,9 @@ impl FlowSchema {
     /// Whether any rule matches both the request's user and its action.
     pub fn matches(&self, request: &Request<'_>) -> bool {
         self.rules.iter().any(|rule| {
-            let mut policy_rule = rule.resource_rules.iter().chain(&rule.non_resource_rules);
+            let mut policy_rules = rule.resource_rules.iter().chain(&rule.non_resource_rules);
             rule.subjects.iter().any(|subject| subject.matches(request))
-                && policy_rule.any(|it| it.matches(request))
+                && policy_rules.any(|policy_rule| policy_rule.matches(request))
         })
     }
 
@@ -137,7 +137,7 @@ impl Subject {
 
 impl PolicyRule {
     fn matches(&self, request: &Request<'_>) -> bool {
-        let has =
+        let matches_any =
             |patterns: &[String], text: &str| patterns.iter().any(|pattern| matches_pattern(pattern, text));
         let is_target = match request.target {
             Target::Path(path) => self.paths.iter().any(|pattern| is_under_path(path, pattern)),
@@ -147,18 +147,19 @@ impl PolicyRule {
                 subresource,
                 namespace,
             } => {
-                let is_match = |it: &String| {
-                    it == "*" || it.split_once('/').unwrap_or((it, "")) == (resource, subresource)
+                let is_match = |pattern: &String| {
+                    pattern == "*"
+                        || pattern.split_once('/').unwrap_or((pattern, "")) == (resource, subresource)
                 };
                 let in_scope = if namespace.is_empty() {
                     self.cluster_scope
                 } else {
-                    has(self.namespaces.as_deref().unwrap_or_default(), namespace)
+                    matches_any(self.namespaces.as_deref().unwrap_or_default(), namespace)
                 };
-                in_scope && has(&self.api_groups, group) && self.resources.iter().any(is_match)
+                in_scope && matches_any(&self.api_groups, group) && self.resources.iter().any(is_match)
             }
         };
-        is_target && has(&self.verbs, request.verb)
+        is_target && matches_any(&self.verbs, request.verb)
     }
 }
 
