@@ -65,11 +65,11 @@ pub(crate) fn error_response(error: &ApiError) -> Response<Body> {
 
 /// Returns the requested container, which defaults to the only one.
 pub(crate) fn container<'a>(pod: &'a Value, requested: &str) -> Result<&'a Value, ApiError> {
-    let of = |field: &str| list(&pod["spec"][field]).iter();
+    let containers_in = |field: &str| list(&pod["spec"][field]).iter();
     if !requested.is_empty() {
         return ["containers", "initContainers", "ephemeralContainers"]
             .into_iter()
-            .flat_map(of)
+            .flat_map(containers_in)
             .find(|container| container["name"] == requested)
             .ok_or_else(|| {
                 ApiError::bad_request(format!(
@@ -110,24 +110,24 @@ fn log(target: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, Ap
         )));
     };
     let started = text(state, "/startedAt");
-    let printed = container_logs::command_output(pod, &container);
-    let has_heartbeat = printed.is_none();
-    let all = format!(
+    let output = container_logs::command_output(pod, &container);
+    let has_heartbeat = output.is_none();
+    let full_log = format!(
         "{}; started {started}\n{}",
         container_logs::banner(pod, &container),
-        printed.unwrap_or_default()
+        output.unwrap_or_default()
     );
-    let first = filter_log(&all, started, options);
+    let initial = filter_log(&full_log, started, options);
     let body = if options.follow {
-        let later = container_logs::follow(target, &container, has_heartbeat).filter_map(|event| {
+        let followed = container_logs::follow(target, &container, has_heartbeat).filter_map(|event| {
             std::future::ready(match event {
                 LogEvent::Line(line) => Some(Ok::<_, kube_http::BoxError>(Bytes::from(line))),
                 LogEvent::Exited => None,
             })
         });
-        Body::from_stream(futures::stream::iter([Ok(Bytes::from(first))]).chain(later))
+        Body::from_stream(futures::stream::iter([Ok(Bytes::from(initial))]).chain(followed))
     } else {
-        Body::from(Bytes::from(first))
+        Body::from(Bytes::from(initial))
     };
     let mut response = Response::new(body);
     response
@@ -137,18 +137,18 @@ fn log(target: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, Ap
 }
 
 /// Applies log options to a log whose lines all have the same timestamp.
-fn filter_log(all: &str, time: &str, options: &LogOptions) -> Vec<u8> {
+fn filter_log(full_log: &str, time: &str, options: &LogOptions) -> Vec<u8> {
     let is_older = |since| time.parse::<Timestamp>().is_ok_and(|time| time < since);
-    let lines: Vec<&str> = all.split_inclusive('\n').collect();
+    let lines: Vec<&str> = full_log.split_inclusive('\n').collect();
     let number =
         |number: Option<i64>| number.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-    let requested = if options.since.is_some_and(is_older) {
+    let line_count = if options.since.is_some_and(is_older) {
         0
     } else {
         number(options.tail_lines)
     };
     let mut text = String::new();
-    for line in &lines[lines.len().saturating_sub(requested)..] {
+    for line in &lines[lines.len().saturating_sub(line_count)..] {
         if options.timestamps {
             text.push_str(time);
             text.push(' ');

@@ -49,10 +49,10 @@ impl Behaviour {
                 .to_owned()
         };
         let is_job_pod = text(pod, "/metadata/ownerReferences/0/kind") == "Job";
-        let ended = command_exit_code(pod);
-        let default_exit = (is_job_pod || ended.is_some()).then_some(Duration::from_secs(1));
+        let command_code = command_exit_code(pod);
+        let default_exit = (is_job_pod || command_code.is_some()).then_some(Duration::from_secs(1));
         let exit_after = parse_duration(&annotation("exit-after"));
-        let exit_code = annotation("exit-code").parse().ok().or(ended).unwrap_or(0);
+        let exit_code = annotation("exit-code").parse().ok().or(command_code).unwrap_or(0);
         let restarts = match text(pod, "/spec/restartPolicy") {
             "Never" => false,
             "OnFailure" => exit_code != 0,

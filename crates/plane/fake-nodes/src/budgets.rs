@@ -61,9 +61,9 @@ pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<A
         status["disruptionsAllowed"] = json!(allowed);
         status["expectedPods"] = json!(expected);
         status["observedGeneration"] = json!(number(budget, "/metadata/generation").unwrap_or(1));
-        let found = |key: &str| budget["status"].get(key).cloned().unwrap_or(json!(0));
+        let current = |key: &str| budget["status"].get(key).cloned().unwrap_or(json!(0));
         let fields = status.as_object().into_iter().flatten();
-        if fields.into_iter().all(|(key, value)| found(key) == *value) {
+        if fields.into_iter().all(|(key, value)| current(key) == *value) {
             continue;
         }
         // The precondition avoids overwriting a concurrent eviction.
@@ -81,17 +81,20 @@ pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<A
 /// Returns `expectedPods` and `desiredHealthy`.
 fn expected_and_desired(snapshot: &Snapshot, budget: &Value, pods: &[&Value]) -> (i64, i64) {
     let spec = &budget["spec"];
-    let exists = i64::try_from(pods.len()).unwrap_or(i64::MAX);
-    if let Some(most) = spec.get("maxUnavailable").filter(|most| !most.is_null()) {
+    let pod_count = i64::try_from(pods.len()).unwrap_or(i64::MAX);
+    if let Some(max_unavailable) = spec
+        .get("maxUnavailable")
+        .filter(|max_unavailable| !max_unavailable.is_null())
+    {
         let scale = expected_scale(snapshot, pods);
-        return (scale, (scale - scaled_value(most, scale)).max(0));
+        return (scale, (scale - scaled_value(max_unavailable, scale)).max(0));
     }
-    let least = &spec["minAvailable"];
-    if least.is_string() {
+    let min_available = &spec["minAvailable"];
+    if min_available.is_string() {
         let scale = expected_scale(snapshot, pods);
-        return (scale, scaled_value(least, scale));
+        return (scale, scaled_value(min_available, scale));
     }
-    (exists, least.as_i64().unwrap_or(1))
+    (pod_count, min_available.as_i64().unwrap_or(1))
 }
 
 /// Resolves an integer or a percentage of `total`, rounding up.
@@ -106,12 +109,12 @@ fn scaled_value(value: &Value, total: i64) -> i64 {
 /// The total desired replicas of the pods' controllers. A pod without a controller counts as one.
 fn expected_scale(snapshot: &Snapshot, pods: &[&Value]) -> i64 {
     let replicas = |object: &Value| number(object, "/spec/replicas").unwrap_or(1);
-    let has = |owner: &Value| pods.iter().any(|pod| is_controlled_by(pod, owner));
+    let controls_a_pod = |owner: &Value| pods.iter().any(|pod| is_controlled_by(pod, owner));
     let sets: Vec<&Value> = snapshot
         .replica_sets
         .iter()
         .map(|set| &**set)
-        .filter(|set| has(set))
+        .filter(|set| controls_a_pod(set))
         .collect();
     let deployments = snapshot
         .deployments
@@ -123,19 +126,19 @@ fn expected_scale(snapshot: &Snapshot, pods: &[&Value]) -> i64 {
             .iter()
             .any(|owner| is_controlled_by(set, owner))
     };
-    let stateful = snapshot.stateful_sets.iter().filter(|set| has(set));
-    let known = |pod: &&&Value| {
+    let stateful = snapshot.stateful_sets.iter().filter(|set| controls_a_pod(set));
+    let has_controller = |pod: &&&Value| {
         sets.iter().any(|set| is_controlled_by(pod, set))
             || snapshot
                 .stateful_sets
                 .iter()
                 .any(|set| is_controlled_by(pod, set))
     };
-    let others = pods.iter().filter(|pod| !known(pod)).count();
+    let standalone_pods = pods.iter().filter(|pod| !has_controller(pod)).count();
     deployments
         .chain(stateful)
         .map(|owner| replicas(owner))
         .sum::<i64>()
         + sets.iter().filter(unowned).map(|set| replicas(set)).sum::<i64>()
-        + i64::try_from(others).unwrap_or(i64::MAX)
+        + i64::try_from(standalone_pods).unwrap_or(i64::MAX)
 }

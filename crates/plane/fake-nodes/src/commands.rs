@@ -33,9 +33,9 @@ pub(crate) fn container_output(pod: &Value, container: &Value) -> Option<Output>
         .collect();
     let words = split_words(&command);
     let is_script = command.first().map(String::as_str) != words.first().copied();
-    let plain = !is_script || !words.iter().any(|word| word.contains(SHELL_CHARS));
-    let known = words.first().is_some_and(|word| KNOWN_COMMANDS.contains(word));
-    (plain && known).then(|| run(pod, &command))
+    let has_no_shell_syntax = !is_script || !words.iter().any(|word| word.contains(SHELL_CHARS));
+    let is_supported = words.first().is_some_and(|word| KNOWN_COMMANDS.contains(word));
+    (has_no_shell_syntax && is_supported).then(|| run(pod, &command))
 }
 
 /// The supported commands that exit on their own.
@@ -75,7 +75,7 @@ pub(crate) fn run(pod: &Value, command: &[String]) -> Output {
         Some((&"exit", rest)) => output.code = rest.first().and_then(|code| code.parse().ok()).unwrap_or(0),
         Some((other, _)) => {
             output.stderr = format!(
-                "{other}: not found: this container is simulated by tombolo and knows echo, hostname, env, cat, \
+                "{other}: not found: this container is simulated by tombolo and supports echo, hostname, env, cat, \
                  true, false and exit\n"
             );
             output.code = 127;
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn known_container_command_exits() {
-        for (container, printed) in [
+        for (container, expected) in [
             (json!({}), None),
             (json!({"args": ["echo", "hi"]}), Some(("hi\n", 0))),
             (json!({"command": ["echo"], "args": ["hi"]}), Some(("hi\n", 0))),
@@ -137,7 +137,7 @@ mod tests {
             let output = output
                 .as_ref()
                 .map(|output| (output.stdout.as_str(), output.code));
-            assert_eq!(output, printed, "{container}");
+            assert_eq!(output, expected, "{container}");
         }
     }
 }

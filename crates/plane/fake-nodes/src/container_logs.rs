@@ -41,9 +41,9 @@ pub(crate) fn follow(
     has_heartbeat: bool,
 ) -> BoxStream<'static, LogEvent> {
     let container = text(container, "/name").to_owned();
-    let listening = Some((target, container));
-    stream::unfold(listening, move |listening| async move {
-        let (target, container) = listening?;
+    let stream_state = Some((target, container));
+    stream::unfold(stream_state, move |stream_state| async move {
+        let (target, container) = stream_state?;
         loop {
             tokio::time::sleep(POLL_PERIOD).await;
             let latest = target.latest().await;
@@ -69,7 +69,7 @@ pub(crate) fn state<'a>(pod: &'a Value, container: &str) -> Option<(&'a str, &'a
         ("lastState", "terminated"),
     ]
     .into_iter()
-    .find_map(|(place, phase)| Some((phase, status.get(place)?.get(phase)?)))
+    .find_map(|(field, phase)| Some((phase, status.get(field)?.get(phase)?)))
 }
 
 fn is_running(pod: &Value, container: &str) -> bool {
@@ -95,29 +95,33 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn logs_stream_until_the_container_or_pod_ends() {
         let running = pod(&json!({"running": {}}));
-        let mut another = running.clone();
-        another["metadata"]["uid"] = json!("2");
-        for end in [
+        let mut recreated = running.clone();
+        recreated["metadata"]["uid"] = json!("2");
+        for final_state in [
             None,
             Some(pod(&json!({"terminated": {}}))),
             Some(pod(&json!({}))),
-            Some(another),
+            Some(recreated),
         ] {
-            for (has_heartbeat, before) in [(true, 2), (false, 0)] {
-                let left = Arc::new(Mutex::new(vec![
-                    end.clone(),
+            for (has_heartbeat, line_count) in [(true, 2), (false, 0)] {
+                let pod_states = Arc::new(Mutex::new(vec![
+                    final_state.clone(),
                     Some(running.clone()),
                     Some(running.clone()),
                 ]));
                 let target = ConnectTarget::new(running.clone(), move || {
-                    let next = left.lock().expect("no panic").pop();
+                    let next = pod_states.lock().expect("the lock is not poisoned").pop();
                     std::future::ready(next.flatten()).boxed()
                 });
                 let events: Vec<LogEvent> = follow(target, &json!({"name": "a"}), has_heartbeat)
                     .collect()
                     .await;
-                let (last, lines) = events.split_last().expect("an end");
-                assert_eq!((last, lines.len()), (&LogEvent::Exited, before), "{end:?}");
+                let (last, lines) = events.split_last().expect("there is at least one event");
+                assert_eq!(
+                    (last, lines.len()),
+                    (&LogEvent::Exited, line_count),
+                    "{final_state:?}"
+                );
             }
         }
     }

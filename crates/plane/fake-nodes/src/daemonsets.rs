@@ -25,8 +25,8 @@ pub(crate) fn plan(snapshot: &Snapshot, random: u64, actions: &mut Vec<Action>) 
             .map(|node| name(node))
             .collect();
         let pods = controlled_by(&snapshot.pods, set);
-        let taken: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
-        let mut names = owned::fresh_names(set, random, &taken, nodes.len()).into_iter();
+        let used_names: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
+        let mut names = owned::fresh_names(set, random, &used_names, nodes.len()).into_iter();
         for node in &nodes {
             if pods.iter().any(|pod| text(pod, "/spec/nodeName") == *node) {
                 continue;
@@ -69,9 +69,9 @@ pub(crate) fn plan(snapshot: &Snapshot, random: u64, actions: &mut Vec<Action>) 
     }
 }
 
-/// Whether an older pod of the same set is on the node already; ties by name.
+/// Whether an older pod of the same set is on the node already; ties are broken by name.
 fn is_duplicate(pod: &Value, pods: &[&Value]) -> bool {
-    let age = |pod: &Value| {
+    let creation_order = |pod: &Value| {
         (
             text(pod, "/metadata/creationTimestamp").to_owned(),
             name(pod).to_owned(),
@@ -82,6 +82,6 @@ fn is_duplicate(pod: &Value, pods: &[&Value]) -> bool {
         is_pod_active(other)
             && !is_terminating(other)
             && text(other, "/spec/nodeName") == node
-            && age(other) < age(pod)
+            && creation_order(other) < creation_order(pod)
     })
 }

@@ -34,7 +34,7 @@ pub(crate) fn plan(snapshot: &Snapshot, now: &str, actions: &mut Vec<Action>) {
             Some(_) | None => newest_old + 1,
         };
         if current.is_none() {
-            let start = if old.is_empty() {
+            let initial_replicas = if old.is_empty() {
                 desired
             } else {
                 max_surge(deployment, desired).min(desired)
@@ -42,7 +42,7 @@ pub(crate) fn plan(snapshot: &Snapshot, now: &str, actions: &mut Vec<Action>) {
             actions.push(Action::Create {
                 resource: &REPLICA_SETS,
                 namespace: Some(namespace(deployment).to_owned()),
-                object: replica_set(deployment, &hash, start, newest),
+                object: replica_set(deployment, &hash, initial_replicas, newest),
             });
         }
         // The Deployment's revision is updated once its ReplicaSet exists.
@@ -151,7 +151,7 @@ fn plan_rollout(
         .iter()
         .map(|set| number(set, "/status/replicas").unwrap_or(0))
         .sum();
-    let (most, least) = if recreate {
+    let (max_total, min_available) = if recreate {
         (if old_pods == 0 { desired } else { 0 }, 0)
     } else {
         let unavailable = rollout_limit(deployment, "maxUnavailable", desired, false);
@@ -166,7 +166,7 @@ fn plan_rollout(
     let target = if old_total == 0 {
         desired
     } else {
-        (most - old_total).clamp(replicas(current).min(desired), desired)
+        (max_total - old_total).clamp(replicas(current).min(desired), desired)
     };
     if target != replicas(current) {
         actions.push(scale(current, target));
@@ -175,7 +175,7 @@ fn plan_rollout(
     let mut removable = if recreate {
         old_total
     } else {
-        available(current) + old.iter().map(|set| available(set)).sum::<i64>() - least
+        available(current) + old.iter().map(|set| available(set)).sum::<i64>() - min_available
     };
     for set in old {
         let unhealthy = (replicas(set) - available(set)).max(0);

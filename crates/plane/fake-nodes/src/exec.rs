@@ -125,18 +125,14 @@ pub(crate) async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
     requested: &[&str],
     events: BoxStream<'static, LogEvent>,
 ) -> Result<(), Error> {
-    let errors = if requested.contains(&"stderr") {
+    let banner_channel = if requested.contains(&"stderr") {
         STDERR
     } else {
         STDOUT
     };
     let (parts, code) = match task {
         Task::Finished(output) => ([(STDOUT, &output.stdout), (STDERR, &output.stderr)], output.code),
-        Task::Running {
-            banner: notice,
-            printed,
-            ..
-        } => ([(errors, notice), (STDOUT, printed)], 0),
+        Task::Running { banner, printed, .. } => ([(banner_channel, banner), (STDOUT, printed)], 0),
     };
     for (channel, text) in parts {
         if !text.is_empty() {

@@ -43,7 +43,7 @@ pub fn fuzz_spdy(bytes: &[u8]) {
         let output_len = session.take_output().len();
         assert!(
             output_len <= 64 * bytes.len(),
-            "{output_len} bytes for {}",
+            "{output_len} output bytes for {} input bytes",
             bytes.len()
         );
     }
@@ -57,7 +57,7 @@ pub fn fuzz_channels(bytes: &[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build();
-    let runtime = runtime.expect("a runtime without sockets can be made");
+    let runtime = runtime.expect("building a runtime without I/O succeeds");
     for (command, terminal) in [("cat", false), ("cat", true), ("false", true)] {
         let task = task(&pod, &[command.to_owned()]);
         let task = if terminal { task.on_terminal() } else { task };
@@ -74,14 +74,14 @@ pub fn fuzz_channels(bytes: &[u8]) {
         });
         assert!(
             response <= 2 * bytes.len() + 1_024,
-            "{response} bytes for {}",
+            "{response} output bytes for {} input bytes",
             bytes.len()
         );
         let replies = messages.into_iter().filter_map(Result::ok);
         let channels: Vec<u8> = replies
             .filter_map(|message| match message {
-                Message::Binary(data) => Some(*data.first().expect("a channel is named")),
-                Message::Text(_) => panic!("a text is no channel's"),
+                Message::Binary(data) => Some(*data.first().expect("a message starts with a channel byte")),
+                Message::Text(_) => panic!("unexpected text message"),
                 Message::Ping(_) | Message::Pong(_) | Message::Close(_) | Message::Frame(_) => None,
             })
             .collect();
@@ -115,7 +115,7 @@ pub fn fuzz_behaviour(bytes: &[u8]) {
         return;
     }
     let node = Arc::new(json!({"metadata": {"name": "node"}}));
-    let mut now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
+    let mut now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("the timestamp is valid");
     for _ in 0..8 {
         let snapshot = Snapshot {
             nodes: vec![Arc::clone(&node)],
@@ -135,5 +135,5 @@ pub fn fuzz_behaviour(bytes: &[u8]) {
         }
         assert!(is_pod(&pod), "{:?}: {pod}", schema.validate(&pod));
     }
-    panic!("{pod} goes on for ever");
+    panic!("{pod} does not converge");
 }

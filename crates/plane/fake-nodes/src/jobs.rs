@@ -36,22 +36,22 @@ pub(crate) fn plan(
                 .count()
         };
         // The counts do not decrease when a pod is deleted.
-        let counted = |field| usize::try_from(number(job, field).unwrap_or(0)).unwrap_or(0);
-        let succeeded = in_phase("Succeeded").max(counted("/status/succeeded"));
-        let failed = in_phase("Failed").max(counted("/status/failed"));
+        let recorded_count = |field| usize::try_from(number(job, field).unwrap_or(0)).unwrap_or(0);
+        let succeeded = in_phase("Succeeded").max(recorded_count("/status/succeeded"));
+        let failed = in_phase("Failed").max(recorded_count("/status/failed"));
         let active = pods.iter().filter(|pod| is_pod_active(pod)).count();
         let parallelism = usize::try_from(number(job, "/spec/parallelism").unwrap_or(1)).unwrap_or(0);
         let completions = number(job, "/spec/completions").and_then(|n| usize::try_from(n).ok());
         let completions = completions.unwrap_or(1);
-        let limit = usize::try_from(number(job, "/spec/backoffLimit").unwrap_or(6)).unwrap_or(0);
-        let (complete, broken) = (succeeded >= completions, failed > limit);
-        if !complete && !broken {
+        let backoff_limit = usize::try_from(number(job, "/spec/backoffLimit").unwrap_or(6)).unwrap_or(0);
+        let (complete, has_failed) = (succeeded >= completions, failed > backoff_limit);
+        if !complete && !has_failed {
             let missing = completions
                 .saturating_sub(succeeded)
                 .min(parallelism)
                 .saturating_sub(active);
-            let taken: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
-            for pod_name in owned::fresh_names(job, random, &taken, quota.take(missing)) {
+            let used_names: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
+            for pod_name in owned::fresh_names(job, random, &used_names, quota.take(missing)) {
                 actions.push(Action::Create {
                     resource: &PODS,
                     namespace: Some(namespace(job).to_owned()),
@@ -83,15 +83,15 @@ pub(crate) fn plan(
                     now
                 ),
             ]);
-        } else if broken && active > 0 {
-            // A job that has ended has no active pods.
+        } else if has_failed && active > 0 {
+            // Remove the active pods first, because a finished Job must have none.
             actions.extend(
                 pods.iter()
                     .copied()
                     .filter(|pod| is_pod_active(pod))
                     .map(kubelet::remove),
             );
-        } else if broken {
+        } else if has_failed {
             let message = "Job has reached the specified backoff limit";
             status["conditions"] = json!([
                 final_condition("FailureTarget", "BackoffLimitExceeded", message, now),

@@ -59,14 +59,14 @@ fn next_status(pod: &Value, timers: &mut Timers) -> Option<Value> {
             })
         }
         _ => {
-            let Some(bound) = time(pod, "/status/startTime") else {
+            let Some(start_time) = time(pod, "/status/startTime") else {
                 // Acknowledge the pod. Its start delay counts from now.
                 return Some(json!({
                     "phase": "Pending", "startTime": timers.now.to_string(),
                     "hostIP": "198.18.0.1", "conditions": [new_condition("PodScheduled", true, "", timers.now)],
                 }));
             };
-            if !timers.has_elapsed(bound, behaviour.start_after) {
+            if !timers.has_elapsed(start_time, behaviour.start_after) {
                 return None;
             }
             match behaviour.fail {

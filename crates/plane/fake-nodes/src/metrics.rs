@@ -251,7 +251,8 @@ mod tests {
 
     #[test]
     fn containers_use_what_they_request() {
-        let metrics = pod_metrics(&pod("Running", "a"), Timestamp::UNIX_EPOCH).expect("it runs");
+        let metrics =
+            pod_metrics(&pod("Running", "a"), Timestamp::UNIX_EPOCH).expect("a running pod has metrics");
         assert_eq!(metrics["metadata"]["namespace"], "shop");
         assert_eq!(metrics["metadata"]["labels"]["app"], "web");
         assert_eq!(

@@ -47,8 +47,8 @@ pub(crate) fn suffix(mut hash: u64, length: usize) -> String {
     out
 }
 
-/// The first `count` names of the form `<owner>-<5 characters>` that `seed` generates and that are not among `taken`.
-pub(crate) fn fresh_names(owner: &Value, seed: u64, taken: &[&str], count: usize) -> Vec<String> {
+/// The first `count` names of the form `<owner>-<5 characters>` that `seed` generates and that are not in use.
+pub(crate) fn fresh_names(owner: &Value, seed: u64, used_names: &[&str], count: usize) -> Vec<String> {
     (0_u64..)
         .map(|index| {
             format!(
@@ -57,7 +57,7 @@ pub(crate) fn fresh_names(owner: &Value, seed: u64, taken: &[&str], count: usize
                 suffix(hash(&json!(uid(owner)), &format!("{seed} {index}")), 5)
             )
         })
-        .filter(|candidate| !taken.contains(&candidate.as_str()))
+        .filter(|candidate| !used_names.contains(&candidate.as_str()))
         .take(count)
         .collect()
 }

@@ -69,15 +69,15 @@ impl Timers {
 /// duplicated.
 pub fn plan(specs: &[NodeSpec], snapshot: &Snapshot, now: Timestamp, random: u64) -> Plan {
     let mut actions = Vec::new();
-    let text = now.round(jiff::Unit::Second).unwrap_or(now).to_string();
+    let now_text = now.round(jiff::Unit::Second).unwrap_or(now).to_string();
     let mut timers = Timers { now, wake_at: None };
-    nodes::plan(specs, snapshot, &text, &mut actions);
-    deployments::plan(snapshot, &text, &mut actions);
+    nodes::plan(specs, snapshot, &now_text, &mut actions);
+    deployments::plan(snapshot, &now_text, &mut actions);
     let mut quota = PodQuota::from_snapshot(snapshot);
     replicasets::plan(snapshot, random, &mut quota, &mut actions);
     statefulsets::plan(snapshot, &mut quota, &mut actions);
     daemonsets::plan(snapshot, random, &mut actions);
-    jobs::plan(snapshot, &text, random, &mut quota, &mut actions);
+    jobs::plan(snapshot, &now_text, random, &mut quota, &mut actions);
     scheduling::plan(snapshot, &mut actions);
     kubelet::plan(snapshot, &mut timers, &mut actions);
     budgets::plan(snapshot, &mut timers, &mut actions);
@@ -97,8 +97,8 @@ mod tests {
         for millis in (0..1_000).step_by(100) {
             let now = Timestamp::from_millisecond(1_800_000_000_000 + millis).unwrap();
             let since: Timestamp = format_time(now).parse().unwrap();
-            for (passed, has_elapsed) in [(0, false), (2, true), (-2, true)] {
-                let now = now + SignedDuration::from_secs(passed);
+            for (offset_seconds, has_elapsed) in [(0, false), (2, true), (-2, true)] {
+                let now = now + SignedDuration::from_secs(offset_seconds);
                 let mut timers = Timers { now, wake_at: None };
                 assert_eq!(
                     timers.has_elapsed(since, Duration::from_secs(1)),

@@ -25,10 +25,10 @@ pub(crate) fn plan(snapshot: &Snapshot, random: u64, quota: &mut PodQuota, actio
             .filter(|pod| is_pod_active(pod))
             .collect();
         let desired = usize::try_from(number(set, "/spec/replicas").unwrap_or(1)).unwrap_or(0);
-        let taken: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
+        let used_names: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
         let missing = desired.saturating_sub(active.len());
         let granted = quota.take(missing);
-        for pod_name in owned::fresh_names(set, random, &taken, granted) {
+        for pod_name in owned::fresh_names(set, random, &used_names, granted) {
             actions.push(Action::Create {
                 resource: &PODS,
                 namespace: Some(namespace(set).to_owned()),
@@ -50,20 +50,22 @@ pub(crate) fn plan(snapshot: &Snapshot, random: u64, quota: &mut PodQuota, actio
             "readyReplicas": ready, "availableReplicas": ready,
             "observedGeneration": set.pointer("/metadata/generation").cloned().unwrap_or(json!(1)),
         });
-        let failed = json!([{
+        let quota_failure = json!([{
             "type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": quota_message(),
         }]);
-        let failing = set["status"].get("conditions").is_some_and(|it| *it == failed);
+        let has_quota_failure = set["status"]
+            .get("conditions")
+            .is_some_and(|conditions| *conditions == quota_failure);
         if granted < missing {
-            status["conditions"] = failed;
-        } else if failing {
+            status["conditions"] = quota_failure;
+        } else if has_quota_failure {
             status["conditions"] = Value::Null;
         }
         push_status(set, &REPLICA_SETS, status, actions);
     }
 }
 
-/// The pods to remove: first those without a node, then not ready ones, then the youngest; ties by name.
+/// The pods to remove: first those without a node, then not ready ones, then the youngest; ties are broken by name.
 fn pods_to_delete<'a>(active: &[&'a Value], desired: usize) -> Vec<&'a Value> {
     let mut order: Vec<&Value> = active.to_vec();
     order.sort_by(|a, b| {
@@ -86,13 +88,13 @@ pub(crate) fn push_status(
 ) {
     let desired = status.as_object().expect("a status is an object");
     // An absent number is a zero: Kubernetes leaves zeros out.
-    let same = desired
+    let is_unchanged = desired
         .iter()
         .all(|(key, value)| match object.pointer(&format!("/status/{key}")) {
-            Some(found) => found == value,
+            Some(current) => current == value,
             None => value == &json!(0) || value.is_null(),
         });
-    if same {
+    if is_unchanged {
         return;
     }
     actions.push(Action::Patch {

@@ -64,16 +64,16 @@ impl Caches {
     }
 
     fn snapshot(&self) -> Snapshot {
-        let of = |resource: &ApiResource| self.0[&*resource.plural].list();
+        let list = |resource: &ApiResource| self.0[&*resource.plural].list();
         Snapshot {
-            nodes: of(&NODES),
-            pods: of(&PODS),
-            deployments: of(&DEPLOYMENTS),
-            replica_sets: of(&REPLICA_SETS),
-            stateful_sets: of(&STATEFUL_SETS),
-            daemon_sets: of(&DAEMON_SETS),
-            jobs: of(&JOBS),
-            budgets: of(&DISRUPTION_BUDGETS),
+            nodes: list(&NODES),
+            pods: list(&PODS),
+            deployments: list(&DEPLOYMENTS),
+            replica_sets: list(&REPLICA_SETS),
+            stateful_sets: list(&STATEFUL_SETS),
+            daemon_sets: list(&DAEMON_SETS),
+            jobs: list(&JOBS),
+            budgets: list(&DISRUPTION_BUDGETS),
         }
     }
 
@@ -105,12 +105,12 @@ pub async fn run(config: Config, client: Client, env: Env, shutdown: Cancellatio
     let mut random = env.random_u64();
     // Created pods that are not in the cache yet. While there are any, the seed is kept, so that replanning creates no
     // duplicates.
-    let mut unseen: Vec<ObjectKey> = Vec::new();
-    let mut unseen_deadline = env.now();
+    let mut expected_pods: Vec<ObjectKey> = Vec::new();
+    let mut expectation_deadline = env.now();
     loop {
-        unseen.retain(|pod| caches.0[&*PODS.plural].get_key(pod).is_none());
-        if unseen.is_empty() || env.now() > unseen_deadline {
-            unseen.clear();
+        expected_pods.retain(|pod| caches.0[&*PODS.plural].get_key(pod).is_none());
+        if expected_pods.is_empty() || env.now() > expectation_deadline {
+            expected_pods.clear();
             random = env.random_u64();
         }
         let plan = plan(&config.nodes, &caches.snapshot(), env.now(), random);
@@ -118,8 +118,8 @@ pub async fn run(config: Config, client: Client, env: Env, shutdown: Cancellatio
         let created: Vec<ObjectKey> = created.collect();
         let failed = apply_all(&client, &caches, plan.actions).await;
         if !created.is_empty() {
-            unseen_deadline = env.now() + EXPECTATION_TIMEOUT;
-            unseen.extend(created);
+            expectation_deadline = env.now() + EXPECTATION_TIMEOUT;
+            expected_pods.extend(created);
         }
         let until_due = plan.wake_at.map_or(RESYNC_PERIOD, |due| {
             Duration::try_from(due.duration_since(env.now())).unwrap_or(Duration::from_millis(1))
@@ -214,7 +214,7 @@ async fn apply(client: &Client, caches: &Caches, action: Action) -> bool {
         Ok(None) => false,
         // The snapshot was stale; a watch event will trigger another pass.
         Err(error) if error.is_already_exists() || error.is_conflict() || error.is_not_found() => {
-            tracing::debug!(?action, %error, "planned on an old snapshot");
+            tracing::debug!(?action, %error, "the write was planned from a stale snapshot");
             false
         }
         // Deleting a namespace removes pods before their owners, which then try to create new ones.

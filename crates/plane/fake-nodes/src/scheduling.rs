@@ -71,23 +71,23 @@ fn parse_quantity(value: &Value) -> Option<Quantity> {
 }
 
 fn allocatable(node: &Value) -> Resources {
-    let of = |key: &str| parse_quantity(&node["status"]["allocatable"][key]);
+    let quantity_of = |key: &str| parse_quantity(&node["status"]["allocatable"][key]);
     Resources {
-        cpu_milli: of("cpu").map_or(0, |quantity| quantity.milli()),
-        memory_bytes: of("memory").map_or(0, |quantity| quantity.value()),
-        pods: of("pods").map_or(0, |quantity| quantity.value()),
+        cpu_milli: quantity_of("cpu").map_or(0, |quantity| quantity.milli()),
+        memory_bytes: quantity_of("memory").map_or(0, |quantity| quantity.value()),
+        pods: quantity_of("pods").map_or(0, |quantity| quantity.value()),
     }
 }
 
 /// A container's requests in millicores and bytes. A missing request defaults to the limit.
 pub(crate) fn container_requests(container: &Value) -> (i128, i128) {
     let resources = &container["resources"];
-    let of = |key: &str| {
+    let quantity_of = |key: &str| {
         parse_quantity(&resources["requests"][key]).or_else(|| parse_quantity(&resources["limits"][key]))
     };
     (
-        of("cpu").map_or(0, |quantity| quantity.milli()),
-        of("memory").map_or(0, |quantity| quantity.value()),
+        quantity_of("cpu").map_or(0, |quantity| quantity.milli()),
+        quantity_of("memory").map_or(0, |quantity| quantity.value()),
     )
 }
 

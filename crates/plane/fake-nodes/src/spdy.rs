@@ -75,7 +75,7 @@ pub(crate) enum SpdyError {
     TooLong { length: usize, limit: usize },
     #[error("a frame that is too short for its type")]
     TooShort,
-    #[error("headers that cannot be unpacked")]
+    #[error("a header block that cannot be decoded")]
     Headers,
 }
 
@@ -96,7 +96,7 @@ impl Session {
         let mut compressor = Compress::new(Compression::fast(), true);
         compressor
             .set_dictionary(&DICTIONARY)
-            .expect("a new stream takes a dictionary");
+            .expect("a new zlib stream accepts a dictionary");
         Self {
             input: Vec::new(),
             consumed: 0,
@@ -245,11 +245,11 @@ impl Session {
     }
 
     fn compress(&mut self, block: &[u8]) -> Vec<u8> {
-        let mut compress = Vec::with_capacity(block.len() + 64);
+        let mut compressed = Vec::with_capacity(block.len() + 64);
         self.compressor
-            .compress_vec(block, &mut compress, FlushCompress::Sync)
-            .expect("a stream with room packs anything");
-        compress
+            .compress_vec(block, &mut compressed, FlushCompress::Sync)
+            .expect("compression into a large enough buffer succeeds");
+        compressed
     }
 
     fn decompress(&mut self, block: &[u8]) -> Result<StreamHeaders, SpdyError> {
@@ -372,10 +372,10 @@ pub(crate) mod tests {
             bytes.extend(client.open(3, &[("streamtype", "data"), ("port", "80")]));
             bytes.extend(client.send(3, b"hello"));
             bytes.extend(client.finish(3));
-            let mut seen = Vec::new();
+            let mut received = Vec::new();
             for part in bytes.chunks(step) {
                 session.receive(part);
-                seen.extend(events(&mut session));
+                received.extend(events(&mut session));
             }
             let headers = |kind: &str| {
                 [("port", "80"), ("streamtype", kind)]
@@ -384,7 +384,7 @@ pub(crate) mod tests {
                     .collect::<StreamHeaders>()
             };
             assert_eq!(
-                seen,
+                received,
                 [
                     Event::Opened {
                         stream: 1,

@@ -28,8 +28,8 @@ pub(crate) fn plan(snapshot: &Snapshot, quota: &mut PodQuota, actions: &mut Vec<
         let missing = usize::try_from(desired.saturating_sub(current)).unwrap_or(0);
         let desired = desired.min(current.saturating_add(i64::try_from(quota.take(missing)).unwrap_or(0)));
         let find = |ordinal: i64| {
-            let desired = format!("{}-{ordinal}", name(set));
-            pods.iter().copied().find(|pod| name(pod) == desired)
+            let pod_name = format!("{}-{ordinal}", name(set));
+            pods.iter().copied().find(|pod| name(pod) == pod_name)
         };
         let mut is_stable = true;
         for ordinal in 0..desired {
@@ -57,8 +57,12 @@ pub(crate) fn plan(snapshot: &Snapshot, quota: &mut PodQuota, actions: &mut Vec<
         let mut surplus: Vec<&Value> = surplus.collect();
         surplus.sort_by_key(|pod| std::cmp::Reverse(ordinal(set, pod)));
         if is_stable || parallel {
-            let most = if parallel { surplus.len() } else { 1 };
-            for pod in surplus.iter().take(most).filter(|pod| !is_terminating(pod)) {
+            let max_deletions = if parallel { surplus.len() } else { 1 };
+            for pod in surplus
+                .iter()
+                .take(max_deletions)
+                .filter(|pod| !is_terminating(pod))
+            {
                 actions.push(Action::delete_pod(pod, false));
             }
             if surplus.is_empty() && text(set, "/spec/updateStrategy/type") != "OnDelete" {

@@ -83,7 +83,7 @@ pub(crate) fn echo_input(bytes: &[u8], terminal: bool) -> (Vec<u8>, bool) {
     (line, end.is_some())
 }
 
-/// Forwarded connections (`portforward.k8s.io`): two streams each, for bytes and for errors, with one request id.
+/// Forwarded connections (`portforward.k8s.io`). Each has a data stream and an error stream with one request ID.
 pub(crate) struct Forward {
     pod: Value,
     /// Open data streams.
@@ -238,8 +238,8 @@ impl StreamHandler for Forward {
     }
 }
 
-/// A command, or a container that a client attaches to (`v4.channel.k8s.io`): a stream each for its input, its outputs
-/// and its exit status.
+/// A command, or a container that a client attaches to (`v4.channel.k8s.io`): stdin, stdout, stderr and the exit status
+/// each have their own stream.
 pub(crate) struct Exec {
     task: Task,
     terminal: bool,
@@ -423,14 +423,17 @@ mod tests {
                 self.streams.handle(event, &mut self.session);
             }
             let output = self.session.take_output();
-            let seen = self.client.read(&output).into_iter();
-            seen.map(|event| match event {
-                Event::Data { stream, bytes } => format!("{stream} {}", String::from_utf8(bytes).unwrap()),
-                Event::Finished { stream } => format!("{stream} end"),
-                Event::Reset { stream } => format!("{stream} refused"),
-                other @ (Event::Opened { .. } | Event::GoAway) => panic!("{other:?}"),
-            })
-            .collect()
+            let received = self.client.read(&output).into_iter();
+            received
+                .map(|event| match event {
+                    Event::Data { stream, bytes } => {
+                        format!("{stream} {}", String::from_utf8(bytes).unwrap())
+                    }
+                    Event::Finished { stream } => format!("{stream} end"),
+                    Event::Reset { stream } => format!("{stream} refused"),
+                    other @ (Event::Opened { .. } | Event::GoAway) => panic!("{other:?}"),
+                })
+                .collect()
         }
 
         /// Returns the events that the client receives for container output.
@@ -449,55 +452,56 @@ mod tests {
             "spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80}]}]}})
     }
 
-    fn connect(pair: &mut TestSession<Forward>, first: u32, port: &str) -> Vec<String> {
+    fn connect(harness: &mut TestSession<Forward>, first: u32, port: &str) -> Vec<String> {
         let id = first.to_string();
-        let mut seen = pair.open(
+        let mut received = harness.open(
             first,
             &[("streamtype", "error"), ("port", port), ("requestid", &id)],
         );
-        seen.extend(pair.exchange(|client| client.finish(first)));
-        seen.extend(pair.open(
+        received.extend(harness.exchange(|client| client.finish(first)));
+        received.extend(harness.open(
             first + 2,
             &[("streamtype", "data"), ("port", port), ("requestid", &id)],
         ));
-        seen
+        received
     }
 
     #[test]
     fn a_forwarded_port_serves_http_and_echoes_other_traffic() {
-        let mut pair = TestSession::new(Forward::new(pod()));
-        assert!(connect(&mut pair, 1, "80").is_empty());
+        let mut harness = TestSession::new(Forward::new(pod()));
+        assert!(connect(&mut harness, 1, "80").is_empty());
         assert!(
-            pair.exchange(|client| client.send(3, b"GET / HTTP/1.1\r\n"))
+            harness
+                .exchange(|client| client.send(3, b"GET / HTTP/1.1\r\n"))
                 .is_empty()
         );
-        let page = pair.exchange(|client| client.send(3, b"host: x\r\n\r\n"));
+        let page = harness.exchange(|client| client.send(3, b"host: x\r\n\r\n"));
         assert!(page[0].starts_with("3 HTTP/1.1 200 OK"), "{page:?}");
         assert!(
             page[0].ends_with("shop/web port 80: simulated by tombolo, nothing runs here\n"),
             "{page:?}"
         );
         assert_eq!(page[1..], ["1 end", "3 end"]);
-        assert!(connect(&mut pair, 5, "80").is_empty());
-        assert_eq!(pair.exchange(|client| client.send(7, b"hello")), ["7 hello"]);
-        assert_eq!(pair.exchange(|client| client.send(7, b"GET ")), ["7 GET "]);
-        assert_eq!(pair.exchange(|client| client.finish(7)), ["5 end", "7 end"]);
+        assert!(connect(&mut harness, 5, "80").is_empty());
+        assert_eq!(harness.exchange(|client| client.send(7, b"hello")), ["7 hello"]);
+        assert_eq!(harness.exchange(|client| client.send(7, b"GET ")), ["7 GET "]);
+        assert_eq!(harness.exchange(|client| client.finish(7)), ["5 end", "7 end"]);
     }
 
     #[test]
     fn undeclared_port_refuses_connections() {
-        let mut pair = TestSession::new(Forward::new(pod()));
-        let seen = connect(&mut pair, 1, "81");
+        let mut harness = TestSession::new(Forward::new(pod()));
+        let received = connect(&mut harness, 1, "81");
         assert!(
-            seen[0].contains("declares no port 81: connection refused"),
-            "{seen:?}"
+            received[0].contains("declares no port 81: connection refused"),
+            "{received:?}"
         );
-        assert_eq!(seen[1..], ["1 end", "3 end"]);
+        assert_eq!(received[1..], ["1 end", "3 end"]);
         let mut without_ports = pod();
         without_ports["spec"]["containers"][0]["ports"] = Value::Null;
-        let mut pair = TestSession::new(Forward::new(without_ports));
-        assert!(connect(&mut pair, 1, "81").is_empty());
-        assert_eq!(pair.open(5, &[("streamtype", "video")]), ["5 refused"]);
+        let mut harness = TestSession::new(Forward::new(without_ports));
+        assert!(connect(&mut harness, 1, "81").is_empty());
+        assert_eq!(harness.open(5, &[("streamtype", "video")]), ["5 refused"]);
     }
 
     fn exec(command: &[&str], expected: &[&'static str]) -> TestSession<Exec> {
@@ -507,29 +511,29 @@ mod tests {
 
     #[test]
     fn a_command_starts_once_its_streams_are_open() {
-        let mut pair = exec(&["echo", "hi"], &["error", "stdout"]);
-        assert!(pair.open(1, &[("streamtype", "error")]).is_empty());
-        let seen = pair.open(3, &[("streamtype", "stdout")]);
-        assert_eq!(seen[0], "3 hi\n");
-        assert!(seen[1].contains("\"Success\""), "{seen:?}");
-        assert_eq!(seen[2..], ["1 end", "3 end"]);
-        assert!(pair.streams.is_done());
+        let mut harness = exec(&["echo", "hi"], &["error", "stdout"]);
+        assert!(harness.open(1, &[("streamtype", "error")]).is_empty());
+        let received = harness.open(3, &[("streamtype", "stdout")]);
+        assert_eq!(received[0], "3 hi\n");
+        assert!(received[1].contains("\"Success\""), "{received:?}");
+        assert_eq!(received[2..], ["1 end", "3 end"]);
+        assert!(harness.streams.is_done());
         let mut failing = exec(&["false"], &["error"]);
-        let seen = failing.open(1, &[("streamtype", "error")]);
-        assert!(seen[0].contains("NonZeroExitCode"), "{seen:?}");
+        let received = failing.open(1, &[("streamtype", "error")]);
+        assert!(received[0].contains("NonZeroExitCode"), "{received:?}");
     }
 
     #[test]
     fn cat_echoes_stdin_until_eof() {
-        let mut pair = exec(&["cat"], &["error", "stdin", "stdout"]);
-        pair.open(1, &[("streamtype", "error")]);
-        pair.open(3, &[("streamtype", "stdin")]);
-        assert!(pair.exchange(|client| client.send(3, b"early ")).is_empty());
-        assert_eq!(pair.open(5, &[("streamtype", "stdout")]), ["5 early "]);
-        assert_eq!(pair.exchange(|client| client.send(3, b"late")), ["5 late"]);
-        let end = pair.exchange(|client| client.finish(3));
+        let mut harness = exec(&["cat"], &["error", "stdin", "stdout"]);
+        harness.open(1, &[("streamtype", "error")]);
+        harness.open(3, &[("streamtype", "stdin")]);
+        assert!(harness.exchange(|client| client.send(3, b"early ")).is_empty());
+        assert_eq!(harness.open(5, &[("streamtype", "stdout")]), ["5 early "]);
+        assert_eq!(harness.exchange(|client| client.send(3, b"late")), ["5 late"]);
+        let end = harness.exchange(|client| client.finish(3));
         assert!(
-            end[0].contains("\"Success\"") && pair.streams.is_done(),
+            end[0].contains("\"Success\"") && harness.streams.is_done(),
             "{end:?}"
         );
         let mut without_input = exec(&["cat"], &["error"]);
@@ -548,44 +552,44 @@ mod tests {
             printed: printed.to_owned(),
             echoes,
         };
-        let mut pair = TestSession::new(Exec::new(task, terminal, expected.to_vec()));
+        let mut harness = TestSession::new(Exec::new(task, terminal, expected.to_vec()));
         for (stream, name) in [1, 3, 5, 7].into_iter().zip(&expected[..expected.len() - 1]) {
-            assert!(pair.open(stream, &[("streamtype", *name)]).is_empty());
+            assert!(harness.open(stream, &[("streamtype", *name)]).is_empty());
         }
-        pair
+        harness
     }
 
     #[test]
     fn attach_streams_output_until_the_container_exits() {
-        let mut pair = attach_session("hi\n", false, false, &["error", "stdin", "stdout", "stderr"]);
-        let seen = pair.open(7, &[("streamtype", "stderr")]);
-        assert_eq!(seen, ["7 simulated\n", "5 hi\n"]);
-        assert!(pair.exchange(|client| client.send(3, b"unread")).is_empty());
-        assert!(pair.exchange(|client| client.finish(3)).is_empty());
-        let seen = pair.on_output(LogEvent::Line("more\n".to_owned()));
-        assert_eq!(seen, ["5 more\n"]);
-        let end = pair.on_output(LogEvent::Exited);
+        let mut harness = attach_session("hi\n", false, false, &["error", "stdin", "stdout", "stderr"]);
+        let received = harness.open(7, &[("streamtype", "stderr")]);
+        assert_eq!(received, ["7 simulated\n", "5 hi\n"]);
+        assert!(harness.exchange(|client| client.send(3, b"unread")).is_empty());
+        assert!(harness.exchange(|client| client.finish(3)).is_empty());
+        let received = harness.on_output(LogEvent::Line("more\n".to_owned()));
+        assert_eq!(received, ["5 more\n"]);
+        let end = harness.on_output(LogEvent::Exited);
         assert!(
-            end[0].contains("\"Success\"") && pair.streams.is_done(),
+            end[0].contains("\"Success\"") && harness.streams.is_done(),
             "{end:?}"
         );
-        assert!(pair.on_output(LogEvent::Exited).is_empty());
+        assert!(harness.on_output(LogEvent::Exited).is_empty());
 
-        let mut early_input = attach_session("hi\n", false, true, &["error", "stdout"]);
-        assert!(early_input.on_output(LogEvent::Exited).is_empty());
-        let seen = early_input.open(3, &[("streamtype", "stdout")]);
-        assert_eq!(seen[..2], ["3 simulated\n", "3 hi\n"]);
-        assert!(early_input.streams.is_done());
+        let mut exits_early = attach_session("hi\n", false, true, &["error", "stdout"]);
+        assert!(exits_early.on_output(LogEvent::Exited).is_empty());
+        let received = exits_early.open(3, &[("streamtype", "stdout")]);
+        assert_eq!(received[..2], ["3 simulated\n", "3 hi\n"]);
+        assert!(exits_early.streams.is_done());
     }
 
     #[test]
     fn terminal_translates_newlines_and_eof() {
-        let mut pair = attach_session("", true, true, &["error", "stdin", "stdout"]);
-        assert_eq!(pair.open(5, &[("streamtype", "stdout")]), ["5 simulated\n"]);
-        assert_eq!(pair.exchange(|client| client.send(3, b"ls\r")), ["5 ls\r\n"]);
-        let end = pair.exchange(|client| client.send(3, b"x\x04y"));
+        let mut harness = attach_session("", true, true, &["error", "stdin", "stdout"]);
+        assert_eq!(harness.open(5, &[("streamtype", "stdout")]), ["5 simulated\n"]);
+        assert_eq!(harness.exchange(|client| client.send(3, b"ls\r")), ["5 ls\r\n"]);
+        let end = harness.exchange(|client| client.send(3, b"x\x04y"));
         assert_eq!(end[0], "5 x");
-        assert!(pair.streams.is_done(), "{end:?}");
+        assert!(harness.streams.is_done(), "{end:?}");
         let failed = task(&pod(), &["nginx".to_owned()]).on_terminal();
         let Task::Finished(output) = failed else {
             panic!("{failed:?}");
@@ -594,13 +598,13 @@ mod tests {
             output.stdout.ends_with("exit\r\n") && output.stderr.is_empty(),
             "{output:?}"
         );
-        for (bytes, terminal, seen) in [
+        for (bytes, terminal, expected) in [
             (&b"a\r\x03b"[..], true, (&b"a\r\n"[..], true)),
             (b"a\r\x04b", false, (b"a\r\x04b", false)),
             (b"", true, (b"", false)),
         ] {
             let (line, is_eof) = echo_input(bytes, terminal);
-            assert_eq!((&line[..], is_eof), seen, "{bytes:?}");
+            assert_eq!((&line[..], is_eof), expected, "{bytes:?}");
         }
     }
 }

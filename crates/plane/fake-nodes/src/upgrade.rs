@@ -50,7 +50,7 @@ pub(crate) enum SessionError {
     Io(#[from] io::Error),
     #[error("the WebSocket failed")]
     WebSocket(#[from] tungstenite::Error),
-    #[error("the client speaks no SPDY")]
+    #[error("the client sent invalid SPDY")]
     Spdy(#[from] SpdyError),
 }
 
@@ -63,36 +63,36 @@ pub(crate) fn negotiate(
     web_socket: &[&'static str],
     spdy: &[&'static str],
 ) -> Result<Protocol, ApiError> {
-    let texts = |name: HeaderName| {
+    let header_values = |name: HeaderName| {
         let values = headers.get_all(name).into_iter();
-        let texts: Vec<&str> = values
+        let items: Vec<&str> = values
             .filter_map(|value| value.to_str().ok())
             .flat_map(|text| text.split(','))
             .map(str::trim)
             .collect();
-        texts
+        items
     };
-    let wants_spdy = texts(header::UPGRADE)
+    let wants_spdy = header_values(header::UPGRADE)
         .iter()
         .any(|name| name.eq_ignore_ascii_case(SPDY));
-    let (offered, known) = if wants_spdy {
-        (texts(STREAM_PROTOCOL), spdy)
+    let (offered, supported) = if wants_spdy {
+        (header_values(STREAM_PROTOCOL), spdy)
     } else {
-        (texts(header::SEC_WEBSOCKET_PROTOCOL), web_socket)
+        (header_values(header::SEC_WEBSOCKET_PROTOCOL), web_socket)
     };
     let is_upgrade = wants_spdy || headers.contains_key(header::SEC_WEBSOCKET_KEY);
     if !is_upgrade {
         return Err(ApiError::bad_request(
-            "this is answered on an upgraded connection only: a WebSocket, or SPDY/3.1",
+            "this request requires a connection upgrade to WebSocket or SPDY/3.1",
         ));
     }
-    let common = known.iter().find(|protocol| offered.contains(protocol));
+    let common = supported.iter().find(|protocol| offered.contains(protocol));
     match common {
         Some(protocol) if wants_spdy => Ok(Protocol::Spdy(protocol)),
         Some(protocol) => Ok(Protocol::WebSocket(protocol)),
         None => Err(ApiError::bad_request(format!(
-            "no common protocol: offered {offered:?}, known {}",
-            known.join(", ")
+            "no common protocol: offered {offered:?}, supported {}",
+            supported.join(", ")
         ))),
     }
 }
@@ -122,7 +122,7 @@ where
             Protocol::WebSocket(_) => Connection::WebSocket(Box::new(web_socket(io).await)),
         };
         if let Err(error) = handler(connection).await {
-            tracing::debug!(error = %runtime::Chain(&error), "a simulated pod's conversation ended early");
+            tracing::debug!(error = %runtime::Chain(&error), "a simulated pod's streaming session ended early");
         }
     });
     Ok(response)
@@ -220,7 +220,7 @@ impl Connection {
             Self::Raw(io) => {
                 io.shutdown().await?;
                 let mut rest = tokio::io::sink();
-                let _late = tokio::time::timeout(CLOSE_TIMEOUT, tokio::io::copy(io, &mut rest)).await;
+                let _timed_out = tokio::time::timeout(CLOSE_TIMEOUT, tokio::io::copy(io, &mut rest)).await;
                 Ok(())
             }
             Self::WebSocket(socket) => Ok(close(socket).await?),
@@ -228,7 +228,7 @@ impl Connection {
     }
 }
 
-/// Closes a WebSocket. kubectl reads until the close is acknowledged: the connection must not end before.
+/// Closes a WebSocket. kubectl reads until the close is acknowledged, so the connection must stay open until then.
 pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin>(
     socket: &mut WebSocketStream<S>,
 ) -> Result<(), tungstenite::Error> {
@@ -238,7 +238,7 @@ pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin>(
     };
     socket.close(Some(done)).await?;
     let close_acknowledged = async { while let Some(Ok(_)) = socket.next().await {} };
-    let _late = tokio::time::timeout(CLOSE_TIMEOUT, close_acknowledged).await;
+    let _timed_out = tokio::time::timeout(CLOSE_TIMEOUT, close_acknowledged).await;
     Ok(())
 }
 

@@ -24,7 +24,7 @@ impl Cluster {
         let specs = (0..nodes)
             .map(|index| NodeSpec::named(format!("node-{index}")))
             .collect();
-        let now = "2026-01-01T00:00:00Z".parse().expect("a time");
+        let now = "2026-01-01T00:00:00Z".parse().expect("the timestamp is valid");
         Self {
             specs,
             objects: BTreeMap::new(),
@@ -35,7 +35,7 @@ impl Cluster {
     }
 
     fn snapshot(&self) -> Snapshot {
-        let of = |plural: &str| -> Vec<Arc<Value>> {
+        let list = |plural: &str| -> Vec<Arc<Value>> {
             self.objects
                 .iter()
                 .filter(|(key, _)| key.0 == plural)
@@ -43,14 +43,14 @@ impl Cluster {
                 .collect()
         };
         Snapshot {
-            nodes: of("nodes"),
-            pods: of("pods"),
-            deployments: of("deployments"),
-            replica_sets: of("replicasets"),
-            stateful_sets: of("statefulsets"),
-            daemon_sets: of("daemonsets"),
-            jobs: of("jobs"),
-            budgets: of("poddisruptionbudgets"),
+            nodes: list("nodes"),
+            pods: list("pods"),
+            deployments: list("deployments"),
+            replica_sets: list("replicasets"),
+            stateful_sets: list("statefulsets"),
+            daemon_sets: list("daemonsets"),
+            jobs: list("jobs"),
+            budgets: list("poddisruptionbudgets"),
         }
     }
 
@@ -125,10 +125,10 @@ impl Cluster {
                 return;
             }
         }
-        panic!("planning after applying still asks for something");
+        panic!("the cluster does not converge");
     }
 
-    /// Plans and applies until nothing is left and every pod runs.
+    /// Plans and applies until there are no more actions and every pod is running.
     fn converge_until_running(&mut self) {
         for _ in 0..400 {
             self.passes += 1;
@@ -142,7 +142,7 @@ impl Cluster {
                 self.now = due;
             }
         }
-        panic!("the pods do not run");
+        panic!("the pods never reach Running");
     }
 
     fn get(&self, plural: &str, name: &str) -> &Value {
@@ -159,7 +159,7 @@ impl Cluster {
 
     fn set(&mut self, plural: &str, name: &str, patch: Value) {
         let key = (plural.to_owned(), "demo".to_owned(), name.to_owned());
-        let object = self.objects.get_mut(&key).expect("it exists");
+        let object = self.objects.get_mut(&key).expect("the object exists");
         merge_patch(object, &patch);
         object["metadata"]["generation"] = json!(object["metadata"]["generation"].as_i64().unwrap_or(0) + 1);
     }
@@ -227,8 +227,8 @@ fn a_deployment_starts_scales_and_rolls_out() {
 
     cluster.set("deployments", "web", json!({"spec": {"replicas": 4}}));
     cluster.converge();
-    let image = json!({"spec": {"template": {"metadata": {"labels": {"v": "2"}}}}});
-    cluster.set("deployments", "web", image);
+    let new_template = json!({"spec": {"template": {"metadata": {"labels": {"v": "2"}}}}});
+    cluster.set("deployments", "web", new_template);
     cluster.converge();
     let status = &cluster.get("deployments", "web")["status"];
     assert_eq!(
@@ -248,10 +248,10 @@ fn deployment_templates_get_revisions() {
     let mut cluster = Cluster::new(2);
     cluster.create("deployments", workload("Deployment", 2, json!({})));
     let revisions = |cluster: &mut Cluster, version: &str| {
-        let image = json!({"spec": {"template": {"metadata": {"labels": {"v": version}}}}});
-        cluster.set("deployments", "web", image);
+        let patch = json!({"spec": {"template": {"metadata": {"labels": {"v": version}}}}});
+        cluster.set("deployments", "web", patch);
         cluster.converge();
-        let of = |object: &Value| {
+        let revision_of = |object: &Value| {
             object["metadata"]["annotations"]["deployment.kubernetes.io/revision"]
                 .as_str()
                 .unwrap()
@@ -261,10 +261,10 @@ fn deployment_templates_get_revisions() {
             .objects
             .iter()
             .filter(|(key, _)| key.0 == "replicasets")
-            .map(|(_, set)| of(set))
+            .map(|(_, set)| revision_of(set))
             .collect();
         sets.sort();
-        (of(cluster.get("deployments", "web")), sets.join(","))
+        (revision_of(cluster.get("deployments", "web")), sets.join(","))
     };
     let check = |cluster: &mut Cluster, version: &str, current: &str, sets: &str| {
         assert_eq!(
@@ -300,7 +300,7 @@ fn failing_rollout_respects_max_unavailable() {
 }
 
 #[test]
-fn recreate_ends_the_old_pods_before_it_starts_new_ones() {
+fn recreate_deletes_the_old_pods_before_it_starts_new_ones() {
     let mut cluster = Cluster::new(1);
     let mut deployment = workload("Deployment", 2, json!({}));
     deployment["spec"]["strategy"] = json!({"type": "Recreate"});
@@ -327,12 +327,12 @@ fn enforces_the_cluster_pod_limit() {
     });
     cluster.create("jobs", job);
     let plan = plan(&cluster.specs, &cluster.snapshot(), cluster.now, 1);
-    let pods =
+    let is_pod_create =
         |action: &&Action| matches!(action, Action::Create { resource, .. } if resource.plural == "pods");
-    assert_eq!(plan.actions.iter().filter(pods).count(), 3_000);
+    assert_eq!(plan.actions.iter().filter(is_pod_create).count(), 3_000);
     plan.actions
         .into_iter()
-        .filter(|action| !pods(&action))
+        .filter(|action| !is_pod_create(&action))
         .for_each(|action| cluster.apply(action));
     let failure = &cluster.get("replicasets", "web")["status"]["conditions"][0];
     assert_eq!(failure["reason"], "FailedCreate", "{failure}");
@@ -347,7 +347,12 @@ fn stateful_pods_use_ordinals_and_scale_down_in_reverse() {
         cluster
             .pods()
             .iter()
-            .map(|pod| pod["metadata"]["name"].as_str().expect("a name").to_owned())
+            .map(|pod| {
+                pod["metadata"]["name"]
+                    .as_str()
+                    .expect("the object has a name")
+                    .to_owned()
+            })
             .collect()
     };
     assert_eq!(names(&cluster), ["web-0", "web-1", "web-2"]);
@@ -408,7 +413,7 @@ fn replacement_pods_get_new_names_except_in_stateful_sets() {
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "web", "namespace": "demo"},
         "spec": {"template": template(json!({"members.tombolo.io/exit-after": "9m"}))},
     });
-    for (plural, object, keeps) in [
+    for (plural, object, keeps_name) in [
         ("deployments", workload("Deployment", 2, json!({})), false),
         ("replicasets", workload("ReplicaSet", 2, json!({})), false),
         ("daemonsets", workload("DaemonSet", 0, json!({})), false),
@@ -420,8 +425,13 @@ fn replacement_pods_get_new_names_except_in_stateful_sets() {
         cluster.converge_until_running();
         let names = |cluster: &Cluster| -> Vec<String> {
             let pods = cluster.pods().into_iter();
-            pods.map(|pod| pod["metadata"]["name"].as_str().expect("a name").to_owned())
-                .collect()
+            pods.map(|pod| {
+                pod["metadata"]["name"]
+                    .as_str()
+                    .expect("the object has a name")
+                    .to_owned()
+            })
+            .collect()
         };
         let before = names(&cluster);
         cluster.set(
@@ -434,7 +444,7 @@ fn replacement_pods_get_new_names_except_in_stateful_sets() {
         assert_eq!(after.len(), before.len(), "{plural}");
         assert_eq!(
             after.contains(&before[0]),
-            keeps,
+            keeps_name,
             "{plural}: {before:?} {after:?}"
         );
     }
@@ -449,22 +459,27 @@ fn same_seed_plans_the_same_pods() {
         let mut cluster = Cluster::new(3);
         cluster.converge();
         cluster.create(plural, object);
-        let seen = cluster.snapshot();
+        let stale_snapshot = cluster.snapshot();
         let mut planned = |snapshot: &Snapshot, random: u64| -> Vec<String> {
             let actions = plan(&cluster.specs, snapshot, cluster.now, random).actions;
             let mut names = Vec::new();
             for action in actions {
                 if let Action::Create { object, .. } = &action {
-                    names.push(object["metadata"]["name"].as_str().expect("a name").to_owned());
+                    names.push(
+                        object["metadata"]["name"]
+                            .as_str()
+                            .expect("the object has a name")
+                            .to_owned(),
+                    );
                 }
                 cluster.apply(action);
             }
             names
         };
-        let first = planned(&seen, 7);
+        let first = planned(&stale_snapshot, 7);
         assert_eq!(first.len(), 3, "{plural}");
         // The writes were applied, but are not in the snapshot yet.
-        assert_eq!(planned(&seen, 7), first, "{plural}");
+        assert_eq!(planned(&stale_snapshot, 7), first, "{plural}");
         assert_eq!(cluster.pods().len(), 3, "{plural}");
     }
 }
@@ -562,8 +577,8 @@ fn budget_reports_allowed_disruptions() {
                 "disruptionsAllowed",
                 "observedGeneration",
             ];
-            let found = numbers.map(|field| status[field].as_i64().unwrap_or(-1));
-            assert_eq!(found, [3, expected, desired, allowed, 1], "{plural} {spec}");
+            let actual = numbers.map(|field| status[field].as_i64().unwrap_or(-1));
+            assert_eq!(actual, [3, expected, desired, allowed, 1], "{plural} {spec}");
         }
     }
 }
@@ -608,7 +623,7 @@ fn unschedulable_pods_stay_pending() {
         .iter()
         .filter(|pod| pod["spec"]["nodeName"].is_string())
         .count();
-    assert_eq!(bound, 2, "a node of 8 cores has room for two pods of 3");
+    assert_eq!(bound, 2, "an 8-core node fits two pods that request 3 cores each");
 }
 
 #[test]
@@ -617,11 +632,14 @@ fn a_cordoned_or_tainted_node_gets_no_pods() {
     cluster.converge();
     let key = |name: &str| ("nodes".to_owned(), String::new(), name.to_owned());
     merge_patch(
-        cluster.objects.get_mut(&key("node-0")).expect("a node"),
+        cluster.objects.get_mut(&key("node-0")).expect("the node exists"),
         &json!({"spec": {"unschedulable": true}}),
     );
     let taint = json!({"spec": {"taints": [{"key": "a", "value": "b", "effect": "NoSchedule"}]}});
-    merge_patch(cluster.objects.get_mut(&key("node-1")).expect("a node"), &taint);
+    merge_patch(
+        cluster.objects.get_mut(&key("node-1")).expect("the node exists"),
+        &taint,
+    );
     cluster.create("deployments", workload("Deployment", 1, json!({})));
     cluster.converge();
     assert!(cluster.pods()[0]["spec"]["nodeName"].is_null());
@@ -630,7 +648,7 @@ fn a_cordoned_or_tainted_node_gets_no_pods() {
         .checked_add(SignedDuration::from_secs(1))
         .expect("in range");
     merge_patch(
-        cluster.objects.get_mut(&key("node-0")).expect("a node"),
+        cluster.objects.get_mut(&key("node-0")).expect("the node exists"),
         &json!({"spec": {"unschedulable": null}}),
     );
     cluster.converge();
