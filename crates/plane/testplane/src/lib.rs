@@ -1,12 +1,12 @@
-//! An in-process control plane for tests of roles: an API server on a simulated disk, with helpers that create, patch
-//! and await objects. A development dependency only.
+//! An in-process control plane for integration tests of server roles: an API server on a simulated disk, with helpers
+//! that create, patch and await objects. A development dependency only.
 //!
 //! It runs on paused time. A wait that times out panics with the last observed state.
 
 #![allow(
     clippy::unwrap_used,
     clippy::missing_panics_doc,
-    reason = "helpers of tests are tests: they panic where a test would"
+    reason = "test helpers fail by panicking, as tests do"
 )]
 
 use std::sync::Arc;
@@ -40,8 +40,8 @@ pub fn paused_env() -> Env {
 /// Polls until `poll` returns a value; `None` on timeout.
 async fn poll_until<T>(mut poll: impl AsyncFnMut() -> Option<T>) -> Option<T> {
     for _ in 0..MAX_POLLS {
-        if let Some(seen) = poll().await {
-            return Some(seen);
+        if let Some(value) = poll().await {
+            return Some(value);
         }
         tokio::time::sleep(POLL_PERIOD).await;
     }
@@ -184,7 +184,7 @@ impl TestPlane {
             .items
     }
 
-    /// Waits until an object is as expected.
+    /// Waits until an object satisfies `expected`.
     pub async fn await_object(
         &self,
         resource: &ApiResource,
@@ -193,50 +193,53 @@ impl TestPlane {
         expected: impl Fn(&Value) -> bool,
     ) -> Value {
         let mut last = None;
-        let found = poll_until(async || {
+        let wait = poll_until(async || {
             last = self.client.get_opt(resource, namespace, name).await.unwrap();
             last.clone().filter(|object| expected(object))
         });
-        if let Some(object) = found.await {
+        if let Some(object) = wait.await {
             return object;
         }
         let events = self.events().await;
         panic!(
-            "{} {name} is never as expected; last seen {last:#?}; events {events:#?}",
+            "timed out waiting for {} {name} to match; last seen {last:#?}; events {events:#?}",
             resource.kind
         );
     }
 
-    /// Waits until one of the objects of a kind is as expected.
+    /// Waits until any object of a kind satisfies `expected`.
     pub async fn await_any(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,
         expected: impl Fn(&Value) -> bool,
     ) -> Value {
-        let found = poll_until(async || {
+        let wait = poll_until(async || {
             let all = self.list(resource, namespace).await;
             all.into_iter().find(|object| expected(object))
         });
-        if let Some(object) = found.await {
+        if let Some(object) = wait.await {
             return object;
         }
         let events = self.events().await;
-        panic!("no {} is ever as expected; events {events:#?}", resource.kind);
+        panic!(
+            "timed out waiting for any {} to match; events {events:#?}",
+            resource.kind
+        );
     }
 
     pub async fn await_deleted(&self, resource: &ApiResource, namespace: Option<&str>, name: &str) {
         let mut last = None;
-        let gone = poll_until(async || {
+        let wait = poll_until(async || {
             last = self.client.get_opt(resource, namespace, name).await.unwrap();
             last.is_none().then_some(())
         });
-        if gone.await.is_some() {
+        if wait.await.is_some() {
             return;
         }
         let events = self.events().await;
         panic!(
-            "{} {name} never goes; last seen {last:#?}; events {events:#?}",
+            "timed out waiting for {} {name} to be deleted; last seen {last:#?}; events {events:#?}",
             resource.kind
         );
     }
