@@ -119,7 +119,7 @@ pub struct Remote {
     pub gateway: String,
     /// The region's elected node.
     pub node: Option<String>,
-    /// The key of the region's peer in [`Tunnel::plan_peers`], if it has one.
+    /// The key of the region's peer in [`Tunnel::peers`], if it has one.
     pub key: Option<PublicKey>,
     /// The region's NAT type, if it is behind NAT.
     pub nat: Option<NatType>,

@@ -57,7 +57,7 @@ pub(crate) const VALIDATE: Webhook = Webhook {
     ),
 };
 
-/// Validates a set without storing template defaults, which the kubelet applies to static pods.
+/// Applies a set's defaults, except those of the pod template, which the kubelet applies to static pods.
 pub(super) fn default(set: &mut Value) {
     let Some(spec) = set.get_mut("spec") else { return };
     default_field(spec, "revisionHistoryLimit", 10);
