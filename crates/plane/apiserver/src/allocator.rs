@@ -1,6 +1,7 @@
 //! Allocates unique cluster IPs and node ports to Services.
 //!
-//! Stored Services are the source of truth. The [`Ledger`] is a superset of what they and in-flight writes hold.
+//! Stored Services are the source of truth. The [`Ledger`] is a superset of the addresses and ports that they
+//! and in-flight writes hold.
 //! Entries are never removed individually, so a failed or cancelled request has nothing to undo. It is reloaded before
 //! a conflict is reported, and when it has doubled in size.
 
@@ -44,7 +45,8 @@ struct Ledger {
     allocations: Vec<Weak<BTreeSet<Claim>>>,
 }
 
-/// Completes a prepared Service with its families, address and ports. Other kinds, and an unchanged spec, need nothing.
+/// Assigns a prepared Service its IP families, cluster IP and node ports. Does nothing for other kinds, or if
+/// the spec is unchanged.
 ///
 /// # Errors
 /// 422 if a requested address or port is unavailable, 500 if the range is exhausted.
@@ -53,19 +55,20 @@ pub(crate) async fn allocate(
     object: &mut Value,
     old: Option<&Value>,
 ) -> Result<Option<Allocation>, ApiError> {
-    let (served, by_status) = (&call.served, call.info.subresource == "status");
-    let is_complete =
-        |old: &Value| by_status || old["spec"] == object["spec"] && old["spec"]["clusterIP"].is_string();
+    let (served, is_status_write) = (&call.served, call.info.subresource == "status");
+    let is_complete = |old: &Value| {
+        is_status_write || old["spec"] == object["spec"] && old["spec"]["clusterIP"].is_string()
+    };
     if served.storage.as_str() != SERVICES || old.is_some_and(is_complete) {
         return Ok(None);
     }
-    let before = &old.unwrap_or(&Value::Null)["spec"];
-    match Box::pin(assign(call, &object["spec"], before))
+    let old_spec = &old.unwrap_or(&Value::Null)["spec"];
+    match Box::pin(assign(call, &object["spec"], old_spec))
         .await
         .map_err(error::from_source)?
     {
         // A Service created through `status` gets no allocation, unless it requests a specific address or port.
-        Ok(_) if by_status && claims(&object["spec"]).next().is_none() => Ok(None),
+        Ok(_) if is_status_write && claims(&object["spec"]).next().is_none() => Ok(None),
         Ok((spec, allocation)) => {
             builtin_kinds::set_field(object, "spec", spec);
             Ok(Some(allocation))
@@ -86,7 +89,7 @@ pub(crate) async fn allocate(
 async fn assign(
     call: &Call<'_>,
     spec: &Value,
-    before: &Value,
+    old_spec: &Value,
 ) -> Result<Result<(Value, Allocation), AllocationError>, storage_api::Error> {
     let (server, dry_run) = (call.server, call.options.dry_run);
     let source = server.source().as_ref();
@@ -100,7 +103,7 @@ async fn assign(
             random,
             dry_run,
         }
-        .assign(&mut spec, before)?;
+        .assign(&mut spec, old_spec)?;
         Ok((spec, Arc::new(candidates)))
     };
     // Skip the lock if the Service needs no new allocation, or is invalid regardless of what is free.

@@ -29,8 +29,8 @@ pub fn fuzz_request(bytes: &[u8]) {
             drop(Selection::new(served, &options));
         }
     }
-    for writes in [WriteVerb::Create, WriteVerb::Apply] {
-        drop(WriteOptions::from_query(writes, &query));
+    for verb in [WriteVerb::Create, WriteVerb::Apply] {
+        drop(WriteOptions::from_query(verb, &query));
     }
     drop(DeleteOptions::from_query(&query));
     drop(LogOptions::from_query("", &query));

@@ -86,7 +86,7 @@ pub(crate) fn take_headers(headers: &mut HeaderMap) -> Result<Option<Impersonati
                     // Control characters would corrupt the header when the key is forwarded.
                     if key.contains(char::is_control) {
                         return Err(ApiError::bad_request(format!(
-                            "the header {name} stands for a key with control characters: leave them out"
+                            "the header {name} decodes to a key with control characters: remove them"
                         )));
                     }
                     requested.extra.entry(key).or_default().extend(values);
@@ -107,23 +107,32 @@ pub(crate) fn take_headers(headers: &mut HeaderMap) -> Result<Option<Impersonati
 
 /// The permissions that the caller needs for this impersonation.
 fn required_permissions(requested: &Impersonation, account: Option<(&str, &str)>) -> Vec<Attributes> {
-    let on = |group: &str, resource: &str, namespace: &str, name: &str| {
+    let impersonate = |group: &str, resource: &str, namespace: &str, name: &str| {
         Attributes::resource("impersonate", group, resource, namespace, name)
     };
-    let mut all = vec![match account {
-        Some((namespace, name)) => on("", "serviceaccounts", namespace, name),
-        None => on("", "users", "", &requested.name),
+    let mut permissions = vec![match account {
+        Some((namespace, name)) => impersonate("", "serviceaccounts", namespace, name),
+        None => impersonate("", "users", "", &requested.name),
     }];
-    all.extend(requested.groups.iter().map(|group| on("", "groups", "", group)));
+    permissions.extend(
+        requested
+            .groups
+            .iter()
+            .map(|group| impersonate("", "groups", "", group)),
+    );
     if !requested.uid.is_empty() {
-        all.push(on(AUTHENTICATION, "uids", "", &requested.uid));
+        permissions.push(impersonate(AUTHENTICATION, "uids", "", &requested.uid));
     }
     for (key, values) in &requested.extra {
         let resource = format!("userextras/{key}");
         let resource = resource.trim_end_matches('/');
-        all.extend(values.iter().map(|value| on(AUTHENTICATION, resource, "", value)));
+        permissions.extend(
+            values
+                .iter()
+                .map(|value| impersonate(AUTHENTICATION, resource, "", value)),
+        );
     }
-    all
+    permissions
 }
 
 fn into_user(requested: Impersonation) -> UserInfo {
@@ -136,7 +145,7 @@ fn into_user(requested: Impersonation) -> UserInfo {
     if let (true, Some((namespace, account))) = (groups.is_empty(), service_account(&name)) {
         groups = UserInfo::service_account(namespace, account).groups;
     }
-    let has = |group: &str| groups.iter().any(|one| one == group);
+    let has = |group: &str| groups.iter().any(|member_of| member_of == group);
     if name == ANONYMOUS {
         if !has(UNAUTHENTICATED) {
             groups.push(UNAUTHENTICATED.to_owned());
@@ -253,7 +262,7 @@ mod tests {
         .await;
         check(
             &[(USER, "clusternet"), ("impersonate-extra-a%0Ab", "x")],
-            "400 the header impersonate-extra-a%0ab stands for a key with control characters: leave them out",
+            "400 the header impersonate-extra-a%0ab decodes to a key with control characters: remove them",
         )
         .await;
         check(

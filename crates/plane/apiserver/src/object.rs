@@ -11,8 +11,9 @@ use storage_api::{Draft, Head, Object};
 
 use crate::registry::Served;
 
-/// Writes an object for storage: `apiVersion` and `kind` first, so that another version's can be put there without
-/// parsing, and an empty `metadata.resourceVersion` at a known offset. The object's own resourceVersion is ignored.
+/// Writes an object for storage: `apiVersion` and `kind` first, so that the `apiVersion` can be replaced
+/// without parsing, and an empty `metadata.resourceVersion` at a known offset. The object's own
+/// resourceVersion is ignored.
 pub(crate) fn draft(served: &Served, object: &Value) -> Draft {
     // A custom resource's view converts it to the storage version later.
     let version = if served.custom.is_some() {
@@ -75,7 +76,7 @@ pub(crate) fn write_field(json: &mut Vec<u8>, key: &str, value: &Value) {
     json.push(b',');
     serde_json::to_writer(&mut *json, key).expect("a string can be written to memory");
     json.push(b':');
-    serde_json::to_writer(&mut *json, value).expect("a tree of JSON can be written to memory");
+    serde_json::to_writer(&mut *json, value).expect("a JSON value can be written to memory");
 }
 
 /// Extracts the fields that selectors and the garbage collector need.

@@ -81,11 +81,11 @@ impl DocumentCache {
     /// Only the most recently requested version is cached.
     fn get_versioned(&self, name: &str, version: &str, make: impl FnOnce() -> Bytes) -> Bytes {
         let mut documents = self.0.locked();
-        let kept = documents.entry(name.to_owned()).or_default();
-        if kept.0 != version {
-            *kept = (version.to_owned(), Arc::default());
+        let cached = documents.entry(name.to_owned()).or_default();
+        if cached.0 != version {
+            *cached = (version.to_owned(), Arc::default());
         }
-        let document = kept.1.clone();
+        let document = cached.1.clone();
         // Release the lock, so that a slow build does not block other documents.
         drop(documents);
         document
@@ -126,10 +126,10 @@ fn index(server: &ApiServer, snapshot: &Snapshot) -> Value {
             .iter()
             .map(|handler| index_entry(handler.as_ref())),
     );
-    documents.extend(server.aggregator.all().iter().filter_map(|one| {
+    documents.extend(server.aggregator.all().iter().filter_map(|registration| {
         Some((
-            path_of(&one.group, &one.version),
-            one.catalog()?.openapi_hash.clone()?,
+            path_of(&registration.group, &registration.version),
+            registration.catalog()?.openapi_hash.clone()?,
         ))
     }));
     document_index(&documents)
@@ -185,7 +185,7 @@ fn serve_v2(
     let fragments = || {
         registered
             .iter()
-            .filter_map(|one| one.catalog()?.swagger.as_ref())
+            .filter_map(|registration| registration.catalog()?.swagger.as_ref())
     };
     let cache_version: String = fragments().map(|fragment| fragment.tag.as_str()).collect();
     let tag = document_etag(&format!("{content_type}{cache_version}"), snapshot.all().iter());
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn schema_change_updates_the_tag_and_the_cache() {
         let registry = Registry::new();
-        let define = |kind: &str| {
+        let install_crd = |kind: &str| {
             let crd = json!({
                 "spec": {"group": "example.com", "names": {"plural": "widgets", "kind": "Widget"}, "versions": [
                     {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": kind}}}]},
@@ -230,19 +230,19 @@ mod tests {
             registry.set_custom("widgets.example.com", served);
             registry.snapshot()
         };
-        let (first, second) = (define("object"), define("string"));
+        let (first, second) = (install_crd("object"), install_crd("string"));
         let tags = |snapshot: &Snapshot| {
             ["example.com", "apps"].map(|group| document_etag(JSON, snapshot.in_version(group, "v1")))
         };
-        let ([one, apps], [two, same]) = (tags(&first), tags(&second));
-        assert_ne!(one, two);
-        assert_eq!(apps, same);
+        let ([first_tag, first_apps_tag], [second_tag, second_apps_tag]) = (tags(&first), tags(&second));
+        assert_ne!(first_tag, second_tag);
+        assert_eq!(first_apps_tag, second_apps_tag);
         for (snapshot, text) in [(&first, "a"), (&first, "a"), (&second, "b")] {
-            let mut made = text;
+            let mut content = text;
             for _ in 0..2 {
-                let document = snapshot.documents.get("x", || Bytes::from(made));
+                let document = snapshot.documents.get("x", || Bytes::from(content));
                 assert_eq!(document, text);
-                made = "made twice";
+                content = "rebuilt instead of cached";
             }
         }
     }

@@ -37,10 +37,10 @@ pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The URL or the Service name is invalid.
-    #[error("{0:?} is no address")]
+    #[error("{0:?} is not a valid address")]
     Address(String),
     /// The CA bundle is invalid.
-    #[error("the certificate authorities cannot be used")]
+    #[error("the CA bundle is invalid")]
     Trust(#[from] PkiError),
     #[error("service {:?} not found", .0.name)]
     NoService(Key),
@@ -53,22 +53,22 @@ pub enum Error {
     /// The named Service port has no ready endpoints.
     #[error("no endpoints available for service {:?}", .0.name)]
     NoEndpoints(Key, String),
-    #[error("the object store does not answer")]
+    #[error("the object store is unavailable")]
     Source(#[from] storage_api::Error),
     /// Connection, handshake or request failed.
-    #[error("{0} does not answer")]
+    #[error("the request to {0} failed")]
     Call(Uri, #[source] hyper_util::client::legacy::Error),
     /// The response has a non-success status.
-    #[error("the answer is {0}")]
+    #[error("the response status is {0}")]
     Status(StatusCode),
     /// The response is truncated or too large.
-    #[error("the answer cannot be read")]
+    #[error("cannot read the response")]
     Body(#[from] ReadError),
     /// The response is not valid JSON.
-    #[error("the answer is no JSON that can be used")]
+    #[error("cannot decode the response as JSON")]
     Json(#[from] serde_json::Error),
     /// The request to this URL timed out.
-    #[error("no answer from {0} within {1:?}: context deadline exceeded")]
+    #[error("no response from {0} within {1:?}: context deadline exceeded")]
     Timeout(String, Duration),
 }
 
@@ -83,9 +83,9 @@ impl Error {
 /// A peer's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Address {
-    /// At `HOST[:PORT]`.
+    /// A host, as `HOST[:PORT]`.
     Host(String),
-    /// Behind a port of a Service; its certificate is for `NAME.NAMESPACE.svc`.
+    /// A Service port. The peer's certificate is for `NAME.NAMESPACE.svc`.
     Service { key: Key, port: u16 },
 }
 
@@ -162,7 +162,7 @@ impl Remote {
         })
     }
 
-    /// The peer of a `WebhookClientConfig`, and the path to call there.
+    /// The peer of a `WebhookClientConfig`, and the request path.
     pub(crate) fn for_webhook(
         source: Arc<dyn ObjectSource>,
         config: &Value,
@@ -235,8 +235,8 @@ impl Remote {
                 return Err(Error::Status(response.status()));
             }
             let response_body = response.into_body().read(limit).await?;
-            let read = kube_http::decode::json_within(&response_body, &budget);
-            Ok(read
+            let decoded = kube_http::decode::json_within(&response_body, &budget);
+            Ok(decoded
                 .map_err(|error| Error::Json(serde::de::Error::custom(error.message)))?
                 .0)
         };
@@ -261,8 +261,8 @@ impl Remote {
         if let (Some("ExternalName"), Some(host)) = (spec["type"].as_str(), spec["externalName"].as_str()) {
             return Ok(format!("{host}:{port}"));
         }
-        let served = items(&spec["ports"]).find(|served| served["port"] == port);
-        let served = served.ok_or_else(|| Error::NoPort(key.clone(), port))?;
+        let service_port = items(&spec["ports"]).find(|service_port| service_port["port"] == port);
+        let service_port = service_port.ok_or_else(|| Error::NoPort(key.clone(), port))?;
         let resource = Resource::new("discovery.k8s.io", "endpointslices");
         let belongs_to_service = |slice: &Object| slice.head.label(SERVICE_NAME) == Some(key.name.as_str());
         let namespace = Some(key.namespace.as_str());
@@ -274,25 +274,28 @@ impl Remote {
         }
         let mut ready = Vec::new();
         for slice in slices {
-            ready.extend(ready_endpoints(&serde_json::from_slice(&slice.json)?, served));
+            ready.extend(ready_endpoints(
+                &serde_json::from_slice(&slice.json)?,
+                service_port,
+            ));
         }
-        let turn = self
+        let index = self
             .calls
             .fetch_add(1, Ordering::Relaxed)
             .checked_rem(ready.len());
-        turn.map(|turn| ready[turn].to_string()).ok_or_else(|| {
+        index.map(|index| ready[index].to_string()).ok_or_else(|| {
             Error::NoEndpoints(
                 key.clone(),
-                served["name"].as_str().unwrap_or_default().to_owned(),
+                service_port["name"].as_str().unwrap_or_default().to_owned(),
             )
         })
     }
 }
 
 /// Returns an EndpointSlice's ready addresses for a Service port.
-fn ready_endpoints(slice: &Value, served: &Value) -> Vec<SocketAddr> {
+fn ready_endpoints(slice: &Value, service_port: &Value) -> Vec<SocketAddr> {
     let name = |port: &Value| port["name"].as_str().unwrap_or_default().to_owned();
-    let port = items(&slice["ports"]).find(|port| name(port) == name(served));
+    let port = items(&slice["ports"]).find(|port| name(port) == name(service_port));
     let port = port.and_then(|port| u16::try_from(port["port"].as_u64()?).ok());
     items(&slice["endpoints"])
         .filter(|endpoint| endpoint["conditions"]["ready"] != false)
@@ -338,9 +341,9 @@ mod tests {
                 {"addresses": ["fd00::3"], "conditions": {"ready": true}},
             ],
         });
-        let found = |served| format!("{:?}", ready_endpoints(&slice, &served));
-        assert_eq!(found(json!({"port": 443})), "[10.0.0.2:8443, [fd00::3]:8443]");
-        assert_eq!(found(json!({"name": "other"})), "[]");
+        let resolve = |service_port| format!("{:?}", ready_endpoints(&slice, &service_port));
+        assert_eq!(resolve(json!({"port": 443})), "[10.0.0.2:8443, [fd00::3]:8443]");
+        assert_eq!(resolve(json!({"name": "other"})), "[]");
     }
 
     #[test]

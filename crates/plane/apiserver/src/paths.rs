@@ -120,18 +120,18 @@ fn discover(server: &ApiServer) -> Discovery {
         .collect();
     let proxied = registered
         .iter()
-        .filter(|one| one.backend.is_some())
+        .filter(|entry| entry.backend.is_some())
         .cloned()
-        .map(|one| RemoteVersion {
-            group: one.group.clone(),
-            version: one.version.clone(),
-            resources: Box::new(move || Some(json!({"resources": one.catalog()?.resources}))),
+        .map(|entry| RemoteVersion {
+            group: entry.group.clone(),
+            version: entry.version.clone(),
+            resources: Box::new(move || Some(json!({"resources": entry.catalog()?.resources}))),
         });
     Discovery::new(stored, server.groups())
         .with_remote(proxied.collect())
         .with_priority(move |group, version| {
-            let registration = registered.iter().find(|one| one.serves(group, version));
-            registration.map_or_else(|| local::priority(group, version), |one| one.priority)
+            let registration = registered.iter().find(|entry| entry.serves(group, version));
+            registration.map_or_else(|| local::priority(group, version), |entry| entry.priority)
         })
 }
 

@@ -16,18 +16,18 @@ use crate::handlers::timestamp;
 
 /// Handles a review created by `user`.
 pub(crate) async fn handle(
-    gate: &AuthFilter,
+    auth: &AuthFilter,
     now: jiff::Timestamp,
     user: &UserInfo,
     mut review: Value,
 ) -> Result<Value, ApiError> {
-    let (authorizer, spec) = (gate.authorizer(), &review["spec"]);
+    let (authorizer, spec) = (auth.authorizer(), &review["spec"]);
     review["status"] = match text(&review["kind"]) {
         "SubjectAccessReview" | "LocalSubjectAccessReview" => {
             review_access(authorizer, &subject(spec), spec).await?
         }
         "SelfSubjectAccessReview" => review_access(authorizer, user, spec).await?,
-        "TokenReview" => review_token(gate, spec, &review["status"]).await?,
+        "TokenReview" => review_token(auth, spec, &review["status"]).await?,
         "SelfSubjectRulesReview" => {
             let status = review_rules(authorizer, user, text(&spec["namespace"])).await?;
             (review["metadata"], review["spec"]) = (json!({}), json!({}));
@@ -66,7 +66,7 @@ fn action(spec: &Value) -> Attributes {
     let selector = &attributes["fieldSelector"];
     let raw = FieldSelector::parse(text(&selector["rawSelector"])).ok();
     let node = requirements(selector)
-        .filter(|one| one["key"] == NODE_FIELD && one["operator"] == "In")
+        .filter(|requirement| requirement["key"] == NODE_FIELD && requirement["operator"] == "In")
         .find_map(only_value)
         .or_else(|| raw.as_ref()?.exact(NODE_FIELD));
     Attributes {
@@ -127,13 +127,20 @@ async fn review_access(
             spec,
             "fieldSelector",
             |raw| FieldSelector::parse(raw).is_ok(),
-            |one| matches!(text(&one["operator"]), "In" | "NotIn") && only_value(one).is_some(),
+            |requirement| {
+                matches!(text(&requirement["operator"]), "In" | "NotIn") && only_value(requirement).is_some()
+            },
         ),
         selector_problem(
             spec,
             "labelSelector",
             |raw| LabelSelector::parse(raw).is_ok(),
-            |one| matches!(text(&one["operator"]), "In" | "NotIn" | "Exists" | "DoesNotExist"),
+            |requirement| {
+                matches!(
+                    text(&requirement["operator"]),
+                    "In" | "NotIn" | "Exists" | "DoesNotExist"
+                )
+            },
         ),
     ];
     let problems: Vec<String> = problems.into_iter().flatten().collect();
@@ -156,8 +163,8 @@ async fn review_rules(
     if namespace.is_empty() {
         return Err(ApiError::bad_request("no namespace on request"));
     }
-    let review_rules = authorizer.rules(user, namespace).await?;
-    let (resources, paths): (Vec<Rule>, Vec<Rule>) = review_rules
+    let rules = authorizer.rules(user, namespace).await?;
+    let (resources, paths): (Vec<Rule>, Vec<Rule>) = rules
         .into_iter()
         .partition(|rule| rule.kind() == RuleKind::Resources);
     let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
@@ -168,14 +175,14 @@ async fn review_rules(
     Ok(status)
 }
 
-async fn review_token(gate: &AuthFilter, spec: &Value, sent: &Value) -> Result<Value, ApiError> {
-    let review_token = text(&spec["token"]);
-    if review_token.is_empty() {
+async fn review_token(auth: &AuthFilter, spec: &Value, request_status: &Value) -> Result<Value, ApiError> {
+    let token = text(&spec["token"]);
+    if token.is_empty() {
         return Err(ApiError::bad_request(
             "token is required for TokenReview in authentication",
         ));
     }
-    let Some(authenticator) = gate.authenticator() else {
+    let Some(authenticator) = auth.authenticator() else {
         return Err(ApiError::new(
             Reason::ServiceUnavailable,
             "this server does not authenticate tokens",
@@ -186,15 +193,17 @@ async fn review_token(gate: &AuthFilter, spec: &Value, sent: &Value) -> Result<V
         audiences = authenticator.tokens().audiences().to_vec();
     }
     match authenticator
-        .authenticate_token(review_token.trim_end(), &audiences)
+        .authenticate_token(token.trim_end(), &audiences)
         .await
     {
-        Ok(found) => Ok(json!({"authenticated": true, "user": found.user, "audiences": found.audiences})),
+        Ok(identity) => {
+            Ok(json!({"authenticated": true, "user": identity.user, "audiences": identity.audiences}))
+        }
         // A negative result would make the caller reject a token that may be valid.
         Err(rejection) if rejection.is_inconclusive() => Err(authn::unavailable()),
         Err(rejection) => {
             // As in Kubernetes, other status fields from the request are echoed.
-            let mut status = sent.as_object().cloned().unwrap_or_default();
+            let mut status = request_status.as_object().cloned().unwrap_or_default();
             status.remove("authenticated");
             status.insert("error".to_owned(), rejection.review_message().into());
             Ok(status.into())
@@ -221,7 +230,7 @@ mod tests {
         });
         source.put("rbac.authorization.k8s.io/clusterroles", &role);
         source.put("rbac.authorization.k8s.io/clusterrolebindings", &binding);
-        let gate = AuthFilter::new(
+        let auth = AuthFilter::new(
             None,
             Arc::new(NodeAuthorizer::new(source.clone(), Rbac::new(source))),
         );
@@ -267,9 +276,10 @@ mod tests {
                 UserInfo::new("ann", &["dev"]),
                 json!({"kind": kind, "spec": spec}),
             );
-            let response = handle(&gate, jiff::Timestamp::UNIX_EPOCH, &ann, review).await;
-            let found = response.map_or_else(|error| error.code.into(), |mut review| review["status"].take());
-            assert_eq!(found, expected, "{kind} {spec}");
+            let response = handle(&auth, jiff::Timestamp::UNIX_EPOCH, &ann, review).await;
+            let actual =
+                response.map_or_else(|error| error.code.into(), |mut review| review["status"].take());
+            assert_eq!(actual, expected, "{kind} {spec}");
         }
     }
 }

@@ -49,8 +49,8 @@ impl Selection {
         let terms = options.labels.requirements().len() + options.fields.requirements().len();
         if terms > MAX_TERMS {
             return Err(ApiError::bad_request(format!(
-                "labelSelector and fieldSelector have {terms} terms, and may have {MAX_TERMS}: \
-                 name many values of a label in one, as in `key notin (a,b)`"
+                "labelSelector and fieldSelector have {terms} terms, the limit is {MAX_TERMS}: \
+                 combine the values of a label in one term, as in `key notin (a,b)`"
             )));
         }
         let is_events = served.group == "events.k8s.io";
@@ -63,12 +63,12 @@ impl Selection {
         };
         for requirement in options.fields.requirements() {
             let path = requirement.path.as_str();
-            let known = path == "metadata.name"
+            let is_selectable = path == "metadata.name"
                 || (path == "metadata.namespace"
                     && (served.namespaced || served.selectable.is_empty() && served.custom.is_none()))
-                || aliases.iter().any(|(known, _)| *known == path)
-                || (!is_events && served.selectable.iter().any(|known| known == path));
-            if !known {
+                || aliases.iter().any(|(alias, _)| *alias == path)
+                || (!is_events && served.selectable.iter().any(|field| field == path));
+            if !is_selectable {
                 return Err(ApiError::bad_request(
                     if served.selectable.is_empty() && served.custom.is_none() {
                         format!(
@@ -88,10 +88,10 @@ impl Selection {
     }
 
     /// Selects exactly one name.
-    pub(crate) fn for_name(for_name: &str) -> Self {
+    pub(crate) fn for_name(name: &str) -> Self {
         Self {
             labels: LabelSelector::everything(),
-            fields: FieldSelector::name(for_name),
+            fields: FieldSelector::name(name),
             aliases: &[],
         }
     }

@@ -63,7 +63,7 @@ pub struct Config {
     /// then, a patch of their status does not parse their spec.
     pub untracked: &'static [&'static str],
     /// Resources, as `GROUP/PLURAL`, whose new objects get a label with their UID as its key and their kind as its
-    /// value. A client would need a second write for it.
+    /// value. A client would need a second write to set that label.
     pub self_labelled: &'static [&'static str],
 }
 
@@ -102,7 +102,7 @@ impl fmt::Debug for Config {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the object store does not answer")]
+    #[error("the object store is unavailable")]
     Source(#[from] storage_api::Error),
 }
 
@@ -149,8 +149,8 @@ impl ApiServer {
     pub async fn start(config: Config) -> Result<Arc<Self>, Error> {
         let auth = AuthFilter::new(config.authenticator.clone(), config.authorizer.clone());
         let (metrics, flow) = (Metrics::new(), Arc::new(FlowControl::default()));
-        let measured = flow.clone();
-        metrics.hook(move |text| measured.write_metrics(text));
+        let flow_metrics = flow.clone();
+        metrics.hook(move |text| flow_metrics.write_metrics(text));
         let server = Arc::new(Self {
             config,
             registry: Registry::new(),
@@ -204,7 +204,7 @@ impl ApiServer {
         let groups = self.groups.read_locked();
         let mut groups = groups.iter();
         groups
-            .find(|found| found.group() == group && found.version() == version)
+            .find(|handler| handler.group() == group && handler.version() == version)
             .cloned()
     }
 
@@ -297,17 +297,17 @@ impl ApiServer {
             // Never log the body: it may contain a secret.
             let path = info.path.chars().take(200).collect::<String>();
             self.rejection_log.warn(
-                "bad input was refused",
+                "rejected a malformed request",
                 &format_args!("{status}: {} {path:?}", info.verb),
             );
         }
-        let known = if self.serves(&info) {
+        let labeling = if self.serves(&info) {
             ResourceLabeling::Served
         } else {
             ResourceLabeling::Unknown
         };
         self.metrics
-            .observe(&info, known, status.as_u16(), start.elapsed());
+            .observe(&info, labeling, status.as_u16(), start.elapsed());
         drop(running);
         response
     }
@@ -332,21 +332,23 @@ impl ApiServer {
         Classification { class, account }: &mut Classification,
     ) -> Result<Response<Body>, ApiError> {
         let limits = RequestLimits::for_request(&caller, info, query, request.body())?;
-        let from = caller.ip();
+        let client_ip = caller.ip();
         let admitted = self.auth.check(caller, request.headers_mut(), info).await;
         let user = admitted.map_err(shorten_error)?;
         *class = self.flow.classify(info, &user);
-        *account = self.flow.backlog_account(limits, class.as_deref(), &user, from)?;
+        *account = self
+            .flow
+            .backlog_account(limits, class.as_deref(), &user, client_ip)?;
         let backend = self.aggregator.backend_for(info);
         let limits = backend.as_ref().map_or(limits, |_| limits.for_proxy());
         let mut permit = self.flow.admit(limits, class.as_deref(), info, &user).await?;
         let name = user.name.clone();
         // Boxed, so that requests that wait in a queue are small.
-        let process = match backend {
-            Some(backend) => backend.forward(user, from, request).boxed(),
+        let handler = match backend {
+            Some(backend) => backend.forward(user, client_ip, request).boxed(),
             None => self.route(info, query, user, request).boxed(),
         };
-        permit.run(info, self.flow.run(limits, &name, process)).await
+        permit.run(info, self.flow.run(limits, &name, handler)).await
     }
 
     async fn route(
@@ -376,15 +378,15 @@ impl ApiServer {
         let object = self.admission.cache.write(source, write).await?;
         let resource = &object.key.resource;
         // The write is committed. If CRD reconciliation fails here, the CRD controller retries it.
-        let mut followed = Ok(false);
+        let mut reconciled = Ok(false);
         if resource.as_str() == crds::CRDS {
-            followed = Box::pin(crds::reconcile(self, &object.key.name)).await;
+            reconciled = Box::pin(crds::reconcile(self, &object.key.name)).await;
         } else if deleted && self.registry.snapshot().is_terminating(resource) {
             let (group, plural) = resource.as_str().split_once('/').unwrap_or_default();
-            followed = Box::pin(crds::reconcile(self, &format!("{plural}.{group}"))).await;
+            reconciled = Box::pin(crds::reconcile(self, &format!("{plural}.{group}"))).await;
         }
-        if let Err(error) = followed {
-            tracing::warn!(%error, key = %object.key, "a definition could not be brought in order");
+        if let Err(error) = reconciled {
+            tracing::warn!(%error, key = %object.key, "cannot reconcile a CRD");
         }
         Ok(object)
     }

@@ -1,4 +1,4 @@
-//! Caches the active webhooks and policies. One stored before a request arrives applies to that request. There is no
+//! Caches the active webhooks and policies. A change stored before a request arrives applies to it. There is no
 //! background task: while nothing changes, the freshness check is one comparison.
 
 use std::collections::BTreeMap;
@@ -41,8 +41,8 @@ pub(super) struct Configuration {
     validating: Compiled<Vec<WebhookClient>>,
     policies: Compiled<Policy>,
     bindings: Compiled<Binding>,
-    /// Bound policies, grouped by their rules, so that hundreds of policies that differ in a selector cost other
-    /// requests one check.
+    /// Bound policies, grouped by their match rules. An unrelated request then needs one check per group,
+    /// even if hundreds of policies in it differ only in a selector.
     bound: Vec<Vec<BoundPolicy>>,
 }
 
@@ -64,7 +64,7 @@ fn group_bound_policies(policies: &Compiled<Policy>, bindings: &Compiled<Binding
         let bound = (Arc::clone(policy), bindings);
         match groups
             .iter_mut()
-            .find(|it| it[0].0.matcher.has_same_rules(&policy.matcher))
+            .find(|group| group[0].0.matcher.has_same_rules(&policy.matcher))
         {
             Some(group) => group.push(bound),
             None => groups.push(vec![bound]),

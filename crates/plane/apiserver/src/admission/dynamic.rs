@@ -88,8 +88,8 @@ impl<'a, 'c> Dynamic<'a, 'c> {
             .run_mutators(&self.attributes.request, object)
             .await?;
         changes += usize::from(*object != before);
-        for (index, hook, seen) in called {
-            if hook.webhook.is_reinvoked && seen < changes {
+        for (index, hook, changes_seen) in called {
+            if hook.webhook.is_reinvoked && changes_seen < changes {
                 let changed = self
                     .call_mutating(hook, &format!("round_1_index_{index}"), object)
                     .await?;
@@ -108,13 +108,13 @@ impl<'a, 'c> Dynamic<'a, 'c> {
     ) -> Result<Option<bool>, ApiError> {
         let (webhook, request) = (&hook.webhook, self.attributes.request);
         let mut reviews = Reviews::new();
-        let Some(at) = self
+        let Some(endpoint_index) = self
             .match_endpoint(&webhook.matcher, object, &mut reviews)
             .await?
         else {
             return Ok(None);
         };
-        let review = &reviews[&at];
+        let review = &reviews[&endpoint_index];
         if !self
             .evaluator
             .evaluate(|facts| webhook.should_call(&request, review, facts))
@@ -143,9 +143,9 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         });
         let key = format!("patch.webhook.admission.k8s.io/{invocation}");
         audit::annotate_at_level(audit::Level::Request, &key, &annotation.to_string());
-        admit::normalize_mutated(self.call, self.versions[at], object, &mut patched)?;
+        admit::normalize_mutated(self.call, self.versions[endpoint_index], object, &mut patched)?;
         *object = self
-            .convert_to_endpoint(Cow::Owned(patched), at, 0)
+            .convert_to_endpoint(Cow::Owned(patched), endpoint_index, 0)
             .await?
             .into_owned();
         Ok(Some(true))
@@ -161,13 +161,13 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         let mut reviews = Reviews::new();
         let mut denial = None;
         for (policy, bindings) in configuration.policies(&request) {
-            let Some(at) = self.match_endpoint(&policy.matcher, object, &mut reviews).await? else {
+            let Some(index) = self.match_endpoint(&policy.matcher, object, &mut reviews).await? else {
                 continue;
             };
             let bindings = Vec::from_iter(bindings.iter().map(AsRef::as_ref));
             let evaluation = self
                 .evaluator
-                .evaluate(|facts| policy.evaluate(&bindings, &self.attributes, &reviews[&at], facts))
+                .evaluate(|facts| policy.evaluate(&bindings, &self.attributes, &reviews[&index], facts))
                 .await?;
             for (binding, action) in &evaluation.enforced {
                 super::metrics(server).record_enforcement(&policy.name, binding, action);
@@ -178,21 +178,20 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         denial.map_or(Ok(()), Err)?;
         let mut matched = Vec::new();
         for hook in configuration.validating_webhooks() {
-            if let Some(at) = self
+            if let Some(index) = self
                 .match_endpoint(&hook.webhook.matcher, object, &mut reviews)
                 .await?
                 && self
                     .evaluator
-                    .evaluate(|facts| hook.webhook.should_call(&request, &reviews[&at], facts))
+                    .evaluate(|facts| hook.webhook.should_call(&request, &reviews[&index], facts))
                     .await?
             {
-                matched.push((hook, at, format!("round_0_index_{}", matched.len())));
+                matched.push((hook, index, format!("round_0_index_{}", matched.len())));
             }
         }
-        let calls =
-            Vec::from_iter(matched.iter().map(|(hook, at, invocation)| {
-                hook.call(server, request.operation, &reviews[at], invocation)
-            }));
+        let calls = Vec::from_iter(matched.iter().map(|(hook, index, invocation)| {
+            hook.call(server, request.operation, &reviews[index], invocation)
+        }));
         let mut outcome = Ok(());
         for (verdict, diagnostics) in join_all(calls).await {
             self.record_diagnostics(diagnostics);
@@ -211,19 +210,19 @@ impl<'a, 'c> Dynamic<'a, 'c> {
     where
         'a: 'o,
     {
-        let found = self
+        let matched = self
             .evaluator
             .evaluate(|facts| matcher.matches(&self.attributes, object, facts))
             .await?;
-        if let Some(at) = found
-            && let Entry::Vacant(place) = reviews.entry(at)
+        if let Some(index) = matched
+            && let Entry::Vacant(entry) = reviews.entry(index)
         {
-            let mut review = self.attributes.review(at, object);
-            review.object = self.convert_to_endpoint(review.object, 0, at).await?;
-            review.old = self.convert_to_endpoint(review.old, 0, at).await?;
-            place.insert(review);
+            let mut review = self.attributes.review(index, object);
+            review.object = self.convert_to_endpoint(review.object, 0, index).await?;
+            review.old = self.convert_to_endpoint(review.old, 0, index).await?;
+            entry.insert(review);
         }
-        Ok(found)
+        Ok(matched)
     }
 
     /// Converts an object from one endpoint's version to another's.
@@ -238,11 +237,8 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         }
         let (mut object, served) = (object.into_owned(), self.versions[to]);
         if let Some(view) = served.view() {
-            let convert_to_endpoint = view.convert(vec![object], &served.api_version).await;
-            object = convert_to_endpoint
-                .map_err(error::from_source)?
-                .pop()
-                .unwrap_or_default();
+            let converted = view.convert(vec![object], &served.api_version).await;
+            object = converted.map_err(error::from_source)?.pop().unwrap_or_default();
         } else if let Some(convert) = served.strategy.convert {
             convert(&mut object, &served.api_version);
         }

@@ -28,7 +28,7 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Calls a function until it has all the facts that it needs.
+    /// Runs `decision`, fetching each lookup that it requests and running it again, until it returns a result.
     pub(super) async fn evaluate<T>(
         &mut self,
         mut decision: impl FnMut(&Facts) -> Result<T, Stop>,
@@ -102,23 +102,23 @@ impl<'a> Evaluator<'a> {
             Some(view) => view,
             None => self.server.source().as_ref(),
         };
-        let (selector, word) = match filter {
+        let (selector, substring) = match filter {
             ObjectFilter::Named(name) => {
-                let found = source.get(&Key::new(&served.storage, namespace, name)).await;
-                let found = found.map_err(error::from_source)?;
+                let result = source.get(&Key::new(&served.storage, namespace, name)).await;
+                let found = result.map_err(error::from_source)?;
                 return found
                     .iter()
                     .map(|stored| object::parse(served, &stored.json))
                     .collect();
             }
             ObjectFilter::Selected(selector) => (selector.as_str(), ""),
-            ObjectFilter::Containing(word) => ("", *word),
+            ObjectFilter::Containing(substring) => ("", *substring),
         };
         let selector =
             LabelSelector::parse(selector).map_err(|error| ApiError::internal(error.to_string()))?;
         let is_selected = |object: &Object| {
             selector.matches(|key| object.head.label(key))
-                && memchr::memmem::find(&object.json, word.as_bytes()).is_some()
+                && memchr::memmem::find(&object.json, substring.as_bytes()).is_some()
         };
         let namespace = served.namespaced.then_some(namespace);
         let page = stored::list_matching(source, &served.storage, namespace, &is_selected).await;

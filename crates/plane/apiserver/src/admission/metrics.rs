@@ -28,7 +28,7 @@ pub(super) struct AdmissionMetrics {
 
 impl AdmissionMetrics {
     pub(super) fn register(metrics: &Metrics) -> Self {
-        let counts = Self {
+        let families = Self {
             durations: Family::new_with_constructor(|| {
                 Histogram::new([0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0])
             }),
@@ -39,27 +39,27 @@ impl AdmissionMetrics {
         metrics.register(|registry| {
             registry.register(
                 "apiserver_validating_admission_policy_check",
-                "Failed validations of policies, by what was done about them",
-                counts.enforced.clone(),
+                "Failed policy validations, by enforcement action",
+                families.enforced.clone(),
             );
             let webhooks = registry.sub_registry_with_prefix("apiserver_admission_webhook");
             webhooks.register(
                 "admission_duration_seconds",
-                "How long calls took",
-                counts.durations.clone(),
+                "Duration of webhook calls",
+                families.durations.clone(),
             );
             webhooks.register(
                 "rejection_count",
-                "Calls that refused a request",
-                counts.rejections.clone(),
+                "Webhook calls that rejected a request",
+                families.rejections.clone(),
             );
             webhooks.register(
                 "fail_open_count",
                 "Calls whose failure was ignored",
-                counts.failed_open.clone(),
+                families.failed_open.clone(),
             );
         });
-        counts
+        families
     }
 
     pub(super) fn record_call(
@@ -70,23 +70,26 @@ impl AdmissionMetrics {
         duration: Duration,
     ) {
         let phase = if webhook.mutates { "admit" } else { "validating" };
-        let with = |more: &[(&'static str, &str)]| {
+        let labels_with = |extra: &[(&'static str, &str)]| {
             let common = [
                 ("name", webhook.name.as_str()),
                 ("type", phase),
                 ("operation", operation.as_str()),
             ];
-            labels(&[&common[..], more].concat())
+            labels(&[&common[..], extra].concat())
         };
         let rejected = matches!(outcome, CallOutcome::Denied | CallOutcome::FailedClosed).to_string();
         self.durations
-            .get_or_create(&with(&[("rejected", &rejected)]))
+            .get_or_create(&labels_with(&[("rejected", &rejected)]))
             .observe(duration.as_secs_f64());
         let (family, labels) = match outcome {
             CallOutcome::Allowed => return,
-            CallOutcome::Denied => (&self.rejections, with(&[("error_type", "no_error")])),
-            CallOutcome::FailedClosed => (&self.rejections, with(&[("error_type", "calling_webhook_error")])),
-            CallOutcome::FailedOpen => (&self.failed_open, with(&[])),
+            CallOutcome::Denied => (&self.rejections, labels_with(&[("error_type", "no_error")])),
+            CallOutcome::FailedClosed => (
+                &self.rejections,
+                labels_with(&[("error_type", "calling_webhook_error")]),
+            ),
+            CallOutcome::FailedOpen => (&self.failed_open, labels_with(&[])),
         };
         family.get_or_create(&labels).inc();
     }

@@ -1,5 +1,5 @@
-//! Runs admission control for a request. The `admission` crate makes the decisions and the handlers choose when. The
-//! entry type is [`Chain`].
+//! Runs admission control for a request. The `admission` crate makes the decisions; the handlers choose when
+//! each phase runs. The entry type is [`Chain`].
 
 mod configuration;
 mod dynamic;
@@ -29,8 +29,8 @@ tokio::task_local! {
     static STARTING: ();
 }
 
-/// Runs startup work. Its in-process requests, except from tasks that it spawns, bypass webhooks and policies: one that
-/// blocked startup could never be deleted.
+/// Runs startup work whose in-process requests bypass webhooks and policies, because a webhook or policy that
+/// blocked startup could never be deleted. Requests from tasks that `work` spawns do not bypass them.
 pub fn during_startup<F: Future>(work: F) -> impl Future<Output = F::Output> {
     STARTING.scope((), work)
 }

@@ -12,7 +12,8 @@ use super::metrics::CallOutcome;
 use crate::outbound::{self, Remote};
 use crate::server::ApiServer;
 
-/// Many webhooks send the request back, with both of its objects, beside their patch.
+/// The response size limit. Many webhooks echo the request, including its old and new object, along with
+/// their patch.
 const RESPONSE_LIMIT: usize = 4 * BODY_LIMIT;
 
 /// A webhook and its lazily created connection pool.

@@ -16,15 +16,15 @@ pub(super) type Permit = Arc<()>;
 pub(super) struct RequestLimiter(Mutex<BTreeMap<String, Weak<()>>>);
 
 impl RequestLimiter {
-    /// Returns a permit if the user holds fewer than remain free, so that no user can take them all.
+    /// Returns a permit if the user holds fewer permits than are still free, so that no user can take them all.
     pub(super) fn try_acquire(&self, user: &str) -> Option<Permit> {
         let mut users = self.0.locked();
         users.retain(|_, permits| permits.strong_count() > 0);
-        let taken: usize = users.values().map(Weak::strong_count).sum();
-        let own = users.entry(user.to_owned()).or_default();
-        (own.strong_count() + taken < MAX_OPEN_REQUESTS).then(|| {
-            let permit = own.upgrade().unwrap_or_default();
-            *own = Arc::downgrade(&permit);
+        let total_open: usize = users.values().map(Weak::strong_count).sum();
+        let user_permits = users.entry(user.to_owned()).or_default();
+        (user_permits.strong_count() + total_open < MAX_OPEN_REQUESTS).then(|| {
+            let permit = user_permits.upgrade().unwrap_or_default();
+            *user_permits = Arc::downgrade(&permit);
             permit
         })
     }
@@ -37,10 +37,10 @@ mod tests {
     #[test]
     fn user_gets_half_of_remaining_capacity() {
         let limiter = RequestLimiter::default();
-        let all = |user| std::iter::from_fn(|| limiter.try_acquire(user)).collect::<Vec<_>>();
-        let greedy = all("greedy");
-        assert_eq!((greedy.len(), all("other").len()), (1_024, 512));
+        let acquire_all = |user| std::iter::from_fn(|| limiter.try_acquire(user)).collect::<Vec<_>>();
+        let greedy = acquire_all("greedy");
+        assert_eq!((greedy.len(), acquire_all("other").len()), (1_024, 512));
         drop(greedy);
-        assert_eq!(all("other").len(), 1_024);
+        assert_eq!(acquire_all("other").len(), 1_024);
     }
 }

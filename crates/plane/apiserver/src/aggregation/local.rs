@@ -10,7 +10,7 @@ pub(crate) const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automa
 /// The API group of APIServices. It sorts first, and has no APIService of its own.
 const OWN_GROUP: &str = "apiregistration.k8s.io";
 
-/// Group, version and the priorities of both.
+/// Each row is a group, a version, the group priority and the version priority.
 const BUILT_IN: [(&str, &str, i64, i64); 22] = [
     ("", "v1", 18_000, 1),
     (OWN_GROUP, "v1", i64::MAX, 15),

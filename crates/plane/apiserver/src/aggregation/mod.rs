@@ -54,8 +54,10 @@ impl Backend {
         let remote = if spec["insecureSkipTLSVerify"] == true {
             Err(Unavailable {
                 reason: "InsecureSkipTLSVerify",
-                message: "a backend whose certificate is not verified is not called: unset spec.insecureSkipTLSVerify \
-                          and put the certificate, or its authority, into spec.caBundle".to_owned(),
+                message:
+                    "backends are never called without TLS verification: unset spec.insecureSkipTLSVerify \
+                          and put the certificate, or its CA, into spec.caBundle"
+                        .to_owned(),
             })
         } else {
             connect().map(Arc::new).map_err(Unavailable::from)
@@ -130,13 +132,13 @@ impl Aggregator {
 
     /// Sets an APIService's registration; `None` removes it.
     pub(crate) fn set(&self, name: &str, registration: Option<Registration>) {
-        let is_relevant = |one: &Registration| {
-            one.backend.is_some() || one.priority != local::priority(&one.group, &one.version)
+        let is_relevant = |entry: &Registration| {
+            entry.backend.is_some() || entry.priority != local::priority(&entry.group, &entry.version)
         };
-        let mut all = self.0.write_locked();
+        let mut registrations = self.0.write_locked();
         match registration.filter(is_relevant) {
-            Some(registration) => all.insert(name.into(), Arc::new(registration)),
-            None => all.remove(name),
+            Some(registration) => registrations.insert(name.into(), Arc::new(registration)),
+            None => registrations.remove(name),
         };
     }
 
@@ -150,9 +152,10 @@ impl Aggregator {
                 .trim_end_matches('/')
                 .split_once('/')?
         };
-        let all = self.0.read_locked();
-        all.values()
-            .find(|one| one.serves(group, version))?
+        let registrations = self.0.read_locked();
+        registrations
+            .values()
+            .find(|registration| registration.serves(group, version))?
             .backend
             .clone()
     }

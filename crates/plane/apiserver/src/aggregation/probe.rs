@@ -29,23 +29,23 @@ pub(crate) struct Unavailable {
 
 impl From<Error> for Unavailable {
     fn from(error: Error) -> Self {
-        let named =
+        let describe =
             |service: &storage_api::Key| format!("service/{} in {:?}", service.name, service.namespace);
         let (reason, message) = match &error {
-            Error::NoService(service) => ("ServiceNotFound", format!("{} is not present", named(service))),
+            Error::NoService(service) => ("ServiceNotFound", format!("{} is not present", describe(service))),
             Error::NoPort(service, port) => (
                 "ServicePortError",
-                format!("{} is not listening on port {port}", named(service)),
+                format!("{} is not listening on port {port}", describe(service)),
             ),
             Error::NoSlices(service) => (
                 "EndpointsNotFound",
-                format!("cannot find endpointslices for {}", named(service)),
+                format!("cannot find endpointslices for {}", describe(service)),
             ),
             Error::NoEndpoints(service, port) => (
                 "MissingEndpoints",
                 format!(
                     "endpointslices for {} have no addresses with port name {port:?}",
-                    named(service)
+                    describe(service)
                 ),
             ),
             Error::Source(_) => ("ServiceAccessError", error.with_causes()),
@@ -88,7 +88,8 @@ impl Resource {
     }
 }
 
-/// About as many resources as fit into `LIST_LIMIT`. Bytes alone are no bound: in discovery `{}` grows fiftyfold.
+/// The maximum number of resources, roughly what fits into `LIST_LIMIT`. A byte limit alone is not enough,
+/// because an empty `{}` entry grows fiftyfold in the discovery document.
 const MAX_RESOURCES: usize = 10_000;
 
 /// The resources of an `APIResourceList`. Null fields count as absent.
@@ -101,16 +102,20 @@ fn parse_resources(list: &Value) -> Result<Vec<Resource>, serde_json::Error> {
         );
         return Err(serde::de::Error::custom(why));
     }
-    let read = |mut resource: Value| {
+    let parse = |mut resource: Value| {
         if let Some(fields) = resource.as_object_mut() {
             fields.retain(|_, value| !value.is_null());
-            for words in fields.values_mut().filter_map(Value::as_array_mut) {
-                words.retain(|word| !word.is_null());
+            for values in fields.values_mut().filter_map(Value::as_array_mut) {
+                values.retain(|item| !item.is_null());
             }
         }
         Resource::deserialize(resource)
     };
-    listed.filter(|one| !one.is_null()).cloned().map(read).collect()
+    listed
+        .filter(|entry| !entry.is_null())
+        .cloned()
+        .map(parse)
+        .collect()
 }
 
 /// The resources and OpenAPI documents that a backend serves in one version.
@@ -129,8 +134,8 @@ impl Backend {
         let remote = self.remote.clone()?;
         let path = format!("/apis/{group}/{version}");
         // Calls go to endpoints round-robin, and one success is enough.
-        let tries = [(); 3].map(|()| Box::pin(get(&remote, &path, LIST_LIMIT)));
-        let (list, _) = futures::future::select_ok(tries).await?;
+        let attempts = [(); 3].map(|()| Box::pin(get(&remote, &path, LIST_LIMIT)));
+        let (list, _) = futures::future::select_ok(attempts).await?;
         let resources = parse_resources(&list).map_err(Error::Json)?;
         // A server without OpenAPI documents is still available.
         let index = get(&remote, "/openapi/v3", LIST_LIMIT).await.unwrap_or_default();
@@ -143,11 +148,11 @@ impl Backend {
                     .take(256)
                     .collect()
             });
-        if let Some(known) = &self.catalog
-            && known.swagger.is_some()
-            && (&known.resources, &known.openapi_hash) == (&resources, &openapi_hash)
+        if let Some(cached) = &self.catalog
+            && cached.swagger.is_some()
+            && (&cached.resources, &cached.openapi_hash) == (&resources, &openapi_hash)
         {
-            return Ok(known.clone());
+            return Ok(cached.clone());
         }
         let swagger = get(&remote, "/openapi/v2", SWAGGER_LIMIT).await.ok();
         let swagger = swagger.and_then(|document| Fragment::from_document(document, group, version));

@@ -23,7 +23,7 @@ impl Backend {
     pub(crate) async fn forward(
         self,
         user: UserInfo,
-        from: Option<IpAddr>,
+        client_ip: Option<IpAddr>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let (Ok(remote), true) = (self.remote, self.available) else {
@@ -38,10 +38,13 @@ impl Backend {
             error
         })?;
         let caller = relay::requested_upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
-        let sent =
-            tokio::time::timeout(HEAD_TIMEOUT, remote.send(backend_request(&user, from, request)?)).await;
-        let mut response = sent
-            .map_err(|_| ApiError::new(Reason::Timeout, "the API service did not answer in time"))?
+        let result = tokio::time::timeout(
+            HEAD_TIMEOUT,
+            remote.send(backend_request(&user, client_ip, request)?),
+        )
+        .await;
+        let mut response = result
+            .map_err(|_| ApiError::new(Reason::Timeout, "the API service did not respond in time"))?
             .map_err(|error| {
                 let message = format!("error trying to reach service: {}", error.with_causes());
                 ApiError::new(Reason::ServiceUnavailable, message)
@@ -54,7 +57,8 @@ impl Backend {
         }
         relay::filter_response(&mut response);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let caller = caller.ok_or_else(|| bad_gateway("the backend switched protocols unasked"))?;
+            let caller = caller
+                .ok_or_else(|| bad_gateway("the backend switched protocols without an upgrade request"))?;
             let backend = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
                 relay::splice(caller, backend).await;
@@ -78,31 +82,34 @@ fn bad_gateway(message: &str) -> ApiError {
 }
 
 /// Appends an address to `X-Forwarded-For`, merged into one header because backends read only the first.
-fn append_forwarded_for(headers: &mut HeaderMap, from: IpAddr) {
+fn append_forwarded_for(headers: &mut HeaderMap, client_ip: IpAddr) {
     const NAME: &str = "x-forwarded-for";
-    let from = from.to_string();
+    let client_ip = client_ip.to_string();
     let mut hops: Vec<&[u8]> = headers.get_all(NAME).iter().map(HeaderValue::as_bytes).collect();
-    hops.push(from.as_bytes());
+    hops.push(client_ip.as_bytes());
     let hops = HeaderValue::from_bytes(&hops.join(b", ".as_slice()));
-    headers.insert(NAME, hops.expect("a list of header values is one"));
+    headers.insert(
+        NAME,
+        hops.expect("joined header values form a valid header value"),
+    );
 }
 
 fn backend_request(
     user: &UserInfo,
-    from: Option<IpAddr>,
+    client_ip: Option<IpAddr>,
     request: Request<Body>,
 ) -> Result<Request<Body>, ApiError> {
     let (mut parts, body) = request.into_parts();
     relay::filter_request(&mut parts.headers, &[]);
-    if let Some(from) = from {
-        append_forwarded_for(&mut parts.headers, from);
+    if let Some(client_ip) = client_ip {
+        append_forwarded_for(&mut parts.headers, client_ip);
     }
     let mut request = Request::builder().method(parts.method).uri(parts.uri);
     if let Some(headers) = request.headers_mut() {
         *headers = parts.headers;
     }
     // HTTP strips whitespace around a value: " system:masters" would arrive as another group.
-    let intact = user
+    let has_no_padding = user
         .groups
         .iter()
         .chain([&user.name])
@@ -110,9 +117,9 @@ fn backend_request(
     let request = with_user_headers(request, user)
         .body(body)
         .ok()
-        .filter(|_| intact);
+        .filter(|_| has_no_padding);
     request.ok_or_else(|| {
-        ApiError::bad_request("the user cannot be named in the headers of a request to an API service")
+        ApiError::bad_request("the user's identity cannot be sent to an API service in request headers")
     })
 }
 
@@ -130,7 +137,7 @@ pub(super) fn with_user_headers(mut request: Builder, user: &UserInfo) -> Builde
         for byte in key.bytes() {
             match byte {
                 b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' => name.push(byte.into()),
-                _ => write!(name, "%{byte:02x}").expect("a String takes any text"),
+                _ => write!(name, "%{byte:02x}").expect("writing to a String cannot fail"),
             }
         }
         for value in values {

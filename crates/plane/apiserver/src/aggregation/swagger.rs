@@ -28,8 +28,8 @@ impl Fragment {
         {
             return None;
         }
-        let own = format!("/apis/{group}/{version}/");
-        paths.retain(|path, item| path.starts_with(&own) && item.is_object());
+        let path_prefix = format!("/apis/{group}/{version}/");
+        paths.retain(|path, item| path.starts_with(&path_prefix) && item.is_object());
         for schema in definitions.values_mut().filter_map(Value::as_object_mut) {
             if let Some(Value::Array(mut kinds)) = schema.remove(GVK_EXTENSION) {
                 kinds.retain(|kind| kind["group"] == group);
@@ -73,10 +73,10 @@ fn is_valid_schema(schema: &Value, definitions: &Map<String, Value>) -> bool {
     match schema.get("type").map_or(Some("object"), Value::as_str) {
         Some("object") => {
             let mut properties = schema["properties"].as_object().into_iter().flat_map(Map::values);
-            let others = schema.get("additionalProperties");
+            let additional = schema.get("additionalProperties");
             schema.is_object()
                 && properties.all(is_valid)
-                && others.is_none_or(|others| others.is_boolean() || is_valid(others))
+                && additional.is_none_or(|additional| additional.is_boolean() || is_valid(additional))
         }
         Some("array") => is_valid(&schema["items"]),
         Some("string" | "integer" | "number" | "boolean") => true,

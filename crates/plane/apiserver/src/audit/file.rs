@@ -89,20 +89,20 @@ impl LogFile {
     /// # Errors
     /// If the thread that writes panics.
     pub async fn run(mut self, mut lines: Lines, stop: CancellationToken) -> Result<(), JoinError> {
-        let (mut waiting, error_log) = (VecDeque::new(), ThrottledLog::default());
+        let (mut pending, error_log) = (VecDeque::new(), ThrottledLog::default());
         loop {
-            if waiting.is_empty() {
-                waiting.extend(stop.run_until_cancelled(lines.recv()).await.flatten());
+            if pending.is_empty() {
+                pending.extend(stop.run_until_cancelled(lines.recv()).await.flatten());
             } else {
                 stop.run_until_cancelled(tokio::time::sleep(RETRY_PERIOD)).await;
             }
             let is_last = stop.is_cancelled() || lines.is_closed();
-            waiting.extend(std::iter::from_fn(|| lines.try_recv().ok()));
+            pending.extend(std::iter::from_fn(|| lines.try_recv().ok()));
             let written;
-            (written, self, waiting) =
-                tokio::task::spawn_blocking(move || (self.drain(&mut waiting), self, waiting)).await?;
+            (written, self, pending) =
+                tokio::task::spawn_blocking(move || (self.drain(&mut pending), self, pending)).await?;
             if let Err(error) = written {
-                error_log.warn("the audit log is not written", &error);
+                error_log.warn("cannot write the audit log", &error);
             }
             if is_last {
                 return Ok(());
@@ -110,10 +110,10 @@ impl LogFile {
         }
     }
 
-    fn drain(&mut self, waiting: &mut VecDeque<Line>) -> io::Result<()> {
-        while let Some(line) = waiting.front() {
+    fn drain(&mut self, pending: &mut VecDeque<Line>) -> io::Result<()> {
+        while let Some(line) = pending.front() {
             self.append(&line.text)?;
-            waiting.pop_front();
+            pending.pop_front();
         }
         Ok(())
     }
@@ -249,7 +249,7 @@ mod tests {
             auditor.send(vec![0; BACKLOG_BYTES / 2].into());
         }
         assert!(auditor.metrics().ends_with("apiserver_audit_error_total 3\n"));
-        let mut waiting: VecDeque<Line> = std::iter::from_fn(|| lines.try_recv().ok()).collect();
+        let mut pending: VecDeque<Line> = std::iter::from_fn(|| lines.try_recv().ok()).collect();
         let rotation = Rotation {
             max_bytes: 1,
             max_backups: None,
@@ -257,9 +257,9 @@ mod tests {
         };
         let log =
             |path| LogFile::open(Path::new(path), rotation, clock::Env::with_manual_clock(0).0).unwrap();
-        assert!(log("/dev/full").drain(&mut waiting).is_err());
-        assert_eq!(waiting.len(), 2);
-        log("/dev/null").drain(&mut waiting).unwrap();
+        assert!(log("/dev/full").drain(&mut pending).is_err());
+        assert_eq!(pending.len(), 2);
+        log("/dev/null").drain(&mut pending).unwrap();
         assert!(auditor.has_capacity_for_objects(BACKLOG_BYTES / 2));
     }
 }

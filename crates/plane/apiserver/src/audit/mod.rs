@@ -87,8 +87,8 @@ impl Auditor {
     pub fn metrics(&self) -> String {
         let counter = |count: &AtomicU64| ConstCounter::new(count.load(Ordering::Relaxed));
         let mut registry = Registry::with_prefix("apiserver_audit");
-        registry.register("event", "Audit events that were made", counter(&self.emitted));
-        registry.register("error", "Audit events that were lost", counter(&self.dropped));
+        registry.register("event", "Audit events generated", counter(&self.emitted));
+        registry.register("error", "Audit events dropped", counter(&self.dropped));
         kube_http::metrics::to_text(&registry)
     }
 
@@ -135,8 +135,10 @@ impl Auditor {
         let capacity = self.capacity.clone().try_acquire_many_owned(size);
         if !capacity.is_ok_and(|_permit| self.lines.send(Line { text, _permit }).is_ok()) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
-            self.error_log
-                .warn("audit events are lost", &"the log does not take them");
+            self.error_log.warn(
+                "dropping audit events",
+                &"the audit log's queue is full or closed",
+            );
         }
     }
 }

@@ -48,7 +48,8 @@ pub(super) struct AuditConfig {
     pub(super) omit_managed_fields: bool,
 }
 
-// Unknown fields are refused throughout: a misspelt condition would make a rule of level `None` match everything.
+// Unknown fields are rejected at every level: a misspelt condition would make a rule of level `None` match
+// everything.
 #[derive(Default, Deserialize)]
 #[serde(
     rename_all = "camelCase",
@@ -100,10 +101,10 @@ impl Policy {
         let document = Document::deserialize(tree).map_err(|error| unreadable(&error))?;
         let (mut rules, mut problems) = (Vec::new(), Vec::new());
         if document.api_version != "audit.k8s.io/v1" || document.kind != "Policy" {
-            problems.push("it must have the apiVersion audit.k8s.io/v1 and the kind Policy".to_owned());
+            problems.push("apiVersion must be audit.k8s.io/v1 and kind must be Policy".to_owned());
         }
         if document.rules.is_empty() {
-            problems.push("rules: there must be one at least".to_owned());
+            problems.push("rules: at least one rule is required".to_owned());
         }
         for (index, rule) in document.rules.into_iter().enumerate() {
             match Rule::deserialize(rule) {
@@ -151,16 +152,16 @@ impl Rule {
     fn validation_errors(&self) -> Vec<String> {
         let mut problems = Vec::new();
         if self.level.is_none() {
-            problems.push("level: it is required".to_owned());
+            problems.push("level: required".to_owned());
         }
         if !self.paths.is_empty() && self.is_resource_rule() {
-            problems.push("nonResourceURLs: they do not go together with resources or namespaces".to_owned());
+            problems.push("nonResourceURLs: cannot be combined with resources or namespaces".to_owned());
         }
         for (index, path) in self.paths.iter().enumerate() {
             let stem = path.strip_suffix('*').unwrap_or(path);
             if path != "*" && (!stem.starts_with('/') || stem.contains('*')) {
                 problems.push(format!(
-                    "nonResourceURLs[{index}]: {path:?} must begin with /, and may have * at its end only"
+                    "nonResourceURLs[{index}]: {path:?} must begin with /, and may contain * only at the end"
                 ));
             }
         }
@@ -175,11 +176,11 @@ impl Rule {
         {
             if !group.is_empty() && is_dns1123_subdomain(group).is_err() {
                 problems.push(format!(
-                    "resources[{index}].group: {group:?} is no name of an API group"
+                    "resources[{index}].group: {group:?} is not a valid API group name"
                 ));
             }
             if resources.is_empty() && !resource_names.is_empty() {
-                problems.push(format!("resources[{index}].resourceNames: they need resources"));
+                problems.push(format!("resources[{index}].resourceNames: requires resources"));
             }
         }
         problems
@@ -208,18 +209,18 @@ impl Rule {
             } => {
                 let is_match = |pattern: &String| match pattern.split_once('/') {
                     None => pattern == "*" || (pattern == resource && subresource.is_empty()),
-                    // Unlike in RBAC this is a pattern, and stands for the resource itself too.
+                    // Unlike in RBAC, `RESOURCE/*` is a wildcard, and it also matches the resource itself.
                     Some((left, "*")) => left == resource,
                     Some((left, right)) => {
                         !right.is_empty() && right == subresource && (left == "*" || left == resource)
                     }
                 };
                 self.paths.is_empty()
-                    && is_empty_or_any(&self.namespaces, |one| one == namespace)
-                    && is_empty_or_any(&self.resources, |one| {
-                        one.group == *group
-                            && is_empty_or_any(&one.resources, is_match)
-                            && is_empty_or_any(&one.resource_names, |one| one == name)
+                    && is_empty_or_any(&self.namespaces, |listed| listed == namespace)
+                    && is_empty_or_any(&self.resources, |entry| {
+                        entry.group == *group
+                            && is_empty_or_any(&entry.resources, is_match)
+                            && is_empty_or_any(&entry.resource_names, |listed| listed == name)
                     })
             }
         }
@@ -287,14 +288,14 @@ mod tests {
     #[test]
     fn reports_where_a_policy_is_invalid() {
         for (rule, expected) in [
-            ("", "rules: there must be one"),
-            ("{}, {}", "rules[0].level: it is required; rules[1].level"),
+            ("", "rules: at least one rule"),
+            ("{}, {}", "rules[0].level: required; rules[1].level"),
             ("{level: All}", "rules[0]: unknown variant `All`"),
             ("{level: None, user: [a]}", "rules[0]: unknown field `user`"),
             ("{nonResourceURLs: ['/a*b']}", "rules[0].nonResourceURLs[0]"),
-            ("{nonResourceURLs: [/a], namespaces: [a]}", "do not go together"),
+            ("{nonResourceURLs: [/a], namespaces: [a]}", "cannot be combined"),
             ("{resources: [{group: apps/v1}]}", "rules[0].resources[0].group"),
-            ("{resources: [{resourceNames: [a]}]}", "they need resources"),
+            ("{resources: [{resourceNames: [a]}]}", "requires resources"),
         ] {
             let error = policy(&format!("rules: [{rule}]")).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -85,8 +85,8 @@ impl ResponseBody {
     fn into_object(self) -> Option<Value> {
         let mut bytes = (self.size <= RESPONSE_LIMIT).then(|| self.chunks.concat())?;
         if self.is_gzip {
-            let packed = std::mem::take(&mut bytes);
-            GzDecoder::new(&packed[..])
+            let compressed = std::mem::take(&mut bytes);
+            GzDecoder::new(&compressed[..])
                 .take(RESPONSE_LIMIT as u64)
                 .read_to_end(&mut bytes)
                 .ok()?;
@@ -150,7 +150,7 @@ impl Record {
             // Every patch format parses as YAML.
             request_format: format_of(headers).unwrap_or(BodyFormat::Yaml),
             response_body: None,
-            // The one stage that Kubernetes records of a failed authentication.
+            // Kubernetes records only this stage for a failed authentication.
             final_stages: &[Stage::ResponseStarted],
         }
     }
@@ -296,8 +296,8 @@ impl Record {
             (event.request_object, event.response_object) = (None, None);
             event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
         }
-        let text = |event: &Event| {
-            let mut line = serde_json::to_vec(event).expect("all its keys are strings");
+        let encode = |event: &Event| {
+            let mut line = serde_json::to_vec(event).expect("an event has only string keys");
             for (key, object) in [
                 (r#","requestObject":"#, &event.request_object),
                 (r#","responseObject":"#, &event.response_object),
@@ -311,7 +311,7 @@ impl Record {
             }
             line
         };
-        let mut line = text(event);
+        let mut line = encode(event);
         // Error messages echo their input, so a client can make one as large as an object.
         if let Some(message) = event.response_status["message"].as_str()
             && line.len() > 4 * TEXT_LIMIT
@@ -321,7 +321,7 @@ impl Record {
             event.response_status["message"] = message.into();
             event.response_status["details"] = json!({});
             event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
-            line = text(event);
+            line = encode(event);
         }
         line.push(b'\n');
         self.auditor.send(line.into());
@@ -334,7 +334,7 @@ impl Drop for Record {
             self.record_response(response_body);
         }
         if self.event.response_status.is_null() {
-            let why = "the client went away before the answer; a write may have happened";
+            let why = "the client disconnected before the response; a write may have happened";
             self.event.response_status = ApiError::new(Reason::Timeout, why).to_value();
         }
         for stage in self.final_stages {
@@ -369,7 +369,7 @@ fn source_ips(headers: &HeaderMap, caller: &Caller) -> Vec<IpAddr> {
             .ok()
             .filter(|real| !hops.contains(real)),
     );
-    hops.extend(caller.ip().filter(|seen| hops.last() != Some(seen)));
+    hops.extend(caller.ip().filter(|peer_ip| hops.last() != Some(peer_ip)));
     hops
 }
 

@@ -60,14 +60,14 @@ impl Fixture {
     }
 
     fn stages(&mut self) -> Vec<String> {
-        let shown = |event: &Value| {
+        let summarize = |event: &Value| {
             format!(
                 "{} {}",
                 event["stage"].as_str().unwrap(),
                 event["responseStatus"]["code"]
             )
         };
-        self.events().iter().map(shown).collect()
+        self.events().iter().map(summarize).collect()
     }
 }
 
@@ -117,7 +117,7 @@ async fn records_disconnects_and_panics() {
     assert_eq!(fixture.stages(), ["RequestReceived null", "ResponseComplete 504"]);
     fixture
         .server
-        .add_path("/broken", Arc::new(|| panic!("as announced")));
+        .add_path("/broken", Arc::new(|| panic!("deliberate test panic")));
     fixture.begin(Request::get("/broken"), Body::empty()).await;
     assert_eq!(fixture.stages(), ["RequestReceived null", "Panic 500"]);
 }

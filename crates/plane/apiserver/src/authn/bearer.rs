@@ -19,9 +19,10 @@ use crate::tokens::{BoundObject, Claims, ObjectRef, TokenError, unverified_issue
 
 /// The label of a Secret with the [`utc_date`] on which its token was last used.
 pub(crate) const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
-/// The label by which a Secret's token is suspended.
+/// The label that marks a Secret's token as suspended.
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
-/// How long a token remains valid after the `deletionTimestamp` of an object that finalizers hold.
+/// How long a token remains valid after the `deletionTimestamp` of an object whose deletion is blocked by
+/// finalizers.
 const DELETION_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
 pub(crate) fn utc_date(time: Timestamp) -> String {
@@ -115,9 +116,9 @@ impl Authenticator {
             .get(&key)
             .await
             .map_err(|error| AuthError::Source(error.to_string()))?;
-        let same = found.filter(|found| object.uid.is_empty() || found.head.uid() == object.uid);
+        let matching = found.filter(|found| object.uid.is_empty() || found.head.uid() == object.uid);
         let is_recent = |deletion| self.env.now().duration_since(deletion) <= DELETION_GRACE;
-        Ok(same.is_some_and(|same| deleted_at(&same).is_none_or(is_recent)))
+        Ok(matching.is_some_and(|matching| deleted_at(&matching).is_none_or(is_recent)))
     }
 
     async fn authenticate_service_account(
@@ -174,29 +175,29 @@ impl Authenticator {
         Ok(user)
     }
 
-    /// A Secret's token is invalid as soon as the Secret is of another kind or account, holds another token, is being
-    /// deleted, or is suspended.
+    /// A Secret's token is invalid as soon as the Secret has a different type or account, holds a different
+    /// token, is being deleted, or is suspended.
     async fn is_legacy_secret_valid(
         &self,
         token: &str,
         claims: &Claims,
         secret: &ObjectRef,
     ) -> Result<bool, AuthError> {
-        let Some(found) = self.read("secrets", &claims.namespace, &secret.name).await? else {
+        let Some(stored) = self.read("secrets", &claims.namespace, &secret.name).await? else {
             return Ok(false);
         };
-        let annotations = &found["metadata"]["annotations"];
-        let has_token = found["type"] == "kubernetes.io/service-account-token"
-            && found["data"]["token"] == STANDARD.encode(token)
+        let annotations = &stored["metadata"]["annotations"];
+        let has_token = stored["type"] == "kubernetes.io/service-account-token"
+            && stored["data"]["token"] == STANDARD.encode(token)
             && annotations["kubernetes.io/service-account.name"] == claims.account.name.as_str()
             && annotations["kubernetes.io/service-account.uid"]
                 .as_str()
                 .is_none_or(|uid| uid == claims.account.uid);
-        if !has_token || meta::is_deleting(&found) {
+        if !has_token || meta::is_deleting(&stored) {
             return Ok(false);
         }
-        self.record_use(claims, &found);
-        Ok(meta::label(&found, INVALID_SINCE).is_none_or(str::is_empty))
+        self.record_use(claims, &stored);
+        Ok(meta::label(&stored, INVALID_SINCE).is_none_or(str::is_empty))
     }
 
     fn record_use(&self, claims: &Claims, secret: &Value) {
@@ -230,17 +231,17 @@ impl Authenticator {
     }
 }
 
-fn common_audiences(found: &[String], requested: &[String]) -> Result<Vec<String>, TokenError> {
-    let both: Vec<String> = requested
+fn common_audiences(token_audiences: &[String], requested: &[String]) -> Result<Vec<String>, TokenError> {
+    let common: Vec<String> = requested
         .iter()
-        .filter(|one| found.contains(one))
+        .filter(|audience| token_audiences.contains(audience))
         .cloned()
         .collect();
-    if both.is_empty() {
+    if common.is_empty() {
         return Err(TokenError::Audience {
-            found: found.to_vec(),
-            wanted: requested.to_vec(),
+            actual: token_audiences.to_vec(),
+            expected: requested.to_vec(),
         });
     }
-    Ok(both)
+    Ok(common)
 }

@@ -23,11 +23,12 @@ impl<'a> BootstrapToken<'a> {
     /// Reads `[a-z0-9]{6}.[a-z0-9]{16}`.
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
         let (id, secret) = text.split_once('.')?;
-        let plain = |part: &str| {
+        let is_lower_alphanumeric = |part: &str| {
             part.bytes()
                 .all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase())
         };
-        (id.len() == 6 && secret.len() == 16 && plain(id) && plain(secret)).then_some(Self { id, secret })
+        (id.len() == 6 && secret.len() == 16 && is_lower_alphanumeric(id) && is_lower_alphanumeric(secret))
+            .then_some(Self { id, secret })
     }
 
     /// The name of the Secret that would hold this token.
@@ -44,10 +45,10 @@ impl<'a> BootstrapToken<'a> {
             return Err("is being deleted");
         }
         if !constant_time_eq(&data_value(secret, "token-secret"), self.secret) {
-            return Err("has another secret");
+            return Err("has the wrong secret");
         }
         if data_value(secret, "token-id") != self.id {
-            return Err("has another id");
+            return Err("has the wrong ID");
         }
         if is_expired(secret, now) {
             return Err("has expired");
@@ -77,7 +78,10 @@ impl<'a> BootstrapToken<'a> {
 /// Whether a bootstrap token's Secret has a past or unparsable expiration.
 pub(crate) fn is_expired(secret: &Value, now: Timestamp) -> bool {
     let expiration = data_value(secret, "expiration");
-    !expiration.is_empty() && expiration.parse::<Timestamp>().map_or(true, |end| now >= end)
+    !expiration.is_empty()
+        && expiration
+            .parse::<Timestamp>()
+            .map_or(true, |expires_at| now >= expires_at)
 }
 
 /// When a bootstrap token's Secret expires.
@@ -167,8 +171,8 @@ mod tests {
             &[("auth-extra-groups", "system:masters")],
             Err("names a group that is not system:bootstrappers:NAME"),
         );
-        check(&[("token-secret", "x")], Err("has another secret"));
-        check(&[("token-id", "x")], Err("has another id"));
+        check(&[("token-secret", "x")], Err("has the wrong secret"));
+        check(&[("token-id", "x")], Err("has the wrong ID"));
         check(&[("expiration", "2020-01-01T00:00:00Z")], Err("has expired"));
         check(&[("expiration", "soon")], Err("has expired"));
         check(

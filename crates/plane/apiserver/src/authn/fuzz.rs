@@ -38,14 +38,16 @@ fn env() -> Env {
 
 fn keys() -> &'static TokenKeys {
     static KEYS: OnceLock<TokenKeys> = OnceLock::new();
-    KEYS.get_or_init(|| TokenKeys::seeded(&env(), "us", &["api".to_owned()]).expect("a seed makes a key"))
+    KEYS.get_or_init(|| {
+        TokenKeys::seeded(&env(), "us", &["api".to_owned()]).expect("any seed yields a valid key")
+    })
 }
 
 fn verifier() -> &'static CertificateVerifier {
     static VERIFIER: OnceLock<CertificateVerifier> = OnceLock::new();
     VERIFIER.get_or_init(|| {
-        let pki = Pki::ephemeral(&[], &env()).expect("keys can be made");
-        CertificateVerifier::new(pki.ca.certificate_pem()).expect("an authority is one")
+        let pki = Pki::ephemeral(&[], &env()).expect("key generation succeeds");
+        CertificateVerifier::new(pki.ca.certificate_pem()).expect("the generated CA certificate is valid")
     })
 }
 
@@ -105,7 +107,7 @@ mod tests {
     use super::*;
 
     /// Replays the committed corpus, then mutations of it.
-    fn replay(name: &str, body: fn(&[u8])) {
+    fn replay(name: &str, fuzz_target: fn(&[u8])) {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("fuzz/corpus")
             .join(name);
@@ -123,7 +125,7 @@ mod tests {
             usize::try_from(state >> 33).unwrap()
         };
         for input in &inputs {
-            body(input);
+            fuzz_target(input);
             for _ in 0..1_000 {
                 let mut bytes = input.clone();
                 for _ in 0..=random() % 4 {
@@ -135,7 +137,7 @@ mod tests {
                     }
                 }
                 if bytes != *input {
-                    body(&bytes);
+                    fuzz_target(&bytes);
                 }
             }
         }

@@ -35,7 +35,7 @@ pub struct Config {
     pub client_cas_pem: Option<String>,
     /// The front proxies to trust; `None` trusts none.
     pub front_proxy: Option<FrontProxy>,
-    /// Whether a request without credentials is `system:anonymous` (default of Kubernetes) or refused.
+    /// Whether a request without credentials is `system:anonymous` (the Kubernetes default) or rejected.
     pub anonymous: Anonymous,
 }
 
@@ -55,7 +55,7 @@ pub enum Anonymous {
 pub(crate) enum AuthError {
     #[error(transparent)]
     Token(#[from] TokenError),
-    #[error("the token is of no known kind")]
+    #[error("the token type is not recognized")]
     UnknownToken,
     #[error("oidc: {0}")]
     Oidc(#[from] oidc::IdTokenError),
@@ -63,7 +63,7 @@ pub(crate) enum AuthError {
     Bootstrap(&'static str),
     #[error(transparent)]
     Peer(#[from] kube_http::authn::AuthnError),
-    #[error("the object store does not answer: {0}")]
+    #[error("the object store is unavailable: {0}")]
     Source(String),
 }
 
@@ -142,8 +142,8 @@ impl Authenticator {
 
     /// Reports Secrets whose token is used while their last-used label is outdated. Reports are dropped if the channel
     /// is full.
-    pub(crate) fn report_token_uses(&self, to: mpsc::Sender<Key>) {
-        *self.token_uses.write_locked() = Some(to);
+    pub(crate) fn report_token_uses(&self, sender: mpsc::Sender<Key>) {
+        *self.token_uses.write_locked() = Some(sender);
     }
 
     /// Replaces the trusted client CAs (PEM).
@@ -206,7 +206,7 @@ impl Authenticator {
         }
         if let Some(token) = token {
             match self.authenticate_token(&token, self.tokens.audiences()).await {
-                Ok(found) => return Ok(found.user),
+                Ok(authenticated) => return Ok(authenticated.user),
                 Err(failure) => failures.push(failure),
             }
         }
@@ -221,7 +221,7 @@ impl Authenticator {
 pub(crate) fn unavailable() -> ApiError {
     ApiError::new(
         Reason::ServiceUnavailable,
-        "credentials cannot be checked, the object store does not answer",
+        "credentials cannot be checked, the object store is unavailable",
     )
 }
 

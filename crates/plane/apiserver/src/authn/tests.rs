@@ -77,12 +77,12 @@ fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
 impl Fixture {
     async fn authenticate(&self, peer: &Peer, pairs: &[(&'static str, &str)]) -> String {
         let mut headers = headers(pairs);
-        let found = self.authenticator.authenticate(peer, &mut headers).await;
+        let result = self.authenticator.authenticate(peer, &mut headers).await;
         assert!(
             !headers.contains_key("authorization"),
             "credential headers are stripped"
         );
-        match found {
+        match result {
             Ok(user) => format!("{} [{}]", user.name, user.groups.join(" ")),
             Err(error) => {
                 if error.code != 503 {
@@ -316,14 +316,17 @@ async fn trusts_headers_only_from_front_proxies() {
         "401",
         "the proxy's common name is not allowed"
     );
-    let mut all = headers(&proxy_headers);
+    let mut request_headers = headers(&proxy_headers);
     let user = fixture
         .authenticator
-        .authenticate(&proxy, &mut all)
+        .authenticate(&proxy, &mut request_headers)
         .await
         .unwrap();
     assert_eq!(user.extra["clusternet-token"], ["t"]);
-    assert!(all.is_empty(), "headers are stripped: {all:?}");
+    assert!(
+        request_headers.is_empty(),
+        "headers are stripped: {request_headers:?}"
+    );
 }
 
 /// Go servers accept UTF-8 header values. Invalid UTF-8 must not silently drop one of a user's groups.
@@ -343,12 +346,18 @@ async fn front_proxy_names_may_be_non_ascii() {
         "x-remote-extra-a",
     ] {
         for (peer, expected) in [(&proxy, Err(401)), (&Peer::default(), Ok("system:anonymous"))] {
-            let mut all = headers(&proxy_headers);
-            all.append(name, HeaderValue::from_bytes(b"J\xf6rg").unwrap());
-            let user = fixture.authenticator.authenticate(peer, &mut all).await;
+            let mut request_headers = headers(&proxy_headers);
+            request_headers.append(name, HeaderValue::from_bytes(b"J\xf6rg").unwrap());
+            let user = fixture
+                .authenticator
+                .authenticate(peer, &mut request_headers)
+                .await;
             let actual = user.as_ref().map(|user| &*user.name).map_err(|error| error.code);
             assert_eq!(actual, expected, "{name}");
-            assert!(all.is_empty(), "headers are stripped: {all:?}");
+            assert!(
+                request_headers.is_empty(),
+                "headers are stripped: {request_headers:?}"
+            );
         }
     }
 }
@@ -358,14 +367,14 @@ async fn reads_a_token_from_websocket_protocols() {
     let fixture = fixture();
     let encoded = URL_SAFE_NO_PAD.encode(fixture.token(|_| {}));
     let protocols = format!("v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.{encoded}");
-    let mut all = headers(&[("sec-websocket-protocol", &protocols)]);
+    let mut request_headers = headers(&[("sec-websocket-protocol", &protocols)]);
     let user = fixture
         .authenticator
-        .authenticate(&Peer::default(), &mut all)
+        .authenticate(&Peer::default(), &mut request_headers)
         .await
         .unwrap();
     assert_eq!(user.name, "system:serviceaccount:shop:robot");
-    assert_eq!(all["sec-websocket-protocol"], "v5.channel.k8s.io");
+    assert_eq!(request_headers["sec-websocket-protocol"], "v5.channel.k8s.io");
 }
 
 #[tokio::test]
@@ -373,13 +382,13 @@ async fn rejects_and_strips_a_malformed_websocket_token() {
     let fixture = fixture();
     for encoded in ["YQ==", "_w", "a.b", ""] {
         let protocols = format!("{WEBSOCKET_TOKEN}{encoded}, other");
-        let mut all = headers(&[("sec-websocket-protocol", &protocols)]);
+        let mut request_headers = headers(&[("sec-websocket-protocol", &protocols)]);
         let user = fixture
             .authenticator
-            .authenticate(&Peer::default(), &mut all)
+            .authenticate(&Peer::default(), &mut request_headers)
             .await;
         assert_eq!(user.unwrap_err().code, 401, "{encoded}");
-        assert_eq!(all["sec-websocket-protocol"], "other");
+        assert_eq!(request_headers["sec-websocket-protocol"], "other");
     }
 }
 
@@ -394,14 +403,14 @@ async fn rejects_hostile_tokens() {
     ] {
         assert_eq!(fixture.bearer(&token).await, "401");
     }
-    let mut all = HeaderMap::new();
-    all.insert(
+    let mut request_headers = HeaderMap::new();
+    request_headers.insert(
         AUTHORIZATION,
         HeaderValue::from_bytes(b"Bearer \xff\xfe").unwrap(),
     );
     let error = fixture
         .authenticator
-        .authenticate(&Peer::default(), &mut all)
+        .authenticate(&Peer::default(), &mut request_headers)
         .await
         .unwrap_err();
     assert_eq!(error.code, 401);
@@ -417,8 +426,8 @@ async fn failed_lookup_is_not_a_bad_credential() {
     for (what, token, expected) in [
         ("a service account", token.as_str(), "503"),
         ("a bootstrap token", "abcdef.0123456789abcdef", "503"),
-        ("an expired token needs no look", &stale, "401"),
-        ("what is no token needs none either", "a.b.c", "401"),
+        ("an expired token needs no lookup", &stale, "401"),
+        ("a malformed token needs no lookup", "a.b.c", "401"),
     ] {
         assert_eq!(fixture.bearer(token).await, expected, "{what}");
     }
@@ -436,13 +445,13 @@ async fn failed_lookup_is_not_a_bad_credential() {
         "kubernetes-admin [system:masters system:authenticated]",
         "certificates need no store"
     );
-    let gate = AuthFilter::new(
+    let filter = AuthFilter::new(
         Some(Arc::new(fixture.authenticator)),
         Arc::new(crate::authz::AllowAll),
     );
     let review = json!({"kind": "TokenReview", "spec": {"token": token}});
     let (now, user) = (Timestamp::UNIX_EPOCH, UserInfo::loopback());
-    let response = crate::reviews::handle(&gate, now, &user, review).await;
+    let response = crate::reviews::handle(&filter, now, &user, review).await;
     assert_eq!(
         response.unwrap_err().code,
         503,
@@ -453,8 +462,8 @@ async fn failed_lookup_is_not_a_bad_credential() {
 #[tokio::test]
 async fn a_finalizer_keeps_a_token_alive_for_a_minute_only() {
     let fixture = fixture();
-    for (ago, expected) in [(60, ROBOT), (61, "401")] {
-        let deleted = Timestamp::from_second(NOW - ago).unwrap().to_string();
+    for (seconds_ago, expected) in [(60, ROBOT), (61, "401")] {
+        let deleted = Timestamp::from_second(NOW - seconds_ago).unwrap().to_string();
         let metadata =
             json!({"namespace": "shop", "name": "robot", "uid": "u-1", "deletionTimestamp": deleted});
         fixture
@@ -466,13 +475,14 @@ async fn a_finalizer_keeps_a_token_alive_for_a_minute_only() {
 
 #[tokio::test]
 async fn review_ignores_a_client_supplied_status() {
-    let gate = AuthFilter::new(
+    let filter = AuthFilter::new(
         Some(Arc::new(fixture().authenticator)),
         Arc::new(crate::authz::AllowAll),
     );
     let review =
         json!({"kind": "TokenReview", "spec": {"token": "x"}, "status": {"authenticated": true, "user": {}}});
-    let response = crate::reviews::handle(&gate, Timestamp::UNIX_EPOCH, &UserInfo::loopback(), review).await;
+    let response =
+        crate::reviews::handle(&filter, Timestamp::UNIX_EPOCH, &UserInfo::loopback(), review).await;
     assert_eq!(
         response.unwrap()["status"],
         json!({"user": {}, "error": "invalid bearer token"})

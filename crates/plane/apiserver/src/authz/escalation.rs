@@ -13,7 +13,8 @@ const MAX_EXPANDED_BYTES: usize = 16 << 20;
 
 /// Whether a user may write a Role or ClusterRole: it must hold every permission of the new version (in the role's
 /// namespace, or cluster-wide), or have the verb `escalate`. This also applies to label changes, because labels
-/// aggregate rules into other roles. `escalate` is checked for the name in the request's path: a POST has none.
+/// aggregate rules into other roles. `escalate` is checked for the name in the request's path, which a POST
+/// lacks.
 ///
 /// # Errors
 /// 403 with Kubernetes' message; the authorizer's own errors.
@@ -33,12 +34,12 @@ pub async fn check_role(
     if authorizer.authorize(user, &escalate).await?.is_allowed() {
         return Ok(());
     }
-    let held = authorizer.rules(user, namespace).await?;
-    reject_if_missing(user, plural, name, &held, &Rule::from_role(new))?;
+    let user_rules = authorizer.rules(user, namespace).await?;
+    reject_if_missing(user, plural, name, &user_rules, &Rule::from_role(new))?;
     // An aggregated role's future rules are unknown.
     let aggregates = |role: &Value| !role["aggregationRule"].is_null();
     if (aggregates(new) || old.is_some_and(aggregates))
-        && !uncovered_rules(&held, &Rule::everything()).is_empty()
+        && !uncovered_rules(&user_rules, &Rule::everything()).is_empty()
     {
         let why = "must have cluster-admin privileges to use the aggregationRule";
         return Err(forbidden(GROUP, plural, name, why));
@@ -79,13 +80,13 @@ pub async fn check_binding(
     let Some(requested) = authorizer.role(&role, namespace).await? else {
         return Err(ApiError::not_found(GROUP, plural, &role.name));
     };
-    let held = authorizer.rules(user, namespace).await?;
-    reject_if_missing(user, plural, name, &held, &requested)
+    let user_rules = authorizer.rules(user, namespace).await?;
+    reject_if_missing(user, plural, name, &user_rules, &requested)
 }
 
 /// Exempts `system:masters`, and updates that change only garbage collection fields.
 fn is_exempt(user: &UserInfo, old: Option<&Value>, new: &Value) -> bool {
-    let granting = [
+    let permission_fields = [
         "/rules",
         "/aggregationRule",
         "/roleRef",
@@ -94,7 +95,11 @@ fn is_exempt(user: &UserInfo, old: Option<&Value>, new: &Value) -> bool {
         "/metadata/annotations",
     ];
     user.is_in_group(MASTERS)
-        || old.is_some_and(|old| granting.iter().all(|path| old.pointer(path) == new.pointer(path)))
+        || old.is_some_and(|old| {
+            permission_fields
+                .iter()
+                .all(|path| old.pointer(path) == new.pointer(path))
+        })
 }
 
 fn namespace_and_name(namespaced: bool, object: &Value) -> (&str, &str) {
@@ -107,7 +112,7 @@ fn reject_if_missing(
     user: &UserInfo,
     plural: &str,
     name: &str,
-    held: &[Rule],
+    user_rules: &[Rule],
     requested: &[Rule],
 ) -> Result<(), ApiError> {
     if requested
@@ -116,10 +121,11 @@ fn reject_if_missing(
         .fold(0, usize::saturating_add)
         > MAX_EXPANDED_BYTES
     {
-        let why = "the role has too many rights to compare: it takes the verb escalate to write it, and bind to bind it";
+        let why = "the role has too many permissions to compare: writing it requires the escalate verb, \
+                   and binding it requires the bind verb";
         return Err(forbidden(GROUP, plural, name, why));
     }
-    let missing = uncovered_rules(held, requested);
+    let missing = uncovered_rules(user_rules, requested);
     if missing.is_empty() {
         return Ok(());
     }

@@ -141,12 +141,12 @@ impl ObjectSource for FakeSource {
 
     fn get<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Arc<Object>>, Error>> {
         let state = self.state.lock().unwrap();
-        let found = if state.closed {
+        let result = if state.closed {
             Err(Error::Closed("its disk failed".to_owned()))
         } else {
             Ok(state.objects.get(key).cloned())
         };
-        Box::pin(async move { found })
+        Box::pin(async move { result })
     }
 
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {

@@ -51,7 +51,7 @@ struct Binding {
 pub(super) struct Index {
     roles: BTreeMap<Name, Arc<Vec<Rule>>>,
     bindings: BTreeMap<Name, Arc<Binding>>,
-    /// (namespace of the binding, subject) to names of bindings.
+    /// Binding names, keyed by the binding's namespace and one of its subjects.
     by_subject: BTreeMap<(SmolStr, Subject), Vec<SmolStr>>,
 }
 
@@ -89,28 +89,27 @@ impl Index {
         };
         let (namespace, name) = key;
         for subject in &binding.subjects {
-            let at = (namespace.clone(), subject.clone());
-            if let Some(names) = self.by_subject.get_mut(&at) {
+            let subject_key = (namespace.clone(), subject.clone());
+            if let Some(names) = self.by_subject.get_mut(&subject_key) {
                 names.retain(|other| *other != name);
                 if names.is_empty() {
-                    self.by_subject.remove(&at);
+                    self.by_subject.remove(&subject_key);
                 }
             }
         }
     }
 
     /// Removes all cluster-wide or all namespaced roles.
-    pub(super) fn clear_roles(&mut self, namespaced: Scope) {
-        self.roles
-            .retain(|(namespace, _), _| !namespaced.contains(namespace));
+    pub(super) fn clear_roles(&mut self, scope: Scope) {
+        self.roles.retain(|(namespace, _), _| !scope.contains(namespace));
     }
 
     /// Removes all cluster-wide or all namespaced bindings.
-    pub(super) fn clear_bindings(&mut self, namespaced: Scope) {
+    pub(super) fn clear_bindings(&mut self, scope: Scope) {
         self.bindings
-            .retain(|(namespace, _), _| !namespaced.contains(namespace));
+            .retain(|(namespace, _), _| !scope.contains(namespace));
         self.by_subject
-            .retain(|(namespace, _), _| !namespaced.contains(namespace));
+            .retain(|(namespace, _), _| !scope.contains(namespace));
     }
 
     pub(super) fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
@@ -118,23 +117,23 @@ impl Index {
             return Decision::allowed("");
         }
         let mut problems = Vec::new();
-        let mut found = None;
+        let mut allow_reason = None;
         self.visit(user, attributes.namespace(), &mut |binding, subject, rules| {
             let Some(rules) = rules else {
                 problems.push(not_found_message(&binding.role));
                 return true;
             };
             if rules.iter().any(|rule| rule.allows(attributes)) {
-                found = Some(format!("RBAC: allowed by {} to {subject}", binding.description));
+                allow_reason = Some(format!("RBAC: allowed by {} to {subject}", binding.description));
             }
-            found.is_none()
+            allow_reason.is_none()
         });
-        match found {
+        match allow_reason {
             Some(reason) => Decision::allowed(reason),
             None => Decision {
                 reason: match problems.as_slice() {
                     [] => String::new(),
-                    [one] => format!("RBAC: {one}"),
+                    [problem] => format!("RBAC: {problem}"),
                     many => format!("RBAC: [{}]", many.join(", ")),
                 },
                 ..Decision::no_opinion()
@@ -238,10 +237,12 @@ fn read_binding(namespace: &str, name: &str, object: &Value) -> Binding {
                 "User" => Some(Subject::User(SmolStr::new(name))),
                 "Group" => Some(Subject::Group(SmolStr::new(name))),
                 "ServiceAccount" => {
-                    let own = subject["namespace"].as_str().filter(|own| !own.is_empty());
-                    let of = own.unwrap_or(namespace);
-                    let user = smol_str::format_smolstr!("system:serviceaccount:{of}:{name}");
-                    (!of.is_empty()).then_some(Subject::User(user))
+                    let explicit = subject["namespace"]
+                        .as_str()
+                        .filter(|explicit| !explicit.is_empty());
+                    let account_namespace = explicit.unwrap_or(namespace);
+                    let user = smol_str::format_smolstr!("system:serviceaccount:{account_namespace}:{name}");
+                    (!account_namespace.is_empty()).then_some(Subject::User(user))
                 }
                 _ => None,
             }

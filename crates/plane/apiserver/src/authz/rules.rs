@@ -102,7 +102,8 @@ impl Rule {
                         .resources
                         .iter()
                         .any(|pattern| resource_matches(pattern, resource, subresource))
-                    && (self.resource_names.is_empty() || self.resource_names.iter().any(|one| one == name))
+                    && (self.resource_names.is_empty()
+                        || self.resource_names.iter().any(|allowed| allowed == name))
             }
         }
     }
@@ -127,10 +128,10 @@ impl Rule {
 
     /// Expands the rule into atoms: one verb on one resource (of one name) or path each.
     fn expand(&self) -> Vec<Self> {
-        let mut expand = Vec::new();
+        let mut atoms = Vec::new();
         for verb in &self.verbs {
             for path in &self.non_resource_urls {
-                expand.push(Self {
+                atoms.push(Self {
                     verbs: vec![verb.clone()],
                     non_resource_urls: vec![path.clone()],
                     ..Self::default()
@@ -145,11 +146,11 @@ impl Rule {
                         ..Self::default()
                     };
                     if self.resource_names.is_empty() {
-                        expand.push(atom);
+                        atoms.push(atom);
                         continue;
                     }
                     for name in &self.resource_names {
-                        expand.push(Self {
+                        atoms.push(Self {
                             resource_names: vec![name.clone()],
                             ..atom.clone()
                         });
@@ -157,7 +158,7 @@ impl Rule {
                 }
             }
         }
-        expand
+        atoms
     }
 
     /// Whether the rule covers an atom: `*` is only covered by `*`.
@@ -209,11 +210,11 @@ impl Rule {
     }
 }
 
-/// Returns the atoms of `requested` that `held` does not cover, merging those that differ only in verb.
-pub(crate) fn uncovered_rules(held: &[Rule], requested: &[Rule]) -> Vec<Rule> {
+/// Returns the atoms of `requested` that `granted` does not cover, merging those that differ only in verb.
+pub(crate) fn uncovered_rules(granted: &[Rule], requested: &[Rule]) -> Vec<Rule> {
     let mut missing: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
     for mut atom in requested.iter().flat_map(Rule::expand) {
-        if !held.iter().any(|rule| rule.covers_atom(&atom)) {
+        if !granted.iter().any(|rule| rule.covers_atom(&atom)) {
             let verbs = std::mem::take(&mut atom.verbs);
             missing.entry(atom).or_default().extend(verbs);
         }

@@ -108,26 +108,30 @@ async fn decides_by_rules_and_bindings() {
     let ops = UserInfo::new("olga", &["ops"]);
     let robot = UserInfo::service_account("shop", "robot");
     let admin = UserInfo::new("root", &["system:masters"]);
-    let on = Attributes::resource;
+    let action = Attributes::resource;
     for (user, attributes, allowed) in [
-        (&ann(), on("get", "", "pods", "shop", "web"), true),
-        (&ann(), on("get", "", "pods/log", "shop", "web"), true),
-        (&ann(), on("get", "", "pods/exec", "shop", "web"), false),
-        (&ann(), on("delete", "", "pods", "shop", "web"), false),
-        (&ann(), on("get", "", "pods", "other", "web"), false),
-        (&ann(), on("list", "", "pods", "", ""), false),
-        (&ann(), on("get", "apps", "pods", "shop", "web"), false),
-        (&robot, on("list", "", "pods", "shop", ""), true),
-        (&ann(), on("get", "", "secrets", "shop", "key"), true),
-        (&ann(), on("get", "", "secrets", "shop", "other"), false),
-        (&ann(), on("create", "", "secrets", "shop", ""), false),
-        (&ops, on("patch", "apps", "deployments/scale", "any", "web"), true),
-        (&ops, on("patch", "apps", "deployments", "any", "web"), false),
+        (&ann(), action("get", "", "pods", "shop", "web"), true),
+        (&ann(), action("get", "", "pods/log", "shop", "web"), true),
+        (&ann(), action("get", "", "pods/exec", "shop", "web"), false),
+        (&ann(), action("delete", "", "pods", "shop", "web"), false),
+        (&ann(), action("get", "", "pods", "other", "web"), false),
+        (&ann(), action("list", "", "pods", "", ""), false),
+        (&ann(), action("get", "apps", "pods", "shop", "web"), false),
+        (&robot, action("list", "", "pods", "shop", ""), true),
+        (&ann(), action("get", "", "secrets", "shop", "key"), true),
+        (&ann(), action("get", "", "secrets", "shop", "other"), false),
+        (&ann(), action("create", "", "secrets", "shop", ""), false),
+        (
+            &ops,
+            action("patch", "apps", "deployments/scale", "any", "web"),
+            true,
+        ),
+        (&ops, action("patch", "apps", "deployments", "any", "web"), false),
         (&ops, Attributes::path("get", "/healthz"), true),
         (&ops, Attributes::path("get", "/healthz/ping"), true),
         (&ops, Attributes::path("get", "/healthzz"), false),
         (&ops, Attributes::path("post", "/healthz"), false),
-        (&admin, on("delete", "x", "anything/at-all", "y", "z"), true),
+        (&admin, action("delete", "x", "anything/at-all", "y", "z"), true),
         (&UserInfo::anonymous(), Attributes::path("get", "/healthz"), false),
     ] {
         assert_eq!(
@@ -244,20 +248,20 @@ async fn prevents_privilege_escalation() {
     let pods = |verbs: Value| json!([{"verbs": verbs, "apiGroups": [""], "resources": ["pods"]}]);
     check(None, pods(json!(["get", "list"])), "ok").await;
     let prefix = r#"403 roles.rbac.authorization.k8s.io "new" is forbidden: user "ann" (groups=["system:authenticated"]) is attempting to grant RBAC permissions not currently held:"#;
-    let requested =
+    let message =
         format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"delete\" \"patch\"]}}");
-    check(None, pods(json!(["get", "delete", "patch"])), &requested).await;
+    check(None, pods(json!(["get", "delete", "patch"])), &message).await;
     check(Some(pods(json!(["delete"]))), pods(json!(["delete"])), "ok").await;
-    let requested = format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"*\"]}}");
-    check(None, pods(json!(["*"])), &requested).await;
+    let message = format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"*\"]}}");
+    check(None, pods(json!(["*"])), &message).await;
     let secret = |names: Value| json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": names}]);
     check(None, secret(json!(["key"])), "ok").await;
-    let requested = format!(
+    let message = format!(
         "{prefix}\n{{APIGroups:[\"\"], Resources:[\"secrets\"], ResourceNames:[\"other\"], Verbs:[\"get\"]}}"
     );
-    check(None, secret(json!(["key", "other"])), &requested).await;
-    let requested = format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\"]}}");
-    check(None, secret(json!([])), &requested).await;
+    check(None, secret(json!(["key", "other"])), &message).await;
+    let message = format!("{prefix}\n{{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\"]}}");
+    check(None, secret(json!([])), &message).await;
 }
 
 #[tokio::test]
@@ -269,10 +273,15 @@ async fn binding_needs_the_roles_permissions_or_bind() {
         let actual = check_binding(&rbac, &ann(), "rolebindings", None, &object).await;
         assert_eq!(actual.err().map_or(200, |error| error.code), code, "{name}");
     };
-    check("held through another binding", ("ClusterRole", "reader"), 200).await;
-    check("held", ("Role", "one-secret"), 200).await;
-    check("not held", ("ClusterRole", "scaler"), 403).await;
-    check("not there", ("Role", "nothing"), 404).await;
+    check(
+        "the user has the permissions through another binding",
+        ("ClusterRole", "reader"),
+        200,
+    )
+    .await;
+    check("the user has the permissions", ("Role", "one-secret"), 200).await;
+    check("the user lacks the permissions", ("ClusterRole", "scaler"), 403).await;
+    check("the role does not exist", ("Role", "nothing"), 404).await;
     let (resource, object) = role(
         "ClusterRole",
         "",
@@ -288,8 +297,8 @@ async fn binding_needs_the_roles_permissions_or_bind() {
         json!([{"kind": "User", "name": "ann"}]),
     );
     source.put(&resource, &object);
-    check("may bind this one", ("ClusterRole", "scaler"), 200).await;
-    check("but not that one", ("Role", "granter"), 403).await;
+    check("`bind` covers the named role", ("ClusterRole", "scaler"), 200).await;
+    check("`bind` covers no other role", ("Role", "granter"), 403).await;
 }
 
 #[tokio::test]
@@ -340,5 +349,5 @@ async fn does_not_expand_a_billion_permissions() {
     let rules = json!([{"verbs": many, "apiGroups": many, "resources": many}]);
     let (_, new) = role("ClusterRole", "", "wide", rules);
     let verdict = check_role(&fixture().1, &ann(), "clusterroles", "", None, &new).await;
-    assert!(verdict.unwrap_err().message.contains("too many rights"));
+    assert!(verdict.unwrap_err().message.contains("too many permissions"));
 }

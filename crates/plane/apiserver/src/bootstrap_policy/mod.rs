@@ -147,18 +147,18 @@ enum Repair {
 }
 
 /// Plans how to restore a default object's missing content, such as removed or newly added RBAC rules, or a new CA.
-fn plan_repair(desired: &Value, found: &Value) -> Repair {
+fn plan_repair(desired: &Value, existing: &Value) -> Repair {
     match desired["kind"].as_str() {
         Some("ConfigMap")
             if desired["metadata"]["name"] == EXTENSION_AUTHENTICATION
-                && found["data"] != desired["data"] =>
+                && existing["data"] != desired["data"] =>
         {
-            let mut repaired = found.clone();
+            let mut repaired = existing.clone();
             repaired["data"] = desired["data"].clone();
             Repair::Replace(repaired)
         }
         Some("ClusterRole" | "Role" | "ClusterRoleBinding" | "RoleBinding") => {
-            roles::plan_repair(desired, found)
+            roles::plan_repair(desired, existing)
         }
         _ => Repair::Nothing,
     }
@@ -170,10 +170,10 @@ fn plan_repair(desired: &Value, found: &Value) -> Repair {
 /// The first error other than `AlreadyExists`.
 pub async fn ensure(api: &Loopback, config: &Bootstrap) -> Result<(), ApiError> {
     for stage in objects(config) {
-        let mut done = futures::stream::iter(stage)
+        let mut results = futures::stream::iter(stage)
             .map(|desired| ensure_one(api, desired))
             .buffer_unordered(32);
-        while let Some(result) = done.next().await {
+        while let Some(result) = results.next().await {
             result?;
         }
     }
@@ -183,7 +183,7 @@ pub async fn ensure(api: &Loopback, config: &Bootstrap) -> Result<(), ApiError> 
 pub(crate) async fn ensure_one(api: &Loopback, desired: DefaultObject) -> Result<(), ApiError> {
     let path = format!("{}/{}", desired.collection, desired.name());
     match api.get(&path).await {
-        Ok(found) => match plan_repair(&desired.object, &found) {
+        Ok(existing) => match plan_repair(&desired.object, &existing) {
             Repair::Nothing => Ok(()),
             Repair::Replace(repaired) => api.replace(&path, &repaired).await.map(drop),
             Repair::Recreate => {
@@ -199,7 +199,7 @@ pub(crate) async fn ensure_one(api: &Loopback, desired: DefaultObject) -> Result
             Err(error) if error.code == 409 => Ok(()),
             // A resource that this source does not hold needs no defaults.
             Err(error) if error.code == 404 => {
-                tracing::debug!(%path, %error, "a default object has no place here");
+                tracing::debug!(%path, %error, "skipping a default object whose resource is not served");
                 Ok(())
             }
             created => created.map(drop),
@@ -221,24 +221,24 @@ mod tests {
             components: Components::Expected,
             ..Bootstrap::default()
         };
-        let mut seen = BTreeSet::new();
+        let mut paths = BTreeSet::new();
         for default in objects(&config).into_iter().flatten() {
             assert!(!default.name().is_empty());
             assert!(
-                seen.insert(format!("{}/{}", default.collection, default.name())),
+                paths.insert(format!("{}/{}", default.collection, default.name())),
                 "{default:?}"
             );
         }
-        assert!(seen.len() > 130);
+        assert!(paths.len() > 130);
     }
 
     #[test]
     fn every_binding_names_an_existing_role() {
         let all: Vec<DefaultObject> = objects(&Bootstrap::default()).into_iter().flatten().collect();
-        for binding in all.iter().filter(|one| one.object["roleRef"].is_object()) {
+        for binding in all.iter().filter(|default| default.object["roleRef"].is_object()) {
             let role = &binding.object["roleRef"];
-            let exists = all.iter().any(|one| {
-                one.object["kind"] == role["kind"] && one.object["metadata"]["name"] == role["name"]
+            let exists = all.iter().any(|default| {
+                default.object["kind"] == role["kind"] && default.object["metadata"]["name"] == role["name"]
             });
             assert!(exists, "{}", binding.object);
         }
@@ -248,7 +248,7 @@ mod tests {
         let all: Vec<_> = roles::all(Components::Expected).collect();
         let role = all
             .iter()
-            .find(|one| one.object["kind"] == "ClusterRole" && one.name() == name)
+            .find(|default| default.object["kind"] == "ClusterRole" && default.name() == name)
             .unwrap();
         Rule::from_role(&role.object)
     }
@@ -257,9 +257,9 @@ mod tests {
     fn default_roles_grant_only_what_is_needed() {
         let is_allowed =
             |role: &str, attributes: Attributes| rules(role).iter().any(|rule| rule.allows(&attributes));
-        let on =
+        let action =
             |verb: &str, group: &str, resource: &str| Attributes::resource(verb, group, resource, "a", "b");
-        assert!(is_allowed("cluster-admin", on("delete", "any", "thing")));
+        assert!(is_allowed("cluster-admin", action("delete", "any", "thing")));
         assert!(is_allowed(
             "system:discovery",
             Attributes::path("get", "/apis/apps/v1")
@@ -274,32 +274,35 @@ mod tests {
         ));
         assert!(is_allowed(
             "system:basic-user",
-            on("create", "authorization.k8s.io", "selfsubjectaccessreviews")
+            action("create", "authorization.k8s.io", "selfsubjectaccessreviews")
         ));
         assert!(is_allowed(
             "system:aggregate-to-view",
-            on("list", "apps", "deployments")
+            action("list", "apps", "deployments")
         ));
         assert!(
-            !is_allowed("system:aggregate-to-view", on("get", "", "secrets")),
+            !is_allowed("system:aggregate-to-view", action("get", "", "secrets")),
             "viewers see no secrets"
         );
-        assert!(is_allowed("system:aggregate-to-edit", on("get", "", "secrets")));
         assert!(is_allowed(
             "system:aggregate-to-edit",
-            on("create", "", "serviceaccounts/token")
+            action("get", "", "secrets")
+        ));
+        assert!(is_allowed(
+            "system:aggregate-to-edit",
+            action("create", "", "serviceaccounts/token")
         ));
         assert!(!is_allowed(
             "system:aggregate-to-edit",
-            on("create", "rbac.authorization.k8s.io", "roles")
+            action("create", "rbac.authorization.k8s.io", "roles")
         ));
         assert!(is_allowed(
             "system:aggregate-to-admin",
-            on("create", "rbac.authorization.k8s.io", "rolebindings")
+            action("create", "rbac.authorization.k8s.io", "rolebindings")
         ));
         assert!(is_allowed(
             "system:node-bootstrapper",
-            on("create", "certificates.k8s.io", "certificatesigningrequests")
+            action("create", "certificates.k8s.io", "certificatesigningrequests")
         ));
         for role in ["admin", "edit", "view"] {
             assert!(rules(role).is_empty(), "{role} is aggregated");
@@ -318,28 +321,28 @@ mod tests {
         let binding = |role: &str, subjects: &[&str]| json!({"kind": "RoleBinding", "roleRef": role, "subjects": subjects});
         let map =
             |name: &str, data: u8| json!({"kind": "ConfigMap", "metadata": {"name": name}, "data": data});
-        let trust = |data| map(EXTENSION_AUTHENTICATION, data);
-        let frozen =
+        let auth_config = |data| map(EXTENSION_AUTHENTICATION, data);
+        let no_autoupdate =
             json!({"metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "false"}}});
-        for (desired, found, expected) in [
+        for (desired, existing, expected) in [
             (
                 role(&["a", "b"]),
                 role(&["mine", "a"]),
                 Repair::Replace(role(&["mine", "a", "b"])),
             ),
             (role(&["a", "b"]), role(&["*"]), Repair::Nothing),
-            (role(&["a"]), frozen, Repair::Nothing),
+            (role(&["a"]), no_autoupdate, Repair::Nothing),
             (
                 binding("r", &["a"]),
                 binding("r", &["b"]),
                 Repair::Replace(binding("r", &["b", "a"])),
             ),
             (binding("r", &["a"]), binding("other", &["a"]), Repair::Recreate),
-            (trust(1), trust(0), Repair::Replace(trust(1))),
-            (trust(1), trust(1), Repair::Nothing),
+            (auth_config(1), auth_config(0), Repair::Replace(auth_config(1))),
+            (auth_config(1), auth_config(1), Repair::Nothing),
             (map("other", 1), map("other", 0), Repair::Nothing),
         ] {
-            assert_eq!(plan_repair(&desired, &found), expected, "{found}");
+            assert_eq!(plan_repair(&desired, &existing), expected, "{existing}");
         }
     }
 }

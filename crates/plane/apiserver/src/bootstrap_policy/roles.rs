@@ -22,8 +22,9 @@ pub(super) fn all(components: Components) -> impl Iterator<Item = DefaultObject>
         components == Components::Expected || !COMPONENT_NAME_PARTS.iter().any(|part| title.contains(part))
     };
     let paragraphs = TABLE.split("\n\n").skip(1).filter(is_needed);
-    paragraphs
-        .map(|paragraph| parse_paragraph(paragraph).expect("the table is generated, and read by a test"))
+    paragraphs.map(|paragraph| {
+        parse_paragraph(paragraph).expect("roles.txt is generated, and a test parses all of it")
+    })
 }
 
 fn parse_paragraph(paragraph: &str) -> Option<DefaultObject> {
@@ -78,37 +79,37 @@ fn push(list: &mut Value, item: Value) {
 }
 
 /// Plans the update that restores the defaults of a stored role or binding. User additions are kept.
-pub(super) fn plan_repair(desired: &Value, found: &Value) -> Repair {
-    if found["metadata"]["annotations"][AUTOUPDATE] == "false" {
+pub(super) fn plan_repair(desired: &Value, existing: &Value) -> Repair {
+    if existing["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return Repair::Nothing;
     }
-    if found["roleRef"] != desired["roleRef"] {
+    if existing["roleRef"] != desired["roleRef"] {
         return Repair::Recreate;
     }
-    let mut repaired = found.clone();
+    let mut repaired = existing.clone();
     for map in ["labels", "annotations"] {
         for (key, value) in desired["metadata"][map].as_object().into_iter().flatten() {
-            if found["metadata"][map][key].is_null() {
+            if existing["metadata"][map][key].is_null() {
                 repaired["metadata"][map][key] = value.clone();
             }
         }
     }
-    if found["rules"] != desired["rules"] {
-        for rule in uncovered_rules(&Rule::from_role(found), &Rule::from_role(desired)) {
+    if existing["rules"] != desired["rules"] {
+        for rule in uncovered_rules(&Rule::from_role(existing), &Rule::from_role(desired)) {
             push(&mut repaired["rules"], json!(rule));
         }
     }
     for path in [&["subjects"][..], &["aggregationRule", "clusterRoleSelectors"]] {
-        let [desired, found] =
-            [desired, found].map(|object| list(path.iter().fold(object, |at, key| &at[key])));
-        for item in desired.iter().filter(|item| !found.contains(item)) {
+        let [desired, existing] =
+            [desired, existing].map(|object| list(path.iter().fold(object, |parent, key| &parent[key])));
+        for item in desired.iter().filter(|item| !existing.contains(item)) {
             push(
-                path.iter().fold(&mut repaired, |at, key| &mut at[key]),
+                path.iter().fold(&mut repaired, |parent, key| &mut parent[key]),
                 item.clone(),
             );
         }
     }
-    if repaired == *found {
+    if repaired == *existing {
         Repair::Nothing
     } else {
         Repair::Replace(repaired)

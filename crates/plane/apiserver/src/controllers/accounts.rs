@@ -44,7 +44,7 @@ impl AccountController {
             Err(error) if error.code == 409 => Ok(()),
             // The namespace is deleted or terminating. Other admission denials are retried.
             Err(error) if error.code == 404 || error.causes.iter().any(is_terminating) => Ok(()),
-            done => done.map(drop),
+            result => result.map(drop),
         }
     }
 }
@@ -77,8 +77,8 @@ impl Controller for AccountController {
             let key = Key::new(&Resource::new("", plural), namespace, name);
             self.source.get(&key).await.map_err(error::from_source)
         };
-        let found = get("namespaces", "", namespace).await?;
-        if found.is_none_or(|found| found.head.deleting) {
+        let stored = get("namespaces", "", namespace).await?;
+        if stored.is_none_or(|stored| stored.head.deleting) {
             return Ok(Requeue::No);
         }
         if get("serviceaccounts", namespace, DEFAULT_ACCOUNT)
@@ -110,8 +110,8 @@ impl Controller for AccountController {
                 });
                 self.create(namespace, "configmaps", &map).await?;
             }
-            Some(found) => {
-                let value: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
+            Some(stored) => {
+                let value: Value = serde_json::from_slice(&stored.json).unwrap_or(Value::Null);
                 if value["data"]["ca.crt"] != pem.as_str() {
                     if let Some(requeue) = self.ca_conflict.hold_off(&value) {
                         return Ok(requeue);

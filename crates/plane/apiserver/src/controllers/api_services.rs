@@ -48,21 +48,24 @@ impl ApiServiceController {
     fn register(&self, server: &ApiServer, name: &str, spec: &Value) -> Registration {
         const CONNECTION_FIELDS: [&str; 3] = ["service", "caBundle", "insecureSkipTLSVerify"];
         let mut registration = Registration::new(spec);
-        let known = server.aggregator.get(name);
-        registration.conditions = known.as_ref().map(|known| known.conditions.clone()).into();
+        let previous = server.aggregator.get(name);
+        registration.conditions = previous
+            .as_ref()
+            .map(|previous| previous.conditions.clone())
+            .into();
         let Registration { group, version, .. } = &registration;
         let is_local =
             local::built_in_priority(group, version).is_some() || server.group(group, version).is_some();
         if !is_local && !spec["service"].is_null() {
-            let known = known.filter(|known| {
+            let previous = previous.filter(|previous| {
                 CONNECTION_FIELDS
                     .iter()
-                    .all(|field| known.spec[field] == spec[field])
+                    .all(|field| previous.spec[field] == spec[field])
             });
             let fresh = || Backend::new(spec, server.source().clone(), self.certificate.clone());
             registration.backend = Some(
-                known
-                    .and_then(|known| known.backend.clone())
+                previous
+                    .and_then(|previous| previous.backend.clone())
                     .unwrap_or_else(fresh),
             );
         }
@@ -81,10 +84,10 @@ impl ApiServiceController {
         };
         let mut object = stored::parse(&object);
         let mut registration = self.register(&server, name, &object["spec"]);
-        let (mut found, next) = check_availability(&server, &mut registration).await;
-        found["lastTransitionTime"] = conditions::time(server.env().now()).into();
+        let (mut availability, requeue) = check_availability(&server, &mut registration).await;
+        availability["lastTransitionTime"] = conditions::time(server.env().now()).into();
         let before = list(&object["status"]["conditions"]);
-        let after = conditions::merge(before, found);
+        let after = conditions::merge(before, availability);
         registration.conditions = json!(after);
         server.aggregator.set(name, Some(registration));
         if after != before {
@@ -96,7 +99,7 @@ impl ApiServiceController {
                 )
                 .await?;
         }
-        Ok(next)
+        Ok(requeue)
     }
 }
 
@@ -109,15 +112,16 @@ async fn check_availability(server: &ApiServer, registration: &mut Registration)
         );
     };
     // A missing Service is reported before any other connection problem.
-    let found = if let Address::Service { key, .. } = Address::from_service(&registration.spec["service"])
+    let probe_result = if let Address::Service { key, .. } =
+        Address::from_service(&registration.spec["service"])
         && matches!(server.source().get(&key).await, Ok(None))
     {
         Err(outbound::Error::NoService(key).into())
     } else {
         backend.probe(&registration.group, &registration.version).await
     };
-    backend.available = found.is_ok();
-    match found {
+    backend.available = probe_result.is_ok();
+    match probe_result {
         Ok(catalog) => {
             backend.catalog = Some(catalog);
             (
@@ -126,12 +130,12 @@ async fn check_availability(server: &ApiServer, registration: &mut Registration)
             )
         }
         Err(why) => {
-            let next = if backend.remote.is_ok() {
+            let requeue = if backend.remote.is_ok() {
                 Requeue::Backoff
             } else {
                 Requeue::No
             };
-            (condition("False", why.reason, &why.message), next)
+            (condition("False", why.reason, &why.message), requeue)
         }
     }
 }
@@ -148,7 +152,9 @@ impl Controller for ApiServiceController {
         let Some(server) = self.server.upgrade() else {
             return;
         };
-        let name = |one: &Arc<Registration>| format_smolstr!("{}.{}", one.version, one.group);
+        let name = |registration: &Arc<Registration>| {
+            format_smolstr!("{}.{}", registration.version, registration.group)
+        };
         match event {
             WatchEvent::Reset(_) => {}
             WatchEvent::Synced => dirty.extend(server.aggregator.all().iter().map(name)),
@@ -156,19 +162,20 @@ impl Controller for ApiServiceController {
                 if object.key.resource.as_str() != API_SERVICES =>
             {
                 let service = object.head.label(SERVICE_NAME).unwrap_or(&object.key.name);
-                let behind = |one: &&Arc<Registration>| {
-                    let reference = &one.spec["service"];
+                let uses_service = |registration: &&Arc<Registration>| {
+                    let reference = &registration.spec["service"];
                     reference["name"] == service && reference["namespace"] == object.key.namespace.as_str()
                 };
-                dirty.extend(server.aggregator.all().iter().filter(behind).map(name));
+                dirty.extend(server.aggregator.all().iter().filter(uses_service).map(name));
             }
             WatchEvent::Deleted(object) => dirty.push(object.key.name.clone()),
             WatchEvent::Put(object) => {
                 // Ignore our own status update: a backend whose error keeps changing would cause a hot loop.
-                let known = server.aggregator.get(&object.key.name);
-                let found = stored::parse(object);
-                if known.is_none_or(|known| {
-                    known.spec != found["spec"] || known.conditions != found["status"]["conditions"]
+                let registered = server.aggregator.get(&object.key.name);
+                let stored_value = stored::parse(object);
+                if registered.is_none_or(|registered| {
+                    registered.spec != stored_value["spec"]
+                        || registered.conditions != stored_value["status"]["conditions"]
                 }) {
                     dirty.push(object.key.name.clone());
                 }

@@ -46,10 +46,10 @@ impl Controller for TokenCleaner {
 
     async fn reconcile(&self, name: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
         let key = Key::new(&Resource::new("", "secrets"), NAMESPACE, name);
-        let Some(found) = self.source.get(&key).await.map_err(error::from_source)? else {
+        let Some(stored) = self.source.get(&key).await.map_err(error::from_source)? else {
             return Ok(Requeue::No);
         };
-        let secret: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
+        let secret: Value = serde_json::from_slice(&stored.json).unwrap_or(Value::Null);
         if secret["type"] != SECRET_TYPE || meta::is_deleting(&secret) {
             return Ok(Requeue::No);
         }
@@ -74,7 +74,7 @@ impl Controller for TokenCleaner {
             .await
         {
             Err(error) if error.code == 404 => Ok(Requeue::No),
-            done => done.map(|_| Requeue::No),
+            result => result.map(|_| Requeue::No),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Avoids a write loop with kube-controller-manager, which also publishes the CAs as they were at its start. After a CA
-//! change, each would otherwise undo the other's writes forever.
+//! Avoids a write loop with kube-controller-manager, which also publishes the CA bundle, but keeps the one
+//! that it loaded at startup. After a CA change, each would otherwise undo the other's writes forever.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl CaConflict {
         let remaining = HOLD_OFF.checked_sub(self.env.now().duration_since(written).unsigned_abs());
         let remaining = remaining.filter(|remaining| !remaining.is_zero())?;
         self.conflict_log.warn(
-            "kube-controller-manager publishes outdated certificate authorities: start it again, without --root-ca-file",
+            "kube-controller-manager publishes an outdated CA bundle: restart it without --root-ca-file",
             &format_args!("{}/{}", meta::namespace(object), meta::name(object)),
         );
         Some(Requeue::After(remaining))

@@ -51,7 +51,8 @@ async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Err
     Ok(())
 }
 
-/// Whether an event last happened and was last written long ago. Times in the future do not keep it.
+/// Whether an Event's last occurrence and last write are both older than the TTL. Future timestamps are
+/// ignored.
 fn is_expired(event: &Value, now: Timestamp) -> bool {
     let writes = items(&event["metadata"]["managedFields"]);
     [
@@ -84,28 +85,28 @@ mod tests {
         source.put("events", &event("old", "2026-01-01T00:00:00Z", Value::Null));
         source.put(
             "events",
-            &event("again", "2026-01-01T00:00:00Z", json!("2026-01-01T01:30:00Z")),
+            &event("repeated", "2026-01-01T00:00:00Z", json!("2026-01-01T01:30:00Z")),
         );
         source.put(
             "events",
-            &event("ahead", "2026-01-01T00:00:00Z", json!("2999-01-01T00:00:00Z")),
+            &event("future", "2026-01-01T00:00:00Z", json!("2999-01-01T00:00:00Z")),
         );
         source.put("events", &event("new", "2026-01-01T01:10:00Z", Value::Null));
         source.put(
             "events",
-            &json!({"metadata": {"namespace": "a", "name": "timeless"}}),
+            &json!({"metadata": {"namespace": "a", "name": "undated"}}),
         );
         sweep_once(&source, "2026-01-01T02:00:00Z".parse().unwrap())
             .await
             .unwrap();
         let resource = Resource::new("", "events");
-        let left: Vec<String> = stored::all(&source, &resource)
+        let remaining: Vec<String> = stored::all(&source, &resource)
             .await
             .unwrap()
             .objects
             .iter()
             .map(|object| object.key.name.to_string())
             .collect();
-        assert_eq!(left, ["again", "new", "timeless"]);
+        assert_eq!(remaining, ["new", "repeated", "undated"]);
     }
 }

@@ -67,10 +67,10 @@ impl FlowController {
 
     /// Creates the missing default objects.
     async fn create_missing(&self, plural: &str, desired: &[Value]) -> Result<(), ApiError> {
-        let (found, path) = (self.list(plural).await?, format!("/apis/{GROUP}/v1/{plural}"));
+        let (existing, path) = (self.list(plural).await?, format!("/apis/{GROUP}/v1/{plural}"));
         let missing = desired
             .iter()
-            .filter(|object| !contains_name(&found, meta::name(object)));
+            .filter(|object| !contains_name(&existing, meta::name(object)));
         try_join_all(missing.map(|object| self.api.create(&path, object))).await?;
         Ok(())
     }
@@ -78,14 +78,16 @@ impl FlowController {
     async fn update_status(&self, schema: &Value, levels: &[Value]) -> Result<(), ApiError> {
         let spec = FlowSchema::from_object(schema);
         let level = spec.level();
-        let (status, reason, end) = if contains_name(levels, level) {
+        let (status, reason, suffix) = if contains_name(levels, level) {
             ("False", "Found", "and it exists")
         } else {
             ("True", "NotFound", "but there is no such object")
         };
         let dangling = json!({
             "type": "Dangling", "status": status, "reason": reason,
-            "message": format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}"),
+            "message": format!(
+                "This FlowSchema references the PriorityLevelConfiguration object named {level:?} {suffix}"
+            ),
             "lastTransitionTime": conditions::time(self.env.now()),
         });
         let before = list(&schema["status"]["conditions"]);

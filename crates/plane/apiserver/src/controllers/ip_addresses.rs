@@ -51,11 +51,12 @@ impl IpAddressController {
     async fn sync(&self, service: &Key, address: IpAddr) -> Result<Requeue, ApiError> {
         let name = address.to_string();
         let key = Key::new(&IP_ADDRESSES.into(), "", &name);
-        let found = self.source.get(&key).await.map_err(error::from_source)?;
-        let holder = self.source.get(service).await.map_err(error::from_source)?;
-        let is_held = holder.is_some_and(|holder| cluster_ip(&holder) == Some(address));
-        match found {
-            None if is_held => {
+        let ip_object = self.source.get(&key).await.map_err(error::from_source)?;
+        let stored_service = self.source.get(service).await.map_err(error::from_source)?;
+        let service_has_address =
+            stored_service.is_some_and(|stored_service| cluster_ip(&stored_service) == Some(address));
+        match ip_object {
+            None if service_has_address => {
                 let labels =
                     json!({"ipaddress.kubernetes.io/ip-family": "IPv4", MIRROR_LABEL.0: MIRROR_LABEL.1});
                 let parent = json!({"resource": SERVICES, "namespace": service.namespace.as_str(), "name": service.name.as_str()});
@@ -64,16 +65,19 @@ impl IpAddressController {
                 self.api.create(COLLECTION, &object).await?;
             }
             None => {}
-            Some(found) => match (parent_service(&found).as_ref() == Some(service), is_held) {
+            Some(ip_object) => match (
+                parent_service(&ip_object).as_ref() == Some(service),
+                service_has_address,
+            ) {
                 (true, false) => {
                     self.api
                         .delete(
                             &format!("{COLLECTION}/{name}"),
-                            &delete_options(found.head.uid(), None),
+                            &delete_options(ip_object.head.uid(), None),
                         )
                         .await?;
                 }
-                // The previous holder's IPAddress has not been deleted yet.
+                // The IPAddress of the Service that had this address before has not been deleted yet.
                 (false, true) => return Ok(Requeue::Backoff),
                 (true, true) | (false, false) => {}
             },

@@ -103,12 +103,12 @@ impl Controller for KubernetesService {
         };
         let namespace = if served.namespaced { "default" } else { "" };
         let key = Key::new(resource, namespace, KUBERNETES);
-        let found = server.source().get(&key).await.map_err(error::from_source)?;
+        let existing = server.source().get(&key).await.map_err(error::from_source)?;
         let now = handlers::timestamp(server.env().now());
         let (mut initial, enforced) = self.desired_state(resource.as_str(), &now);
         let metadata = json!({"name": KUBERNETES, "namespace": namespace, "uid": server.env().uuid(), "creationTimestamp": now});
         merge_patch(&mut initial, &json!({"metadata": metadata}));
-        let old = found.as_deref().map(parse);
+        let old = existing.as_deref().map(parse);
         let mut new = old.clone().unwrap_or(initial);
         merge_patch(&mut new, &enforced);
         if old.as_ref() == Some(&new) {
@@ -118,7 +118,7 @@ impl Controller for KubernetesService {
             // Bypass validation, which rejects loopback addresses.
             let write = Write {
                 key,
-                expect: found.map_or(Expect::Absent, |found| Expect::Revision(found.revision)),
+                expect: existing.map_or(Expect::Absent, |existing| Expect::Revision(existing.revision)),
                 change: Change::Put(object::draft(served, &new)),
             };
             server

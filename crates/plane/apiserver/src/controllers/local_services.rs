@@ -56,7 +56,7 @@ impl AutoRegisterController {
     }
 
     async fn sync(&self, group: &str) -> Result<Requeue, ApiError> {
-        let built_in = built_in_versions().filter(|(of, _)| *of == group);
+        let built_in = built_in_versions().filter(|(built_in_group, _)| *built_in_group == group);
         let mut missing: BTreeSet<String> = built_in.map(|(_, version)| version.to_owned()).collect();
         for object in self.list_in_group(CRDS, group).await? {
             let versions = serde_json::from_slice(&object.json).map(|Crd { spec }| spec.versions);
@@ -75,14 +75,14 @@ impl AutoRegisterController {
                 continue;
             }
             let path = format!("{COLLECTION}/{}", object.key.name);
-            let mut found: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+            let mut existing: Value = serde_json::from_slice(&object.json).unwrap_or_default();
             let spec = api_service(group, version)["spec"].take();
             if !served {
-                let uid = found["metadata"]["uid"].as_str().unwrap_or_default();
+                let uid = existing["metadata"]["uid"].as_str().unwrap_or_default();
                 self.api.delete(&path, &delete_options(uid, None)).await?;
-            } else if found["spec"] != spec {
-                found["spec"] = spec;
-                self.api.replace(&path, &found).await?;
+            } else if existing["spec"] != spec {
+                existing["spec"] = spec;
+                self.api.replace(&path, &existing).await?;
             }
         }
         for version in missing {

@@ -93,7 +93,10 @@ impl Loopback {
         body: Option<&Value>,
     ) -> Result<Value, ApiError> {
         let Some(server) = self.server.upgrade() else {
-            return Err(ApiError::new(Reason::ServiceUnavailable, "the server is gone"));
+            return Err(ApiError::new(
+                Reason::ServiceUnavailable,
+                "the server has shut down",
+            ));
         };
         let body = body.map_or_else(Body::empty, |value| Body::from(value.to_string()));
         let request = Request::builder()
@@ -103,7 +106,7 @@ impl Loopback {
             .header(CONTENT_TYPE, content_type)
             .header(USER_AGENT, "tombolo-controllers")
             .body(body)
-            .map_err(|error| ApiError::internal(format!("{path} is no path: {error}")))?;
+            .map_err(|error| ApiError::internal(format!("{path} is not a valid path: {error}")))?;
         let response = server.handle(request, Caller::User(UserInfo::loopback())).await;
         let code = response.status().as_u16();
         let bytes = response

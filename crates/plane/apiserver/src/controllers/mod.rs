@@ -56,17 +56,17 @@ pub async fn start_all(
     setup: Bootstrap,
     shutdown: &CancellationToken,
 ) -> Result<TaskTracker, ApiError> {
-    let is_full = match create_defaults(server, &setup).await {
+    let is_disk_full = match create_defaults(server, &setup).await {
         Ok(()) => false,
         Err(error) if error.code == 507 => true,
         Err(error) => return Err(error),
     };
     let tasks = start_config_controllers(server, &setup, shutdown).await?;
-    if is_full {
+    if is_disk_full {
         let (server, setup) = (server.clone(), setup.clone());
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
             while let Err(error) = crate::during_startup(create_defaults(&server, &setup)).await {
-                tracing::warn!(%error, "the default objects are not all there yet");
+                tracing::warn!(%error, "cannot create all default objects yet; retrying");
                 tokio::time::sleep(DISK_FULL_RETRY).await;
             }
         }));
@@ -74,9 +74,9 @@ pub async fn start_all(
     probes::add(server);
     start_object_controllers(server, setup.clone(), &tasks, shutdown);
     if let (Components::Expected, Some(authenticator)) = (setup.components, server.auth().authenticator()) {
-        let (uses, used) = mpsc::channel(QUEUE_CAPACITY);
-        authenticator.report_token_uses(uses);
-        let labelling = token_use::label_secrets(Loopback::new(server), server.env().clone(), used);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        authenticator.report_token_uses(sender);
+        let labelling = token_use::label_secrets(Loopback::new(server), server.env().clone(), receiver);
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(labelling));
     }
     Ok(tasks)
@@ -94,7 +94,8 @@ async fn create_defaults(server: &Arc<ApiServer>, setup: &Bootstrap) -> Result<(
     Ok(())
 }
 
-/// The part of [`start_all`] that makes FlowSchemas and APIServices take effect, and keeps their conditions.
+/// The part of [`start_all`] that makes FlowSchemas and APIServices take effect, and maintains their status
+/// conditions.
 ///
 /// # Errors
 /// If the APIServices cannot be read.
@@ -112,7 +113,7 @@ pub async fn start_config_controllers(
     let flows = flow::FlowController::new(server);
     // The stored configuration applies even if a write fails, so start anyway. The controller retries.
     if let Err(error) = flows.sync().await {
-        tracing::warn!(%error, "the objects of flow control could not be brought in order");
+        tracing::warn!(%error, "cannot reconcile the flow control configuration");
     }
     if let Some(certificate) = setup.front_proxy.clone() {
         let watched = [API_SERVICES, SERVICES, "discovery.k8s.io/endpointslices"].map(Resource::from);
@@ -204,8 +205,14 @@ impl Launcher<'_> {
         let observer = self.run(controller);
         for resource in resources {
             let source = self.server.source().clone();
-            let (never, shutdown) = (CancellationToken::new(), self.shutdown.clone());
-            let task = reflect(source, resource.clone(), observer.clone(), never, shutdown);
+            let (never_retired, shutdown) = (CancellationToken::new(), self.shutdown.clone());
+            let task = reflect(
+                source,
+                resource.clone(),
+                observer.clone(),
+                never_retired,
+                shutdown,
+            );
             self.tasks.spawn(task);
         }
     }

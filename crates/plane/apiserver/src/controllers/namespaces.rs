@@ -95,7 +95,7 @@ impl NamespaceController {
             .collect();
         resources.sort_by_key(|resource| (resource.as_str() != PODS, *resource));
         resources.dedup();
-        let mut left = BTreeMap::new();
+        let mut remaining = BTreeMap::new();
         for resource in resources {
             let content = self.list_content(resource, name).await?;
             let Some(served) = content
@@ -115,13 +115,13 @@ impl NamespaceController {
                 let objects = content
                     .iter()
                     .map(|object| serde_json::from_slice(&object.json).unwrap_or_default());
-                left.insert(served.qualified(), count_remaining(objects));
+                remaining.insert(served.qualified(), count_remaining(objects));
                 if resource.as_str() == PODS {
                     break;
                 }
             }
         }
-        Ok(left)
+        Ok(remaining)
     }
 
     /// Deletes a namespace's objects in aggregated API servers. Skips backends that are never called, or have no
@@ -129,7 +129,7 @@ impl NamespaceController {
     async fn delete_aggregated(
         &self,
         name: &str,
-        left: &mut BTreeMap<String, RemainingObjects>,
+        remaining: &mut BTreeMap<String, RemainingObjects>,
         failures: &mut Failures,
     ) {
         let registered = self.server.upgrade().map(|server| server.aggregator.all());
@@ -146,8 +146,11 @@ impl NamespaceController {
                 .catalog
                 .iter()
                 .flat_map(|catalog| &catalog.resources)
-                .filter(|one| {
-                    one.namespaced && !one.name.contains('/') && one.allows("list") && one.allows("delete")
+                .filter(|resource| {
+                    resource.namespaced
+                        && !resource.name.contains('/')
+                        && resource.allows("list")
+                        && resource.allows("delete")
                 })
                 .collect();
             if !backend.available && (backend.catalog.is_none() || !resources.is_empty()) {
@@ -159,9 +162,9 @@ impl NamespaceController {
             for resource in resources {
                 let qualified = format!("{}.{group}", resource.name);
                 let collection = format!("/apis/{group}/{version}/namespaces/{name}/{}", resource.name);
-                let emptied = tokio::time::timeout(BACKEND_TIMEOUT, self.delete_page(&collection)).await;
-                match emptied.unwrap_or_else(|late| Err(ApiError::internal(late.to_string()))) {
-                    Ok(rest) => left.extend((rest.count > 0).then_some((qualified, rest))),
+                let result = tokio::time::timeout(BACKEND_TIMEOUT, self.delete_page(&collection)).await;
+                match result.unwrap_or_else(|elapsed| Err(ApiError::internal(elapsed.to_string()))) {
+                    Ok(counts) => remaining.extend((counts.count > 0).then_some((qualified, counts))),
                     Err(error) => {
                         failures.record(name, &qualified, &error);
                         break;
@@ -187,8 +190,8 @@ impl NamespaceController {
     }
 
     async fn finalize(&self, mut namespace: Value, name: &str) -> Result<(), ApiError> {
-        if let Some(all) = namespace["spec"]["finalizers"].as_array_mut() {
-            all.retain(|one| one != FINALIZER);
+        if let Some(finalizers) = namespace["spec"]["finalizers"].as_array_mut() {
+            finalizers.retain(|finalizer| finalizer != FINALIZER);
         }
         match self
             .api
@@ -196,7 +199,7 @@ impl NamespaceController {
             .await
         {
             Err(error) if error.code == 404 => Ok(()),
-            done => done.map(drop),
+            result => result.map(drop),
         }
     }
 }
@@ -206,57 +209,57 @@ fn background_options() -> Value {
 }
 
 fn count_remaining(objects: impl Iterator<Item = Value>) -> RemainingObjects {
-    let mut left = RemainingObjects::default();
+    let mut remaining = RemainingObjects::default();
     for value in objects {
-        left.count += 1;
+        remaining.count += 1;
         for finalizer in meta::finalizers(&value) {
-            *left.finalizers.entry(finalizer.to_owned()).or_default() += 1;
+            *remaining.finalizers.entry(finalizer.to_owned()).or_default() += 1;
         }
     }
-    left
+    remaining
 }
 
 /// The conditions of a namespace that is not empty yet; unchanged ones keep their transition time.
 fn conditions(
     old: &Value,
-    left: &BTreeMap<String, RemainingObjects>,
+    remaining: &BTreeMap<String, RemainingObjects>,
     failures: &Failures,
     now: &str,
 ) -> Value {
-    let remaining: Vec<String> = left
+    let resource_messages: Vec<String> = remaining
         .iter()
-        .map(|(resource, left)| {
+        .map(|(resource, remaining)| {
             let dot = if resource.contains('.') { "" } else { "." };
-            format!("{resource}{dot} has {} resource instances", left.count)
+            format!("{resource}{dot} has {} resource instances", remaining.count)
         })
         .collect();
     let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
-    for left in left.values() {
-        for (finalizer, count) in &left.finalizers {
+    for remaining in remaining.values() {
+        for (finalizer, count) in &remaining.finalizers {
             *finalizers.entry(finalizer).or_default() += count;
         }
     }
-    let held: Vec<String> = finalizers
+    let finalizer_messages: Vec<String> = finalizers
         .iter()
         .map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"))
         .collect();
     let false_condition = |reason, message: &str| ("False", reason, message.to_owned());
-    let failure_condition = |found: &[String], reason, opening: &str| {
-        (!found.is_empty()).then(|| ("True", reason, format!("{opening}: {}", found.join(", "))))
+    let failure_condition = |details: &[String], reason, prefix: &str| {
+        (!details.is_empty()).then(|| ("True", reason, format!("{prefix}: {}", details.join(", "))))
     };
     let Failures { discovery, deletion } = failures;
-    let undiscovered = format!(
+    let discovery_prefix = format!(
         "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs",
         discovery.len()
     );
-    let undeleted = format!(
+    let deletion_prefix = format!(
         "Failed to delete all resource types, {} remaining",
         deletion.len()
     );
     let desired = [
         (
             "NamespaceDeletionDiscoveryFailure",
-            failure_condition(discovery, "DiscoveryFailed", &undiscovered).unwrap_or(false_condition(
+            failure_condition(discovery, "DiscoveryFailed", &discovery_prefix).unwrap_or(false_condition(
                 "ResourcesDiscovered",
                 "All resources successfully discovered",
             )),
@@ -267,21 +270,29 @@ fn conditions(
         ),
         (
             "NamespaceDeletionContentFailure",
-            failure_condition(deletion, "ContentDeletionFailed", &undeleted).unwrap_or(false_condition(
-                "ContentDeleted",
-                "All content successfully deleted, may be waiting on finalization",
-            )),
+            failure_condition(deletion, "ContentDeletionFailed", &deletion_prefix).unwrap_or(
+                false_condition(
+                    "ContentDeleted",
+                    "All content successfully deleted, may be waiting on finalization",
+                ),
+            ),
         ),
         (
             "NamespaceContentRemaining",
-            failure_condition(&remaining, "SomeResourcesRemain", "Some resources are remaining").unwrap_or(
-                false_condition("ContentRemoved", "All content successfully removed"),
-            ),
+            failure_condition(
+                &resource_messages,
+                "SomeResourcesRemain",
+                "Some resources are remaining",
+            )
+            .unwrap_or(false_condition(
+                "ContentRemoved",
+                "All content successfully removed",
+            )),
         ),
         (
             "NamespaceFinalizersRemaining",
             failure_condition(
-                &held,
+                &finalizer_messages,
                 "SomeFinalizersRemain",
                 "Some content in the namespace has finalizers remaining",
             )
@@ -294,9 +305,9 @@ fn conditions(
     desired
         .into_iter()
         .map(|(kind, (status, reason, message))| {
-            let same = machinery::json::items(old)
-                .find(|one| one["type"] == kind && one["status"] == status);
-            let since = same.map_or_else(|| json!(now), |one| one["lastTransitionTime"].clone());
+            let unchanged = machinery::json::items(old)
+                .find(|condition| condition["type"] == kind && condition["status"] == status);
+            let since = unchanged.map_or_else(|| json!(now), |condition| condition["lastTransitionTime"].clone());
             json!({
                 "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since,
             })
@@ -324,22 +335,22 @@ impl Controller for NamespaceController {
         let namespace: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
         let has_finalizer = namespace["spec"]["finalizers"]
             .as_array()
-            .is_some_and(|all| all.iter().any(|one| one == FINALIZER));
+            .is_some_and(|finalizers| finalizers.iter().any(|finalizer| finalizer == FINALIZER));
         if !meta::is_deleting(&namespace) || !has_finalizer {
             return Ok(Requeue::No);
         }
         let mut failures = Failures::default();
-        let mut left = self.delete_content(name, &mut failures).await?;
-        if !left.contains_key(PODS) {
-            self.delete_aggregated(name, &mut left, &mut failures).await;
+        let mut remaining = self.delete_content(name, &mut failures).await?;
+        if !remaining.contains_key(PODS) {
+            self.delete_aggregated(name, &mut remaining, &mut failures).await;
         }
-        if left.is_empty() && failures.discovery.is_empty() && failures.deletion.is_empty() {
+        if remaining.is_empty() && failures.discovery.is_empty() && failures.deletion.is_empty() {
             self.finalize(namespace, name).await?;
             return Ok(Requeue::No);
         }
         let conditions = conditions(
             &namespace["status"]["conditions"],
-            &left,
+            &remaining,
             &failures,
             &timestamp(self.env.now()),
         );
@@ -359,9 +370,9 @@ mod tests {
 
     #[test]
     fn reworded_error_keeps_the_condition() {
-        let [first, second] = ["request 1 failed", "request 2 failed"].map(|words| {
+        let [first, second] = ["request 1 failed", "request 2 failed"].map(|message| {
             let mut failures = Failures::default();
-            failures.record("shop", "things.example.com", &ApiError::internal(words));
+            failures.record("shop", "things.example.com", &ApiError::internal(message));
             conditions(&Value::Null, &BTreeMap::new(), &failures, "t1")
         });
         assert_eq!(first[2]["reason"], "ContentDeletionFailed");
@@ -370,7 +381,7 @@ mod tests {
 
     #[test]
     fn conditions_list_remaining_content_and_converge() {
-        let left = BTreeMap::from([
+        let remaining = BTreeMap::from([
             (
                 "pods".to_owned(),
                 RemainingObjects {
@@ -386,7 +397,7 @@ mod tests {
                 },
             ),
         ]);
-        let first = conditions(&Value::Null, &left, &Failures::default(), "t1");
+        let first = conditions(&Value::Null, &remaining, &Failures::default(), "t1");
         assert_eq!(
             first[3]["message"],
             "Some resources are remaining: pods. has 2 resource instances, things.example.com has 1 resource instances"
@@ -396,7 +407,7 @@ mod tests {
             "Some content in the namespace has finalizers remaining: a/b in 2 resource instances"
         );
         assert_eq!(
-            conditions(&first, &left, &Failures::default(), "t2"),
+            conditions(&first, &remaining, &Failures::default(), "t2"),
             first,
             "unchanged conditions need no update"
         );

@@ -1,7 +1,7 @@
 //! Health checks under the names that kube-apiserver's probes and scripts expect.
 //!
-//! `etcd` queries the store. The others stand for startup steps (a single step here) or for parts without a check: they
-//! are registered, and pass, once startup is complete.
+//! `etcd` queries the store. The other checks represent startup steps (this server has only one) or
+//! components that have no real check. They are registered once startup is complete, and always pass.
 
 use kube_http::health::Kind;
 use storage_api::{Key, Resource};

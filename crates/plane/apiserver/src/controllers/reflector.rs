@@ -45,9 +45,9 @@ impl<C: Controller> Observer<C> {
 
     /// Delivers an event. Returns false if the controller has stopped.
     async fn notify(&self, event: &WatchEvent) -> bool {
-        let mut queue = Vec::new();
-        self.controller.observe(event, &mut queue);
-        for key in queue {
+        let mut dirty = Vec::new();
+        self.controller.observe(event, &mut dirty);
+        for key in dirty {
             if self.queue.send(key).await.is_err() {
                 return false;
             }
@@ -68,12 +68,12 @@ pub(super) async fn reflect<C: Controller>(
     shutdown: CancellationToken,
 ) {
     loop {
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            ended = list_and_watch(source.as_ref(), &resource, &observer, &retired) => ended,
+            result = list_and_watch(source.as_ref(), &resource, &observer, &retired) => result,
         };
-        match ended {
+        match result {
             Ok(()) | Err(Error::Closed(_)) => return,
             Err(Error::Expired { .. } | Error::Future { .. }) => {}
             Err(error) => {
@@ -144,39 +144,42 @@ pub(super) async fn reflect_all<C: Controller>(
     shutdown: CancellationToken,
 ) {
     let mut running: BTreeMap<Resource, CancellationToken> = BTreeMap::new();
-    let mut last = None;
+    let mut last_snapshot = None;
     loop {
         let Some(server) = server.upgrade() else { return };
         let snapshot = server.registry.snapshot();
-        if !last.as_ref().is_some_and(|last| Arc::ptr_eq(last, &snapshot)) {
-            let mut queue = BTreeMap::new();
+        if !last_snapshot
+            .as_ref()
+            .is_some_and(|last_snapshot| Arc::ptr_eq(last_snapshot, &snapshot))
+        {
+            let mut watchable = BTreeMap::new();
             for served in snapshot.all() {
                 if served.allows("list") && served.allows("watch") {
-                    queue.insert(served.storage.clone(), ());
+                    watchable.insert(served.storage.clone(), ());
                 }
             }
-            running.retain(|resource, end| {
-                let is_retained = queue.contains_key(resource);
+            running.retain(|resource, retired| {
+                let is_retained = watchable.contains_key(resource);
                 if !is_retained {
-                    end.cancel();
+                    retired.cancel();
                 }
                 is_retained
             });
-            for resource in queue.into_keys() {
+            for resource in watchable.into_keys() {
                 running.entry(resource).or_insert_with_key(|resource| {
-                    let end = CancellationToken::new();
+                    let retired = CancellationToken::new();
                     let source = server.source().clone();
                     tasks.spawn(reflect(
                         source,
                         resource.clone(),
                         observer.clone(),
-                        end.clone(),
+                        retired.clone(),
                         shutdown.clone(),
                     ));
-                    end
+                    retired
                 });
             }
-            last = Some(snapshot);
+            last_snapshot = Some(snapshot);
         }
         drop(server);
         tokio::select! {

@@ -101,12 +101,12 @@ impl Controller for RoleAggregator {
             .await
             .map_err(error::from_source)?;
         page.objects.sort_by_key(|object| first_matching(object));
-        let parts: Vec<Value> = page
+        let selected_roles: Vec<Value> = page
             .objects
             .iter()
             .map(|object| serde_json::from_slice(&object.json).unwrap_or(Value::Null))
             .collect();
-        let rules = union_of_rules(&parts);
+        let rules = union_of_rules(&selected_roles);
         if role["rules"].as_array().map(Vec::as_slice).unwrap_or_default() != rules.as_slice() {
             let object_path = format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/{}", escape(name));
             self.api.merge(&object_path, &json!({ "rules": rules })).await?;

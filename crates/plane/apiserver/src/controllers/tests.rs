@@ -73,7 +73,7 @@ impl Fixture {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("never came: {what}");
+        panic!("timed out waiting for: {what}");
     }
 
     async fn await_deleted(&self, resource: &str, namespace: &str, name: &str) {
@@ -164,7 +164,9 @@ async fn ip_address_mirrors_its_service() {
                 .unwrap_or_default();
             found["spec"]["parentRef"]["name"] == name
         };
-        fixture.wait_until("the holder", condition).await;
+        fixture
+            .wait_until("the IPAddress to name the expected Service", condition)
+            .await;
     };
     let service = |name: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.96.0.10", "ports": [{"port": 80}]}});
     fixture.create(PATH, &service("a")).await;
@@ -223,11 +225,11 @@ async fn deletes_dependents_after_their_owner() {
     fixture
         .config_map("default", "grandchild", owned_by(&child, false))
         .await;
-    fixture.config_map("default", "stranger", json!({})).await;
+    fixture.config_map("default", "unrelated", json!({})).await;
     fixture.delete(&format!("{CONFIG_MAPS}/owner")).await;
     fixture.await_deleted("configmaps", "default", "grandchild").await;
     assert!(fixture.find("configmaps", "default", "child").await.is_none());
-    assert!(fixture.find("configmaps", "default", "stranger").await.is_some());
+    assert!(fixture.find("configmaps", "default", "unrelated").await.is_some());
     // A dependent whose owner never existed is deleted too; one with another owner only loses the reference.
     let surviving_owner = fixture.config_map("default", "keeper", json!({})).await;
     let mut both = owned_by(&owner, false);
@@ -238,11 +240,14 @@ async fn deletes_dependents_after_their_owner() {
         .config_map("default", "late", owned_by(&owner, false))
         .await;
     fixture
-        .wait_until("late gone, kept detached", async |fixture| {
-            let kept = fixture.find("configmaps", "default", "kept").await.unwrap();
-            fixture.find("configmaps", "default", "late").await.is_none()
-                && kept["metadata"]["ownerReferences"].as_array().unwrap().len() == 1
-        })
+        .wait_until(
+            "`late` is deleted and `kept` loses its stale owner",
+            async |fixture| {
+                let kept = fixture.find("configmaps", "default", "kept").await.unwrap();
+                fixture.find("configmaps", "default", "late").await.is_none()
+                    && kept["metadata"]["ownerReferences"].as_array().unwrap().len() == 1
+            },
+        )
         .await;
     fixture.stop().await;
 }
@@ -276,7 +281,7 @@ async fn deletion_completes_after_a_crash_at_any_write() {
 
     let (pod, owner) = (format!("{TEAM}/pods/web"), format!("{TEAM}/configmaps/owner"));
     let crd = format!("{CRDS}/crews.example.com");
-    for (deleted, policy, last) in [
+    for (deleted, policy, deleted_last) in [
         (&*pod, "Background", &*pod),
         (&owner, "Background", &pod),
         (&owner, "Foreground", &owner),
@@ -284,12 +289,17 @@ async fn deletion_completes_after_a_crash_at_any_write() {
         (TEAM, "Background", TEAM),
         (&crd, "Background", &crd),
     ] {
-        let is_gone =
-            async |fixture: &Fixture| fixture.api.get(last).await.is_err_and(|error| error.code == 404);
+        let is_gone = async |fixture: &Fixture| {
+            fixture
+                .api
+                .get(deleted_last)
+                .await
+                .is_err_and(|error| error.code == 404)
+        };
         let fixture = fixture_on(full_history.as_of(full_history.revision().0)).await;
         let first = fixture.source.revision().0 + 1;
         fixture.delete_with(deleted, policy).await;
-        fixture.wait_until(last, is_gone).await;
+        fixture.wait_until(deleted_last, is_gone).await;
         let source = fixture.stop().await;
         assert!(source.revision().0 > first, "{deleted} takes several writes");
         for crash in first..source.revision().0 {
@@ -323,7 +333,7 @@ async fn owner_cycle_does_not_deadlock() {
             .unwrap();
         fixture.delete_with(&first, "Foreground").await;
         fixture
-            .wait_until("all are gone", async |fixture| {
+            .wait_until("the whole cycle is deleted", async |fixture| {
                 !fixture
                     .api
                     .get(CONFIG_MAPS)
@@ -368,7 +378,7 @@ async fn a_foreground_deletion_waits_for_its_dependents() {
         .delete_with(&format!("{CONFIG_MAPS}/owner"), "Foreground")
         .await;
     fixture
-        .wait_until("child marked", async |fixture| {
+        .wait_until("the child is terminating", async |fixture| {
             let child = fixture.find("configmaps", "default", "child").await.unwrap();
             !child["metadata"]["deletionTimestamp"].is_null()
         })
@@ -418,7 +428,7 @@ async fn deleting_a_namespace_deletes_its_content() {
         .await;
     fixture.config_map("shop", "one", json!({})).await;
     fixture
-        .config_map("shop", "held", json!({"finalizers": ["example.com/hold"]}))
+        .config_map("shop", "blocked", json!({"finalizers": ["example.com/hold"]}))
         .await;
     fixture.delete("/api/v1/namespaces/shop").await;
     fixture
@@ -432,8 +442,8 @@ async fn deleting_a_namespace_deletes_its_content() {
     assert!(fixture.find("configmaps", "shop", "one").await.is_none());
     assert!(fixture.find("serviceaccounts", "shop", "default").await.is_none());
     let patch = json!({"metadata": {"finalizers": null}});
-    let held = "/api/v1/namespaces/shop/configmaps/held";
-    fixture.api.merge(held, &patch).await.unwrap();
+    let blocked_path = "/api/v1/namespaces/shop/configmaps/blocked";
+    fixture.api.merge(blocked_path, &patch).await.unwrap();
     fixture.await_deleted("namespaces", "", "shop").await;
     let source = fixture.stop().await;
     let key = Key::new(&Resource::from("serviceaccounts"), "shop", "default");
@@ -476,10 +486,10 @@ async fn recreates_the_default_account() {
             .await
             .is_some()
     };
-    fixture.wait_until("it", exists).await;
+    fixture.wait_until("the default account", exists).await;
     let path = "/api/v1/namespaces/default/serviceaccounts/default";
     fixture.delete(path).await;
-    fixture.wait_until("it again", exists).await;
+    fixture.wait_until("the recreated default account", exists).await;
     assert!(fixture.server.env().now().as_second() > 0);
     fixture.stop().await;
 }
@@ -490,19 +500,22 @@ async fn escapes_names_in_paths() {
     const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
     let fixture = fixture().await;
     let selectors = json!([{"matchLabels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}}]);
-    let gone = json!([{"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "1"}]);
+    let missing_owner = json!([{"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "1"}]);
     for role in [
         json!({"metadata": {"name": "a"}}),
         json!({"metadata": {"name": "a?b"}, "aggregationRule": {"clusterRoleSelectors": selectors}}),
-        json!({"metadata": {"name": "a #b", "ownerReferences": gone}}),
+        json!({"metadata": {"name": "a #b", "ownerReferences": missing_owner}}),
     ] {
         fixture.create(ROLES, &role).await;
     }
     fixture
-        .wait_until("one is filled, one collected", async |fixture| {
-            let filled = fixture.find(STORAGE, "", "a?b").await.unwrap();
-            filled["rules"][0].is_object() && fixture.find(STORAGE, "", "a #b").await.is_none()
-        })
+        .wait_until(
+            "`a?b` is aggregated and `a #b` is garbage collected",
+            async |fixture| {
+                let aggregated = fixture.find(STORAGE, "", "a?b").await.unwrap();
+                aggregated["rules"][0].is_object() && fixture.find(STORAGE, "", "a #b").await.is_none()
+            },
+        )
         .await;
     assert!(fixture.find(STORAGE, "", "a").await.unwrap()["rules"][0].is_null());
     fixture.stop().await;
@@ -527,7 +540,9 @@ async fn namespace_reports_denied_deletes_and_deletes_the_rest() {
     assert_eq!(fixture.find("secrets", "shop", "a").await, None);
     fixture.delete(DENY_BINDING).await;
     fixture
-        .wait_until("its end", async |fixture| fixture.api.get(SHOP).await.is_err())
+        .wait_until("deletion of the namespace", async |fixture| {
+            fixture.api.get(SHOP).await.is_err()
+        })
         .await;
     fixture.stop().await;
 }
@@ -583,7 +598,7 @@ async fn collector_sees_last_deletions_of_a_removed_resource() {
         retired.clone(),
         CancellationToken::new(),
     ));
-    for why in ["it is listed", "the list is over"] {
+    for why in ["enqueued by the initial list", "enqueued again on sync"] {
         assert_eq!(dirty.recv().await.unwrap().name, "child", "{why}");
     }
     source.remove("pots", "", "owner");
@@ -603,10 +618,10 @@ async fn rejects_escalation_before_validation() {
     };
     let binding = json!({
         "metadata": {"name": "ann"}, "subjects": [{"kind": "User", "name": "ann"}],
-        "roleRef": {"kind": "ClusterRole", "name": "held"},
+        "roleRef": {"kind": "ClusterRole", "name": "role-writer"},
     });
     for (plural, object) in [
-        ("clusterroles", role("held", "clusterroles")),
+        ("clusterroles", role("role-writer", "clusterroles")),
         ("clusterroles", role("other", "pods")),
         ("clusterrolebindings", binding),
     ] {
@@ -634,7 +649,7 @@ async fn rejects_escalation_before_validation() {
 async fn escalate_with_resource_names_needs_the_name_in_the_path() {
     const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
     let fixture = fixture().await;
-    let held = json!({"metadata": {"name": "ann"}, "rules": [
+    let anns_role = json!({"metadata": {"name": "ann"}, "rules": [
         {"apiGroups": ["*"], "resources": ["*"], "verbs": ["create", "update", "patch"]},
         {"apiGroups": ["*"], "resources": ["*"], "verbs": ["escalate"], "resourceNames": ["a", "b"]},
     ]});
@@ -642,7 +657,7 @@ async fn escalate_with_resource_names_needs_the_name_in_the_path() {
         "metadata": {"name": "ann"}, "subjects": [{"kind": "User", "name": "ann"}],
         "roleRef": {"kind": "ClusterRole", "name": "ann"},
     });
-    for (plural, object) in [("clusterroles", held), ("clusterrolebindings", binding)] {
+    for (plural, object) in [("clusterroles", anns_role), ("clusterrolebindings", binding)] {
         let path = format!("{RBAC}/{plural}");
         fixture.create(&path, &object).await;
     }

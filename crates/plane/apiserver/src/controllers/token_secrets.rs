@@ -121,16 +121,16 @@ impl Controller for TokenController {
     const NAME: &'static str = "token-secrets";
 
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Name>) {
-        let (object, gone) = match event {
+        let (object, is_deleted) = match event {
             WatchEvent::Put(object) => (object, false),
             WatchEvent::Deleted(object) => (object, true),
             WatchEvent::Reset(_) | WatchEvent::Synced => return,
         };
         let name = (object.key.namespace.clone(), object.key.name.clone());
         if object.key.resource.as_str() == "secrets" {
-            if gone {
-                self.with_account_index(|all| {
-                    all.retain(|(namespace, _), secrets| {
+            if is_deleted {
+                self.with_account_index(|index| {
+                    index.retain(|(namespace, _), secrets| {
                         if *namespace == name.0 {
                             secrets.remove(&name.1);
                         }
@@ -144,7 +144,7 @@ impl Controller for TokenController {
             return;
         }
         let namespace = name.0.clone();
-        let secrets = self.with_account_index(|all| all.get(&name).cloned().unwrap_or_default());
+        let secrets = self.with_account_index(|index| index.get(&name).cloned().unwrap_or_default());
         dirty.extend(secrets.into_iter().map(|secret| (namespace.clone(), secret)));
     }
 
@@ -158,14 +158,14 @@ impl Controller for TokenController {
         let account_name = meta::annotation(&secret, ACCOUNT_NAME)
             .unwrap_or_default()
             .to_owned();
-        self.with_account_index(|all| {
-            let of = (namespace.clone(), SmolStr::new(&account_name));
-            all.entry(of).or_default().insert(name.clone());
+        self.with_account_index(|index| {
+            let account_key = (namespace.clone(), SmolStr::new(&account_name));
+            index.entry(account_key).or_default().insert(name.clone());
         });
         let account = self.read("serviceaccounts", namespace, &account_name).await?;
         let sign = |account: &Value, name: &str| secret_token(&self.tokens, account, name);
         let object_path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
-        let done = match plan(&secret, account.as_ref(), self.ca_pem.as_deref(), sign)? {
+        let result = match plan(&secret, account.as_ref(), self.ca_pem.as_deref(), sign)? {
             Plan::Keep => return Ok(Requeue::No),
             Plan::Fill(patch) => match patch["data"]
                 .get("ca.crt")
@@ -180,9 +180,9 @@ impl Controller for TokenController {
                     .await
             }
         };
-        match done {
+        match result {
             Err(error) if error.code == 404 => Ok(Requeue::No),
-            done => done.map(|_| Requeue::No),
+            result => result.map(|_| Requeue::No),
         }
     }
 }

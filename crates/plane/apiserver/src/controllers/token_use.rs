@@ -27,7 +27,7 @@ pub(super) async fn label_secrets(api: Loopback, env: Env, mut used: mpsc::Recei
         let path = format!("/api/v1/namespaces/{}/secrets/{}", key.namespace, key.name);
         let patch = json!({"metadata": {"labels": {LAST_USED: utc_date(env.now())}}});
         if let Err(error) = api.merge(&path, &patch).await {
-            tracing::debug!(%error, %key, "the use of a token is not noted");
+            tracing::debug!(%error, %key, "cannot record a token's last use");
         }
     }
 }

@@ -167,8 +167,8 @@ pub(super) async fn run<C: Controller>(
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            Some((key, result, more)) = running.next(), if !running.is_empty() => {
-                for key in more {
+            Some((key, result, affected)) = running.next(), if !running.is_empty() => {
+                for key in affected {
                     queue.add(key);
                 }
                 let next = result.unwrap_or_else(|error| {
@@ -189,9 +189,9 @@ pub(super) async fn run<C: Controller>(
 fn log_error(controller: &'static str, key: &dyn Debug, error: &ApiError) {
     // A conflict means a concurrent write, which the next reconcile will see.
     if matches!(error.code, 404 | 409) {
-        tracing::debug!(controller, ?key, %error, "an object changed meanwhile");
+        tracing::debug!(controller, ?key, %error, "the object changed during reconcile; retrying");
     } else {
-        tracing::warn!(controller, ?key, %error, "an object could not be brought in order");
+        tracing::warn!(controller, ?key, %error, "reconcile failed; retrying");
     }
 }
 

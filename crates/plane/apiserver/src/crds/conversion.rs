@@ -46,7 +46,7 @@ impl Conversion {
         Ok(self.version(api_version)?.schema.as_ref().map(SchemaRef::get))
     }
 
-    /// Prunes an object and fills in its defaults, by the schema that its version has now.
+    /// Prunes an object and fills in its defaults, using the current schema of its version.
     pub(super) fn prune_and_default(&self, object: &mut Value) -> Result<(), Error> {
         if let Some(schema) = self.schema(meta::api_version(object))? {
             schema.prune(object);
@@ -58,20 +58,20 @@ impl Conversion {
     /// Converts objects to one version with at most one webhook call. The results are pruned but not defaulted.
     pub(super) async fn convert(&self, objects: &mut [Value], api_version: &str) -> Result<(), Error> {
         let schema = self.schema(api_version)?;
-        let mut foreign = Vec::from_iter(
+        let mut to_convert = Vec::from_iter(
             objects
                 .iter_mut()
                 .filter(|object| object["apiVersion"] != api_version),
         );
         if let Some(webhook) = &self.webhook
-            && let Some(first) = foreign.first().map(|object| meta::gvk(object))
+            && let Some(first) = to_convert.first().map(|object| meta::gvk(object))
         {
-            let converted = webhook.convert(&mut foreign, api_version).await;
+            let converted = webhook.convert(&mut to_convert, api_version).await;
             converted.map_err(|failure| {
                 Error::Unconvertible(format!("conversion webhook for {first} {failure}"))
             })?;
         }
-        for object in foreign {
+        for object in to_convert {
             object["apiVersion"] = api_version.into();
             if let Some(schema) = schema {
                 schema.prune(object);

@@ -29,8 +29,8 @@ pub(super) async fn finalize(server: &ApiServer, name: &str) -> Result<bool, Err
         return Ok(true);
     }
     crd::end_deletion(&mut crd, &now);
-    let is_held = meta::finalizers(&crd).next().is_some();
-    let written = if is_held {
+    let has_finalizers = meta::finalizers(&crd).next().is_some();
+    let written = if has_finalizers {
         write_status(server, &stored, crd).await
     } else {
         replace(server, &stored, Change::Delete).await
@@ -48,22 +48,22 @@ fn is_conflict<T>(written: Result<T, Error>) -> Result<bool, Error> {
 
 /// Deletes all objects of a resource; returns whether none is left.
 async fn delete_objects(server: &ApiServer, resource: &Resource, now: &str) -> Result<bool, Error> {
-    let mut left = false;
+    let mut any_remain = false;
     for stored in all(server.source().as_ref(), resource).await?.objects {
         if stored.head.deleting {
-            left = true;
+            any_remain = true;
             continue;
         }
         let value = parse(&stored);
-        let is_held = meta::finalizers(&value).next().is_some();
-        let change = if is_held {
+        let has_finalizers = meta::finalizers(&value).next().is_some();
+        let change = if has_finalizers {
             mark_deleted(&stored, value, now)
         } else {
             Change::Delete
         };
-        left |= is_conflict(replace(server, &stored, change).await)? || is_held;
+        any_remain |= is_conflict(replace(server, &stored, change).await)? || has_finalizers;
     }
-    Ok(!left)
+    Ok(!any_remain)
 }
 
 /// Sets the deletion timestamp on an object of any version, preserving its selectable fields.

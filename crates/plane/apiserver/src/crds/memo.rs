@@ -1,5 +1,5 @@
-//! Webhook conversion for field management, which is synchronous. It runs with the memoized conversions, the first miss
-//! is fetched, and it runs again until nothing is missed.
+//! Lets synchronous field management use asynchronous webhook conversion. Field management runs against the
+//! memoized conversions; the caller then fetches the first missing one and reruns it, until none is missing.
 
 use std::sync::OnceLock;
 
@@ -18,14 +18,14 @@ type ConversionKey = (Value, String);
 /// The conversions of one write.
 #[derive(Debug, Default)]
 pub(crate) struct ConversionMemo {
-    known: Vec<(ConversionKey, Value)>,
+    cached: Vec<(ConversionKey, Value)>,
     missed: OnceLock<Box<ConversionKey>>,
 }
 
 impl Convert for ConversionMemo {
     fn convert(&self, object: &mut Value, api_version: &str) {
         match self
-            .known
+            .cached
             .iter()
             .find(|((from, to), _)| to == api_version && from == object)
         {
@@ -42,11 +42,11 @@ impl ConversionMemo {
     /// Fetches the missed conversion, and returns whether there was one. Clears the memo if there was none, or on
     /// failure.
     pub(crate) async fn fetch(&mut self, view: Option<&View>) -> Result<bool, Error> {
-        let Self { mut known, missed } = std::mem::take(self);
+        let Self { mut cached, missed } = std::mem::take(self);
         let (Some(key), Some(view)) = (missed.into_inner(), view) else {
             return Ok(false);
         };
-        if known.len() >= MAX_CONVERSIONS {
+        if cached.len() >= MAX_CONVERSIONS {
             return Err(Error::Unconvertible(
                 "the object's fields are managed in too many versions".to_owned(),
             ));
@@ -54,8 +54,8 @@ impl ConversionMemo {
         let converted = Box::pin(view.convert(vec![key.0.clone()], &key.1))
             .await?
             .remove(0);
-        known.push((*key, converted));
-        self.known = known;
+        cached.push((*key, converted));
+        self.cached = cached;
         Ok(true)
     }
 }

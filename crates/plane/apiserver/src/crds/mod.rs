@@ -53,11 +53,11 @@ fn key(name: &str) -> Key {
 
 /// Serves every stored CRD according to its status. Writes nothing: the controller handles crash recovery.
 pub(crate) async fn load(server: &ApiServer) -> Result<(), Error> {
-    let mut known = server.crds.0.lock().await;
+    let mut active = server.crds.0.lock().await;
     let page = all(server.source().as_ref(), &Resource::from(CRDS)).await?;
     for stored in page.objects {
         let served = serve(server, &parse(&stored), stored.revision, None);
-        known.insert(stored.key.name.clone(), served);
+        active.insert(stored.key.name.clone(), served);
     }
     Ok(())
 }
@@ -67,32 +67,32 @@ pub(crate) async fn reconcile(server: &ApiServer, name: &str) -> Result<bool, Er
     if !activate(server, name).await? {
         return Ok(false);
     }
-    let waits = finalizer::finalize(server, name).await?;
+    let is_pending = finalizer::finalize(server, name).await?;
     activate(server, name).await?;
-    Ok(waits)
+    Ok(is_pending)
 }
 
 /// Activates a CRD, then any CRDs that were waiting for its names. Returns whether it is terminating.
 async fn activate(server: &ApiServer, name: &str) -> Result<bool, Error> {
-    let mut known = server.crds.0.lock().await;
-    refresh(server, &mut known, name).await?;
-    let waiting = known
+    let mut active = server.crds.0.lock().await;
+    refresh(server, &mut active, name).await?;
+    let waiting = active
         .iter()
-        .filter(|(other, known)| known.has_name_conflict && *other != name);
+        .filter(|(other, state)| state.has_name_conflict && *other != name);
     for other in waiting.map(|(other, _)| other.clone()).collect::<Vec<_>>() {
-        refresh(server, &mut known, &other).await?;
+        refresh(server, &mut active, &other).await?;
     }
-    Ok(known.get(name).is_some_and(|known| known.deleting))
+    Ok(active.get(name).is_some_and(|state| state.deleting))
 }
 
 async fn refresh(
     server: &ApiServer,
-    known: &mut BTreeMap<SmolStr, CrdState>,
+    active: &mut BTreeMap<SmolStr, CrdState>,
     name: &str,
 ) -> Result<(), Error> {
     while let Some(stored) = server.source().get(&key(name)).await? {
-        let before = known.get(name);
-        if before.is_some_and(|known| known.revision == stored.revision && !known.has_name_conflict) {
+        let before = active.get(name);
+        if before.is_some_and(|state| state.revision == stored.revision && !state.has_name_conflict) {
             return Ok(());
         }
         let mut crd = parse(&stored);
@@ -101,7 +101,7 @@ async fn refresh(
         let now = handlers::timestamp(server.env().now());
         crd::update_status(&mut crd, &taken_names(&snapshot, name), &now);
         let is_status_current = crd["status"] == status;
-        if is_status_current && before.is_some_and(|known| known.revision == stored.revision) {
+        if is_status_current && before.is_some_and(|state| state.revision == stored.revision) {
             return Ok(());
         }
         // Serve the CRD before `Established` is visible, and keep reconciling until that status is written.
@@ -114,14 +114,14 @@ async fn refresh(
         served.revision = written
             .as_ref()
             .map_or(served.revision, |written| written.revision);
-        known.insert(name.into(), served);
+        active.insert(name.into(), served);
         if !matches!(written, Err(Error::Conflict { .. } | Error::NotFound(_))) {
             return written.map(drop);
         }
     }
-    if let Some(gone) = known.remove(name) {
+    if let Some(removed) = active.remove(name) {
         server.registry.set_custom(name, Vec::new());
-        gone.superseded.end_at(server.source().revision());
+        removed.superseded.end_at(server.source().revision());
     }
     Ok(())
 }
@@ -146,12 +146,14 @@ fn taken_names<'a>(snapshot: &'a Snapshot, crd: &str) -> TakenNames<'a> {
 
 fn serve(server: &ApiServer, crd: &Value, revision: Revision, before: Option<&CrdState>) -> CrdState {
     let spec = (meta::uid(crd).to_owned(), meta::generation(crd));
-    let same = before.filter(|before| before.spec == spec);
-    let superseded = same.map(|same| same.superseded.clone()).unwrap_or_default();
+    let same_spec = before.filter(|before| before.spec == spec);
+    let superseded = same_spec
+        .map(|same_spec| same_spec.superseded.clone())
+        .unwrap_or_default();
     let conversion = Conversion::new(crd, server.source(), server.env());
     let served = View::attach(conversion, server.source(), &superseded);
     server.registry.set_custom(meta::name(crd), served);
-    if let (Some(before), None) = (before, same) {
+    if let (Some(before), None) = (before, same_spec) {
         before.superseded.end_at(server.source().revision());
     }
     CrdState {
@@ -168,7 +170,7 @@ fn serve(server: &ApiServer, crd: &Value, revision: Revision, before: Option<&Cr
 async fn write_status(server: &ApiServer, stored: &Object, crd: Value) -> Result<Arc<Object>, Error> {
     let snapshot = server.registry.snapshot();
     let served = snapshot.find("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-    let served = served.expect("definitions are built in");
+    let served = served.expect("the CRD resource is built in");
     let writer = Writer {
         schema: served.schema.as_ref().map(SchemaRef::get),
         manager: "kube-apiserver",

@@ -186,9 +186,9 @@ impl View {
             self.shared.conversion.version(&self.version().storage_version)?,
             &object,
         );
-        let mut read = object.clone();
-        self.shared.conversion.prune_and_default(&mut read)?;
-        if read != object {
+        let mut read_back = object.clone();
+        self.shared.conversion.prune_and_default(&mut read_back)?;
+        if read_back != object {
             mark_outdated(&mut draft);
         }
         Ok(draft)
@@ -246,9 +246,9 @@ impl View {
     async fn convert_stored(&self, mut objects: Vec<&mut Arc<Object>>) -> Result<(), Error> {
         objects.retain(|stored| !self.is_served_as_stored(stored));
         let webhook = self.shared.conversion.webhook.as_ref();
-        let (mut done, mut most) = (0, BATCH_SIZE);
+        let (mut done, mut max_batch) = (0, BATCH_SIZE);
         while done < objects.len() {
-            let count = batch_length(&objects[done..]).min(most);
+            let count = batch_length(&objects[done..]).min(max_batch);
             let batch = &mut objects[done..done + count];
             let values = batch
                 .iter()
@@ -258,7 +258,7 @@ impl View {
                 Ok(values) => values,
                 // The batch may exceed the webhook's request limit or our response limit.
                 Err(_) if count > 1 && !webhook.is_none_or(Webhook::is_stalled) => {
-                    most = count / 2;
+                    max_batch = count / 2;
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -426,7 +426,7 @@ impl ViewWatch {
         };
         events.retain(|event| end_signal.at.get().is_none_or(|end| event.revision() <= *end));
         if events.is_empty() {
-            return Err(Error::Closed("the definition has changed".to_owned()));
+            return Err(Error::Closed("the CRD has changed".to_owned()));
         }
         Ok(events)
     }
@@ -446,14 +446,14 @@ impl Watch for ViewWatch {
                 if events.is_empty() {
                     continue;
                 }
-                let is_included = |event: &Arc<Event>| {
+                let needs_no_conversion = |event: &Arc<Event>| {
                     event
                         .previous
                         .iter()
                         .chain([&event.object])
                         .all(|stored| self.view.is_served_as_stored(stored))
                 };
-                if events.iter().all(is_included) {
+                if events.iter().all(needs_no_conversion) {
                     return Ok(events);
                 }
                 let before = Revision(events[0].revision().0 - 1);

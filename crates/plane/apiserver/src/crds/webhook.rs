@@ -41,8 +41,9 @@ pub(super) struct Webhook {
     env: clock::Env,
     /// The webhook's client and path, created on the first call.
     remote: OnceLock<Result<(Remote, String), outbound::Error>>,
-    /// Whether the last call hung and failed. Until one succeeds only the holder of `probe` waits, and the others fail
-    /// at once: a webhook that hangs must not tie up the garbage collector's workers, or seats of other requests.
+    /// Whether the last call hung and failed. Until a call succeeds, only the caller that holds `probe` waits
+    /// for the webhook, and other callers fail immediately. A hung webhook must not tie up the garbage
+    /// collector's workers or the flow control seats that other requests need.
     stalled: AtomicBool,
     probe: Mutex<()>,
 }
@@ -103,7 +104,7 @@ impl Webhook {
             .get_or_init(|| Remote::for_webhook(self.source.clone(), &self.config["clientConfig"]));
         let (remote, path) = remote.as_ref().map_err(outbound::Error::with_causes)?;
         let probe = self.is_stalled().then(|| self.probe.try_lock());
-        let _probe = probe.transpose().map_err(|_| "it has stopped answering")?;
+        let _probe = probe.transpose().map_err(|_| "the webhook is not responding")?;
         let began = tokio::time::Instant::now();
         let path = format!("{path}?timeout={}s", TIMEOUT.as_secs());
         let reply = remote.json(&path, Some(review), TIMEOUT, limit).await;
@@ -153,28 +154,28 @@ fn check_converted(
         )));
     }
     let kind: fn(&Value) -> &str = meta::kind;
-    for (what, of) in [
+    for (field_name, getter) in [
         ("kind", kind),
         ("name", meta::name),
         ("namespace", meta::namespace),
         ("UID", meta::uid),
     ] {
-        let (expected, found) = (of(original), of(&converted));
+        let (expected, found) = (getter(original), getter(&converted));
         if expected != found {
             return Err(ConversionError::Object(format!(
-                "must have the same {what}: {expected} != {found}"
+                "must have the same {field_name}: {expected} != {found}"
             )));
         }
     }
     let mut metadata = original["metadata"].as_object().cloned().unwrap_or_default();
     for field in ["labels", "annotations"] {
-        let given = &converted["metadata"][field];
-        if given.is_null() {
+        let returned = &converted["metadata"][field];
+        if returned.is_null() {
             metadata.remove(field);
-        } else if *given != original["metadata"][field] {
-            check_entries(field, given)
+        } else if *returned != original["metadata"][field] {
+            check_entries(field, returned)
                 .map_err(|why| ConversionError::Metadata(format!("metadata.{field}: {why}")))?;
-            metadata.insert(field.to_owned(), given.clone());
+            metadata.insert(field.to_owned(), returned.clone());
         }
     }
     converted["metadata"] = metadata.into();
@@ -182,17 +183,17 @@ fn check_converted(
 }
 
 fn check_entries(field: &str, entries: &Value) -> Result<(), String> {
-    let mut annotated = 0;
+    let mut annotation_bytes = 0;
     for (key, value) in entries.as_object().ok_or("must be an object")? {
         let value = value.as_str().ok_or("values must be strings")?;
         if field == "labels" {
             names::validate_label_key(key).and(names::validate_label_value(value))?;
         } else {
             names::validate_annotation_key(key)?;
-            annotated += key.len() + value.len();
+            annotation_bytes += key.len() + value.len();
         }
     }
-    if annotated > ANNOTATIONS_LIMIT {
+    if annotation_bytes > ANNOTATIONS_LIMIT {
         return Err(format!("may not be more than {ANNOTATIONS_LIMIT} bytes"));
     }
     Ok(())

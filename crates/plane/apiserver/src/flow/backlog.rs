@@ -1,5 +1,5 @@
-//! Counts each user's unsent response bytes. A connection buffers every chunk until its client reads it, so a user over
-//! the limit gets nothing new.
+//! Counts each user's unsent response bytes. A connection buffers every chunk until its client reads it, so
+//! no new data is sent to a user over the limit.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -33,20 +33,19 @@ pub(super) struct Backlog {
 /// The user that a response is charged to.
 #[derive(Debug, Clone)]
 pub(crate) struct BacklogAccount {
-    all: Arc<Backlog>,
+    backlog: Arc<Backlog>,
     user: SmolStr,
 }
 
 impl Backlog {
-    /// # Errors
     /// Returns the user's account, or 429 if the user is at the limit.
     pub(super) fn account(self: &Arc<Self>, user: &str) -> Result<BacklogAccount, ApiError> {
         let account = BacklogAccount {
-            all: self.clone(),
+            backlog: self.clone(),
             user: user.into(),
         };
         if account.is_over_limit() {
-            let why = format!("user {user:?} has not read {} MiB of answers", LIMIT >> 20);
+            let why = format!("user {user:?} has not read {} MiB of responses", LIMIT >> 20);
             return Err(too_many_requests(&why));
         }
         Ok(account)
@@ -64,12 +63,12 @@ impl BacklogAccount {
     }
 
     fn is_over_limit(&self) -> bool {
-        self.all.bytes.locked().get(&self.user) >= Some(&LIMIT)
+        self.backlog.bytes.locked().get(&self.user) >= Some(&LIMIT)
     }
 
     fn charge(&self, chunk: Bytes) -> Bytes {
         let (account, bytes) = (self.clone(), OVERHEAD + chunk.len());
-        *self.all.bytes.locked().entry(self.user.clone()).or_default() += bytes;
+        *self.backlog.bytes.locked().entry(self.user.clone()).or_default() += bytes;
         with_guard(chunk, Charge { account, bytes })
     }
 }
@@ -82,16 +81,16 @@ struct Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        let BacklogAccount { all, user } = &self.account;
-        let mut users = all.bytes.locked();
+        let BacklogAccount { backlog, user } = &self.account;
+        let mut users = backlog.bytes.locked();
         let before = users.remove(user).unwrap_or(self.bytes);
-        let left = before - self.bytes;
-        if left > 0 {
-            users.insert(user.clone(), left);
+        let remaining = before - self.bytes;
+        if remaining > 0 {
+            users.insert(user.clone(), remaining);
         }
         drop(users);
-        if left < LIMIT && LIMIT <= before {
-            all.below_limit.notify_waiters();
+        if remaining < LIMIT && LIMIT <= before {
+            backlog.below_limit.notify_waiters();
         }
     }
 }
@@ -118,7 +117,7 @@ impl http_body::Body for CountedBody {
         // A body of known size is already in memory: pausing would only leave it uncounted.
         while body.size_hint().exact().is_none() && account.is_over_limit() {
             // Register before rechecking the limit, to avoid a lost wakeup.
-            let next = || Box::pin(account.all.below_limit.clone().notified_owned());
+            let next = || Box::pin(account.backlog.below_limit.clone().notified_owned());
             if let Some(below_limit) = below_limit {
                 ready!(below_limit.as_mut().poll(context));
             }

@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// The CPU time from which a poll counts as long.
+/// A poll that uses at least this much CPU time counts as long.
 const LONG_POLL: Duration = Duration::from_millis(10);
 /// A user is isolated for this multiple of a long poll's duration, so long polls block a worker at most 2% of the time.
 const PENALTY_FACTOR: u32 = 50;
@@ -57,7 +57,7 @@ impl CpuHogs {
             self.record(user, thread_cpu_time().saturating_sub(before));
             drop(permit);
             match step {
-                Poll::Ready(done) => return done,
+                Poll::Ready(output) => return output,
                 Poll::Pending => futures::pending!(),
             }
         }
@@ -69,8 +69,8 @@ impl CpuHogs {
         Some(hog.permits.clone())
     }
 
-    fn record(&self, user: &str, step: Duration) {
-        if step < LONG_POLL {
+    fn record(&self, user: &str, poll_time: Duration) {
+        if poll_time < LONG_POLL {
             return;
         }
         let (mut hogs, now) = (self.0.locked(), Instant::now());
@@ -79,7 +79,7 @@ impl CpuHogs {
             until: now,
             permits: Arc::new(Semaphore::new(Handle::current().metrics().num_workers())),
         });
-        hog.until = hog.until.max(now + step * PENALTY_FACTOR);
+        hog.until = hog.until.max(now + poll_time * PENALTY_FACTOR);
     }
 }
 
@@ -109,10 +109,10 @@ mod tests {
         ] {
             hogs.record(user, step);
         }
-        let known = || ["ann", "bob", "cy"].map(|user| hogs.permits_for(user).is_some());
-        assert_eq!(known(), [false, true, true]);
+        let is_isolated = || ["ann", "bob", "cy"].map(|user| hogs.permits_for(user).is_some());
+        assert_eq!(is_isolated(), [false, true, true]);
         tokio::time::advance(2 * LONG_POLL * PENALTY_FACTOR).await;
-        assert_eq!(known(), [false, false, true]);
+        assert_eq!(is_isolated(), [false, false, true]);
         hogs.record("cy", LONG_POLL);
         assert_eq!(hogs.0.locked().len(), 1);
     }
@@ -136,12 +136,13 @@ mod tests {
         let mut waiting = pin!(hogs.run("ann", std::future::pending::<()>()));
         assert!(futures::poll!(&mut waiting).is_pending());
 
-        let ((begin, begun), (sender, receiver)) = (oneshot::channel(), std::sync::mpsc::channel());
-        let blocks =
-            async move { begin.send(()).is_ok() && receiver.recv_timeout(Duration::from_mins(1)).is_ok() };
+        let ((started_tx, started_rx), (sender, receiver)) = (oneshot::channel(), std::sync::mpsc::channel());
+        let blocking_work = async move {
+            started_tx.send(()).is_ok() && receiver.recv_timeout(Duration::from_mins(1)).is_ok()
+        };
         let (ann, bob) = (hogs.clone(), hogs.clone());
-        let busy = tokio::spawn(async move { ann.run("ann", pin!(blocks)).await });
-        begun.await.unwrap();
+        let busy = tokio::spawn(async move { ann.run("ann", pin!(blocking_work)).await });
+        started_rx.await.unwrap();
         let mut next = pin!(hogs.run("ann", std::future::ready(())));
         assert!(futures::poll!(&mut next).is_pending());
 

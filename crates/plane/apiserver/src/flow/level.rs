@@ -51,12 +51,12 @@ impl Level {
         self: &Arc<Self>,
         flow: Flow,
         weight: Weight,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Seat, ApiError> {
-        let mut turn = None;
+        let mut seat_granted = None;
         let arrived = self.queues.locked().arrive(flow, weight, || {
             let (sender, receiver) = oneshot::channel();
-            turn = Some(receiver);
+            seat_granted = Some(receiver);
             sender
         });
         let reject = |reason, why| {
@@ -70,16 +70,16 @@ impl Level {
             ),
             Rejection::QueueFull => reject("queue-full", "the queue of this flow is full"),
         })?;
-        let acquire = Seat {
+        let seat = Seat {
             level: self.clone(),
             ticket: Some(ticket),
         };
-        if let Some(turn) = turn
-            && timeout_at(until, turn).await.is_err()
+        if let Some(seat_granted) = seat_granted
+            && timeout_at(deadline, seat_granted).await.is_err()
         {
             return Err(reject("time-out", "the request has waited too long for a seat"));
         }
-        Ok(acquire)
+        Ok(seat)
     }
 
     pub(super) fn count_rejection(&self, reason: &'static str) {

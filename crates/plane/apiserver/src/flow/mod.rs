@@ -142,11 +142,11 @@ impl FlowControl {
     /// it is removed.
     pub(crate) fn configure(&self, schemas: &[Value], configurations: &[Value]) {
         let mut levels = self.levels.locked();
-        let mut before = std::mem::take(&mut *levels);
+        let mut old_levels = std::mem::take(&mut *levels);
         for (configuration, limits) in configurations.iter().zip(fairness::limits(configurations)) {
             let Some(limits) = limits else { continue };
             let name = meta::name(configuration);
-            let level = before.remove(name).unwrap_or_else(|| Level::new(limits));
+            let level = old_levels.remove(name).unwrap_or_else(|| Level::new(limits));
             level.set_limits(limits);
             levels.insert(name.to_owned(), level);
         }
@@ -155,7 +155,7 @@ impl FlowControl {
             let schema = FlowSchema::from_object(object);
             let configuration = configurations
                 .iter()
-                .find(|it| meta::name(it) == schema.level())?;
+                .find(|level_config| meta::name(level_config) == schema.level())?;
             Some(Arc::new(Class {
                 name: meta::name(object).into(),
                 level: levels.get(schema.level()).cloned(),
@@ -179,7 +179,7 @@ impl FlowControl {
     }
 
     /// Returns the account that unread response bytes are charged to; `None` for unlimited requests. Anonymous users
-    /// share one name, so they are distinguished by the address `from`.
+    /// share one name, so they are distinguished by the address `client_ip`.
     ///
     /// # Errors
     /// 429 if the user has too many unread bytes.
@@ -188,13 +188,13 @@ impl FlowControl {
         limits: RequestLimits,
         class: Option<&Class>,
         user: &UserInfo,
-        from: Option<IpAddr>,
+        client_ip: Option<IpAddr>,
     ) -> Result<Option<BacklogAccount>, ApiError> {
         let level = class.and_then(|class| class.level.as_ref());
         let Some(level) = level.filter(|_| limits.is_stream || limits.weight.is_some()) else {
             return Ok(None);
         };
-        let backlog_account = match from.filter(|_| user.is_in_group(UNAUTHENTICATED)) {
+        let backlog_account = match client_ip.filter(|_| user.is_in_group(UNAUTHENTICATED)) {
             Some(address) => self.backlog.account(&format!("{} at {address}", user.name)),
             None => self.backlog.account(&user.name),
         };

@@ -57,7 +57,7 @@ impl Permit {
     fn attach_to(&mut self, info: &RequestInfo, body: Body) -> Body {
         if let Some(stream) = self.stream.take() {
             return Body::new(body.map_err(move |error| {
-                let _held = &stream;
+                let _keep_alive = &stream;
                 error
             }));
         }
@@ -115,7 +115,7 @@ fn body_with_seat(body: Body, seat: Seat, deadline: Instant) -> Body {
         }
     }));
     Body::from_stream(futures::stream::poll_fn(move |context| {
-        let _held = &timer;
+        let _keep_alive = &timer;
         waker.register(context.waker());
         match &mut *unsent.locked() {
             Some(unsent) => unsent.poll_chunk(context),
@@ -130,7 +130,7 @@ pub(super) struct StreamCounts(Mutex<BTreeMap<SmolStr, u32>>);
 
 /// Counts one long-running request until dropped.
 pub(super) struct StreamGuard {
-    all: Arc<StreamCounts>,
+    counts: Arc<StreamCounts>,
     user: SmolStr,
 }
 
@@ -146,7 +146,7 @@ impl StreamCounts {
         }
         *open += 1;
         Ok(StreamGuard {
-            all: self.clone(),
+            counts: self.clone(),
             user,
         })
     }
@@ -154,7 +154,7 @@ impl StreamCounts {
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        let mut users = self.all.0.locked();
+        let mut users = self.counts.0.locked();
         match users.get_mut(&self.user) {
             Some(open) if *open > 1 => *open -= 1,
             Some(_) | None => {

@@ -34,17 +34,22 @@ pub(super) async fn mutate(
         return Ok(());
     };
     Box::pin(async move {
-        let Some([old, mut shown]) = old_and_new_scale(call, request.old, new) else {
+        let Some([old, mut new_scale]) = old_and_new_scale(call, request.old, new) else {
             return chain.mutate(call, request, write_options, new).await;
         };
         chain
-            .mutate(call, Request { old: &old, ..request }, write_options, &mut shown)
+            .mutate(
+                call,
+                Request { old: &old, ..request },
+                write_options,
+                &mut new_scale,
+            )
             .await?;
         if let Some(paths) = &call.served.scale {
             kube_http::scale::set(
                 new,
                 &paths.replicas,
-                shown["spec"].get("replicas").map_or(json!(0), Value::clone),
+                new_scale["spec"].get("replicas").map_or(json!(0), Value::clone),
             );
         }
         Ok(())
@@ -89,9 +94,9 @@ pub(super) async fn with_plugin_causes(
 ) -> ApiError {
     let request = write_request(call, meta::name(new), old);
     if request.group == "resource.k8s.io"
-        && let Err(more) = Box::pin(Chain::PLUGINS.validate(call, request, write_options, new)).await
+        && let Err(plugin_error) = Box::pin(Chain::PLUGINS.validate(call, request, write_options, new)).await
     {
-        let causes = [invalid.causes, more.causes].concat();
+        let causes = [invalid.causes, plugin_error.causes].concat();
         return ApiError::invalid(&invalid.group, &invalid.kind, &invalid.name, causes);
     }
     invalid
@@ -99,12 +104,12 @@ pub(super) async fn with_plugin_causes(
 
 /// Runs mutating and validating admission for a body that is not stored: a binding, an eviction, a request for a token,
 /// a review.
-pub(super) async fn unstored_body(call: &mut Call<'_>, unstored_body: &mut Value) -> Result<(), ApiError> {
+pub(super) async fn unstored_body(call: &mut Call<'_>, body: &mut Value) -> Result<(), ApiError> {
     if call.served.namespaced {
-        meta::set_text(unstored_body, "namespace", call.namespace());
+        meta::set_text(body, "namespace", call.namespace());
     }
-    mutate(call, None, unstored_body).await?;
-    validate(call, None, unstored_body).await
+    mutate(call, None, body).await?;
+    validate(call, None, body).await
 }
 
 /// Runs mutating and validating admission for the delete of an object. An eviction's delete is admitted only as the
@@ -192,7 +197,7 @@ pub(crate) fn normalize_mutated(
             "managedFields",
             before["metadata"]["managedFields"].clone(),
         );
-        let warning = ".metadata.managedFields was in an invalid state after admission, and was put back";
+        let warning = ".metadata.managedFields was in an invalid state after admission, and was restored";
         call.warnings.push(warning.to_owned());
     }
     kube_http::validation::prune_and_default(served, patched)

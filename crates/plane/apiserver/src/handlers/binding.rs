@@ -22,7 +22,7 @@ pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Bo
             .unwrap_or_default(),
     ))?;
     canonical::normalize(&mut binding)
-        .map_err(|error| ApiError::bad_request(format!("the body is no Binding: {error}")))?;
+        .map_err(|error| ApiError::bad_request(format!("the body is not a Binding: {error}")))?;
     admit::unstored_body(call, &mut binding).await?;
     let name = meta::name(&binding);
     if !call.info.name.is_empty() && name != call.info.name {

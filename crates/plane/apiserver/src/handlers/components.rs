@@ -23,7 +23,7 @@ pub(super) async fn handle(call: &Call<'_>) -> Result<Response<Body>, ApiError> 
     let (source, key) = (call.server.source(), call.key_of(STORE));
     let (status, message) = match source.get(&key).await {
         Ok(_) => ("True", "ok"),
-        Err(_) => ("False", "the store does not answer reads"),
+        Err(_) => ("False", "reads from the store fail"),
     };
     let condition = json!({"type": "Healthy", "status": status, "message": message});
     let component = json!({"metadata": {"name": STORE}, "conditions": [condition]});

@@ -125,8 +125,8 @@ pub(super) async fn create_object(
             Ok(stored) => return Ok(Outcome::Stored(stored)),
             Err(error) => error,
         };
-        let taken = generated && matches!(error, Error::AlreadyExists(_));
-        if !taken {
+        let is_name_taken = generated && matches!(error, Error::AlreadyExists(_));
+        if !is_name_taken {
             return Err(error::for_object(&served, &name, error));
         }
         if attempt >= NAME_ATTEMPTS {
@@ -138,7 +138,7 @@ pub(super) async fn create_object(
             return Err(error);
         }
     }
-    Err(ApiError::internal("no name could be made"))
+    Err(ApiError::internal("cannot generate a name"))
 }
 
 /// Rejects a create if the CRD is terminating, or was deleted while awaiting the body or a webhook. A recreated CRD

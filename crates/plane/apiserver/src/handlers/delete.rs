@@ -87,7 +87,11 @@ pub(super) async fn remove(
     options: &DeleteOptions,
 ) -> Result<Deleted, ApiError> {
     let served = &call.served.clone();
-    if let Some(why) = served.strategy.undeletable.and_then(|permanent| permanent(name)) {
+    if let Some(why) = served
+        .strategy
+        .undeletable
+        .and_then(|reason_for| reason_for(name))
+    {
         return Err(crate::authz::forbidden(&served.group, &served.plural, name, why));
     }
     let key = call.key_of(name);
@@ -100,15 +104,18 @@ pub(super) async fn remove(
             .ok_or_else(|| call.not_found(name))?;
         check_preconditions(call, name, &stored, options)?;
         admit::delete(call, &stored, options).await?;
-        let (mut marked, mut holds) = (None, false);
+        let (mut marked, mut stays_terminating) = (None, false);
         let is_graceful = served.strategy.grace_period.is_some();
         // A namespace is Terminating first, with or without finalizers.
-        let terminates = served.storage.as_str() == "namespaces" && !stored.head.deleting;
+        let is_first_namespace_delete = served.storage.as_str() == "namespaces" && !stored.head.deleting;
         if served.storage.as_str() == crate::crds::CRDS && !stored.head.deleting {
             let crd = marked.insert(object::parse(served, &stored.json)?);
             builtin_kinds::crd::begin_deletion(crd, &call.now());
-            holds = true;
-        } else if is_graceful || terminates || may_have_finalizers(served.strategy, &stored, options) {
+            stays_terminating = true;
+        } else if is_graceful
+            || is_first_namespace_delete
+            || may_have_finalizers(served.strategy, &stored, options)
+        {
             let object = object::parse(served, &stored.json)?;
             let now = call.server.env().now();
             let Some(deadline) =
@@ -116,24 +123,27 @@ pub(super) async fn remove(
             else {
                 return Ok(Deleted::Terminating(stored));
             };
-            let held = mark_deleted(call, &object, options, deadline);
-            holds = terminates || deadline.seconds > 0 || metadata::is_deletion_blocked(served, &held);
+            let terminating = mark_deleted(call, &object, options, deadline);
+            stays_terminating = is_first_namespace_delete
+                || deadline.seconds > 0
+                || metadata::is_deletion_blocked(served, &terminating);
             // Watchers of pods see each one terminating before it is gone.
-            let is_shown = is_graceful
+            let emit_terminating = is_graceful
                 && (!stored.head.deleting
                     || object["metadata"]["deletionGracePeriodSeconds"].as_i64() > Some(0));
-            marked = Some(held).filter(|held| (holds || is_shown) && *held != object);
+            marked = Some(terminating)
+                .filter(|terminating| (stays_terminating || emit_terminating) && *terminating != object);
         }
         if let Some(marked) = marked.take_if(|_| options.dry_run) {
             return Ok(Deleted::DryRun(marked));
         }
-        if holds && marked.is_none() {
+        if stays_terminating && marked.is_none() {
             return Ok(Deleted::Terminating(stored));
         }
         if options.dry_run {
             return Ok(Deleted::Removed(stored));
         }
-        let marks = marked.is_some();
+        let is_marking = marked.is_some();
         let change = match marked {
             Some(marked) => {
                 let storage_object = update::merge_with_stored(served, &marked, &stored, &["spec", "status"])
@@ -148,8 +158,8 @@ pub(super) async fn remove(
             change,
         };
         match call.write(write).await {
-            Ok(object) if holds => return Ok(Deleted::Terminating(object)),
-            Ok(object) if marks => return finish_deletion(call, object).await,
+            Ok(object) if stays_terminating => return Ok(Deleted::Terminating(object)),
+            Ok(object) if is_marking => return finish_deletion(call, object).await,
             Ok(object) => return Ok(Deleted::Removed(object)),
             Err(Error::Conflict { .. }) => {}
             Err(error) => return Err(error::for_object(served, name, error)),
@@ -246,7 +256,7 @@ fn mark_deleted(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadli
         }
         Dependents::Orphaned | Dependents::Deleted => options.propagation,
     };
-    let mut requested: Vec<String> = match propagation {
+    let mut new_finalizers: Vec<String> = match propagation {
         None => finalizers.clone(),
         Some(_) => finalizers
             .iter()
@@ -255,19 +265,21 @@ fn mark_deleted(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadli
             .collect(),
     };
     match propagation {
-        Some(Propagation::Foreground) => requested.push(FOREGROUND.to_owned()),
-        Some(Propagation::Orphan) => requested.push(ORPHAN.to_owned()),
+        Some(Propagation::Foreground) => new_finalizers.push(FOREGROUND.to_owned()),
+        Some(Propagation::Orphan) => new_finalizers.push(ORPHAN.to_owned()),
         Some(Propagation::Background) | None => {}
     }
     let Some(metadata) = marked["metadata"].as_object_mut() else {
         return marked;
     };
-    if requested.is_empty() {
+    if new_finalizers.is_empty() {
         metadata.remove("finalizers");
-    } else if requested.len() != finalizers.len()
-        || requested.last().is_some_and(|last| !finalizers.contains(last))
+    } else if new_finalizers.len() != finalizers.len()
+        || new_finalizers
+            .last()
+            .is_some_and(|last| !finalizers.contains(last))
     {
-        metadata.insert("finalizers".to_owned(), json!(requested));
+        metadata.insert("finalizers".to_owned(), json!(new_finalizers));
     }
     if call.served.storage.as_str() != "namespaces" {
         metadata.insert("deletionGracePeriodSeconds".to_owned(), json!(deadline.seconds));

@@ -136,10 +136,10 @@ fn check_budgets(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(u
         let selector = &budget["spec"]["selector"];
         // An invalid selector matches nothing.
         !selector.is_null()
-            && LabelSelector::from_value(selector).is_ok_and(|found| found.matches_labels(labels))
+            && LabelSelector::from_value(selector).is_ok_and(|parsed| parsed.matches_labels(labels))
     };
-    let mut found = budgets.iter().enumerate().filter(|(_, budget)| covers(budget));
-    let (Some((index, budget)), None) = (found.next(), found.next()) else {
+    let mut matching = budgets.iter().enumerate().filter(|(_, budget)| covers(budget));
+    let (Some((index, budget)), None) = (matching.next(), matching.next()) else {
         return if budgets.iter().any(|budget| covers(budget)) {
             Err(ApiError::internal(
                 "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
@@ -173,10 +173,10 @@ fn check_budgets(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(u
             pod_name,
         ))
     };
-    let waiting = budget["status"]["disruptedPods"].as_object();
+    let disrupted = budget["status"]["disruptedPods"].as_object();
     match number("disruptionsAllowed") {
         ..0 => return forbidden("pdb disruptions allowed is negative"),
-        _ if waiting.is_some_and(|waiting| waiting.len() > MAX_DISRUPTED_PODS) => {
+        _ if disrupted.is_some_and(|disrupted| disrupted.len() > MAX_DISRUPTED_PODS) => {
             return forbidden(
                 "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
             );
@@ -203,13 +203,13 @@ fn check_budgets(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(u
 
 /// Records in a budget's status that it allows no more disruptions.
 fn mark_exhausted(status: &mut Value, now: &str) {
-    let decremented = json!({
+    let exhausted = json!({
         "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
         "observedGeneration": status["observedGeneration"], "lastTransitionTime": now,
     });
     if let Some(conditions) = builtin_kinds::list_mut(status, "conditions") {
-        conditions.retain(|condition| condition["type"] != decremented["type"]);
-        conditions.push(decremented);
+        conditions.retain(|condition| condition["type"] != exhausted["type"]);
+        conditions.push(exhausted);
     }
 }
 
@@ -304,33 +304,39 @@ mod tests {
             (&pod("Succeeded", "False"), "", [0, 2, 2, 2], "free"),
         ] {
             let [allowed, current, desired, observed] = numbers;
-            let found = summarize_check(pod, &[&budget(policy, allowed, current, desired, observed)]);
-            assert!(found.starts_with(expected), "{policy} {numbers:?}: {found}");
+            let summary = summarize_check(pod, &[&budget(policy, allowed, current, desired, observed)]);
+            assert!(summary.starts_with(expected), "{policy} {numbers:?}: {summary}");
         }
-        let wait = |observed| {
+        let retry_after = |observed| {
             check_budgets(&ready, &[&budget("", 0, 2, 2, observed)], "now")
                 .unwrap_err()
                 .retry_after_seconds
         };
-        assert_eq!([1, 2].map(wait), [RETRY_AFTER, 0]);
-        let one = budget("", 1, 3, 2, 2);
-        assert!(summarize_check(&ready, &[&one, &one]).starts_with("500 This pod has more than one"));
-        let mut selects_other_pods = one.clone();
+        assert_eq!([1, 2].map(retry_after), [RETRY_AFTER, 0]);
+        let allows_one = budget("", 1, 3, 2, 2);
+        assert!(
+            summarize_check(&ready, &[&allows_one, &allows_one])
+                .starts_with("500 This pod has more than one")
+        );
+        let mut selects_other_pods = allows_one.clone();
         selects_other_pods["spec"]["selector"] = json!({"matchLabels": {"a": "c"}});
-        let mut selects_none = one.clone();
+        let mut selects_none = allows_one.clone();
         selects_none["spec"]["selector"] = Value::Null;
         assert_eq!(
             summarize_check(&ready, &[&selects_other_pods, &selects_none]),
             "free"
         );
-        assert_eq!(summarize_check(&ready, &[&selects_other_pods, &one]), "left 0");
-        let mut selects_all = one.clone();
+        assert_eq!(
+            summarize_check(&ready, &[&selects_other_pods, &allows_one]),
+            "left 0"
+        );
+        let mut selects_all = allows_one.clone();
         selects_all["spec"]["selector"] = json!({});
         assert_eq!(summarize_check(&ready, &[&selects_all]), "left 0");
         let mut terminating = ready.clone();
         terminating["metadata"]["deletionTimestamp"] = json!("now");
         assert_eq!(summarize_check(&terminating, &[&budget("", 0, 2, 2, 2)]), "free");
-        let mut at_disruption_limit = one;
+        let mut at_disruption_limit = allows_one;
         let names = (0..=MAX_DISRUPTED_PODS).map(|index| (index.to_string(), json!("now")));
         at_disruption_limit["status"]["disruptedPods"] = names.collect();
         assert!(summarize_check(&ready, &[&at_disruption_limit]).starts_with("403 "));

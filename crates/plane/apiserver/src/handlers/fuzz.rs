@@ -26,14 +26,14 @@ pub fn fuzz_object(bytes: &[u8]) {
     let mut object = json!({});
     edit(&mut object, first);
     let field_text = |field: &str| object[field].as_str().unwrap_or_default();
-    let named = snapshot.find_kind(&Gvk::new(field_text("apiVersion"), field_text("kind")));
+    let own_kind = snapshot.find_kind(&Gvk::new(field_text("apiVersion"), field_text("kind")));
     let other_index = bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>() % snapshot.all().len();
     let mut other = object.clone();
     if let Some(map) = other.as_object_mut() {
         map.remove("apiVersion");
         map.remove("kind");
     }
-    if let Some(served) = named {
+    if let Some(served) = own_kind {
         check_object(served, object, edits);
     }
     check_object(&snapshot.all()[other_index], other, edits);
@@ -121,7 +121,7 @@ fn admit(served: &Served, object: &mut Value, name: Option<&str>) -> Result<(), 
 /// Returns the object as clients would read it after it is stored.
 fn read_back(served: &Served, object: &Value) -> Value {
     let draft = object::draft(served, &update::to_storage(served, object));
-    let mut stored = object::parse(served, &draft.json).expect("what is stored can be read");
+    let mut stored = object::parse(served, &draft.json).expect("a stored object is valid JSON");
     stored["metadata"]["resourceVersion"] = json!("1");
     stored
 }

@@ -44,7 +44,7 @@ impl ContinueToken {
             started_at: value["began"].as_i64().unwrap_or(0),
             namespace: value["start"][0].as_str()?.to_owned(),
             name: value["start"][1].as_str()?.to_owned(),
-            remaining: value["left"].as_u64().and_then(|it| it.try_into().ok()),
+            remaining: value["left"].as_u64().and_then(|count| count.try_into().ok()),
         })
     }
 }
@@ -88,7 +88,7 @@ pub(super) fn check_revision_reached(call: &Call<'_>, requested: &str) -> Result
 pub(super) fn parse_revision(text: &str) -> Result<Revision, ApiError> {
     text.parse().map(Revision).map_err(|_| {
         ApiError::bad_request(format!(
-            "invalid resource version: resourceVersion: Invalid value: \"{text}\": it is no number"
+            "invalid resource version: resourceVersion: Invalid value: \"{text}\": not a number"
         ))
     })
 }
@@ -123,7 +123,7 @@ pub(super) async fn read_page(
         text => {
             let token = ContinueToken::decode(text).ok_or_else(|| {
                 ApiError::bad_request(
-                    "invalid continue token: continue key is not valid: it was not made by this server",
+                    "invalid continue token: continue key is not valid: it was not issued by this server",
                 )
             })?;
             if !matches!(options.revision.as_str(), "" | "0") {
@@ -152,8 +152,8 @@ pub(super) async fn read_page(
         (true, "") => selection.exact_namespace(),
         (true, namespace) => Some(namespace),
     };
-    let everything = selection.is_everything();
-    let filter = |object: &storage_api::Object| everything || selection.matches(object);
+    let selects_all = selection.is_everything();
+    let filter = |object: &storage_api::Object| selects_all || selection.matches(object);
     let request = ListRequest {
         resource: &call.served.storage,
         namespace,
@@ -178,8 +178,8 @@ pub(super) async fn read_page(
         }
         Err(error) => return Err(error::from_source(error)),
     };
-    let counted = token.and_then(|it| it.remaining?.checked_sub(page.objects.len()));
-    let remaining = page.remaining.or(counted).filter(|_| everything);
+    let from_token = token.and_then(|previous| previous.remaining?.checked_sub(page.objects.len()));
+    let remaining = page.remaining.or(from_token).filter(|_| selects_all);
     let token = match page.objects.last() {
         Some(last) if page.more => Some(
             ContinueToken {

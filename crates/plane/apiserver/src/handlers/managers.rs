@@ -20,7 +20,10 @@ pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut 
         .config
         .untracked
         .contains(&call.served.storage.as_str())
-        && old.into_iter().chain([&*new]).all(|it| entries(it).is_empty())
+        && old
+            .into_iter()
+            .chain([&*new])
+            .all(|object| entries(object).is_empty())
     {
         return;
     }
@@ -29,8 +32,8 @@ pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut 
     if update::is_lossy(&call.served) {
         // Track the fields as they would be read back from storage.
         let stored = update::to_storage(&call.served, new).into_owned();
-        let read = tracked(update::from_storage(&call.served, stored));
-        update::copy(&mut new["metadata"], &read["metadata"], "managedFields");
+        let read_back = tracked(update::from_storage(&call.served, stored));
+        update::copy(&mut new["metadata"], &read_back["metadata"], "managedFields");
     } else {
         *new = tracked(new.take());
     }
@@ -126,10 +129,10 @@ fn with_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(
 
 /// The other API versions used in an object's `managedFields`.
 fn other_versions(call: &Call<'_>, object: &Value) -> Vec<Arc<Served>> {
-    let named = entries(object)
+    let api_versions = entries(object)
         .iter()
         .filter_map(|entry| entry["apiVersion"].as_str());
-    let named: BTreeSet<&str> = named
+    let api_versions: BTreeSet<&str> = api_versions
         .filter(|version| *version != call.served.api_version)
         .collect();
     let served = |version| {
@@ -139,7 +142,7 @@ fn other_versions(call: &Call<'_>, object: &Value) -> Vec<Arc<Served>> {
             .find_kind(&Gvk::new(version, &call.served.kind))
             .cloned()
     };
-    named
+    api_versions
         .into_iter()
         .filter_map(served)
         .filter(|other| other.storage == call.served.storage)
@@ -178,12 +181,13 @@ fn equal_ignoring_times(new: &Value, old: &Value) -> bool {
 /// Whether a write is a no-op: its changes were reverted, and no manager was reordered by gaining or losing a
 /// timestamp.
 pub(super) fn is_unchanged(new: &Value, old: &Value) -> bool {
-    let timed = |object| {
+    let timestamp_count = |object| {
         entries(object)
             .iter()
             .filter(|entry| entry["time"].is_string())
             .count()
     };
     let order = |object| entries(object).iter().map(entry_key);
-    equal_ignoring_times(new, old) && (timed(new) == timed(old) || order(new).eq(order(old)))
+    equal_ignoring_times(new, old)
+        && (timestamp_count(new) == timestamp_count(old) || order(new).eq(order(old)))
 }

@@ -52,10 +52,10 @@ pub(super) fn admit(
     if let Some(name) = name {
         check_name(text(metadata, "name"), name)?;
     }
-    let found = text(metadata, "namespace");
+    let body_namespace = text(metadata, "namespace");
     if served.namespaced {
-        check_namespace(found, namespace)?;
-        if found.is_empty() {
+        check_namespace(body_namespace, namespace)?;
+        if body_namespace.is_empty() {
             metadata.insert("namespace".to_owned(), Value::from(namespace));
         }
     } else {
@@ -156,26 +156,28 @@ pub(super) fn keep_system_fields(new: &mut Value, old: &Value, problems: &mut Pr
         "generation",
         "resourceVersion",
     ] {
-        let (requested, found) = (
+        let (requested, current) = (
             metadata.get(field).unwrap_or(&Value::Null),
             &old["metadata"][field],
         );
         // Once an object is terminating, the server owns its `deletionTimestamp`.
         let is_checked = matches!(field, "uid" | "deletionGracePeriodSeconds")
-            || field == "deletionTimestamp" && found.is_null();
-        if is_checked && !(requested.is_null() || requested == "" || requested == found) {
+            || field == "deletionTimestamp" && current.is_null();
+        if is_checked && !(requested.is_null() || requested == "" || requested == current) {
             problems.invalid(format!("metadata.{field}"), requested, "field is immutable");
-        } else if found.is_null() {
+        } else if current.is_null() {
             metadata.remove(field);
         } else {
-            metadata.insert(field.to_owned(), found.clone());
+            metadata.insert(field.to_owned(), current.clone());
         }
     }
 }
 
 /// Whether finalizers still block an object's deletion.
 pub(super) fn is_deletion_blocked(served: &Served, object: &Value) -> bool {
-    let some = |value: &Value| value.as_array().is_some_and(|list| !list.is_empty());
-    some(&object["metadata"]["finalizers"])
-        || (served.group.is_empty() && served.plural == "namespaces" && some(&object["spec"]["finalizers"]))
+    let is_non_empty = |value: &Value| value.as_array().is_some_and(|list| !list.is_empty());
+    is_non_empty(&object["metadata"]["finalizers"])
+        || (served.group.is_empty()
+            && served.plural == "namespaces"
+            && is_non_empty(&object["spec"]["finalizers"]))
 }

@@ -122,7 +122,7 @@ impl Call<'_> {
         }
         let server = self.server.clone();
         let task = tokio::spawn(async move {
-            let _held = allocation;
+            let _keep_alive = allocation;
             server.write(server.source().as_ref(), write).await
         });
         task.await
@@ -280,11 +280,11 @@ pub(crate) async fn dispatch(
         .get(header::ACCEPT)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
-    let connects = matches!(
+    let is_connect = matches!(
         info.subresource.as_str(),
         "log" | "exec" | "attach" | "portforward" | "proxy"
     );
-    let accepted = if connects {
+    let accepted = if is_connect {
         Accepted::default()
     } else {
         negotiate(accept, offer)?
@@ -299,7 +299,7 @@ pub(crate) async fn dispatch(
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
     let options = match WriteVerb::from_request(&info.verb, content_type) {
-        Some(writes) if !connects => WriteOptions::from_query(writes, query)?,
+        Some(write_verb) if !is_connect => WriteOptions::from_query(write_verb, query)?,
         Some(_) | None => WriteOptions::default(),
     };
     let mut call = Call {
@@ -315,7 +315,7 @@ pub(crate) async fn dispatch(
         conversions: Default::default(),
     };
     call.warnings.extend(call.served.deprecation().map(str::to_owned));
-    let result = if connects {
+    let result = if is_connect {
         if call.served.subresource(&info.subresource).is_none() {
             return Err(error::no_such_path());
         }

@@ -1,4 +1,5 @@
-//! A status patch that copies the stored spec as text, because nothing reads it.
+//! A fast path for status patches: when nothing needs to read the stored spec, it is copied as text without
+//! parsing.
 
 use machinery::ApiError;
 use machinery::raw::Fields;
@@ -12,7 +13,10 @@ use crate::registry::Served;
 /// Returns whether a merge patch may leave the spec unparsed: no admission, rule, selector or response needs it.
 pub(super) async fn can_skip_parsing(call: &Call<'_>, part: Part, patch: &Value) -> Result<bool, ApiError> {
     let served = &call.served;
-    let rules = served.schema.as_ref().and_then(|it| it.get().rules.as_deref());
+    let rules = served
+        .schema
+        .as_ref()
+        .and_then(|schema| schema.get().rules.as_deref());
     let has_root_rules = rules.is_some_and(|rules| {
         !(rules.validations.is_empty()
             && rules.all_of.is_empty()
@@ -50,7 +54,7 @@ pub(super) fn split(stored: &Object) -> Option<(Value, &str)> {
 
 /// Returns the draft of an object that [`split`] has taken the spec from.
 pub(super) fn draft(served: &Served, mut object: Value, spec: &str) -> Draft {
-    let status = object.as_object_mut().and_then(|it| it.remove("status"));
+    let status = object.as_object_mut().and_then(|fields| fields.remove("status"));
     let draft = object::draft(served, &object);
     let mut json = [
         &draft.json[..draft.json.len() - 1],

@@ -51,11 +51,11 @@ pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Resul
     if kind == PatchType::Apply {
         return Box::pin(apply(call, part, &body)).await;
     }
-    let (patch, repeated) = decode::json(&body)?;
-    call.report_fields(repeated)
+    let (patch, duplicates) = decode::json(&body)?;
+    call.report_fields(duplicates)
         .map_err(|error| decode_error(kind, &call.served.kind, &call.info.name, &error))?;
     check(kind, &patch)?;
-    let named = match kind {
+    let has_revision = match kind {
         PatchType::Json => false,
         PatchType::Merge | PatchType::Strategic | PatchType::Apply => patch["metadata"]["resourceVersion"]
             .as_str()
@@ -68,7 +68,7 @@ pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Resul
     } else {
         FieldTracking::ByDifference
     };
-    let outcome = update::update_object(call, part, !named, tracked, |call, old| {
+    let outcome = update::update_object(call, part, !has_revision, tracked, |call, old| {
         let served = &call.served;
         let schema = served.schema.as_ref().map(SchemaRef::get);
         let mut new = patch_object(kind, schema, old, &patch)?;
@@ -91,12 +91,12 @@ pub(super) fn check(kind: PatchType, patch: &Value) -> Result<(), ApiError> {
             )),
             Some(_) => Ok(()),
             None => Err(ApiError::bad_request(
-                "error decoding patch: it is no list of operations",
+                "error decoding patch: expected a list of operations",
             )),
         },
         PatchType::Merge | PatchType::Strategic | PatchType::Apply if patch.is_object() => Ok(()),
         PatchType::Merge | PatchType::Strategic | PatchType::Apply => {
-            Err(ApiError::bad_request("error decoding patch: it is no object"))
+            Err(ApiError::bad_request("error decoding patch: expected an object"))
         }
     }
 }
@@ -186,9 +186,9 @@ fn check_patched(call: &mut Call<'_>, kind: PatchType, new: &mut Value) -> Resul
     let warnings = call.warnings.len();
     let checked = update::check_schema(call, new);
     // A retried write would repeat its warnings.
-    let mut seen = call.warnings.split_off(warnings);
-    seen.retain(|warning| !call.warnings.contains(warning));
-    call.warnings.extend(seen);
+    let mut new_warnings = call.warnings.split_off(warnings);
+    new_warnings.retain(|warning| !call.warnings.contains(warning));
+    call.warnings.extend(new_warnings);
     checked.map_err(|error| decode_error(kind, &call.served.kind, &name, &error))
 }
 
@@ -203,10 +203,10 @@ pub(super) fn decode_error(kind: PatchType, object_kind: &str, name: &str, error
 }
 
 async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response<Body>, ApiError> {
-    let (config, repeated) = decode::decode(BodyFormat::Yaml, body)?;
-    call.report_fields(repeated)?;
+    let (config, duplicates) = decode::decode(BodyFormat::Yaml, body)?;
+    call.report_fields(duplicates)?;
     if !config.is_object() {
-        return Err(ApiError::bad_request("the body is no object"));
+        return Err(ApiError::bad_request("the body is not an object"));
     }
     let name = call.info.name.clone();
     identity::check_applied(&config, |gvk| {

@@ -89,7 +89,7 @@ pub(super) async fn connect(
         let mut error = ApiError::new(
             Reason::Unknown,
             format!(
-                "{} of {} is not served here: no node stands behind it",
+                "{} of {} is not served here: the server has no node backend",
                 info.subresource, info.resource
             ),
         );

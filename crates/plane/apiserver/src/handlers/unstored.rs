@@ -24,13 +24,13 @@ pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<
     metadata::wipe_system_fields(&mut review);
     update::check_body(call, &mut review)?;
     if let Some(metadata) = review["metadata"].as_object_mut() {
-        for decided in [
+        for field in [
             "uid",
             "creationTimestamp",
             "deletionTimestamp",
             "deletionGracePeriodSeconds",
         ] {
-            metadata.remove(decided);
+            metadata.remove(field);
         }
     }
     managers::track(call, Part::Main, None, &mut review);
@@ -133,24 +133,24 @@ async fn resolve_bound_object(call: &Call<'_>, reference: &Value) -> Result<Boun
     if name.is_empty() {
         return Err(ApiError::bad_request("Name parameter required."));
     }
-    let found = read(call, plural, namespace, name)
+    let target = read(call, plural, namespace, name)
         .await?
         .ok_or_else(|| ApiError::not_found("", plural, name))?;
     let account = call.info.name.as_str();
-    if plural == "pods" && found["spec"]["serviceAccountName"] != account {
+    if plural == "pods" && target["spec"]["serviceAccountName"] != account {
         return Err(ApiError::bad_request(format!(
             "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
         )));
     }
-    if !["", meta::uid(&found)].contains(&uid) {
+    if !["", meta::uid(&target)].contains(&uid) {
         let why = format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have \
              been deleted and then recreated"
         );
         return Err(ApiError::conflict("", &kind, name, &why));
     }
-    let object = ObjectRef::from_object(&found);
-    Ok(match (plural, found["spec"]["nodeName"].as_str()) {
+    let object = ObjectRef::from_object(&target);
+    Ok(match (plural, target["spec"]["nodeName"].as_str()) {
         ("secrets", _) => BoundObject::Secret(object),
         ("nodes", _) => BoundObject::Node(object),
         (_, None) => BoundObject::Pod(object, None),

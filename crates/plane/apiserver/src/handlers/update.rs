@@ -84,7 +84,7 @@ pub(super) async fn update_object(
     part: Part,
     retry: bool,
     tracked: FieldTracking,
-    mut make: impl FnMut(&mut Call<'_>, &Value) -> Result<Value, ApiError> + Send,
+    mut build_new: impl FnMut(&mut Call<'_>, &Value) -> Result<Value, ApiError> + Send,
 ) -> Result<Outcome, ApiError> {
     let served = call.served.clone();
     let name = call.info.name.clone();
@@ -100,7 +100,7 @@ pub(super) async fn update_object(
         // Normalize objects that an earlier release stored.
         canonical::normalize_stored(&mut old);
         let mut new = loop {
-            let mut updated = make(call, &old);
+            let mut updated = build_new(call, &old);
             if let (Ok(new), FieldTracking::ByDifference | FieldTracking::WithoutSpec) =
                 (&mut updated, tracked)
             {
@@ -129,7 +129,7 @@ pub(super) async fn update_object(
             .await?;
         let allocation = allocator::allocate(call, &mut new, Some(&old)).await?;
         // A no-op apply does not round-trip the object through the request's version.
-        let kept: &[&str] =
+        let preserved: &[&str] =
             if is_noop && tracked == FieldTracking::Already && managers::is_unchanged(&new, &old) {
                 &["spec", "status"]
             } else if part == Part::Status {
@@ -137,7 +137,7 @@ pub(super) async fn update_object(
             } else {
                 &["status"]
             };
-        let storage_object = merge_with_stored(&served, &new, &stored, kept);
+        let storage_object = merge_with_stored(&served, &new, &stored, preserved);
         if let Some(storage_object) = &storage_object {
             new = from_storage(&served, storage_object.clone());
         }
@@ -180,29 +180,29 @@ async fn store(
     call: &Call<'_>,
     stored: &Arc<Object>,
     mut new: Value,
-    merge_with_stored: Option<Value>,
+    merged: Option<Value>,
     opaque_spec: Option<&str>,
     allocation: Option<allocator::Allocation>,
 ) -> Result<Outcome, Error> {
     let served = &call.served;
-    let gone = is_ready_for_removal(served, &new);
+    let should_remove = is_ready_for_removal(served, &new);
     if call.options.dry_run {
         return call.dry_run(new).await.map(Outcome::Unstored);
     }
     let write = Write {
         key: stored.key.clone(),
         expect: Expect::Revision(stored.revision),
-        change: if gone {
+        change: if should_remove {
             Change::Delete
         } else if let Some(spec) = opaque_spec {
             Change::Put(opaque_spec::draft(served, new.take(), spec))
         } else {
-            let storage_object = merge_with_stored.map_or_else(|| to_storage(served, &new), Cow::Owned);
+            let storage_object = merged.map_or_else(|| to_storage(served, &new), Cow::Owned);
             Change::Put(object::draft(served, &storage_object))
         },
     };
     let written = call.write_allocated(write, allocation).await?;
-    Ok(if gone {
+    Ok(if should_remove {
         Outcome::Unstored(new)
     } else {
         Outcome::Stored(written)
@@ -220,11 +220,11 @@ pub(super) fn merge_with_stored(
     served: &Served,
     new: &Value,
     stored: &Object,
-    kept: &[&str],
+    preserved: &[&str],
 ) -> Option<Value> {
     let mut storage_object = is_lossy(served).then(|| to_storage(served, new).into_owned())?;
     let stored = serde_json::from_slice(&stored.json).ok()?;
-    for field in kept {
+    for field in preserved {
         copy(&mut storage_object, &stored, field);
     }
     Some(storage_object)
@@ -249,14 +249,14 @@ fn check_preconditions(call: &Call<'_>, new: &Value, old: &Value) -> Result<(), 
     let (served, name) = (&call.served, &call.info.name);
     let text =
         |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let (requested, found) = (text(new, "uid"), text(old, "uid"));
+    let (requested, current) = (text(new, "uid"), text(old, "uid"));
     // In a patch, a different UID is an attempted change, not a precondition.
-    if !requested.is_empty() && requested != found && call.info.verb != "patch" {
+    if !requested.is_empty() && requested != current && call.info.verb != "patch" {
         return Err(ApiError::conflict(
             &served.group,
             &served.plural,
             name,
-            &format!("Precondition failed: UID in precondition: {requested}, UID in object meta: {found}"),
+            &format!("Precondition failed: UID in precondition: {requested}, UID in object meta: {current}"),
         ));
     }
     match revision(new) {
@@ -386,9 +386,9 @@ pub(super) fn prepare(
 }
 
 /// Extracts the metadata sent to a subresource, restoring the fields that the subresource cannot change.
-fn take_metadata(new: &mut Value, old: &Value, kept: Preserved) -> Value {
+fn take_metadata(new: &mut Value, old: &Value, preserved: Preserved) -> Value {
     let mut sent = new.get_mut("metadata").map(Value::take).unwrap_or_default();
-    match kept {
+    match preserved {
         Preserved::Fields(fields) => {
             for field in fields {
                 copy(&mut sent, &old["metadata"], field);

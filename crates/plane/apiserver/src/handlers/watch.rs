@@ -61,9 +61,9 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         accepted: call.accepted,
         presenter: present::presenter(call)?,
     };
-    let send_state = options.initial_events.unwrap_or(after.is_none());
-    let (mut state, mut last) = (Vec::new(), None);
-    let from = if send_state {
+    let send_initial = options.initial_events.unwrap_or(after.is_none());
+    let (mut initial_objects, mut trailing_frame) = (Vec::new(), None);
+    let from = if send_initial {
         if let Some(after) = after
             && after > source.revision()
         {
@@ -84,9 +84,9 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
             })
             .await
             .map_err(error::from_source)?;
-        state = page.objects;
+        initial_objects = page.objects;
         if options.initial_events == Some(true) && options.bookmarks {
-            last = Some(framer.bookmark(page.revision, true));
+            trailing_frame = Some(framer.bookmark(page.revision, true));
         }
         page.revision
     } else {
@@ -103,8 +103,8 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         Ok(watch) => Some(watch),
         // Clients expect this error inside the stream.
         Err(expired @ Error::Expired { .. }) => {
-            state.clear();
-            last = Some(framer.presenter.error_event(&error::from_source(expired)));
+            initial_objects.clear();
+            trailing_frame = Some(framer.presenter.error_event(&error::from_source(expired)));
             None
         }
         Err(other) => return Err(error::from_source(other)),
@@ -129,22 +129,22 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
             .metrics
             .long_running(&call.served.group, &call.served.plural),
     };
-    Ok(stream_response(call, state, last, stream))
+    Ok(stream_response(call, initial_objects, trailing_frame, stream))
 }
 
 /// Streams the initial objects, a frame that ends them, and then live events. Frames are built only as the client
 /// reads.
 fn stream_response(
     call: &Call<'_>,
-    state: Vec<Arc<Object>>,
-    last: Option<Bytes>,
+    initial_objects: Vec<Arc<Object>>,
+    trailing_frame: Option<Bytes>,
     stream: WatchStream,
 ) -> Response<Body> {
     let framer = stream.framer.clone();
-    let first = state
+    let first = initial_objects
         .into_iter()
         .map(move |object| framer.object("ADDED", &object))
-        .chain(last);
+        .chain(trailing_frame);
     let head = stream::iter(respond::coalesce(first, CHUNK_BYTES).map(Ok::<Bytes, BoxError>));
     let tail = stream::unfold(stream, |mut stream| async move {
         let frames = stream.next().await?;
@@ -195,7 +195,7 @@ impl WatchStream {
             };
             tokio::select! {
                 biased;
-                // A watch that always has events must end too.
+                // Check the deadline here, or a watch that always has events ready would never time out.
                 events = watch.next(), if Instant::now() < self.deadline.deadline() => match events {
                     Ok(events) => {
                         if let Some(frames) = self.frames(&events) {
@@ -258,14 +258,16 @@ impl WatchStream {
         if self.selection.is_everything() {
             return Some(self.framer.event(event));
         }
-        let now = self.selection.matches(&event.object);
-        let before = event
+        let matches_now = self.selection.matches(&event.object);
+        let matched_before = event
             .previous
             .as_ref()
             .is_some_and(|previous| self.selection.matches(previous));
-        match (event.kind, before, now) {
+        match (event.kind, matched_before, matches_now) {
             (EventKind::Added, _, true) | (EventKind::Modified, true, true) => Some(self.framer.event(event)),
-            (EventKind::Deleted, before, now) if before || now => Some(self.framer.event(event)),
+            (EventKind::Deleted, matched_before, matches_now) if matched_before || matches_now => {
+                Some(self.framer.event(event))
+            }
             (EventKind::Modified, false, true) => Some(self.framer.object("ADDED", &event.object)),
             (EventKind::Modified, true, false) => {
                 let previous = event.previous.as_ref()?;
@@ -291,7 +293,7 @@ impl Framer {
             EventKind::Modified => "MODIFIED",
             EventKind::Deleted => "DELETED",
         };
-        let form = match (self.accepted.form, self.accepted.encoding) {
+        let slot = match (self.accepted.form, self.accepted.encoding) {
             _ if self.accepted.beta => return self.object(event_type, &event.object),
             (Form::Object, Encoding::Json | Encoding::Yaml) => JSON_FRAME,
             (Form::Object, Encoding::Protobuf) => PROTOBUF_FRAME,
@@ -300,12 +302,12 @@ impl Framer {
                 return self.object(event_type, &event.object);
             }
         };
-        if form != METADATA_FRAME && !object::is_stored_in_version(&self.served, &event.object) {
+        if slot != METADATA_FRAME && !object::is_stored_in_version(&self.served, &event.object) {
             return self.object(event_type, &event.object);
         }
         event
             .encodings
-            .get_or_encode(form, || self.object(event_type, &event.object))
+            .get_or_encode(slot, || self.object(event_type, &event.object))
     }
 
     /// Encodes a frame for a stored object.

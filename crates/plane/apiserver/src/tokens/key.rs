@@ -26,7 +26,7 @@ pub enum TokenError {
     #[error("the token has {0} bytes, the limit is {MAX_TOKEN_BYTES}")]
     TooLong(usize),
     /// The token has another issuer.
-    #[error("the token is of another issuer")]
+    #[error("the token has a different issuer")]
     Issuer,
     /// The token is not signed by a known key with that key's algorithm.
     #[error("the token's signature is not valid")]
@@ -39,12 +39,12 @@ pub enum TokenError {
     #[error("service account token is not valid yet")]
     NotYetValid,
     /// The token is for another audience.
-    #[error("token audiences {found:?} is invalid for the target audiences {wanted:?}")]
+    #[error("token audiences {actual:?} is invalid for the target audiences {expected:?}")]
     Audience {
         /// The token's audiences.
-        found: Vec<String>,
+        actual: Vec<String>,
         /// The accepted audiences.
-        wanted: Vec<String>,
+        expected: Vec<String>,
     },
     /// The bound object was deleted or recreated.
     #[error("service account token has been invalidated")]
@@ -215,8 +215,8 @@ impl TokenKeys {
             return Err(TokenError::TooLong(token.len()));
         }
         let hash: [u8; 32] = Sha256::digest(token.as_bytes()).into();
-        let known = self.with_cache(|cache| cache.get(&hash));
-        let claims = match known {
+        let cached = self.with_cache(|cache| cache.get(&hash));
+        let claims = match cached {
             Some(claims) => claims,
             None => {
                 let claims = Arc::new(self.check(token)?);
@@ -244,8 +244,9 @@ impl TokenKeys {
 
     fn check(&self, token: &str) -> Result<Claims, TokenError> {
         // Read the unverified issuer first: a token of another issuer is not an attack.
-        let unchecked = unverified_issuer(token).ok_or(TokenError::Malformed("it is no JSON Web Token"))?;
-        if unchecked != self.issuer && unchecked != LEGACY_ISSUER {
+        let claimed_issuer =
+            unverified_issuer(token).ok_or(TokenError::Malformed("it is not a JSON Web Token"))?;
+        if claimed_issuer != self.issuer && claimed_issuer != LEGACY_ISSUER {
             return Err(TokenError::Issuer);
         }
         let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Signature)?;
@@ -255,7 +256,7 @@ impl TokenKeys {
         };
         let signed = candidates
             .iter()
-            .find_map(|one| signed_claims(token, &one.key, one.algorithm));
+            .find_map(|candidate| signed_claims(token, &candidate.key, candidate.algorithm));
         Claims::from_value(&signed.ok_or(TokenError::Signature)?, &self.issuer)
     }
 
@@ -337,9 +338,9 @@ fn verifying_key(algorithm: Algorithm, raw: &[u8], spki: &[u8]) -> (String, Veri
 
 /// The content of a DER element with an expected tag, and what follows it.
 fn read_der(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
-    let (&found, rest) = der.split_first()?;
+    let (&actual_tag, rest) = der.split_first()?;
     let (&first, rest) = rest.split_first()?;
-    if found != tag {
+    if actual_tag != tag {
         return None;
     }
     let (length, rest) = if first < 0x80 {

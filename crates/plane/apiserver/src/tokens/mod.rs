@@ -85,27 +85,27 @@ impl Claims {
             "" => json!({"name": name}),
             uid => json!({"name": name, "uid": uid}),
         };
-        let mut own = Map::new();
-        own.insert("namespace".into(), json!(self.namespace));
-        own.insert("serviceaccount".into(), reference(&self.account));
+        let mut private_claims = Map::new();
+        private_claims.insert("namespace".into(), json!(self.namespace));
+        private_claims.insert("serviceaccount".into(), reference(&self.account));
         match &self.bound {
             BoundObject::Nothing => {}
             BoundObject::Pod(pod, node) => {
-                own.insert("pod".into(), reference(pod));
+                private_claims.insert("pod".into(), reference(pod));
                 if let Some(node) = node {
-                    own.insert("node".into(), reference(node));
+                    private_claims.insert("node".into(), reference(node));
                 }
             }
             BoundObject::Secret(secret) => {
-                own.insert("secret".into(), reference(secret));
+                private_claims.insert("secret".into(), reference(secret));
             }
             BoundObject::Node(node) => {
-                own.insert("node".into(), reference(node));
+                private_claims.insert("node".into(), reference(node));
             }
         }
         json!({
             "aud": self.audiences, "exp": self.expires, "iat": self.issued, "iss": issuer, "jti": self.id,
-            "kubernetes.io": own, "nbf": self.not_before, "sub": subject,
+            "kubernetes.io": private_claims, "nbf": self.not_before, "sub": subject,
         })
     }
 
@@ -129,10 +129,10 @@ impl Claims {
                 issued: 0,
                 id: String::new(),
             },
-            Some(found) if found == issuer => {
-                let own = &value["kubernetes.io"];
+            Some(actual_issuer) if actual_issuer == issuer => {
+                let private_claims = &value["kubernetes.io"];
                 let reference = |key: &str| {
-                    own.get(key).map(|object| ObjectRef {
+                    private_claims.get(key).map(|object| ObjectRef {
                         name: text(&object["name"]),
                         uid: text(&object["uid"]),
                     })
@@ -145,7 +145,7 @@ impl Claims {
                     (None, None, None) => BoundObject::Nothing,
                 };
                 Self {
-                    namespace: text(&own["namespace"]),
+                    namespace: text(&private_claims["namespace"]),
                     account: reference("serviceaccount").unwrap_or_default(),
                     bound,
                     audiences: match value["aud"].as_array() {

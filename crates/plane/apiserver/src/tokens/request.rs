@@ -39,8 +39,8 @@ pub(crate) fn issue(
         "audiences": claims.audiences, "expirationSeconds": lifetime,
         "boundObjectRef": request["spec"]["boundObjectRef"],
     });
-    let end = timestamp(Timestamp::from_second(expires).unwrap_or(Timestamp::MAX));
-    request["status"] = json!({"token": sign(keys, &claims)?, "expirationTimestamp": end});
+    let expires_at = timestamp(Timestamp::from_second(expires).unwrap_or(Timestamp::MAX));
+    request["status"] = json!({"token": sign(keys, &claims)?, "expirationTimestamp": expires_at});
     audit::annotate(
         "authentication.kubernetes.io/issued-credential-id",
         &format!("JTI={}", claims.id),

@@ -85,7 +85,7 @@ fn rejects_forged_tokens() {
             forge(json!({"alg": "HS256", "kid": kid}), &decoded, signature),
         ),
         (
-            "another asymmetric one",
+            "a different asymmetric algorithm",
             forge(json!({"alg": "RS256", "kid": kid}), &decoded, signature),
         ),
         (
@@ -108,7 +108,7 @@ fn rejects_forged_tokens() {
             "another payload",
             forge(json!({"alg": "ES256", "kid": kid}), &other_payload, signature),
         ),
-        ("a stranger's key", other_keys.sign(&claims()).unwrap()),
+        ("an untrusted key", other_keys.sign(&claims()).unwrap()),
         ("an empty signature", format!("{header}.{payload}.")),
     ] {
         assert_eq!(keys.verify(&forged, NOW), Err(TokenError::Signature), "{what}");
@@ -119,10 +119,10 @@ fn rejects_forged_tokens() {
 fn rejects_malformed_tokens() {
     let (keys, _) = keys();
     for token in ["", ".", "..", "...", "a.b.c", "a.b", "é.é.é"] {
-        let found = keys.verify(token, NOW);
+        let result = keys.verify(token, NOW);
         assert!(
-            matches!(found, Err(TokenError::Malformed(_))),
-            "{token}: {found:?}"
+            matches!(result, Err(TokenError::Malformed(_))),
+            "{token}: {result:?}"
         );
     }
     let long = "x".repeat(1 << 20);

@@ -155,9 +155,9 @@ impl TestServer {
 const CORE: &str = "/api/v1/namespaces/default";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-async fn create_robot_token(plane: &TestServer) -> String {
+async fn create_robot_token(fixture: &TestServer) -> String {
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}});
-    plane
+    fixture
         .admin("POST", &format!("{CORE}/serviceaccounts"), account)
         .await;
     let request = json!({
@@ -166,19 +166,19 @@ async fn create_robot_token(plane: &TestServer) -> String {
     let mut wrong_account = request.clone();
     wrong_account["metadata"] = json!({"name": "other"});
     let path = format!("{CORE}/serviceaccounts/robot/token");
-    let (code, rejected) = plane
-        .send(Some(&plane.pki.admin), "POST", &path, &[], &wrong_account)
+    let (code, rejected) = fixture
+        .send(Some(&fixture.pki.admin), "POST", &path, &[], &wrong_account)
         .await;
     assert_eq!(code, 422, "{rejected}");
-    let reply = plane.admin("POST", &path, request).await;
+    let reply = fixture.admin("POST", &path, request).await;
     reply["status"]["token"].as_str().unwrap().to_owned()
 }
 
 #[tokio::test]
 async fn role_changes_apply_immediately() {
-    let plane = TestServer::start().await;
-    let token = create_robot_token(&plane).await;
-    let (code, status) = plane
+    let fixture = TestServer::start().await;
+    let token = create_robot_token(&fixture).await;
+    let (code, status) = fixture
         .bearer(&token, "GET", &format!("{CORE}/pods"), Value::Null)
         .await;
     assert_eq!(code, 403);
@@ -190,20 +190,20 @@ async fn role_changes_apply_immediately() {
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "reads"},
         "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]},
                   {"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["roles"], "verbs": ["create"]}]});
-    plane
+    fixture
         .admin("POST", &format!("{RBAC}/namespaces/default/roles"), role)
         .await;
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
         "metadata": {"name": "reads"}, "subjects": [{"kind": "ServiceAccount", "name": "robot", "namespace": "default"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "reads"}});
-    plane
+    fixture
         .admin(
             "POST",
             &format!("{RBAC}/namespaces/default/rolebindings"),
             binding,
         )
         .await;
-    let (code, list) = plane
+    let (code, list) = fixture
         .bearer(&token, "GET", &format!("{CORE}/pods"), Value::Null)
         .await;
     assert_eq!((code, &list["kind"]), (200, &json!("PodList")));
@@ -214,26 +214,26 @@ async fn role_changes_apply_immediately() {
     };
     let roles = format!("{RBAC}/namespaces/default/roles");
     assert_eq!(
-        plane.bearer(&token, "POST", &roles, grant("a", "list")).await.0,
+        fixture.bearer(&token, "POST", &roles, grant("a", "list")).await.0,
         201
     );
-    let (code, status) = plane.bearer(&token, "POST", &roles, grant("b", "delete")).await;
+    let (code, status) = fixture.bearer(&token, "POST", &roles, grant("b", "delete")).await;
     assert_eq!(code, 403);
     let message = status["message"].as_str().unwrap();
     assert!(
         message.contains("is attempting to grant RBAC permissions not currently held"),
         "{message}"
     );
-    plane
+    fixture
         .admin("DELETE", &format!("{CORE}/serviceaccounts/robot"), Value::Null)
         .await;
-    assert_eq!(plane.get_status(&token, &format!("{CORE}/pods")).await, 401);
-    plane.stop().await;
+    assert_eq!(fixture.get_status(&token, &format!("{CORE}/pods")).await, 401);
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn unauthenticated_clients_see_only_public_paths() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     for (path, expected) in [
         ("/healthz", 200),
         ("/readyz", 200),
@@ -244,30 +244,30 @@ async fn unauthenticated_clients_see_only_public_paths() {
         ("/api/v1/secrets", 403),
     ] {
         assert_eq!(
-            plane.send(None, "GET", path, &[], &Value::Null).await.0,
+            fixture.send(None, "GET", path, &[], &Value::Null).await.0,
             expected,
             "{path}"
         );
     }
     let long = format!("/api/v1/nodes/{}", "%C3%A9".repeat(5_000));
-    let (code, status) = plane.send(None, "GET", &long, &[], &Value::Null).await;
+    let (code, status) = fixture.send(None, "GET", &long, &[], &Value::Null).await;
     assert!(
         code == 403 && status.to_string().len() < 3_000,
         "the error truncates the echoed input"
     );
     let wrong = [("authorization", "Bearer wrong")];
-    let (code, status) = plane.send(None, "GET", "/version", &wrong, &Value::Null).await;
+    let (code, status) = fixture.send(None, "GET", "/version", &wrong, &Value::Null).await;
     assert_eq!(
         (code, &status["reason"], &status["message"]),
         (401, &json!("Unauthorized"), &json!("Unauthorized"))
     );
-    let claim = [
+    let proxy_headers = [
         ("x-remote-user", "kubernetes-admin"),
         ("x-remote-group", "system:masters"),
     ];
     assert_eq!(
-        plane
-            .send(None, "GET", "/api/v1/secrets", &claim, &Value::Null)
+        fixture
+            .send(None, "GET", "/api/v1/secrets", &proxy_headers, &Value::Null)
             .await
             .0,
         403
@@ -277,38 +277,38 @@ async fn unauthenticated_clients_see_only_public_paths() {
         ("impersonate-group", "system:masters"),
     ];
     assert_eq!(
-        plane
+        fixture
             .send(None, "GET", "/api/v1/secrets", &impersonation, &Value::Null)
             .await
             .0,
         403
     );
-    let proxy = Some(&plane.pki.front_proxy);
+    let proxy = Some(&fixture.pki.front_proxy);
     assert_eq!(
-        plane
-            .send(proxy, "GET", "/api/v1/secrets", &claim, &Value::Null)
+        fixture
+            .send(proxy, "GET", "/api/v1/secrets", &proxy_headers, &Value::Null)
             .await
             .0,
         200
     );
     let untrusted = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
     assert_eq!(
-        plane
+        fixture
             .send(Some(&untrusted.admin), "GET", "/version", &[], &Value::Null)
             .await
             .0,
         401
     );
-    plane.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn serves_reviews_over_tls() {
-    let plane = TestServer::start().await;
-    let token = create_robot_token(&plane).await;
+    let fixture = TestServer::start().await;
+    let token = create_robot_token(&fixture).await;
     let review =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-    let reply = plane
+    let reply = fixture
         .admin("POST", "/apis/authentication.k8s.io/v1/tokenreviews", review)
         .await;
     assert_eq!(reply["status"]["authenticated"], true);
@@ -320,26 +320,29 @@ async fn serves_reviews_over_tls() {
         "spec": {"resourceAttributes": {"verb": "delete", "resource": "pods", "namespace": "default"}}});
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     assert_eq!(
-        plane.bearer(&token, "POST", path, access_review.clone()).await.1["status"]["allowed"],
+        fixture
+            .bearer(&token, "POST", path, access_review.clone())
+            .await
+            .1["status"]["allowed"],
         false
     );
     assert_eq!(
-        plane.admin("POST", path, access_review).await["status"]["allowed"],
+        fixture.admin("POST", path, access_review).await["status"]["allowed"],
         true
     );
     let self_review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let (_, reply) = plane.bearer(&token, "POST", path, self_review).await;
+    let (_, reply) = fixture.bearer(&token, "POST", path, self_review).await;
     assert_eq!(
         reply["status"]["userInfo"]["username"],
         "system:serviceaccount:default:robot"
     );
-    plane.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn bootstrap_token_authenticates_with_its_groups() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     let data = |text: &str| json!(base64::engine::general_purpose::STANDARD.encode(text));
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
@@ -350,44 +353,44 @@ async fn bootstrap_token_authenticates_with_its_groups() {
             "auth-extra-groups": data("system:bootstrappers:clusternet:register-cluster-token"),
         },
     });
-    plane
+    fixture
         .admin("POST", "/api/v1/namespaces/kube-system/secrets", secret)
         .await;
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "registers"},
         "rules": [{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]}]});
-    plane.admin("POST", &format!("{RBAC}/clusterroles"), role).await;
+    fixture.admin("POST", &format!("{RBAC}/clusterroles"), role).await;
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": "registers"},
         "subjects": [{"kind": "Group", "apiGroup": "rbac.authorization.k8s.io",
                       "name": "system:bootstrappers:clusternet:register-cluster-token"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "registers"}});
-    plane
+    fixture
         .admin("POST", &format!("{RBAC}/clusterrolebindings"), binding)
         .await;
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "hello"}});
     let path = format!("{CORE}/configmaps");
     assert_eq!(
-        plane
+        fixture
             .bearer("abcdef.0123456789abcdef", "POST", &path, map)
             .await
             .0,
         201
     );
-    assert_eq!(plane.get_status("abcdef.0123456789abcdef", &path).await, 403);
-    assert_eq!(plane.get_status("abcdef.0123456789abcdeX", &path).await, 401);
-    plane.stop().await;
+    assert_eq!(fixture.get_status("abcdef.0123456789abcdef", &path).await, 403);
+    assert_eq!(fixture.get_status("abcdef.0123456789abcdeX", &path).await, 401);
+    fixture.stop().await;
 }
 
 /// Grants RBAC rules to the `robot` ServiceAccount.
-async fn grant(plane: &TestServer, rules: Value) {
+async fn grant(fixture: &TestServer, rules: Value) {
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "robot"},
         "rules": rules});
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
         "metadata": {"name": "robot"}, "subjects": [{"kind": "ServiceAccount", "name": "robot", "namespace": "default"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "robot"}});
     for (plural, object) in [("roles", role), ("rolebindings", binding)] {
-        plane
+        fixture
             .admin("POST", &format!("{RBAC}/namespaces/default/{plural}"), object)
             .await;
     }
@@ -395,10 +398,10 @@ async fn grant(plane: &TestServer, rules: Value) {
 
 #[tokio::test]
 async fn create_on_update_needs_the_create_verb() {
-    let plane = TestServer::start().await;
-    let token = create_robot_token(&plane).await;
+    let fixture = TestServer::start().await;
+    let token = create_robot_token(&fixture).await;
     grant(
-        &plane,
+        &fixture,
         json!([{"apiGroups": ["", "coordination.k8s.io"], "resources": ["secrets", "leases"],
                 "verbs": ["get", "update", "patch"]}]),
     )
@@ -410,7 +413,7 @@ async fn create_on_update_needs_the_create_verb() {
             ("content-type", "application/apply-patch+yaml"),
         ];
         let headers = &headers[..if method == "PATCH" { 2 } else { 1 }];
-        plane.send(None, method, path, headers, body).await
+        fixture.send(None, method, path, headers, body).await
     };
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "s", "annotations": {"kubernetes.io/service-account.name": "default"}}});
@@ -429,23 +432,23 @@ async fn create_on_update_needs_the_create_verb() {
             message.contains("\"system:serviceaccount:default:robot\" cannot create resource"),
             "{message}"
         );
-        let created = plane.admin("POST", &collection, object.clone()).await;
+        let created = fixture.admin("POST", &collection, object.clone()).await;
         let (code, reply) = change(method, &path, if method == "PUT" { &created } else { object }).await;
         assert_eq!(code, 200, "{method} {path}: {reply}");
-        plane
+        fixture
             .admin("DELETE", &format!("{collection}/s"), Value::Null)
             .await;
     }
-    plane.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn rejects_binding_to_a_missing_role_of_the_same_name_without_retry() {
-    let plane = TestServer::start().await;
-    let authorization = format!("Bearer {}", create_robot_token(&plane).await);
+    let fixture = TestServer::start().await;
+    let authorization = format!("Bearer {}", create_robot_token(&fixture).await);
     let rule = json!({"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["rolebindings"],
         "verbs": ["create", "update", "patch"]});
-    grant(&plane, json!([rule])).await;
+    grant(&fixture, json!([rule])).await;
     let bindings = format!("{RBAC}/namespaces/default/rolebindings");
     let mut binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
         "metadata": {"name": "x"}, "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "x"}});
@@ -453,7 +456,7 @@ async fn rejects_binding_to_a_missing_role_of_the_same_name_without_retry() {
     binding["subjects"] = json!([{"kind": "ServiceAccount", "name": "robot"}]);
     for exists in [false, true] {
         if exists {
-            plane.admin("POST", &bindings, stored.clone()).await;
+            fixture.admin("POST", &bindings, stored.clone()).await;
         }
         for (method, format) in [
             ("PUT", "application/json"),
@@ -464,19 +467,19 @@ async fn rejects_binding_to_a_missing_role_of_the_same_name_without_retry() {
                 ("content-type", format),
             ];
             let path = format!("{bindings}/x?fieldManager=robot");
-            let (code, status) = plane.send(None, method, &path, &headers, &binding).await;
+            let (code, status) = fixture.send(None, method, &path, &headers, &binding).await;
             assert_eq!(code, 404, "{method}, exists: {exists}: {status}");
         }
     }
-    plane.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn resource_names_restrict_list_and_watch() {
-    let plane = TestServer::start().await;
-    let token = create_robot_token(&plane).await;
+    let fixture = TestServer::start().await;
+    let token = create_robot_token(&fixture).await;
     grant(
-        &plane,
+        &fixture,
         json!([{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["one"],
                 "verbs": ["get", "list", "watch"]}]),
     )
@@ -490,19 +493,19 @@ async fn resource_names_restrict_list_and_watch() {
         ("watch=1", 403),
     ] {
         let path = format!("{CORE}/configmaps?{query}");
-        assert_eq!(plane.get_status(&token, &path).await, code, "{query}");
+        assert_eq!(fixture.get_status(&token, &path).await, code, "{query}");
     }
-    plane.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn loopback_user_has_full_access() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     let request = Request::get("/api/v1/secrets").body(Body::empty()).unwrap();
-    let response = plane
+    let response = fixture
         .server
         .handle(request, Caller::User(UserInfo::loopback()))
         .await;
     assert_eq!(response.status(), 200);
-    plane.stop().await;
+    fixture.stop().await;
 }

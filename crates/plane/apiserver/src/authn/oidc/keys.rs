@@ -51,7 +51,7 @@ impl Provider {
             .get(&format!("{base}/.well-known/openid-configuration"))
             .await?;
         if discovery["issuer"] != self.issuer {
-            tracing::warn!(issuer = self.issuer, found = %discovery["issuer"], "the OIDC provider names another issuer");
+            tracing::warn!(issuer = self.issuer, found = %discovery["issuer"], "OIDC issuer mismatch");
             return None;
         }
         self.get(discovery["jwks_uri"].as_str().unwrap_or_default()).await
@@ -67,7 +67,7 @@ impl Provider {
             tracing::warn!(
                 url,
                 error = error.with_causes(),
-                "the OIDC provider cannot be read"
+                "cannot fetch a document from the OIDC provider"
             )
         };
         document.await.inspect_err(log_error).ok()
@@ -132,10 +132,10 @@ impl KeySet {
 
     fn verify_with_cached_keys(&self, token: &str, header: &Header) -> Option<Value> {
         let keys = self.keys.read_locked();
-        let mut named = keys
+        let mut candidates = keys
             .iter()
             .filter(|key| header.kid.is_none() || key.id == header.kid);
-        named.find_map(|key| signed_claims(token, &key.public, header.alg))
+        candidates.find_map(|key| signed_claims(token, &key.public, header.alg))
     }
 
     /// Returns a fetch that started less than `age` ago, or starts one. It runs as a task, so a client disconnect does

@@ -27,18 +27,18 @@ impl FromStr for SigningAlgorithm {
     type Err = &'static str;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
-        let is_public = matches!(name.get(..2), Some("RS" | "PS" | "ES"));
-        let algorithm = name.parse().ok().filter(|_| is_public);
+        let is_asymmetric = matches!(name.get(..2), Some("RS" | "PS" | "ES"));
+        let algorithm = name.parse().ok().filter(|_| is_asymmetric);
         algorithm
             .map(Self)
-            .ok_or("it is none of RS256, RS384, RS512, PS256, PS384, PS512, ES256 and ES384")
+            .ok_or("must be RS256, RS384, RS512, PS256, PS384, PS512, ES256 or ES384")
     }
 }
 
 /// The trusted OIDC provider, and the mapping from claims to users.
 #[derive(Debug, Clone)]
 pub struct OidcConfig {
-    /// The provider's `https` URL, exactly as its tokens have it.
+    /// The provider's `https` URL, exactly as it appears in the `iss` claim.
     pub issuer: String,
     /// The required audience.
     pub client_id: String,
@@ -127,7 +127,7 @@ fn string_list_claim(claim: &Value) -> Option<Vec<&str>> {
     match claim.as_array() {
         Some(items) => items.iter().map(Value::as_str).collect(),
         None if claim.is_null() => Some(Vec::new()),
-        None => claim.as_str().map(|one| vec![one]),
+        None => claim.as_str().map(|single| vec![single]),
     }
 }
 
@@ -140,16 +140,21 @@ fn time_claim(claim: &Value) -> Option<f64> {
 
 impl OidcConfig {
     fn check(&self, claims: &Value, now: f64) -> Result<(), IdTokenError> {
-        let has_audience =
-            string_list_claim(&claims["aud"]).is_some_and(|all| all.contains(&self.client_id.as_str()));
-        let has_started = |begin: &Value| time_claim(begin).is_some_and(|begin| begin <= now + CLOCK_SKEW);
+        let has_audience = string_list_claim(&claims["aud"])
+            .is_some_and(|audiences| audiences.contains(&self.client_id.as_str()));
+        let has_started = |not_before: &Value| {
+            time_claim(not_before).is_some_and(|not_before| not_before <= now + CLOCK_SKEW)
+        };
         let is_verified = claims
             .get("email_verified")
             .is_none_or(|verified| verified == true);
         let standard = [
             ("iss", claims["iss"] == self.issuer),
             ("aud", has_audience),
-            ("exp", time_claim(&claims["exp"]).is_some_and(|end| now < end)),
+            (
+                "exp",
+                time_claim(&claims["exp"]).is_some_and(|expires_at| now < expires_at),
+            ),
             ("nbf", claims.get("nbf").is_none_or(has_started)),
             ("email_verified", is_verified || self.username_claim != "email"),
         ];
@@ -157,7 +162,10 @@ impl OidcConfig {
             .required_claims
             .iter()
             .map(|(name, value)| (name.as_str(), claims[name] == *value));
-        let failed = standard.into_iter().chain(required).find(|(_, holds)| !holds);
+        let failed = standard
+            .into_iter()
+            .chain(required)
+            .find(|(_, is_valid)| !is_valid);
         failed.map_or(Ok(()), |(name, _)| Err(IdTokenError::Claim(name.to_owned())))
     }
 

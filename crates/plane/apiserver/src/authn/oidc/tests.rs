@@ -46,9 +46,9 @@ impl Signer {
 
 fn message(header: &Value, changes: &Value) -> String {
     let mut claims = json!({"iss": "https://id", "aud": "hub", "exp": 1, "sub": "ann", "team": "a"});
-    let all = claims.as_object_mut().unwrap();
-    all.extend(changes.as_object().cloned().unwrap_or_default());
-    all.retain(|_, value| !value.is_null());
+    let fields = claims.as_object_mut().unwrap();
+    fields.extend(changes.as_object().cloned().unwrap_or_default());
+    fields.retain(|_, value| !value.is_null());
     [header, &claims]
         .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
         .join(".")
@@ -139,8 +139,8 @@ async fn rejects_signed_tokens_with_a_wrong_claim() {
     });
     for (claim, values) in wrong.as_object().unwrap() {
         for value in values.as_array().unwrap() {
-            let found = fixture.user(&signer.token(&json!({claim: value}))).await;
-            assert_eq!(found, Err(IdTokenError::Claim(claim.clone())), "{value}");
+            let result = fixture.user(&signer.token(&json!({claim: value}))).await;
+            assert_eq!(result, Err(IdTokenError::Claim(claim.clone())), "{value}");
         }
     }
 }
@@ -154,35 +154,41 @@ async fn accepts_quoted_time_claims() {
 
 #[tokio::test(start_paused = true)]
 async fn rejects_forgeries() {
-    let (signer, forger, same) = (Signer::new(), Signer::new(), &Value::Null);
+    let (signer, forger, no_changes) = (Signer::new(), Signer::new(), &Value::Null);
     let fixture = Fixture::new(&signer);
     let header = &json!({"alg": "ES256"});
-    let good = signer.sign(header, same);
+    let good = signer.sign(header, no_changes);
     assert!(fixture.user(&good).await.is_ok());
     let (signed, signature) = good.rsplit_once('.').unwrap();
     for (token, error) in [
         (
-            format!("{}.", message(&json!({"alg": "none"}), same)),
-            IdTokenError::Header,
-        ),
-        (signer.sign(&json!({"alg": "HS256"}), same), IdTokenError::Header),
-        (signer.sign(&json!({"alg": "ES384"}), same), IdTokenError::Header),
-        (
-            signer.sign(&json!({"alg": "ES256", "crit": ["b64"]}), same),
+            format!("{}.", message(&json!({"alg": "none"}), no_changes)),
             IdTokenError::Header,
         ),
         (
-            signer.sign(&json!({"alg": "RS256"}), same),
+            signer.sign(&json!({"alg": "HS256"}), no_changes),
+            IdTokenError::Header,
+        ),
+        (
+            signer.sign(&json!({"alg": "ES384"}), no_changes),
+            IdTokenError::Header,
+        ),
+        (
+            signer.sign(&json!({"alg": "ES256", "crit": ["b64"]}), no_changes),
+            IdTokenError::Header,
+        ),
+        (
+            signer.sign(&json!({"alg": "RS256"}), no_changes),
             IdTokenError::Signature,
         ),
         (
-            forger.sign(&json!({"alg": "ES256", "kid": signer.jwk["kid"]}), same),
+            forger.sign(&json!({"alg": "ES256", "kid": signer.jwk["kid"]}), no_changes),
             IdTokenError::Signature,
         ),
         (
             forger.sign(
                 &json!({"alg": "ES256", "jwk": forger.jwk, "jku": "https://evil"}),
-                same,
+                no_changes,
             ),
             IdTokenError::Signature,
         ),
@@ -256,7 +262,7 @@ async fn accepts_tokens_up_to_the_header_size_limit() {
     authenticator.set_oidc(Fixture::new(&signer).oidc);
     for (bytes, accepted) in [(1, true), (48_000, true), (50_000, false)] {
         let token = signer.token(&json!({"exp": 600, "groups": "g".repeat(bytes)}));
-        let found = authenticator.authenticate_token(&token, &audiences).await;
-        assert_eq!(found.is_ok(), accepted, "{bytes}");
+        let result = authenticator.authenticate_token(&token, &audiences).await;
+        assert_eq!(result.is_ok(), accepted, "{bytes}");
     }
 }

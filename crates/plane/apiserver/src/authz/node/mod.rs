@@ -103,10 +103,10 @@ impl<A: Authorizer> NodeAuthorizer<A> {
     }
 
     async fn is_used_by_pod(&self, node: &str, key: &Key) -> Result<bool, storage_api::Error> {
-        let exists = |pod: &Object| {
+        let is_on_node = |pod: &Object| {
             pod.key.namespace == key.namespace && pod.head.field("spec.nodeName") == Some(node)
         };
-        let pods = self.list("pods", Some(&key.namespace), &exists).await?;
+        let pods = self.list("pods", Some(&key.namespace), &is_on_node).await?;
         // Only an ephemeral volume's PVC name does not appear literally in its pod.
         let name = Finder::new(if key.resource.as_str() == CLAIMS {
             ""

@@ -11,7 +11,7 @@ enum Scope {
     Any,
     /// The object with the node's name.
     Own,
-    /// An object that is on the node, or that a pod there needs.
+    /// An object that is on the node, or that a pod on the node needs.
     Related,
     /// Objects that match the selector `spec.nodeName=NODE`.
     Selected,
@@ -75,10 +75,11 @@ pub(super) fn look_up(node: &str, action: &Attributes) -> Permission {
     else {
         return Permission::Refused(String::new());
     };
-    let is_match =
-        |one: &str| one.split_once('/').unwrap_or((one, "")) == (resource.as_str(), subresource.as_str());
-    let row = PERMISSIONS.iter().find(|(look_up, resources, verbs, _)| {
-        *look_up == group.as_str()
+    let is_match = |entry: &str| {
+        entry.split_once('/').unwrap_or((entry, "")) == (resource.as_str(), subresource.as_str())
+    };
+    let row = PERMISSIONS.iter().find(|(row_group, resources, verbs, _)| {
+        *row_group == group.as_str()
             && resources.split(' ').any(is_match)
             && verbs.split(' ').any(|verb| verb == action.verb)
     });

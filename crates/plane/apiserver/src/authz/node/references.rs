@@ -7,8 +7,9 @@ use storage_api::{Key, Resource};
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 const RESOURCE_CLAIMS: &str = "resource.k8s.io/resourceclaims";
 
-/// Resources, and the paths to their names. `*` is every item or field: `spec.*.*` has the three lists of containers,
-/// `spec.volumes.*.*` the sources of volumes.
+/// Each resource that a pod can reference, with the path of the field that holds the name. `*` matches every
+/// item or field: `spec.*.*` covers the three container lists, and `spec.volumes.*.*` covers the volume
+/// sources.
 #[rustfmt::skip]
 const POD_REFERENCES: [(&str, &str); 16] = [
     ("serviceaccounts", "spec.serviceAccountName"),
@@ -29,8 +30,8 @@ const POD_REFERENCES: [(&str, &str); 16] = [
     (RESOURCE_CLAIMS, "status.extendedResourceClaimStatus.resourceClaimName"),
 ];
 
-/// The paths to references to Secrets, with their fields for namespace and name. Nodes may not read the Secrets of CSI
-/// controllers.
+/// The paths of a volume's Secret references, each with its namespace field and its name field. Nodes may not
+/// read the Secrets of CSI controllers.
 const VOLUME_REFERENCES: [(&str, &str, &str); 5] = [
     ("spec.*.secretRef", "namespace", "name"),
     ("spec.csi.nodePublishSecretRef", "namespace", "name"),
@@ -57,11 +58,14 @@ pub(super) fn is_mirror(pod: &Value) -> bool {
     meta::annotation(pod, "kubernetes.io/config.mirror").is_some()
 }
 
-/// Whether a pod needs an object of its namespace. Mirror pods need none: nodes create them.
+/// Whether a pod needs an object of its namespace. Always false for a mirror pod, because a node can create
+/// one with any references.
 pub(super) fn pod_uses(pod: &Value, key: &Key) -> bool {
     let (resource, name) = (key.resource.as_str(), key.name.as_str());
-    let mut paths = POD_REFERENCES.iter().filter(|(of, _)| *of == resource);
-    let is_named = paths.any(|(_, path)| any_at(pod, path, &|found| found == name));
+    let mut paths = POD_REFERENCES
+        .iter()
+        .filter(|(referenced, _)| *referenced == resource);
+    let is_named = paths.any(|(_, path)| any_at(pod, path, &|value| value == name));
     let is_claim_of = |volume: &Value| {
         let suffix = name
             .strip_prefix(meta::name(pod))

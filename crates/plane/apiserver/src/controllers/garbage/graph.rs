@@ -89,20 +89,20 @@ impl Graph {
         let first = (SmolStr::new(uid), Key::new(&"".into(), "", ""));
         self.dependents
             .range(first..)
-            .take_while(|it| it.0 == uid)
-            .map(|it| it.1.clone())
+            .take_while(|entry| entry.0 == uid)
+            .map(|entry| entry.1.clone())
             .collect()
     }
 
     /// An object's terminating owners, transitively.
     pub(super) fn deleting_ancestors(&self, key: &Key) -> BTreeSet<Key> {
-        let (mut found, mut open) = (BTreeSet::new(), vec![key]);
-        while let Some(key) = open.pop() {
+        let (mut ancestors, mut to_visit) = (BTreeSet::new(), vec![key]);
+        while let Some(key) = to_visit.pop() {
             let owners = self.owners.get(key).into_iter().flatten();
             let deleting = owners.filter_map(|uid| self.deleting.get(uid));
-            open.extend(deleting.filter(|owner| found.insert((*owner).clone())));
+            to_visit.extend(deleting.filter(|owner| ancestors.insert((*owner).clone())));
         }
-        found
+        ancestors
     }
 
     /// Whether an object is known to have been deleted.

@@ -74,8 +74,8 @@ impl GarbageCollector {
     }
 
     /// Completes the deletion of a pod with no finalizers or grace period left. Pod deletion takes two writes, so that
-    /// watchers see it terminating, and a crash or client disconnect can come between them. Admission ran before the
-    /// first.
+    /// watchers see it terminating, and a crash or client disconnect can come between them. Admission already
+    /// ran before the first write.
     async fn finish_pod_deletion(&self, key: &Key, object: &Value) -> Result<(), ApiError> {
         if object["metadata"]["deletionGracePeriodSeconds"] != 0 || meta::finalizers(object).next().is_some()
         {
@@ -117,14 +117,15 @@ impl GarbageCollector {
             ""
         };
         let owner_key = Key::new(&owner.storage, namespace, &reference.name);
-        let found = self.source.get(&owner_key).await.map_err(error::from_source)?;
-        let Some(found) = found.filter(|found| found.head.uid() == reference.uid) else {
+        let stored_owner = self.source.get(&owner_key).await.map_err(error::from_source)?;
+        let Some(stored_owner) = stored_owner.filter(|stored_owner| stored_owner.head.uid() == reference.uid)
+        else {
             return Ok(Owner::Gone);
         };
-        if !found.head.deleting {
+        if !stored_owner.head.deleting {
             return Ok(Owner::Alive);
         }
-        let value: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
+        let value: Value = serde_json::from_slice(&stored_owner.json).unwrap_or(Value::Null);
         Ok(if meta::has_finalizer(&value, FOREGROUND) {
             Owner::Waiting
         } else {
@@ -137,15 +138,15 @@ impl GarbageCollector {
         let snapshot = self.registry.snapshot();
         let resources: BTreeSet<_> = snapshot.all().iter().map(|served| &served.storage).collect();
         let namespace = Some(owner.namespace.as_str()).filter(|namespace| !namespace.is_empty());
-        let depends = |object: &Object| object.head.owners().any(|named| named == uid);
-        let mut found = Vec::new();
+        let is_dependent = |object: &Object| object.head.owners().any(|owner_uid| owner_uid == uid);
+        let mut dependents = Vec::new();
         for resource in resources {
-            let page = stored::list_matching(self.source.as_ref(), resource, namespace, &depends)
+            let page = stored::list_matching(self.source.as_ref(), resource, namespace, &is_dependent)
                 .await
                 .map_err(error::from_source)?;
-            found.extend(page.objects.iter().map(|object| object.key.clone()));
+            dependents.extend(page.objects.iter().map(|object| object.key.clone()));
         }
-        Ok(found)
+        Ok(dependents)
     }
 
     /// Removes the owner reference from all dependents, then removes the `orphan` finalizer.
@@ -177,7 +178,7 @@ impl GarbageCollector {
                 .await
             {
                 Err(error) if error.code == 404 => {}
-                done => drop(done?),
+                result => drop(result?),
             }
         }
         self.drop_finalizer(object, object_path, ORPHAN).await
@@ -192,12 +193,15 @@ impl GarbageCollector {
         dirty: &mut Vec<Key>,
     ) -> Result<Requeue, ApiError> {
         let uid = meta::uid(object);
-        let known = self.with_graph(|graph| graph.dependents_of(uid));
-        if self.has_blocking_dependent(owner, uid, known, dirty).await? {
+        let from_graph = self.with_graph(|graph| graph.dependents_of(uid));
+        if self.has_blocking_dependent(owner, uid, from_graph, dirty).await? {
             return Ok(Requeue::No);
         }
-        let all = self.search_dependents(owner, uid).await?;
-        if self.has_blocking_dependent(owner, uid, all, dirty).await? {
+        let from_source = self.search_dependents(owner, uid).await?;
+        if self
+            .has_blocking_dependent(owner, uid, from_source, dirty)
+            .await?
+        {
             return Ok(Requeue::Backoff);
         }
         self.drop_finalizer(object, object_path, FOREGROUND).await
@@ -237,7 +241,7 @@ impl GarbageCollector {
         let patch = without_finalizer(object, finalizer);
         match self.api.merge(object_path, &patch).await {
             Err(error) if error.code == 404 => Ok(Requeue::No),
-            done => done.map(|_| Requeue::No),
+            result => result.map(|_| Requeue::No),
         }
     }
 }
@@ -269,18 +273,28 @@ fn served_by_kind<'a>(snapshot: &'a Snapshot, reference: &OwnerReference) -> Opt
 
 /// A merge patch that removes a finalizer, if the object has not changed meanwhile.
 pub(super) fn without_finalizer(object: &Value, finalizer: &str) -> Value {
-    let left: Vec<&str> = meta::finalizers(object).filter(|one| *one != finalizer).collect();
-    let left = if left.is_empty() { Value::Null } else { json!(left) };
-    json!({"metadata": {"resourceVersion": meta::resource_version(object), "finalizers": left}})
+    let remaining: Vec<&str> = meta::finalizers(object)
+        .filter(|name| *name != finalizer)
+        .collect();
+    let remaining = if remaining.is_empty() {
+        Value::Null
+    } else {
+        json!(remaining)
+    };
+    json!({"metadata": {"resourceVersion": meta::resource_version(object), "finalizers": remaining}})
 }
 
 /// A merge patch that removes owner references, if the object has not changed meanwhile.
 fn without_owners(object: &Value, stale: &[String]) -> Value {
-    let left: Vec<&Value> = items(&object["metadata"]["ownerReferences"])
+    let remaining: Vec<&Value> = items(&object["metadata"]["ownerReferences"])
         .filter(|owner| !stale.iter().any(|uid| owner["uid"] == uid.as_str()))
         .collect();
-    let left = if left.is_empty() { Value::Null } else { json!(left) };
-    json!({"metadata": {"resourceVersion": meta::resource_version(object), "ownerReferences": left}})
+    let remaining = if remaining.is_empty() {
+        Value::Null
+    } else {
+        json!(remaining)
+    };
+    json!({"metadata": {"resourceVersion": meta::resource_version(object), "ownerReferences": remaining}})
 }
 
 impl Controller for GarbageCollector {
@@ -350,7 +364,7 @@ impl Controller for GarbageCollector {
                 options["preconditions"]["resourceVersion"] = json!(meta::resource_version(&object));
                 match self.api.delete(&object_path, &options).await {
                     Err(error) if error.code == 404 => Ok(Requeue::No),
-                    done => done.map(|_| Requeue::No),
+                    result => result.map(|_| Requeue::No),
                 }
             }
         }

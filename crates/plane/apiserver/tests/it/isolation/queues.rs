@@ -56,18 +56,18 @@ async fn slow_request_flood_times_out_without_blocking_other_users() {
     assert_eq!(expect(429, rejected).await["reason"], "TooManyRequests");
     expect(201, plane.post(CONFIG_MAPS, config_map(200_000)).await).await;
     for (user, uri) in [
-        ("quiet", CONFIG_MAPS),
+        ("other", CONFIG_MAPS),
         ("noisy", "/readyz"),
         ("noisy", "/apis/coordination.k8s.io/v1/leases"),
     ] {
         assert_eq!(plane.get(user, uri).await.status(), 200, "{user} {uri}");
     }
-    let nested = Request::get(CONFIG_MAPS).body(Body::empty()).unwrap();
+    let in_process = Request::get(CONFIG_MAPS).body(Body::empty()).unwrap();
     expect(
         200,
         plane
             .server
-            .handle(nested, Caller::User(UserInfo::new("noisy", &[])))
+            .handle(in_process, Caller::User(UserInfo::new("noisy", &[])))
             .await,
     )
     .await;
@@ -77,7 +77,7 @@ async fn slow_request_flood_times_out_without_blocking_other_users() {
         responses
             .iter()
             .flatten()
-            .filter(|it| it.status() == code)
+            .filter(|response| response.status() == code)
             .count()
     };
     assert_eq!(
@@ -136,7 +136,7 @@ async fn watches_hold_no_seats_and_are_bounded_for_each_user() {
     assert!(open.iter().all(|response| response.status() == 200));
     assert_eq!(running_and_queued(&plane), [0, 0]);
     assert_eq!(plane.get("noisy", uri).await.status(), 429);
-    assert_eq!(plane.get("quiet", uri).await.status(), 200);
+    assert_eq!(plane.get("other", uri).await.status(), 200);
     open.pop();
     assert_eq!(plane.get("noisy", uri).await.status(), 200);
 }
@@ -164,7 +164,7 @@ async fn flow_schema_needs_its_level_and_defaults_are_recreated() {
     let plane = TestServer::start().await;
     let dangling = async |name: &str| {
         advance(SECOND).await;
-        let schema = expect(200, plane.get("quiet", &format!("{SCHEMAS}/{name}")).await).await;
+        let schema = expect(200, plane.get("other", &format!("{SCHEMAS}/{name}")).await).await;
         schema["status"]["conditions"][0]["status"].clone()
     };
     let schema = json!({"metadata": {"name": "tight"}, "spec": {
@@ -188,7 +188,7 @@ async fn flow_schema_needs_its_level_and_defaults_are_recreated() {
         let header = &rejected.headers()[format!("x-kubernetes-pf-{word}-uid")];
         assert_eq!(header.to_str().unwrap(), object["metadata"]["uid"]);
     }
-    expect(200, plane.send("quiet", "DELETE", LEVELS, Body::empty()).await).await;
+    expect(200, plane.send("other", "DELETE", LEVELS, Body::empty()).await).await;
     assert_eq!(dangling("catch-all").await, "False");
     assert_eq!(plane.get("noisy", CONFIG_MAPS).await.status(), 200);
 }

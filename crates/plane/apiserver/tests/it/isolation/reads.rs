@@ -40,12 +40,12 @@ async fn compresses_long_lists_on_request() {
     for more in [8, 30] {
         plane.fill(more).await;
         for accept in ["application/json", "application/vnd.kubernetes.protobuf"] {
-            let (plain, packed) = (list(accept, "identity").await, list(accept, "gzip").await);
-            let mut unpacked = Vec::new();
-            flate2::read::GzDecoder::new(&packed.1[..])
-                .read_to_end(&mut unpacked)
+            let (plain, compressed) = (list(accept, "identity").await, list(accept, "gzip").await);
+            let mut decompressed = Vec::new();
+            flate2::read::GzDecoder::new(&compressed.1[..])
+                .read_to_end(&mut decompressed)
                 .unwrap();
-            assert!(!plain.0 && packed.0 && unpacked == plain.1, "{accept}");
+            assert!(!plain.0 && compressed.0 && decompressed == plain.1, "{accept}");
         }
     }
 }
@@ -54,8 +54,8 @@ async fn compresses_long_lists_on_request() {
 async fn lists_are_fresh_and_pages_consistent_for_five_minutes() {
     let plane = TestServer::start().await;
     plane.fill(20).await;
-    let unread = plane.get("quiet", CONFIG_MAPS).await;
-    let first = expect(200, plane.get("quiet", &format!("{CONFIG_MAPS}?limit=1")).await).await;
+    let unread = plane.get("reader", CONFIG_MAPS).await;
+    let first = expect(200, plane.get("reader", &format!("{CONFIG_MAPS}?limit=1")).await).await;
     expect(
         200,
         plane.send("writer", "DELETE", CONFIG_MAPS, Body::empty()).await,
@@ -63,31 +63,31 @@ async fn lists_are_fresh_and_pages_consistent_for_five_minutes() {
     .await;
     let count = |list: serde_json::Value| list["items"].as_array().unwrap().len();
     assert_eq!(count(expect(200, unread).await), 20);
-    let next = async |of: &serde_json::Value| {
-        let token = of["metadata"]["continue"].as_str().unwrap();
+    let next_page = async |page: &serde_json::Value| {
+        let token = page["metadata"]["continue"].as_str().unwrap();
         plane
-            .get("quiet", &format!("{CONFIG_MAPS}?continue={token}"))
+            .get("reader", &format!("{CONFIG_MAPS}?continue={token}"))
             .await
     };
     advance(Duration::from_secs(299)).await;
-    assert_eq!(count(expect(200, next(&first).await).await), 19);
+    assert_eq!(count(expect(200, next_page(&first).await).await), 19);
     advance(Duration::from_secs(1)).await;
-    let expired = expect(410, next(&first).await).await;
-    assert_eq!(count(expect(200, next(&expired).await).await), 0);
+    let expired = expect(410, next_page(&first).await).await;
+    assert_eq!(count(expect(200, next_page(&expired).await).await), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn watch_sends_a_backlog_in_small_chunks() {
     let plane = TestServer::start().await;
-    let behind = format!("resourceVersion={}", plane.server.source().revision());
+    let from_old_revision = format!("resourceVersion={}", plane.server.source().revision());
     plane.fill(30).await;
     for query in [
-        &behind,
+        &from_old_revision,
         "sendInitialEvents=true&resourceVersionMatch=NotOlderThan",
     ] {
         let mut body = plane
             .get(
-                "quiet",
+                "reader",
                 &format!("{CONFIG_MAPS}?watch=1&timeoutSeconds=1&{query}"),
             )
             .await
@@ -105,15 +105,15 @@ async fn watch_sends_a_backlog_in_small_chunks() {
 #[tokio::test(start_paused = true)]
 async fn unread_responses_throttle_their_user() {
     let plane = TestServer::start().await;
-    let made = expect(201, plane.post(CONFIG_MAPS, config_map(1_000_000)).await).await;
-    let large = format!("{CONFIG_MAPS}/{}", made["metadata"]["name"].as_str().unwrap());
+    let created = expect(201, plane.post(CONFIG_MAPS, config_map(1_000_000)).await).await;
+    let large = format!("{CONFIG_MAPS}/{}", created["metadata"]["name"].as_str().unwrap());
     let watched = format!("{CONFIG_MAPS}?watch=1");
     for uri in [&large, &watched] {
-        let mut watch = plane.get("deaf", &watched).await.into_body();
+        let mut watch = plane.get("stalled", &watched).await.into_body();
         // Hold the chunks, like a connection whose client does not read.
         let mut unsent = Vec::new();
         let rejection = loop {
-            let result = plane.get("deaf", uri).await;
+            let result = plane.get("stalled", uri).await;
             if result.status() != 200 || unsent.len() > 70 {
                 break expect(429, result).await;
             }
@@ -124,7 +124,7 @@ async fn unread_responses_throttle_their_user() {
             "{rejection}"
         );
         assert!(unsent.len() > 60, "{uri}: {}", unsent.len());
-        assert_eq!(plane.get("quiet", uri).await.status(), 200);
+        assert_eq!(plane.get("reader", uri).await.status(), 200);
         let next = tokio::spawn(async move { watch.frame().await.is_some() });
         advance(Duration::from_secs(1)).await;
         assert!(!next.is_finished(), "{uri}: the watch waits");
@@ -163,14 +163,14 @@ async fn selectors_are_bounded_and_long_scans_yield() {
     };
     for (count, code) in [(500, 200), (501, 400)] {
         let uri = format!("{CONFIG_MAPS}?labelSelector={}", terms(count));
-        expect(code, plane.get("quiet", &uri).await).await;
+        expect(code, plane.get("reader", &uri).await).await;
     }
-    let behind = plane.server.source().revision();
+    let old_revision = plane.server.source().revision();
     plane.fill(20).await;
     let last = serde_json::json!({"metadata": {"name": "last", "labels": {"k0": ""}}});
     expect(201, plane.post(CONFIG_MAPS, last).await).await;
-    let uri = format!("{CONFIG_MAPS}?watch=1&resourceVersion={behind}&labelSelector=k0");
-    let mut watch = plane.get("quiet", &uri).await.into_body();
+    let uri = format!("{CONFIG_MAPS}?watch=1&resourceVersion={old_revision}&labelSelector=k0");
+    let mut watch = plane.get("reader", &uri).await.into_body();
     let mut pauses = 0;
     while futures::poll!(watch.frame()).is_pending() {
         pauses += 1;
@@ -178,7 +178,7 @@ async fn selectors_are_bounded_and_long_scans_yield() {
     assert!(pauses >= 10, "{pauses}");
 }
 
-/// One HTTP/2 connection to a new listener of the plane.
+/// Starts a listener for the server, and opens one HTTP/2 connection to it.
 async fn connect(plane: &TestServer) -> http2::SendRequest<Body> {
     let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
     let ca = pki.ca.certificate_pem();
@@ -239,10 +239,10 @@ async fn stalled_watchers_use_bounded_memory_and_do_not_block_other_clients() {
     tokio::time::timeout(Duration::from_secs(120), receive_all)
         .await
         .unwrap();
-    let made = plane.metric("apiserver_watch_events_total") - 2 * EVENTS;
+    let stalled_events = plane.metric("apiserver_watch_events_total") - 2 * EVENTS;
     assert!(
-        made <= STALLED * 8,
-        "{made} events were made for those who do not read"
+        stalled_events <= STALLED * 8,
+        "{stalled_events} events were encoded for the stalled watchers"
     );
     let rest = stalled.remove(0).read(1 << 20).await.unwrap();
     assert!(

@@ -13,15 +13,15 @@ use super::{CONFIG_MAPS, SLOW_LATENCY, TestServer, advance, config_map, expect};
 async fn request_timeout_is_capped_at_a_minute() {
     let plane = TestServer::start().await;
     for (timeout, code, seconds) in [("2s", 504, 2), ("0s", 504, 60), ("3m", 504, 60), ("soon", 400, 0)] {
-        let (start, never) = (Instant::now(), Body::from_stream(futures::stream::pending()));
+        let (start, stalled_body) = (Instant::now(), Body::from_stream(futures::stream::pending()));
         expect(
             code,
             plane
                 .send(
-                    "quiet",
+                    "client",
                     "POST",
                     &format!("{CONFIG_MAPS}?timeout={timeout}"),
-                    never,
+                    stalled_body,
                 )
                 .await,
         )
@@ -74,7 +74,7 @@ async fn unconditional_write_succeeds_under_contention() {
         let (writers, last) = tokio::join!(biased; join_all(writers), last);
         expect(code, last).await;
         assert!(writers.iter().all(|response| response.status() == 200), "{name}");
-        let pod = expect(200, plane.get("quiet", &uri).await).await;
+        let pod = expect(200, plane.get("client", &uri).await).await;
         assert_eq!(pod["metadata"]["annotations"].as_object().unwrap().len(), WRITERS);
     }
 }
@@ -155,14 +155,14 @@ async fn crd_takes_effect_after_a_request_timeout() {
     expect(504, plane.post(&format!("{CRDS}?timeout=1s"), crd).await).await;
     advance(5 * SLOW_LATENCY).await;
     assert_eq!(
-        plane.get("quiet", "/apis/example.com/v1/slows").await.status(),
+        plane.get("client", "/apis/example.com/v1/slows").await.status(),
         200
     );
     let uri = format!("{CRDS}/slows.example.com?timeout=1s");
     expect(504, plane.send("writer", "DELETE", &uri, Body::empty()).await).await;
     advance(5 * SLOW_LATENCY).await;
     assert_eq!(
-        plane.get("quiet", "/apis/example.com/v1/slows").await.status(),
+        plane.get("client", "/apis/example.com/v1/slows").await.status(),
         404
     );
 }
@@ -187,7 +187,7 @@ async fn full_disk_rejects_creates_with_507_until_freed() {
         "{rejection}"
     );
     for uri in [CONFIG_MAPS, "/api/v1/pods?watch=1", "/readyz"] {
-        assert_eq!(plane.get("quiet", uri).await.status(), 200, "{uri}");
+        assert_eq!(plane.get("client", uri).await.status(), 200, "{uri}");
     }
     // Free space by deleting objects.
     expect(
@@ -205,7 +205,7 @@ async fn full_disk_rejects_creates_with_507_until_freed() {
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_fails_shows_in_the_health_checks() {
     let plane = TestServer::start().await;
-    assert_eq!(plane.get("quiet", "/livez/etcd").await.status(), 200);
+    assert_eq!(plane.get("client", "/livez/etcd").await.status(), 200);
     plane.disk.fail_sync_at(0);
     assert!(
         plane
@@ -214,7 +214,7 @@ async fn a_disk_that_fails_shows_in_the_health_checks() {
             .status()
             .is_server_error()
     );
-    assert_eq!(plane.get("quiet", "/livez/etcd").await.status(), 500);
-    assert_eq!(plane.get("quiet", "/livez").await.status(), 500);
-    assert_eq!(plane.get("quiet", "/livez?exclude=etcd").await.status(), 200);
+    assert_eq!(plane.get("client", "/livez/etcd").await.status(), 500);
+    assert_eq!(plane.get("client", "/livez").await.status(), 500);
+    assert_eq!(plane.get("client", "/livez?exclude=etcd").await.status(), 200);
 }

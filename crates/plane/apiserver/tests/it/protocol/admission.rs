@@ -21,8 +21,8 @@ use super::harness::Harness;
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const CORE: &str = "/api/v1/namespaces/default";
 
-/// A webhook that responds according to its name, and records requests. `meet…` waits for another such call, `held`
-/// waits until the test has reached the barrier twice, and `hang` never responds.
+/// A webhook that responds according to its name, and records requests. `barrier…` waits for another such call,
+/// `paused` waits until the test has reached the barrier twice, and `hang` never responds.
 struct FakeWebhook {
     respond: fn(&str) -> Value,
     calls: Mutex<Vec<(String, Value)>>,
@@ -37,10 +37,10 @@ impl Handle for FakeWebhook {
             let mut review: Value = serde_json::from_slice(&body).unwrap();
             if name == "hang" {
                 std::future::pending::<()>().await;
-            } else if name == "held" {
+            } else if name == "paused" {
                 self.barrier.wait().await;
                 self.barrier.wait().await;
-            } else if name.starts_with("meet") {
+            } else if name.starts_with("barrier") {
                 self.barrier.wait().await;
             }
             review["response"] = json!({"uid": review["request"]["uid"], "allowed": true});
@@ -104,14 +104,14 @@ impl Fixture {
 
     /// Drains the recorded calls, each as the webhook's name and the request's values at `pointers`.
     fn take_calls(&self, pointers: &[&str]) -> Vec<String> {
-        let take_calls = std::mem::take(&mut *self.fake.calls.lock().unwrap());
+        let calls = std::mem::take(&mut *self.fake.calls.lock().unwrap());
         let line = |(name, request): (String, Value)| {
-            let found = pointers
+            let values = pointers
                 .iter()
                 .map(|pointer| request.pointer(pointer).map_or("-".to_owned(), Value::to_string));
-            found.fold(name, |line, word| format!("{line} {}", word.trim_matches('"')))
+            values.fold(name, |line, word| format!("{line} {}", word.trim_matches('"')))
         };
-        take_calls.into_iter().map(line).collect()
+        calls.into_iter().map(line).collect()
     }
 }
 
@@ -140,7 +140,7 @@ async fn every_verb_runs_mutation_and_validation_once() {
     setup.configure("mutating", &[("m", json!({}))]).await;
     setup.configure("validating", &[("v", json!({}))]).await;
     let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n"}});
-    for (method, path, body, seen) in [
+    for (method, path, body, expected) in [
         (
             "POST",
             "configmaps",
@@ -228,7 +228,7 @@ async fn every_verb_runs_mutation_and_validation_once() {
         ]);
         assert_eq!(
             calls,
-            [format!("m {seen}"), format!("v {seen}")],
+            [format!("m {expected}"), format!("v {expected}")],
             "{path}: {response:?}"
         );
     }
@@ -335,11 +335,12 @@ async fn webhook_mutates_other_versions_and_scales() {
 
 #[tokio::test]
 async fn validating_webhooks_all_run_concurrently() {
-    let setup =
-        Fixture::new(|name| json!({"allowed": name == "meet1", "warnings": [name], "status": {"code": 403}}))
-            .await;
+    let setup = Fixture::new(
+        |name| json!({"allowed": name == "barrier1", "warnings": [name], "status": {"code": 403}}),
+    )
+    .await;
     setup
-        .configure("validating", &[("meet0", json!({})), ("meet1", json!({}))])
+        .configure("validating", &[("barrier0", json!({})), ("barrier1", json!({}))])
         .await;
     let response = setup
         .api
@@ -347,20 +348,22 @@ async fn validating_webhooks_all_run_concurrently() {
         .await;
     assert_eq!(
         Vec::from_iter(response.headers.get_all("warning")),
-        ["299 - \"meet0\"", "299 - \"meet1\""]
+        ["299 - \"barrier0\"", "299 - \"barrier1\""]
     );
     response.expect(403);
     setup.api.get(&format!("{CORE}/configmaps/a")).await.expect(404);
     let metrics = setup.api.get("/metrics").await.bytes;
-    assert!(String::from_utf8_lossy(&metrics).contains("rejection_count_total{name=\"meet0.example.com\""));
+    assert!(
+        String::from_utf8_lossy(&metrics).contains("rejection_count_total{name=\"barrier0.example.com\"")
+    );
 }
 
 #[tokio::test]
 async fn failure_policy_covers_calls_but_not_bad_patches() {
     let setup = Fixture::new(|name| match name {
-        "stranger" => json!({"uid": "other"}),
+        "wrong-uid" => json!({"uid": "other"}),
         "garbage" => json!({"patchType": "JSONPatch", "patch": STANDARD.encode("[".repeat(10_000))}),
-        "unfit" => add_patch("/no/such/path", 1),
+        "bad-path" => add_patch("/no/such/path", 1),
         "mistyped" => add_patch("/data", 1),
         "number" => add_patch("", 1),
         "moved" => add_patch("/metadata/namespace", "other"),
@@ -370,7 +373,7 @@ async fn failure_policy_covers_calls_but_not_bad_patches() {
     .await;
     let other = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
     let other = STANDARD.encode(other.ca.certificate_pem());
-    for (name, mut change, words, codes) in [
+    for (name, mut change, expected_text, codes) in [
         (
             "untrusted",
             json!({"clientConfig": {"caBundle": other}}),
@@ -383,9 +386,9 @@ async fn failure_policy_covers_calls_but_not_bad_patches() {
             "/hang?timeout=1s within 1s: context deadline exceeded",
             [500, 201],
         ),
-        ("stranger", json!({}), "expected response.uid", [500, 201]),
+        ("wrong-uid", json!({}), "expected response.uid", [500, 201]),
         ("garbage", json!({}), "undecodable patch", [500, 201]),
-        ("unfit", json!({}), "does not apply", [500, 500]),
+        ("bad-path", json!({}), "does not apply", [500, 500]),
         ("mistyped", json!({}), "after admission", [500, 500]),
         ("number", json!({}), "does not apply", [500, 500]),
         ("moved", json!({}), "namespace", [400, 400]),
@@ -400,7 +403,7 @@ async fn failure_policy_covers_calls_but_not_bad_patches() {
                 .await
                 .expect(code);
             assert!(
-                code == 201 || response["message"].to_string().contains(words),
+                code == 201 || response["message"].to_string().contains(expected_text),
                 "{response}"
             );
         }
@@ -467,8 +470,8 @@ async fn mutated_binding_must_stay_valid() {
 async fn rejects_create_if_namespace_is_deleted_during_a_webhook() {
     const OTHER: &str = "/api/v1/namespaces/other";
     let setup = Fixture::new(|_| json!({})).await;
-    let held = json!({"rules": rules("*", "configmaps"), "timeoutSeconds": 30});
-    setup.configure("validating", &[("held", held)]).await;
+    let paused_webhook = json!({"rules": rules("*", "configmaps"), "timeoutSeconds": 30});
+    setup.configure("validating", &[("paused", paused_webhook)]).await;
     let concurrent_step = async {
         setup.fake.barrier.wait().await;
         setup.api.delete(OTHER).await.expect(200);
@@ -484,19 +487,19 @@ async fn audits_admission_and_logs_patches_only_with_bodies() {
     for level in ["Metadata", "Request"] {
         let setup = Fixture::new(|name| match name {
             "adds" => add_patch("/data", json!({"a": "b"})),
-            "stranger" => json!({"uid": "other"}),
+            "wrong-uid" => json!({"uid": "other"}),
             _ => json!({"auditAnnotations": {"seen": "yes"}}),
         })
         .await;
         setup.configure("mutating", &[("adds", json!({}))]).await;
         let ignored = json!({"failurePolicy": "Ignore"});
         setup
-            .configure("validating", &[("notes", json!({})), ("stranger", ignored)])
+            .configure("validating", &[("notes", json!({})), ("wrong-uid", ignored)])
             .await;
         let policy = json!({
             "matchConstraints": {"resourceRules": rules("*", "configmaps")},
             "validations": [{"expression": "false", "message": "unwise"}],
-            "auditAnnotations": [{"key": "said", "valueExpression": "'much'"}],
+            "auditAnnotations": [{"key": "note", "valueExpression": "'checked'"}],
         });
         let binding = json!({"policyName": "p", "validationActions": ["Audit"]});
         for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
@@ -504,9 +507,10 @@ async fn audits_admission_and_logs_patches_only_with_bodies() {
             let object = json!({"metadata": {"name": "p"}, "spec": spec});
             setup.api.post(&path, object).await.expect(201);
         }
-        let audited = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": level}]});
-        let audited = Policy::parse(&audited.to_string()).unwrap();
-        let (auditor, mut lines) = Auditor::new(audited, clock::Env::system(), |_| false);
+        let audit_policy =
+            json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": level}]});
+        let audit_policy = Policy::parse(&audit_policy.to_string()).unwrap();
+        let (auditor, mut lines) = Auditor::new(audit_policy, clock::Env::system(), |_| false);
         setup.api.server.audit(auditor);
 
         setup
@@ -517,21 +521,21 @@ async fn audits_admission_and_logs_patches_only_with_bodies() {
         let last = std::iter::from_fn(|| lines.try_recv().ok()).last().unwrap();
         let event: Value = serde_json::from_slice(&last.text).unwrap();
         let annotations = &event["annotations"];
-        for (key, words) in [
+        for (key, expected_text) in [
             (
                 "mutation.webhook.admission.k8s.io/round_0_index_0",
                 "\"mutated\":true",
             ),
             (
                 "failed-open.validating.webhook.admission.k8s.io/round_0_index_1",
-                "stranger.example.com",
+                "wrong-uid.example.com",
             ),
             ("notes.example.com/seen", "yes"),
             ("validation.policy.admission.k8s.io/validation_failure", "unwise"),
-            ("p/said", "much"),
+            ("p/note", "checked"),
         ] {
             let annotation = annotations[key].as_str().unwrap_or_default();
-            assert!(annotation.contains(words), "{key}: {event}");
+            assert!(annotation.contains(expected_text), "{key}: {event}");
         }
         let patch = &annotations["patch.webhook.admission.k8s.io/round_0_index_0"];
         assert_eq!(patch.is_string(), level == "Request", "{event}");
@@ -570,8 +574,8 @@ async fn slow_create_does_not_outlive_its_crd() {
     let setup = Fixture::new(|_| json!({})).await;
     let (api, crd) = (&setup.api, super::versions::crd("pots"));
     api.post(CRDS, crd.clone()).await.expect(201);
-    let held = json!({"rules": rules("*", "pots"), "timeoutSeconds": 30});
-    setup.configure("validating", &[("held", held)]).await;
+    let paused_webhook = json!({"rules": rules("*", "pots"), "timeoutSeconds": 30});
+    setup.configure("validating", &[("paused", paused_webhook)]).await;
     let concurrent_step = async {
         setup.fake.barrier.wait().await;
         api.delete(&format!("{CRDS}/pots.example.com")).await.expect(200);
@@ -588,10 +592,10 @@ async fn slow_create_does_not_outlive_its_crd() {
 async fn the_audit_log_names_a_mutating_webhook_that_denies() {
     let setup = Fixture::new(|_| json!({"allowed": false})).await;
     setup.configure("mutating", &[("denies", json!({}))]).await;
-    let audited =
+    let audit_policy =
         json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Metadata"}]});
-    let audited = Policy::parse(&audited.to_string()).unwrap();
-    let (auditor, mut lines) = Auditor::new(audited, clock::Env::system(), |_| false);
+    let audit_policy = Policy::parse(&audit_policy.to_string()).unwrap();
+    let (auditor, mut lines) = Auditor::new(audit_policy, clock::Env::system(), |_| false);
     setup.api.server.audit(auditor);
     let response = setup
         .api

@@ -49,7 +49,7 @@ impl listen::Handle for Backend {
                     .header("upgrade", "echo")
                     .body(Body::empty())
             }
-            Some("heard") => {
+            Some("headers") => {
                 let headers = request
                     .headers()
                     .iter()
@@ -70,11 +70,11 @@ impl listen::Handle for Backend {
     }
 }
 
-/// A certificate as `openssl req -x509` makes it.
-fn self_signed_certificate(name: &str, until: i32) -> Identity {
+/// Creates a self-signed CA certificate, like `openssl req -x509`.
+fn self_signed_certificate(name: &str, expiry_year: i32) -> Identity {
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    params.not_after = rcgen::date_time_ymd(until, 1, 1);
+    params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
     let key = rcgen::KeyPair::generate().unwrap();
     Identity {
         certificate_pem: params.self_signed(&key).unwrap().pem(),
@@ -229,7 +229,7 @@ async fn bundle_certificate_must_be_valid_for_the_service() {
 async fn backend_gets_only_the_authenticated_identity() {
     let api = start_with_available_backend(json!({})).await;
     let request_as = |user| {
-        let request = Request::get("/apis/example.com/v1/things/heard")
+        let request = Request::get("/apis/example.com/v1/things/headers")
             .header("authorization", "Bearer secret")
             .header("x-remote-group", "system:masters")
             .header("connection", "x-remote-user");
@@ -269,7 +269,7 @@ async fn client_address_is_last_in_forwarded_for() {
             "192.0.2.1",
         ),
     ] {
-        let mut request = Request::get("/apis/example.com/v1/things/heard");
+        let mut request = Request::get("/apis/example.com/v1/things/headers");
         for (name, value) in headers {
             request = request.header(name, value);
         }
@@ -292,8 +292,8 @@ async fn discovery_skips_nulls_and_is_never_partial() {
     resources.push(Value::Null);
     let api = start_with_available_backend(json!({ "resources": resources })).await;
     let all = api.get_as("/apis", AGGREGATED).await.expect(200);
-    let found = all["items"][1]["versions"][0]["resources"].as_array();
-    assert_eq!(found.map(Vec::len), Some(1_500));
+    let discovered = all["items"][1]["versions"][0]["resources"].as_array();
+    assert_eq!(discovered.map(Vec::len), Some(1_500));
 
     let (identity, resources) = (self_signed_certificate(HOST, 3000), vec![json!({}); 10_001]);
     let api = with_backend(json!({ "resources": resources }), &identity, &identity).await;
@@ -396,5 +396,5 @@ async fn a_webhook_is_called_by_the_name_of_its_service() {
         .post("/api/v1/nodes", json!({"metadata": {"name": "a"}}))
         .await;
     let status = response.expect(500).to_string();
-    assert!(status.contains("the answer is 418"), "{status}");
+    assert!(status.contains("the response status is 418"), "{status}");
 }

@@ -186,11 +186,14 @@ async fn empty_apply_releases_all_fields() {
         api.patch(&uri, "apply", map(value)).await
     };
     apply("one", Some("a")).await.expect(201);
-    let left = apply("one", None).await.expect(200);
-    assert!(left["data"].is_null(), "{left}");
-    assert!(left["metadata"]["managedFields"].is_null(), "{left}");
-    let taken = apply("two", Some("b")).await.expect(200);
-    assert_eq!(taken["metadata"]["managedFields"][0]["manager"], "two", "{taken}");
+    let emptied = apply("one", None).await.expect(200);
+    assert!(emptied["data"].is_null(), "{emptied}");
+    assert!(emptied["metadata"]["managedFields"].is_null(), "{emptied}");
+    let reapplied = apply("two", Some("b")).await.expect(200);
+    assert_eq!(
+        reapplied["metadata"]["managedFields"][0]["manager"], "two",
+        "{reapplied}"
+    );
 }
 
 #[tokio::test]
@@ -220,8 +223,9 @@ async fn evictions_honor_dry_run_and_preconditions() {
         .await
         .expect(400);
     api.get(&format!("{pods}/p")).await.expect(200);
-    let found = json!({"preconditions": {"resourceVersion": created["metadata"]["resourceVersion"]}});
-    evict("", found).await.expect(201);
+    let current_revision =
+        json!({"preconditions": {"resourceVersion": created["metadata"]["resourceVersion"]}});
+    evict("", current_revision).await.expect(201);
     api.get(&format!("{pods}/p")).await.expect(404);
 }
 
@@ -239,43 +243,51 @@ async fn services_get_unique_cluster_ips() {
         first["spec"]["ports"][0]["nodePort"],
         second["spec"]["ports"][0]["nodePort"]
     );
-    let mut taken = service("c");
-    taken["spec"]["clusterIP"] = json!(address(&first));
-    api.post(uri, taken.clone()).await.expect(422);
+    let mut duplicate_ip = service("c");
+    duplicate_ip["spec"]["clusterIP"] = json!(address(&first));
+    api.post(uri, duplicate_ip.clone()).await.expect(422);
     api.post(uri, service("a")).await.expect(409);
     api.post(&format!("{uri}?dryRun=All"), service("dry"))
         .await
         .expect(201);
-    api.post(uri, taken.clone()).await.expect(422);
-    let gone = api.delete(&format!("{uri}/a")).await.expect(200);
-    assert_eq!(gone["kind"], "Service", "deleting a Service returns the object");
-    api.post(uri, taken).await.expect(201);
-    let plain = json!({"metadata": {"name": "b"}, "spec": {"type": "NodePort", "ports": [{"port": 80}, {"port": 81, "name": "x"}]}});
-    api.put(&format!("{uri}/b"), plain).await.expect(422);
-    let plain = json!({"metadata": {"name": "b"}, "spec": {"ports": [{"port": 80}]}});
-    let kept = api.put(&format!("{uri}/b"), plain).await.expect(200);
-    assert_eq!(address(&kept), address(&second));
+    api.post(uri, duplicate_ip.clone()).await.expect(422);
+    let deleted = api.delete(&format!("{uri}/a")).await.expect(200);
+    assert_eq!(
+        deleted["kind"], "Service",
+        "deleting a Service returns the object"
+    );
+    api.post(uri, duplicate_ip).await.expect(201);
+    let without_ip = json!({"metadata": {"name": "b"},
+        "spec": {"type": "NodePort", "ports": [{"port": 80}, {"port": 81, "name": "x"}]}});
+    api.put(&format!("{uri}/b"), without_ip).await.expect(422);
+    let without_ip = json!({"metadata": {"name": "b"}, "spec": {"ports": [{"port": 80}]}});
+    let updated = api.put(&format!("{uri}/b"), without_ip).await.expect(200);
+    assert_eq!(address(&updated), address(&second));
 }
 
 #[tokio::test]
 async fn each_event_group_has_its_own_field_selectors() {
     let api = Harness::new().await;
-    let (core, new) = (
+    let (core, events_v1) = (
         "/api/v1/namespaces/default/events",
         "/apis/events.k8s.io/v1/events",
     );
     let event =
         json!({"metadata": {"name": "e"}, "involvedObject": {"name": "a"}, "reportingComponent": "c"});
     api.post(core, event).await.expect(201);
-    for (uri, selector, found) in [
+    for (uri, selector, expected_count) in [
         (core, "source=c", Some(1)),
         (core, "regarding.name=a", None),
-        (new, "regarding.name=a,reportingController=c", Some(1)),
-        (new, "regarding.name=b", Some(0)),
-        (new, "involvedObject.name=a", None),
+        (events_v1, "regarding.name=a,reportingController=c", Some(1)),
+        (events_v1, "regarding.name=b", Some(0)),
+        (events_v1, "involvedObject.name=a", None),
     ] {
         let list = api.get(&format!("{uri}?fieldSelector={selector}")).await.json();
-        assert_eq!(list["items"].as_array().map(Vec::len), found, "{selector}");
+        assert_eq!(
+            list["items"].as_array().map(Vec::len),
+            expected_count,
+            "{selector}"
+        );
     }
 }
 
@@ -323,9 +335,11 @@ async fn namespaces_are_deleted_in_two_steps() {
             .contains("because it is being terminated"),
         "{status}"
     );
-    let mut done = terminating;
-    done["spec"]["finalizers"] = json!([]);
-    api.put("/api/v1/namespaces/n/finalize", done).await.expect(200);
+    let mut finalized = terminating;
+    finalized["spec"]["finalizers"] = json!([]);
+    api.put("/api/v1/namespaces/n/finalize", finalized)
+        .await
+        .expect(200);
     api.get("/api/v1/namespaces/n").await.expect(404);
 }
 
@@ -425,20 +439,22 @@ async fn serves_discovery_and_openapi() {
     assert_eq!((again.status.as_u16(), again.bytes.len()), (304, 0));
     let document = response.expect(200);
     assert!(document["components"]["schemas"]["io.k8s.api.apps.v1.Deployment"].is_object());
-    let old = api.get("/openapi/v2").await.expect(200);
-    assert!(old["definitions"]["io.k8s.api.apps.v1.Deployment"].is_object());
+    let v2_document = api.get("/openapi/v2").await.expect(200);
+    assert!(v2_document["definitions"]["io.k8s.api.apps.v1.Deployment"].is_object());
     let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
     let response = api.get_as("/openapi/v2", protobuf).await;
     assert_eq!(
         response.headers["content-type"],
         protobuf.replace('@', ".").as_str()
     );
-    assert_eq!(response.bytes.as_ref(), codec::openapi::encode(&old));
-    let known = [
+    assert_eq!(response.bytes.as_ref(), codec::openapi::encode(&v2_document));
+    let conditional_headers = [
         ("accept", protobuf),
         ("if-none-match", response.headers["etag"].to_str().unwrap()),
     ];
-    let again = api.send("GET", "/openapi/v2", &known, Vec::new()).await;
+    let again = api
+        .send("GET", "/openapi/v2", &conditional_headers, Vec::new())
+        .await;
     assert_eq!((again.status.as_u16(), again.bytes.len()), (304, 0));
     api.get_as("/openapi/v2", "text/html").await.expect(406);
     assert_eq!(api.get("/healthz").await.bytes.as_ref(), b"ok");
@@ -716,11 +732,11 @@ async fn empty_string_means_unset() {
             assert_eq!(created["spec"]["ports"][1]["targetPort"], 2);
         }
         // Protobuf requests and responses behave the same.
-        let own = format!("{uri}/e");
-        let binary = api.get_as(&own, codec::protobuf::CONTENT_TYPE).await;
-        let same = codec::protobuf::decode(&binary.bytes).unwrap();
-        assert_eq!(same, api.get(&own).await.json(), "{kind}");
-        api.delete(&own).await;
+        let object_uri = format!("{uri}/e");
+        let binary = api.get_as(&object_uri, codec::protobuf::CONTENT_TYPE).await;
+        let decoded = codec::protobuf::decode(&binary.bytes).unwrap();
+        assert_eq!(decoded, api.get(&object_uri).await.json(), "{kind}");
+        api.delete(&object_uri).await;
         let body = codec::protobuf::encode(&object).unwrap().to_vec();
         let headers = [("content-type", codec::protobuf::CONTENT_TYPE)];
         let again = api.send("POST", &uri, &headers, body).await.expect(201);
@@ -818,11 +834,11 @@ async fn a_pod_needs_its_service_account() {
         .expect(422);
     assert_eq!(rejected["details"]["causes"][0]["field"], "status.podIPs[0]");
     let status = json!({"status": {"podIP": "10.0.0.1"}});
-    let kept = api
+    let updated = api
         .patch(&format!("{core}/pods/p/status"), "merge", status)
         .await
         .expect(200);
-    assert_eq!(kept["status"]["podIPs"], json!([{"ip": "10.0.0.1"}]));
+    assert_eq!(updated["status"]["podIPs"], json!([{"ip": "10.0.0.1"}]));
     let finalize = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "other"}, "spec": {"finalizers": ["x"]}});
     api.put("/api/v1/namespaces/other/finalize", finalize)
         .await
@@ -854,7 +870,7 @@ async fn admin_access_to_devices_needs_a_labelled_namespace() {
     assert_eq!(table.expect(200)["rows"][0]["cells"][1], "pending");
 }
 
-/// Otherwise namespaced RBAC permissions would apply to them.
+/// If a namespaced path reached cluster-scoped objects, namespaced RBAC permissions would apply to them.
 #[tokio::test]
 async fn cluster_scoped_objects_are_not_reached_through_a_namespace() {
     let api = Harness::new().await;

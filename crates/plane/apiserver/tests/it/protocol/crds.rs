@@ -46,7 +46,7 @@ async fn crd_takes_effect_immediately() {
 
     let mut desired = widget("a", 1);
     desired["spec"]["unknown"] = json!(true);
-    desired["status"] = json!({"phase": "set by nobody"});
+    desired["status"] = json!({"phase": "ignored on create"});
     let response = api.post(WIDGETS, desired).await;
     assert_eq!(
         response.headers["warning"],
@@ -136,9 +136,9 @@ async fn subresources_are_separate_and_versions_differ_in_name_only() {
 async fn object_finalizers_block_crd_deletion() {
     let api = Harness::new().await;
     api.post(CRDS, widget_crd()).await.expect(201);
-    let mut held = widget("held", 1);
-    held["metadata"]["finalizers"] = json!(["example.com/wait"]);
-    api.post(WIDGETS, held).await.expect(201);
+    let mut with_finalizer = widget("blocked", 1);
+    with_finalizer["metadata"]["finalizers"] = json!(["example.com/wait"]);
+    api.post(WIDGETS, with_finalizer).await.expect(201);
     api.post(WIDGETS, widget("free", 1)).await.expect(201);
     api.delete(&format!("{CRDS}/widgets.example.com"))
         .await
@@ -147,7 +147,7 @@ async fn object_finalizers_block_crd_deletion() {
     api.get(&format!("{WIDGETS}/free")).await.expect(404);
     api.post(WIDGETS, widget("late", 1)).await.expect(403);
     api.patch(
-        &format!("{WIDGETS}/held"),
+        &format!("{WIDGETS}/blocked"),
         "merge",
         json!({"metadata": {"finalizers": null}}),
     )
@@ -161,9 +161,9 @@ async fn object_finalizers_block_crd_deletion() {
 async fn validation_ratchets_under_a_stricter_crd() {
     let api = Harness::new().await;
     api.post(CRDS, widget_crd()).await.expect(201);
-    let mut held = widget("held", 100);
-    held["metadata"]["finalizers"] = json!(["example.com/wait"]);
-    api.post(WIDGETS, held).await.expect(201);
+    let mut with_finalizer = widget("blocked", 100);
+    with_finalizer["metadata"]["finalizers"] = json!(["example.com/wait"]);
+    api.post(WIDGETS, with_finalizer).await.expect(201);
     let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
     let stricter = json!([
         {"op": "add", "path": format!("{spec}/properties/size/maximum"), "value": 10},
@@ -172,7 +172,7 @@ async fn validation_ratchets_under_a_stricter_crd() {
     let crd = format!("{CRDS}/widgets.example.com");
     api.patch(&crd, "json", stricter).await.expect(200);
     api.post(WIDGETS, widget("new", 100)).await.expect(422);
-    let uri = format!("{WIDGETS}/held");
+    let uri = format!("{WIDGETS}/blocked");
     api.patch(
         &format!("{uri}/status"),
         "merge",
@@ -202,36 +202,36 @@ async fn validation_ratchets_under_a_stricter_crd() {
 #[tokio::test]
 async fn crds_need_structural_schemas_and_valid_rules() {
     let api = Harness::new().await;
-    let with = |field: Value, rule: Option<&str>| {
+    let crd_with = |field: Value, rule: Option<&str>| {
         let mut spec = json!({"type": "object", "properties": {"a": field, "n": {"type": "integer"}}});
         if let Some(rule) = rule {
             spec["x-kubernetes-validations"] = json!([{"rule": rule}]);
         }
-        let mut created = widget_crd();
-        for version in created["spec"]["versions"].as_array_mut().unwrap() {
+        let mut crd = widget_crd();
+        for version in crd["spec"]["versions"].as_array_mut().unwrap() {
             version["schema"]["openAPIV3Schema"]["properties"]["spec"] = spec.clone();
         }
-        created
+        crd
     };
     let spec = "spec.validation.openAPIV3Schema.properties[spec]";
-    for (created, field, message) in [
+    for (crd, field, message) in [
         (
-            with(json!({}), None),
+            crd_with(json!({}), None),
             format!("{spec}.properties[a].type"),
             "Required value: must not be empty for specified object fields",
         ),
         (
-            with(json!({"type": "string"}), Some("self.n >")),
+            crd_with(json!({"type": "string"}), Some("self.n >")),
             format!("{spec}.x-kubernetes-validations[0].rule"),
             "compilation failed: ERROR: <input>:1:9: Syntax error",
         ),
         (
-            with(json!({"type": "string"}), Some("self.m > 1")),
+            crd_with(json!({"type": "string"}), Some("self.m > 1")),
             format!("{spec}.x-kubernetes-validations[0].rule"),
             "compilation failed: ERROR: <input>:1:5: undefined field 'm'",
         ),
         (
-            with(
+            crd_with(
                 json!({"type": "array", "items": {"type": "integer", "x-kubernetes-validations": [{"rule": "self == oldSelf"}]}}),
                 None,
             ),
@@ -240,12 +240,12 @@ async fn crds_need_structural_schemas_and_valid_rules() {
              within spec.validation.openAPIV3Schema.properties[spec].properties[a]",
         ),
         (
-            with(json!({"type": "integer", "default": "x"}), None),
+            crd_with(json!({"type": "integer", "default": "x"}), None),
             format!("{spec}.properties[a].default"),
             "Invalid value: \"string\":  in body must be of type integer: \"string\"",
         ),
     ] {
-        let rejected = api.post(CRDS, created).await.expect(422);
+        let rejected = api.post(CRDS, crd).await.expect(422);
         let causes = &rejected["details"]["causes"];
         assert_eq!(causes[0]["field"], field.as_str(), "{rejected}");
         assert!(
@@ -254,23 +254,23 @@ async fn crds_need_structural_schemas_and_valid_rules() {
         );
     }
     // Versions with different schemas are reported separately.
-    let mut differs = with(json!({}), None);
-    differs["spec"]["versions"][1]["schema"]["openAPIV3Schema"] = json!({"type": "object"});
-    let rejected = api.post(CRDS, differs).await.expect(422);
+    let mut different_schemas = crd_with(json!({}), None);
+    different_schemas["spec"]["versions"][1]["schema"]["openAPIV3Schema"] = json!({"type": "object"});
+    let rejected = api.post(CRDS, different_schemas).await.expect(422);
     assert_eq!(
         rejected["details"]["causes"][0]["field"],
         "spec.versions[0].schema.openAPIV3Schema.properties[spec].properties[a].type"
     );
 
     // Every violated rule is reported.
-    let mut two = with(json!({"type": "string"}), Some("self.n < 5"));
-    for version in two["spec"]["versions"].as_array_mut().unwrap() {
+    let mut two_rules = crd_with(json!({"type": "string"}), Some("self.n < 5"));
+    for version in two_rules["spec"]["versions"].as_array_mut().unwrap() {
         version["schema"]["openAPIV3Schema"]["properties"]["spec"]["x-kubernetes-validations"]
             .as_array_mut()
             .unwrap()
             .push(json!({"rule": "self.n != 9", "message": "nine is taken"}));
     }
-    api.post(CRDS, two).await.expect(201);
+    api.post(CRDS, two_rules).await.expect(201);
     let mut object = widget("w", 1);
     object["spec"] = json!({"n": 9});
     let rejected = api.post(WIDGETS, object).await.expect(422);
@@ -284,7 +284,7 @@ async fn crds_need_structural_schemas_and_valid_rules() {
         .expect(200);
 
     let rule = "duration(self.a) < duration('1h') && (!has(self.n) || self.n == 3)";
-    api.post(CRDS, with(json!({"type": "string"}), Some(rule)))
+    api.post(CRDS, crd_with(json!({"type": "string"}), Some(rule)))
         .await
         .expect(201);
     let mut object = widget("w", 1);

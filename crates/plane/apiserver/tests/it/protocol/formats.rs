@@ -12,18 +12,18 @@ async fn formats_have_two_versions_and_must_fit_the_request() {
     api.post(CONFIG_MAPS, json!({"metadata": {"name": "x"}}))
         .await
         .expect(201);
-    let one = format!("{CONFIG_MAPS}/x");
+    let object_uri = format!("{CONFIG_MAPS}/x");
     let list_error = "you requested PartialObjectMetadata, but the requested object is a list";
     let object_error = "you requested PartialObjectMetadataList, but the requested object is not a list";
     for version in ["v1", "v1beta1"] {
         let api_version = json!(format!("meta.k8s.io/{version}"));
         for (uri, form, rejection) in [
             (CONFIG_MAPS, "Table", None),
-            (&one, "Table", None),
+            (&object_uri, "Table", None),
             (CONFIG_MAPS, "PartialObjectMetadataList", None),
-            (&one, "PartialObjectMetadata", None),
+            (&object_uri, "PartialObjectMetadata", None),
             (CONFIG_MAPS, "PartialObjectMetadata", Some(list_error)),
-            (&one, "PartialObjectMetadataList", Some(object_error)),
+            (&object_uri, "PartialObjectMetadataList", Some(object_error)),
         ] {
             let accept = format!("application/json;as={form};v={version};g=meta.k8s.io");
             let response = api.get_as(uri, &accept).await;
@@ -36,13 +36,13 @@ async fn formats_have_two_versions_and_must_fit_the_request() {
                 );
                 continue;
             }
-            let shown = response.expect(200);
+            let body = response.expect(200);
             assert_eq!(
-                (&shown["kind"], &shown["apiVersion"]),
+                (&body["kind"], &body["apiVersion"]),
                 (&json!(form), &api_version),
                 "{uri} {accept}"
             );
-            let parts = ["/rows/0/object", "/items/0"].map(|path| shown.pointer(path));
+            let parts = ["/rows/0/object", "/items/0"].map(|path| body.pointer(path));
             for part in parts.into_iter().flatten() {
                 assert_eq!(
                     (&part["kind"], &part["apiVersion"]),
@@ -79,7 +79,7 @@ async fn finalizers_of_built_in_kinds_have_a_domain() {
     let api = Harness::new().await;
     let unqualified = "name is neither a standard finalizer name nor is it fully qualified";
     let both = "finalizer orphan and foregroundDeletion cannot be both set";
-    let held = |finalizers: &Value| json!({"metadata": {"name": "x", "finalizers": finalizers}});
+    let with_finalizers = |finalizers: &Value| json!({"metadata": {"name": "x", "finalizers": finalizers}});
     let uri = format!("{CONFIG_MAPS}/x");
     for exists in [false, true] {
         if exists {
@@ -92,10 +92,10 @@ async fn finalizers_of_built_in_kinds_have_a_domain() {
             (json!(["example.com/ok", "a b"]), unqualified),
             (json!(["orphan", "foregroundDeletion"]), both),
         ] {
-            let mut responses = vec![api.post(CONFIG_MAPS, held(&finalizers)).await];
+            let mut responses = vec![api.post(CONFIG_MAPS, with_finalizers(&finalizers)).await];
             if exists {
-                responses.push(api.put(&uri, held(&finalizers)).await);
-                responses.push(api.patch(&uri, "merge", held(&finalizers)).await);
+                responses.push(api.put(&uri, with_finalizers(&finalizers)).await);
+                responses.push(api.patch(&uri, "merge", with_finalizers(&finalizers)).await);
             }
             for response in responses {
                 let rejected = response.expect(422);
@@ -108,7 +108,10 @@ async fn finalizers_of_built_in_kinds_have_a_domain() {
         json!(["foregroundDeletion", "example.com/x"]),
         json!(["kubernetes"]),
     ] {
-        let written = api.patch(&uri, "merge", held(&finalizers)).await.expect(200);
+        let written = api
+            .patch(&uri, "merge", with_finalizers(&finalizers))
+            .await
+            .expect(200);
         assert_eq!(written["metadata"]["finalizers"], finalizers);
     }
 }

@@ -54,7 +54,7 @@ impl Harness {
         .expect("an empty disk opens");
         let server = ApiServer::start(Config::new(store, env, Arc::new(apiserver::authz::AllowAll)))
             .await
-            .expect("an empty store answers");
+            .expect("the server starts on an empty store");
         let harness = Self { server };
         for name in ["default", "other"] {
             harness
@@ -173,7 +173,7 @@ impl Events {
         }
     }
 
-    /// The next event as `TYPE name@revision`.
+    /// The next event as `TYPE name`.
     pub(crate) async fn line(&mut self) -> String {
         match self.next().await {
             None => "END".to_owned(),

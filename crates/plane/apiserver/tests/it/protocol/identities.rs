@@ -27,7 +27,7 @@ const DEFECTS: [&str; 17] = [
     "no apiVersion and kind",
     "no metadata",
     "null metadata",
-    "metadata that are a list",
+    "metadata as a list",
     "nothing but apiVersion and kind",
     "nothing",
 ];
@@ -60,12 +60,12 @@ fn with_defect(valid: &Value, defect: &str) -> Value {
         "no apiVersion and kind" => without(&["apiVersion", "kind"]),
         "no metadata" => without(&["metadata"]),
         "null metadata" => body["metadata"] = Value::Null,
-        "metadata that are a list" => body["metadata"] = json!([]),
+        "metadata as a list" => body["metadata"] = json!([]),
         "nothing but apiVersion and kind" => {
             body = json!({"apiVersion": valid["apiVersion"], "kind": valid["kind"]});
         }
         "nothing" => body = json!({}),
-        other => panic!("{other} is no flaw"),
+        other => panic!("unknown defect: {other}"),
     }
     body
 }
@@ -88,7 +88,7 @@ fn expected_error(verb: &str, is_custom: bool, namespaced: bool, defect: &str) -
         (_, "other name") => Some(WRONG_NAME),
         (_, "no namespace" | "empty namespace") => None,
         (_, "other namespace") => Some(WRONG_NAMESPACE).filter(|_| namespaced),
-        (_, "metadata that are a list") => Some("metadata must be an object"),
+        (_, "metadata as a list") => Some("metadata must be an object"),
         ("apply", _) if is_untyped || defect.starts_with("other") => Some(INVALID_TYPE),
         ("apply", "empty name" | "null name") => Some(MISSING_NAME),
         // The name defaults to the target object's.
@@ -238,7 +238,7 @@ async fn rejects_a_body_without_its_identity() {
                     }
                 }
                 // Kubernetes' response to any apply with a type error.
-                Some(_) if (verb, defect, outcome.0) == ("apply", "metadata that are a list", 500) => {
+                Some(_) if (verb, defect, outcome.0) == ("apply", "metadata as a list", 500) => {
                     assert_eq!(after, before, "{case}");
                 }
                 Some(message) => {
@@ -368,7 +368,7 @@ async fn subresource_bodies_must_name_their_object() {
             ("other namespace", WRONG_NAMESPACE),
             ("other kind", other_kind),
             ("other apiVersion", other_version),
-            ("metadata that are a list", "metadata must be an object"),
+            ("metadata as a list", "metadata must be an object"),
             ("no name", "name in URL does not match name in "),
             ("empty name", "name in URL does not match name in "),
             ("other name", "name in URL does not match name in "),

@@ -227,9 +227,9 @@ async fn reports_duplicate_and_unknown_fields() {
 #[tokio::test]
 async fn names_are_generated_and_dry_runs_write_nothing() {
     let api = Harness::new().await;
-    let mut expected = config_map("x");
-    expected["metadata"] = json!({"generateName": "gen-"});
-    let created = api.post(CONFIG_MAPS, expected).await.expect(201);
+    let mut object = config_map("x");
+    object["metadata"] = json!({"generateName": "gen-"});
+    let created = api.post(CONFIG_MAPS, object).await.expect(201);
     let name = created["metadata"]["name"].as_str().unwrap();
     assert!(name.starts_with("gen-") && name.len() == 9, "{name}");
     api.post(&format!("{CONFIG_MAPS}?dryRun=All"), config_map("dry"))
@@ -321,33 +321,33 @@ async fn remaining_item_count_uses_the_lists_revision() {
             .await
             .expect(201);
     }
-    let (mut token, mut seen) = (String::new(), 0);
-    while seen < COUNT {
+    let (mut token, mut listed) = (String::new(), 0);
+    while listed < COUNT {
         let page = api
             .get(&format!("{CONFIG_MAPS}?limit=300&continue={token}"))
             .await
             .expect(200);
-        seen += page["items"].as_array().unwrap().len();
-        let expected = (seen < COUNT).then(|| COUNT - seen);
+        listed += page["items"].as_array().unwrap().len();
+        let expected = (listed < COUNT).then(|| COUNT - listed);
         assert_eq!(page["metadata"]["remainingItemCount"], json!(expected));
         token = page["metadata"]["continue"]
             .as_str()
             .unwrap_or_default()
             .to_owned();
-        api.post(CONFIG_MAPS, config_map(&format!("z{seen}")))
+        api.post(CONFIG_MAPS, config_map(&format!("z{listed}")))
             .await
             .expect(201);
     }
-    assert_eq!((seen, token.as_str()), (COUNT, ""));
+    assert_eq!((listed, token.as_str()), (COUNT, ""));
 }
 
 #[tokio::test]
 async fn finalizers_block_deletion() {
     let api = Harness::new().await;
-    let mut expected = config_map("held");
-    expected["metadata"]["finalizers"] = json!(["example.com/wait"]);
-    api.post(CONFIG_MAPS, expected).await.expect(201);
-    let uri = format!("{CONFIG_MAPS}/held");
+    let mut object = config_map("blocked");
+    object["metadata"]["finalizers"] = json!(["example.com/wait"]);
+    api.post(CONFIG_MAPS, object).await.expect(201);
+    let uri = format!("{CONFIG_MAPS}/blocked");
     let terminating = api.delete(&uri).await.expect(200);
     assert_eq!(terminating["kind"], "ConfigMap");
     assert!(terminating["metadata"]["deletionTimestamp"].is_string());
@@ -388,11 +388,11 @@ async fn deletes_honor_preconditions() {
     for name in ["x", "y"] {
         api.post(CONFIG_MAPS, config_map(name)).await.expect(201);
     }
-    let gone = api
+    let deleted = api
         .delete(&format!("{CONFIG_MAPS}?labelSelector=a%3Dx"))
         .await
         .expect(200);
-    assert_eq!(gone["items"].as_array().unwrap().len(), 1);
+    assert_eq!(deleted["items"].as_array().unwrap().len(), 1);
     api.get(&format!("{CONFIG_MAPS}/x")).await.expect(404);
     api.get(&format!("{CONFIG_MAPS}/y")).await.expect(200);
 }

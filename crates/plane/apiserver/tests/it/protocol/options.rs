@@ -14,7 +14,7 @@ async fn with_config_map() -> Harness {
     api
 }
 
-/// Sends a verb on a collection or on `one`, always with the same harmless body.
+/// Sends a verb on a collection or on the ConfigMap named `one`, always with the same harmless body.
 async fn send(api: &Harness, verb: &str, query: &str) -> TestResponse {
     let (method, path, kind) = match verb {
         "get" => ("GET", "/one", ""),
@@ -90,9 +90,13 @@ async fn check(cases: &[Case<'_>]) {
             let api = with_config_map().await;
             let case = format!("{verb} ?{query}");
             let encoded = query.replace(' ', "+");
-            let (found, message) = rejection(send(&api, verb, &encoded).await, &case);
-            let own = if verb == "create" { 201 } else { 200 };
-            assert_eq!(found, if *code == 0 { own } else { *code }, "{case}: {message}");
+            let (actual, message) = rejection(send(&api, verb, &encoded).await, &case);
+            let success_code = if verb == "create" { 201 } else { 200 };
+            assert_eq!(
+                actual,
+                if *code == 0 { success_code } else { *code },
+                "{case}: {message}"
+            );
             assert!(message.contains(expected), "{case}: {message}");
         }
     }
@@ -505,8 +509,8 @@ async fn delete_body_is_typed_and_overrides_the_query() {
             // Query options are read only if the request has no body.
             let uri = format!("{CONFIG_MAPS}{path}?propagationPolicy=Foo&gracePeriodSeconds=x");
             let response = api.send("DELETE", &uri, &[], body.to_string().into_bytes()).await;
-            let (found, message) = rejection(response, &body.to_string());
-            assert_eq!(found, code, "{body} {path}: {message}");
+            let (actual, message) = rejection(response, &body.to_string());
+            assert_eq!(actual, code, "{body} {path}: {message}");
             assert!(message.contains(expected), "{body}: {message}");
         }
     }

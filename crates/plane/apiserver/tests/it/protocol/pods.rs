@@ -6,7 +6,7 @@ use super::harness::Harness;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// A server with a pod of the class Burstable that has one ephemeral container, and that pod.
+/// Starts a server with a Burstable pod that has one ephemeral container. Returns the server and the pod.
 async fn with_pod() -> (Harness, Value) {
     let api = Harness::new().await;
     let resources = json!({"requests": {"cpu": "100m"}, "limits": {"cpu": "200m", "example.com/gpu": "1"}});
@@ -62,7 +62,7 @@ fn strip_volatile(mut pod: Value, without: &[&str]) -> Value {
         pod["metadata"][field] = Value::Null;
     }
     for pointer in without {
-        *pod.pointer_mut(pointer).expect("it is there") = Value::Null;
+        *pod.pointer_mut(pointer).expect("the field exists") = Value::Null;
     }
     pod
 }
@@ -169,7 +169,7 @@ async fn resize_changes_only_cpu_and_memory() {
         before["metadata"]["generation"].as_i64().map(|n| n + 1),
         after["metadata"]["generation"].as_i64()
     );
-    let only = "422 spec: Forbidden: only cpu and memory resources are mutable";
+    let immutable_error = "422 spec: Forbidden: only cpu and memory resources are mutable";
     let cases: &[(Change, &str)] = &[
         (
             |pod| pod["spec"]["containers"][0]["resources"]["limits"]["example.com/gpu"] = json!("2"),
@@ -181,7 +181,7 @@ async fn resize_changes_only_cpu_and_memory() {
                 pod["spec"]["containers"][0]["resizePolicy"] =
                     json!([{"resourceName": "cpu", "restartPolicy": "NotRequired"}])
             },
-            only,
+            immutable_error,
         ),
         (
             |pod| pod["spec"]["containers"][0]["name"] = json!("other"),
@@ -260,17 +260,17 @@ async fn evictions_respect_and_update_the_budget() {
         rejected["details"]["causes"][0]["reason"], "DisruptionBudget",
         "{rejected}"
     );
-    let counted = json!({"status": {"observedGeneration": 1, "disruptionsAllowed": 1, "currentHealthy": 2,
+    let observed_status = json!({"status": {"observedGeneration": 1, "disruptionsAllowed": 1, "currentHealthy": 2,
         "desiredHealthy": 1, "expectedPods": 2}});
-    api.patch(&format!("{budgets}/w/status"), "merge", counted)
+    api.patch(&format!("{budgets}/w/status"), "merge", observed_status)
         .await
         .expect(200);
-    let left = async || api.get(&format!("{budgets}/w")).await.expect(200)["status"].clone();
+    let budget_status = async || api.get(&format!("{budgets}/w")).await.expect(200)["status"].clone();
     evict("one", "?dryRun=All").await.expect(201);
-    assert_eq!(left().await["disruptionsAllowed"], 1);
+    assert_eq!(budget_status().await["disruptionsAllowed"], 1);
     evict("one", "").await.expect(201);
     api.get(&format!("{PODS}/one")).await.expect(404);
-    let status = left().await;
+    let status = budget_status().await;
     assert_eq!(status["disruptionsAllowed"], 0);
     assert!(status["disruptedPods"]["one"].is_string(), "{status}");
     evict("two", "").await.expect(429);
@@ -289,14 +289,17 @@ async fn a_bound_pod_terminates_gracefully_and_its_grace_period_can_only_shrink(
         .await
         .expect(201);
     let uri = format!("{PODS}/p");
-    for (query, left) in [
+    for (query, grace_seconds) in [
         ("", 30),
         ("gracePeriodSeconds=60", 30),
         ("gracePeriodSeconds=20", 20),
     ] {
         api.delete(&format!("{uri}?{query}")).await.expect(200);
         let pod = api.get(&uri).await.expect(200);
-        assert_eq!(pod["metadata"]["deletionGracePeriodSeconds"], left, "{query}");
+        assert_eq!(
+            pod["metadata"]["deletionGracePeriodSeconds"], grace_seconds,
+            "{query}"
+        );
     }
     api.delete(&format!("{uri}?gracePeriodSeconds=0"))
         .await

@@ -84,7 +84,7 @@ pub(crate) fn crd(plural: &str) -> Value {
     }})
 }
 
-/// A server with the red pot `a`, which `first` applied in v1.
+/// Starts a server with a `Pot` named `a` and `colour: red`, applied in v1 by the field manager `first`.
 async fn start() -> (Harness, Arc<Webhook>) {
     let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
     let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[]).unwrap();
@@ -320,16 +320,16 @@ async fn crd_is_established_once_its_name_conflict_ends() {
 #[tokio::test]
 async fn lists_objects_whose_total_size_exceeds_the_body_limit() {
     let (api, webhook) = start().await;
-    let any = json!({"x-kubernetes-preserve-unknown-fields": true});
-    update_crd(&api, &[("0/schema/openAPIV3Schema/properties/spec", any)]).await;
+    let any_schema = json!({"x-kubernetes-preserve-unknown-fields": true});
+    update_crd(&api, &[("0/schema/openAPIV3Schema/properties/spec", any_schema)]).await;
     // Over half of the body limit, so that `b` grows beyond that limit.
-    let heavy = json!(vec![json!({"a": {"a": {"a": 1}}}); 18_000]);
+    let large_value = json!(vec![json!({"a": {"a": {"a": 1}}}); 18_000]);
     for name in ["b", "c"] {
-        apply(&api, "first", "v1", name, json!({"spec": {"one": heavy}}))
+        apply(&api, "first", "v1", name, json!({"spec": {"one": large_value}}))
             .await
             .expect(201);
     }
-    api.patch(&format!("{V1}/b"), "merge", json!({"spec": {"two": heavy}}))
+    api.patch(&format!("{V1}/b"), "merge", json!({"spec": {"two": large_value}}))
         .await
         .expect(200);
     *webhook.0.lock().unwrap() = Mode::FailsBatches;
@@ -366,43 +366,49 @@ async fn watch_path(api: &Harness) -> String {
 async fn watchers_share_only_recent_successful_conversions() {
     let (api, webhook) = start().await;
     let path = watch_path(&api).await;
-    let first = || async { api.watch(&path, "").await.line().await };
-    let sent = || webhook.1.swap(0, Ordering::Relaxed);
+    let first_event = || async { api.watch(&path, "").await.line().await };
+    let take_conversion_count = || webhook.1.swap(0, Ordering::Relaxed);
     apply(&api, "first", "v1", "b", json!({"size": 1}))
         .await
         .expect(201);
     *webhook.0.lock().unwrap() = Mode::Fails;
-    assert_eq!((&*first().await, sent()), ("ERROR -", 1));
+    assert_eq!((&*first_event().await, take_conversion_count()), ("ERROR -", 1));
     *webhook.0.lock().unwrap() = Mode::Converts;
-    let (one, other) = futures::join!(first(), first());
-    assert_eq!([one, other, first().await], ["ADDED b"; 3]);
-    assert_eq!(sent(), 1);
+    let (one, other) = futures::join!(first_event(), first_event());
+    assert_eq!([one, other, first_event().await], ["ADDED b"; 3]);
+    assert_eq!(take_conversion_count(), 1);
 
     update_crd(&api, &[("1/deprecated", json!(true))]).await;
     let mut events = api.watch(&path, "").await;
-    assert_eq!((&*events.line().await, sent()), ("ADDED b", 1));
+    assert_eq!((&*events.line().await, take_conversion_count()), ("ADDED b", 1));
 
     apply(&api, "first", "v1", "c", json!({"colour": "x".repeat(1 << 20)}))
         .await
         .expect(201);
-    assert_eq!((&*events.line().await, sent()), ("ADDED c", 1));
-    assert_eq!(first().await, "ADDED b");
-    assert_ne!(sent(), 0);
+    assert_eq!((&*events.line().await, take_conversion_count()), ("ADDED c", 1));
+    assert_eq!(first_event().await, "ADDED b");
+    assert_ne!(take_conversion_count(), 0);
 }
 
 #[tokio::test]
 async fn name_selector_converts_no_other_objects() {
     let (api, webhook) = start().await;
-    let (path, only) = (watch_path(&api).await, "fieldSelector=metadata.name%3Dc");
+    let (path, name_selector) = (watch_path(&api).await, "fieldSelector=metadata.name%3Dc");
     for name in ["b", "c"] {
         apply(&api, "first", "v1", name, json!({"size": 1}))
             .await
             .expect(201);
     }
-    for path in [format!("{path}&{only}"), format!("{V2}?watch=1&{only}")] {
+    for path in [
+        format!("{path}&{name_selector}"),
+        format!("{V2}?watch=1&{name_selector}"),
+    ] {
         assert_eq!(api.watch(&path, "").await.line().await, "ADDED c");
     }
-    assert_eq!(names(&api.get(&format!("{V2}?{only}")).await.expect(200)), "c");
+    assert_eq!(
+        names(&api.get(&format!("{V2}?{name_selector}")).await.expect(200)),
+        "c"
+    );
     assert_eq!(webhook.1.load(Ordering::Relaxed), 3);
 }
 

@@ -49,7 +49,7 @@ async fn an_object_that_stops_matching_is_reported_as_deleted() {
     api.patch(&format!("{CONFIG_MAPS}/a"), "merge", label("yes"))
         .await
         .expect(200);
-    let left = api
+    let unmatched = api
         .patch(&format!("{CONFIG_MAPS}/a"), "merge", label("no"))
         .await
         .expect(200);
@@ -63,7 +63,7 @@ async fn an_object_that_stops_matching_is_reported_as_deleted() {
     );
     assert_eq!(
         event["object"]["metadata"]["resourceVersion"],
-        left["metadata"]["resourceVersion"]
+        unmatched["metadata"]["resourceVersion"]
     );
     assert_eq!(events.line().await, "END");
 }
