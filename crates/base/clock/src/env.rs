@@ -92,6 +92,12 @@ impl Env {
 #[derive(Debug)]
 pub struct ManualClock(pub std::sync::Mutex<Timestamp>);
 
+impl ManualClock {
+    pub fn advance(&self, seconds: i64) {
+        *self.0.locked() += jiff::SignedDuration::from_secs(seconds);
+    }
+}
+
 impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
         *self.0.locked()

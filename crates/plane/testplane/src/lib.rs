@@ -10,7 +10,6 @@
 )]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use apiserver::ApiServer;
@@ -23,7 +22,7 @@ use machinery::ApiResource;
 use serde_json::{Value, json};
 
 /// The initial wall time of tests, in seconds since the epoch.
-const START_TIME: i64 = 1_800_000_000;
+pub const START_TIME: i64 = 1_800_000_000;
 /// The poll interval while waiting.
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// The number of polls before a wait times out: 400 s of the paused clock.
@@ -56,28 +55,6 @@ impl Clock for PausedClock {
     fn now(&self) -> Timestamp {
         let start = Timestamp::from_second(START_TIME).unwrap();
         start + SignedDuration::try_from(self.0.elapsed()).unwrap()
-    }
-}
-
-/// A wall clock that only advances manually.
-#[derive(Debug)]
-pub struct ManualClock(AtomicI64);
-
-impl Default for ManualClock {
-    fn default() -> Self {
-        Self(AtomicI64::new(START_TIME))
-    }
-}
-
-impl ManualClock {
-    pub fn advance(&self, seconds: i64) {
-        self.0.fetch_add(seconds, Ordering::SeqCst);
-    }
-}
-
-impl Clock for ManualClock {
-    fn now(&self) -> Timestamp {
-        Timestamp::from_second(self.0.load(Ordering::SeqCst)).unwrap()
     }
 }
 

@@ -1,14 +1,12 @@
 //! Tests cluster discovery against a simulated Cluster API management cluster.
 
-use std::sync::Arc;
-
 use clock::Env;
 use controllers::{Clients, Config};
 use fleet_api::{kubernetes, secret};
 use machinery::ApiResource;
 use runtime::CancellationToken;
 use serde_json::{Value, json};
-use testplane::{ManualClock, TestPlane, paused_env};
+use testplane::{START_TIME, TestPlane};
 
 const CLUSTERS: ApiResource = ApiResource::namespaced("cluster.x-k8s.io", "v1beta1", "clusters", "Cluster");
 const SETS: ApiResource = ApiResource::namespaced(
@@ -56,10 +54,7 @@ async fn provision(plane: &TestPlane, namespace: &str, name: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn provisioned_clusters_get_the_agent_and_follow_the_settings() {
-    let env = Env {
-        clock: Arc::new(ManualClock::default()),
-        ..paused_env()
-    };
+    let (env, _) = Env::with_manual_clock(START_TIME);
     let hub = TestPlane::start_hub(&env).await;
     let management = TestPlane::start(&env).await;
     for resource in [&CLUSTERS, &SETS] {

@@ -1,7 +1,5 @@
 //! `adminKubeConfig`, against a member that listens on loopback with TLS, tokens and RBAC.
 
-use std::sync::Arc;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::Env;
@@ -10,7 +8,7 @@ use kube_http::pki::{Pki, ServingCertificate, server_config};
 use machinery::ApiResource;
 use search_api::{CLUSTER_SYNC_RESOURCES, PEDIA_CLUSTERS};
 use serde_json::{Value, json};
-use testplane::{ManualClock, TestPlane};
+use testplane::{START_TIME, TestPlane};
 
 use crate::fixture::{Fixture, ROLES, SECRETS, base64, grant, install_crd, policy, start_plane};
 
@@ -89,11 +87,7 @@ async fn may_list(cluster: &Value, resource: &ApiResource) -> bool {
 
 #[tokio::test]
 async fn an_admin_kubeconfig_yields_a_read_only_token_that_is_renewed() {
-    let clock = Arc::new(ManualClock::default());
-    let env = Env {
-        clock: clock.clone(),
-        ..Env::system()
-    };
+    let (env, clock) = Env::with_manual_clock(START_TIME);
     let (_, admin) = start_member(&env).await;
     let admin_token = admin["users"][0]["user"]["token"].as_str().unwrap();
     let mut fixture = Fixture::new(env).await;

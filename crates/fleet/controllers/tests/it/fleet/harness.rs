@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use clock::{Clock as _, Env};
+use clock::{Clock as _, Env, ManualClock};
 use fleet_api::{apps, clusters, finalizers, kubernetes, labels};
 use futures::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyExt as _;
@@ -13,7 +13,7 @@ use kube_http::UserInfo;
 use machinery::{ApiResource, meta};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
-use testplane::{ManualClock, TestPlane};
+use testplane::{START_TIME, TestPlane};
 use tokio::task::JoinHandle;
 
 /// The token of every service account.
@@ -45,11 +45,7 @@ impl Fleet {
     }
 
     pub(crate) async fn start_with(controllers_config: controllers::Config) -> Self {
-        let clock = Arc::new(ManualClock::default());
-        let env = Env {
-            clock: clock.clone(),
-            ..Env::system()
-        };
+        let (env, clock) = Env::with_manual_clock(START_TIME);
         let plane = TestPlane::start_hub(&env).await;
         plane
             .create_namespaces(&["default", "clusternet-reserved", "clusternet-system"])
