@@ -60,6 +60,7 @@ fn a_user_undoes_a_broken_rollout_searches_and_sees_markup_as_text() {
     let mut visit = Visit { browser, origin, up };
     visit.open("/");
     visit.browser.await_text("main", "tombolo console");
+    visit.check_page("login");
     visit.browser.open(&login);
     visit.browser.await_text("#clusters .ok", "member-3");
 
@@ -449,6 +450,7 @@ fn secrets_overrides_and_history(visit: &Visit) {
     browser.follow("Back");
     browser.follow("Revision 3");
     browser.await_text(".diff .added", "color: orange");
+    visit.check_page("revision");
     browser.follow("settings");
     visit.confirm("Undo", "", "color: purple");
     wait_for("the previous revision", LIMIT, || {
