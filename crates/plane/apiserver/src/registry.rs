@@ -107,7 +107,7 @@ impl Snapshot {
             .filter(move |served| served.group == group && served.version == version)
     }
 
-    /// The resource of a kind in some version, preferring the given one.
+    /// Returns the resource that serves a kind in the given version.
     pub(crate) fn find_kind(&self, gvk: &Gvk) -> Option<&Arc<Served>> {
         self.served.iter().find(|served| {
             served.kind == gvk.kind && served.group == gvk.group && served.version == gvk.version

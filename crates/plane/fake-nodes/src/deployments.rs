@@ -121,14 +121,7 @@ fn rollout_limit(deployment: &Value, field: &str, desired: i64, round_up: bool) 
 }
 
 fn max_surge(deployment: &Value, desired: i64) -> i64 {
-    let unavailable = rollout_limit(deployment, "maxUnavailable", desired, false);
-    let max_surge = rollout_limit(deployment, "maxSurge", desired, true);
-    // With both at zero a rollout could not progress, so Kubernetes allows one unavailable pod.
-    if max_surge == 0 && unavailable == 0 {
-        0
-    } else {
-        max_surge
-    }
+    rollout_limit(deployment, "maxSurge", desired, true)
 }
 
 fn plan_rollout(

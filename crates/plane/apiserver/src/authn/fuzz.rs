@@ -2,13 +2,15 @@
 
 use std::sync::OnceLock;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clock::{Clock, Env, Random};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
 use kube_http::authn::FrontProxyHeaders;
 use kube_http::pki::Pki;
 use rustls_pki_types::CertificateDer;
-use serde_json::Value;
+use serde_json::json;
 
 use super::bootstrap::BootstrapToken;
 use super::{CertificateVerifier, take_token};
@@ -62,7 +64,13 @@ pub fn fuzz_token(bytes: &[u8]) {
         "an unsigned token was accepted"
     );
     if let Some(token) = BootstrapToken::parse(&text) {
-        let secret: Value = serde_json::from_slice(bytes).unwrap_or(Value::Null);
+        // Valid in every way, except that it holds another token secret.
+        let id = text.split('.').next().unwrap_or_default();
+        let secret = json!({"type": "bootstrap.kubernetes.io/token", "data": {
+            "token-id": STANDARD.encode(id),
+            "token-secret": STANDARD.encode("zzzzzzzzzzzzzzzz"),
+            "usage-bootstrap-authentication": STANDARD.encode("true"),
+        }});
         assert!(token.user(&secret, Timestamp::UNIX_EPOCH).is_err());
     }
 }
