@@ -42,9 +42,9 @@ pub struct Webhook {
     /// The operations that the webhook is called for.
     pub operations: &'static [Operation],
     /// The failure policy.
-    pub failure: Failure,
+    pub failure_policy: FailurePolicy,
     /// The flag that disables the webhook.
-    pub switch: Switch,
+    pub disable_flag: DisableFlag,
     /// The CEL match condition. Kubernetes before 1.28 ignores it.
     pub match_condition: Option<&'static str>,
     /// The RBAC rules for the handler's [`Lookups`].
@@ -73,7 +73,7 @@ impl Operation {
 
 /// A `failurePolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
+pub enum FailurePolicy {
     /// The write is rejected. Used only for custom resources.
     Fail,
     /// The write is admitted: a cluster must work without the webhook server.
@@ -82,11 +82,11 @@ pub enum Failure {
 
 /// The flag that disables a webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Switch {
+pub enum DisableFlag {
     /// `--controllers` without this alias.
-    Controller(&'static str),
+    Controllers(&'static str),
     /// `--disable-independent-webhooks` with this name.
-    Independent(&'static str),
+    IndependentWebhooks(&'static str),
 }
 
 /// A webhook's logic. An error is the `Status` that the client gets.
@@ -138,11 +138,11 @@ impl Webhook {
 
     /// Returns the webhook's entry in a webhook configuration. The defaults are spelled out, so that it equals the
     /// stored entry.
-    pub fn entry(&self, client_config: Value) -> Value {
-        let (policy, timeout) = match self.failure {
-            Failure::Fail => ("Fail", 10),
+    pub fn configuration_entry(&self, client_config: Value) -> Value {
+        let (policy, timeout) = match self.failure_policy {
+            FailurePolicy::Fail => ("Fail", 10),
             // Every matching write waits this long for a server that hangs.
-            Failure::Ignore => ("Ignore", 3),
+            FailurePolicy::Ignore => ("Ignore", 3),
         };
         let operations: Vec<&str> = self.operations.iter().map(|it| it.as_str()).collect();
         let resource = &self.resource;
@@ -204,11 +204,11 @@ impl Webhook {
     }
 }
 
-/// Rejects an object if there are causes.
+/// Rejects an object if it has validation errors (`causes`).
 ///
 /// # Errors
 /// 422 with the causes.
-pub fn invalid(resource: &ApiResource, object: &Value, causes: Vec<Cause>) -> Result<(), ApiError> {
+pub fn reject_if_invalid(resource: &ApiResource, object: &Value, causes: Vec<Cause>) -> Result<(), ApiError> {
     if causes.is_empty() {
         return Ok(());
     }

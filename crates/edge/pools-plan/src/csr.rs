@@ -15,7 +15,7 @@ use machinery::reconcile::{Action, Plan, Target};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-use request::Request;
+use request::CertificateRequest;
 
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 pub const SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
@@ -50,7 +50,7 @@ pub struct Snapshot<'a> {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum CertificateKind {
     NodeClient,
     NodeServer,
     RavenClient,
@@ -68,7 +68,7 @@ pub fn is_pending(csr: &Value) -> bool {
 /// Projects a CSR for the informer cache. One that is not pending keeps only its name.
 pub fn project(csr: Value) -> Value {
     if is_pending(&csr) {
-        crate::project::object(csr)
+        crate::project::strip_managed_fields(csr)
     } else {
         json!({"metadata": {"name": meta::name(&csr)}})
     }
@@ -92,21 +92,21 @@ pub fn plan(csr: &Value, snapshot: &Snapshot<'_>) -> Plan {
     let request = csr["spec"]["request"]
         .as_str()
         .filter(|_| is_pending(csr))
-        .and_then(Request::parse);
+        .and_then(CertificateRequest::parse);
     let Some((kind, request)) = request.and_then(|request| Some((classify(csr, &request)?, request))) else {
         return Plan::default();
     };
     let (purpose, validation) = match kind {
-        Kind::NodeClient => (
+        CertificateKind::NodeClient => (
             "the edge proxy's client certificate",
             check_node_client(csr, &request),
         ),
-        Kind::NodeServer => (
+        CertificateKind::NodeServer => (
             "a node's serving certificate",
             check_node_server(csr, &request, snapshot),
         ),
-        Kind::RavenClient => ("Raven's client certificate", check_raven(csr, &request, snapshot)),
-        Kind::RavenServer => (
+        CertificateKind::RavenClient => ("Raven's client certificate", check_raven(csr, &request, snapshot)),
+        CertificateKind::RavenServer => (
             "Raven's serving certificate",
             check_raven(csr, &request, snapshot),
         ),
@@ -128,7 +128,7 @@ pub fn plan(csr: &Value, snapshot: &Snapshot<'_>) -> Plan {
     }])
 }
 
-fn classify(csr: &Value, request: &Request) -> Option<Kind> {
+fn classify(csr: &Value, request: &CertificateRequest) -> Option<CertificateKind> {
     let is_client = csr["spec"]["signerName"] == CLIENT_SIGNER;
     // Only RSA keys need key encipherment.
     let mut usages: Vec<&str> = items(&csr["spec"]["usages"]).filter_map(Value::as_str).collect();
@@ -149,16 +149,16 @@ fn classify(csr: &Value, request: &Request) -> Option<Kind> {
     let is_proxy_group =
         |it: &String| it == NODES_GROUP || it == PROXY_GROUP || it.starts_with(TENANT_GROUP_PREFIX);
     if is_client && is_node {
-        (groups.len() >= 2 && groups.iter().all(is_proxy_group)).then_some(Kind::NodeClient)
+        (groups.len() >= 2 && groups.iter().all(is_proxy_group)).then_some(CertificateKind::NodeClient)
     } else if is_client {
         let is_raven = [raven::PROXY_USER, raven::AGENT_USER].contains(&name);
-        (is_raven && *groups == [raven::USER_GROUP]).then_some(Kind::RavenClient)
+        (is_raven && *groups == [raven::USER_GROUP]).then_some(CertificateKind::RavenClient)
     } else {
         let has_names = !request.dns_names.is_empty() || !request.addresses.is_empty();
         let kind = if name == raven::SERVER_USER {
-            Kind::RavenServer
+            CertificateKind::RavenServer
         } else {
-            Kind::NodeServer
+            CertificateKind::NodeServer
         };
         (is_node && has_names && *groups == [NODES_GROUP]).then_some(kind)
     }
@@ -169,13 +169,13 @@ fn is_in_group(csr: &Value, group: &str) -> bool {
 }
 
 /// Returns the node named in the CSR's subject, if that node is the requester.
-fn subject_node<'a>(csr: &'a Value, request: &Request) -> Result<&'a str, String> {
+fn subject_node<'a>(csr: &'a Value, request: &CertificateRequest) -> Result<&'a str, String> {
     let user = &csr["spec"]["username"];
     let node = requesting_node(csr).filter(|_| *user == request.common_name);
     node.ok_or_else(|| format!("the requester {user} is not the node {:?}", request.common_name))
 }
 
-fn check_node_client(csr: &Value, request: &Request) -> Result<(), String> {
+fn check_node_client(csr: &Value, request: &CertificateRequest) -> Result<(), String> {
     if !request.dns_names.is_empty() || !request.addresses.is_empty() {
         return Err("it has subject alternative names".to_owned());
     }
@@ -194,9 +194,13 @@ fn check_node_client(csr: &Value, request: &Request) -> Result<(), String> {
     })
 }
 
-fn check_node_server(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) -> Result<(), String> {
+fn check_node_server(
+    csr: &Value,
+    request: &CertificateRequest,
+    snapshot: &Snapshot<'_>,
+) -> Result<(), String> {
     let name = subject_node(csr, request)?;
-    let node_addresses: Vec<&str> = snapshot.node.into_iter().flat_map(addresses).collect();
+    let node_addresses: Vec<&str> = snapshot.node.into_iter().flat_map(addresses_of).collect();
     let mut allowed = node_addresses.clone();
     allowed.extend(API_SERVER_NAMES.into_iter().chain([name, "localhost"]));
     if let Some(dns) = request
@@ -207,7 +211,11 @@ fn check_node_server(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) ->
         return Err(format!("{dns:?} is not a name of Node {name:?}"));
     }
     let is_known = |ip: &IpAddr| {
-        is_node_local(*ip) || has_ip(node_addresses.iter().copied().chain(api_addresses(snapshot)), *ip)
+        is_node_local(*ip)
+            || has_ip(
+                node_addresses.iter().copied().chain(api_service_ips(snapshot)),
+                *ip,
+            )
     };
     let mut unknown = request.addresses.iter().filter(|ip| !is_known(ip));
     // A kubelet behind the proxy cannot register before the proxy has its certificate. So until then the node may claim
@@ -219,7 +227,7 @@ fn check_node_server(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) ->
             .nodes
             .iter()
             .filter(|it| meta::label(it, EDGE_WORKER_LABEL) != Some("true"));
-        if let Some(other) = cloud_nodes.find(|it| has_ip(addresses(it), *ip)) {
+        if let Some(other) = cloud_nodes.find(|it| has_ip(addresses_of(it), *ip)) {
             return Err(format!("{ip} is the address of Node {:?}", meta::name(other)));
         }
     }
@@ -229,7 +237,7 @@ fn check_node_server(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) ->
 }
 
 /// Checks a Raven request. No Node lists a gateway's public addresses, so any name but the API server's is allowed.
-fn check_raven(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) -> Result<(), String> {
+fn check_raven(csr: &Value, request: &CertificateRequest, snapshot: &Snapshot<'_>) -> Result<(), String> {
     let (user, raven) = (
         &csr["spec"]["username"],
         format!(
@@ -249,7 +257,7 @@ fn check_raven(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) -> Resul
     let address = request
         .addresses
         .iter()
-        .find(|ip| has_ip(api_addresses(snapshot), **ip));
+        .find(|ip| has_ip(api_service_ips(snapshot), **ip));
     let reserved_name = request
         .dns_names
         .iter()
@@ -263,14 +271,14 @@ fn check_raven(csr: &Value, request: &Request, snapshot: &Snapshot<'_>) -> Resul
 
 /// An agent may request certificates only for its own node, and only a proxy server gets the kubelet client
 /// certificate.
-fn check_raven_node(node: &str, request: &Request, snapshot: &Snapshot<'_>) -> Result<(), String> {
+fn check_raven_node(node: &str, request: &CertificateRequest, snapshot: &Snapshot<'_>) -> Result<(), String> {
     if request.common_name == raven::AGENT_USER {
         let other = request.dns_names.iter().find(|name| *name != node);
         return other.map_or(Ok(()), |name| {
             Err(format!("the agent on Node {node:?} requests the name {name:?}"))
         });
     }
-    let mut gateways = snapshot.gateways.iter().filter_map(crate::gateway::read);
+    let mut gateways = snapshot.gateways.iter().filter_map(crate::gateway::parse_gateway);
     if gateways.any(|it| it.is_exposed() && it.candidates(raven::PROXY).any(|it| it.node_name == node)) {
         return Ok(());
     }
@@ -279,11 +287,11 @@ fn check_raven_node(node: &str, request: &Request, snapshot: &Snapshot<'_>) -> R
     ))
 }
 
-fn addresses(node: &Value) -> impl Iterator<Item = &str> {
+fn addresses_of(node: &Value) -> impl Iterator<Item = &str> {
     items(&node["status"]["addresses"]).filter_map(|entry| entry["address"].as_str())
 }
 
-fn api_addresses<'a>(snapshot: &Snapshot<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
+fn api_service_ips<'a>(snapshot: &Snapshot<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
     let specs = snapshot.api_service.into_iter().map(|service| &service["spec"]);
     specs
         .flat_map(|spec| items(&spec["clusterIPs"]).chain([&spec["clusterIP"]]))

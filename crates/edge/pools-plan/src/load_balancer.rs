@@ -19,11 +19,11 @@ use machinery::reconcile::{Action, Plan};
 use machinery::selector::LabelSelector;
 use serde_json::{Map, Value, json};
 
-const MANAGER: &str = "load-balancer-set-controller";
-const AGGREGATED: &str = "aggregated.";
+const CONTROLLER_NAME: &str = "load-balancer-set-controller";
+const AGGREGATED_KEY_PREFIX: &str = "aggregated.";
 
 /// The pool selector of a Service that requests PoolServices.
-pub fn selector(service: &Value) -> Option<&str> {
+pub fn pool_selector(service: &Value) -> Option<&str> {
     let spec = &service["spec"];
     let is_eligible = spec["type"] == "LoadBalancer"
         && spec["loadBalancerClass"].is_string()
@@ -34,31 +34,31 @@ pub fn selector(service: &Value) -> Option<&str> {
 
 /// Projects a Service for the informer cache. A Service without PoolServices keeps only its name and topology.
 pub fn project(service: Value) -> Value {
-    if selector(&service).is_some() || meta::has_finalizer(&service, POOL_SERVICE_FINALIZER) {
-        return crate::project::object(service);
+    if pool_selector(&service).is_some() || meta::has_finalizer(&service, POOL_SERVICE_FINALIZER) {
+        return crate::project::strip_managed_fields(service);
     }
     let mut projected =
         json!({"metadata": {"namespace": meta::namespace(&service), "name": meta::name(&service)}});
-    if let Some(keys) = crate::topology::topology(&service) {
+    if let Some(keys) = crate::topology::topology_keys(&service) {
         meta::set_annotation(&mut projected, edge_api::keys::TOPOLOGY_KEYS_ANNOTATION, keys);
     }
     projected
 }
 
 /// The names of the Services that could own a PoolService of this name, which is `SERVICE-POOL`.
-pub fn possible_services(pool_service: &Value) -> impl Iterator<Item = &str> {
+pub fn possible_owner_services(pool_service: &Value) -> impl Iterator<Item = &str> {
     let name = meta::name(pool_service);
     name.match_indices('-').map(|(at, _)| &name[..at])
 }
 
-/// Plans a Service. `candidates` holds the PoolServices for which [`possible_services`] includes this Service.
+/// Plans a Service. `candidates` holds the PoolServices for which [`possible_owner_services`] includes this Service.
 pub fn plan(service: &Value, pools: &[Arc<Value>], candidates: &[Arc<Value>]) -> Plan {
     let mut owned: BTreeMap<&str, &Value> = candidates
         .iter()
         .filter(|it| belongs_to_service(it, service))
         .map(|it| (meta::name(it), &**it))
         .collect();
-    let selector = match selector(service).map(|text| (text, LabelSelector::parse(text))) {
+    let selector = match pool_selector(service).map(|text| (text, LabelSelector::parse(text))) {
         None => return plan_cleanup(service, &owned),
         Some((_, Ok(selector))) => selector,
         Some((text, Err(error))) => {
@@ -82,12 +82,12 @@ pub fn plan(service: &Value, pools: &[Arc<Value>], candidates: &[Arc<Value>]) ->
     }
     let mut serving = Vec::new();
     for pool in selected {
-        let desired = pool_service(service, pool);
+        let desired = desired_pool_service(service, pool);
         let name = meta::name(&desired);
         match owned.remove(name) {
             Some(existing) if meta::is_deleting(existing) => {}
             Some(existing) => {
-                plan.actions.extend(repair(existing, &desired));
+                plan.actions.extend(revert_edits(existing, &desired));
                 serving.push(existing);
             }
             None if candidates.iter().any(|other| meta::name(other) == name) => {
@@ -100,8 +100,8 @@ pub fn plan(service: &Value, pools: &[Arc<Value>], candidates: &[Arc<Value>]) ->
             }),
         }
     }
-    plan.actions.extend(deletions(&owned));
-    plan.actions.extend(aggregate(service, &serving));
+    plan.actions.extend(delete_pool_services(&owned));
+    plan.actions.extend(aggregate_statuses(service, &serving));
     plan
 }
 
@@ -110,11 +110,11 @@ fn belongs_to_service(pool_service: &Value, service: &Value) -> bool {
         .filter(|owner| owner.kind == "Service")
         .map(|owner| owner.name);
     let owner = owner.as_deref().or(meta::label(pool_service, SERVICE_NAME_LABEL));
-    meta::label(pool_service, POOL_SERVICE_MANAGED_BY_LABEL) == Some(MANAGER)
+    meta::label(pool_service, POOL_SERVICE_MANAGED_BY_LABEL) == Some(CONTROLLER_NAME)
         && owner == Some(meta::name(service))
 }
 
-fn pool_service(service: &Value, pool: &Value) -> Value {
+fn desired_pool_service(service: &Value, pool: &Value) -> Value {
     let owners = [
         OwnerReference::controller_of(service),
         OwnerReference {
@@ -128,7 +128,7 @@ fn pool_service(service: &Value, pool: &Value) -> Value {
             "namespace": meta::namespace(service), "name": format!("{}-{}", meta::name(service), meta::name(pool)),
             "labels": {
                 SERVICE_NAME_LABEL: meta::name(service), OWNING_POOL_LABEL: meta::name(pool),
-                POOL_SERVICE_MANAGED_BY_LABEL: MANAGER,
+                POOL_SERVICE_MANAGED_BY_LABEL: CONTROLLER_NAME,
             },
             "ownerReferences": owners.map(|owner| owner.to_value()),
         },
@@ -136,7 +136,7 @@ fn pool_service(service: &Value, pool: &Value) -> Value {
     })
 }
 
-fn repair(existing: &Value, desired: &Value) -> Vec<Action> {
+fn revert_edits(existing: &Value, desired: &Value) -> Vec<Action> {
     let owners = |object| {
         let references = meta::owner_references(object).into_iter();
         references
@@ -162,7 +162,7 @@ fn repair(existing: &Value, desired: &Value) -> Vec<Action> {
     ]
 }
 
-fn deletions<'a>(pool_services: &'a BTreeMap<&str, &Value>) -> impl Iterator<Item = Action> + 'a {
+fn delete_pool_services<'a>(pool_services: &'a BTreeMap<&str, &Value>) -> impl Iterator<Item = Action> + 'a {
     let alive = pool_services.values().filter(|it| !meta::is_deleting(it));
     alive.map(|it| Action::delete(&POOL_SERVICES, it))
 }
@@ -170,13 +170,16 @@ fn deletions<'a>(pool_services: &'a BTreeMap<&str, &Value>) -> impl Iterator<Ite
 /// Plans the cleanup. The finalizer stays until the class's controller has released every load balancer.
 fn plan_cleanup(service: &Value, owned: &BTreeMap<&str, &Value>) -> Plan {
     if !owned.is_empty() || !meta::has_finalizer(service, POOL_SERVICE_FINALIZER) {
-        return deletions(owned).collect();
+        return delete_pool_services(owned).collect();
     }
     let finalizer = Action::remove_finalizer(&SERVICES, service, POOL_SERVICE_FINALIZER);
-    aggregate(service, &[]).into_iter().chain(finalizer).collect()
+    aggregate_statuses(service, &[])
+        .into_iter()
+        .chain(finalizer)
+        .collect()
 }
 
-fn aggregate(service: &Value, pool_services: &[&Value]) -> Vec<Action> {
+fn aggregate_statuses(service: &Value, pool_services: &[&Value]) -> Vec<Action> {
     let mut actions = Vec::new();
     let mut metadata = Map::new();
     let statuses = || pool_services.iter().map(|it| PoolService::view(it).status());
@@ -208,7 +211,7 @@ fn aggregate(service: &Value, pool_services: &[&Value]) -> Vec<Action> {
             .as_object()
             .into_iter()
             .flat_map(Map::keys)
-            .filter(|key| key.starts_with(AGGREGATED));
+            .filter(|key| key.starts_with(AGGREGATED_KEY_PREFIX));
         let changes: Map<String, Value> = keys
             .chain(desired.keys())
             .map(|key| (key.clone(), json!(desired.get(key))))
@@ -243,7 +246,7 @@ fn join_values_by_key<'a>(maps: impl Iterator<Item = view::Map<'a, String>>) -> 
     let mut values: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for (key, value) in maps.flat_map(view::Map::iter) {
         values
-            .entry(format!("{AGGREGATED}{key}"))
+            .entry(format!("{AGGREGATED_KEY_PREFIX}{key}"))
             .or_default()
             .insert(value);
     }

@@ -23,7 +23,7 @@ pub use job::node_of;
 use crate::node::pool;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-const RUNNING: &str = "waiting for the conversion Job";
+const RUNNING_MESSAGE: &str = "waiting for the conversion Job";
 
 /// The inputs for planning a node's conversion.
 #[derive(Debug, Clone, Copy)]
@@ -142,7 +142,7 @@ impl Conversion<'_> {
                     let note = "the controller has no --image for a Job; run `tombolo join --edge` or `tombolo leave --edge` on the node";
                     return Plan::from_iter([Action::warning(node, "NoConversionImage", note)]);
                 };
-                let mut plan = self.cordon(direction, Stage::Running, RUNNING);
+                let mut plan = self.cordon(direction, Stage::Running, RUNNING_MESSAGE);
                 let object = job::new(direction, node, self.snapshot.namespace, image);
                 plan.push(Action::Create {
                     resource: JOBS,
@@ -176,12 +176,12 @@ impl Conversion<'_> {
             Stage::Succeeded if needs_reconcile(self.node) => return delete_job(job).collect(),
             Stage::Succeeded => Plan::default(),
             Stage::Running | Stage::Failed if meta::is_deleting(job) => Plan::default(),
-            Stage::Running => return self.cordon(direction, Stage::Running, RUNNING),
+            Stage::Running => return self.cordon(direction, Stage::Running, RUNNING_MESSAGE),
             Stage::Failed if self.desired_direction() != Some(direction) => return delete_job(job).collect(),
             Stage::Failed if is_unrecorded => {
                 let message = format!(
                     "{name} failed ({}); read its log, and delete it to try again",
-                    job::failure(job)
+                    job::failure_reason(job)
                 );
                 let mut plan = self.cordon(direction, Stage::Failed, &message);
                 plan.push(Action::warning(
@@ -205,10 +205,10 @@ impl Conversion<'_> {
             json!({"metadata": {"annotations": {WAS_CORDONED_ANNOTATION: is_cordoned.then_some("true")}}});
         let status = if stage == Stage::Failed { "True" } else { "False" };
         let actions = [
-            self.patch(&cordon_annotation)
+            self.patch_node(&cordon_annotation)
                 .filter(|_| unfinished_direction(self.node).is_none()),
             self.set_condition(status, direction.reason(stage), message),
-            self.patch(&json!({"spec": {"unschedulable": true}})),
+            self.patch_node(&json!({"spec": {"unschedulable": true}})),
         ];
         actions.into_iter().flatten().collect()
     }
@@ -241,15 +241,15 @@ impl Conversion<'_> {
             change["spec"] = json!({"unschedulable": null});
         }
         let actions = [
-            self.patch(&change),
+            self.patch_node(&change),
             self.set_condition("False", reason, message),
-            self.patch(&json!({"metadata": {"annotations": {WAS_CORDONED_ANNOTATION: null}}})),
+            self.patch_node(&json!({"metadata": {"annotations": {WAS_CORDONED_ANNOTATION: null}}})),
         ];
         actions.into_iter().flatten().collect()
     }
 
     /// Returns a patch with only the fields that change the Node, or `None` if there are none.
-    fn patch(&self, change: &Value) -> Option<Action> {
+    fn patch_node(&self, change: &Value) -> Option<Action> {
         let mut before = self.node.clone();
         merge_patch(
             &mut before,

@@ -5,16 +5,16 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 /// Strips `managedFields` from an object.
-pub fn object(mut object: Value) -> Value {
+pub fn strip_managed_fields(mut object: Value) -> Value {
     meta::ensure_metadata(&mut object).remove("managedFields");
     object
 }
 
 /// Keeps a Node's metadata, taints and cordon, its IP addresses, and the conditions that controllers watch.
 pub fn node(mut node: Value) -> Value {
-    keep(&mut node["spec"], &["taints", "unschedulable"]);
+    retain_fields(&mut node["spec"], &["taints", "unschedulable"]);
     let status = &mut node["status"];
-    keep(status, &["addresses", "conditions"]);
+    retain_fields(status, &["addresses", "conditions"]);
     for (list, types) in [
         ("addresses", &["InternalIP", "ExternalIP"][..]),
         (
@@ -32,11 +32,11 @@ pub fn node(mut node: Value) -> Value {
             entries.shrink_to_fit();
         }
     }
-    object(node)
+    strip_managed_fields(node)
 }
 
 /// Removes every field of an object except `fields`.
-fn keep(value: &mut Value, fields: &[&str]) {
+fn retain_fields(value: &mut Value, fields: &[&str]) {
     match value {
         Value::Object(map) => map.retain(|field, _| fields.contains(&field.as_str())),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {

@@ -41,7 +41,7 @@ pub(crate) fn with_defaults(resource: &ApiResource, mut object: Value) -> Value 
 }
 
 /// Returns the API server's validation errors for a new, normalized object.
-pub(crate) fn problems(resource: &ApiResource, object: &Value) -> Vec<Cause> {
+pub(crate) fn validation_errors(resource: &ApiResource, object: &Value) -> Vec<Cause> {
     let mut problems = Problems::default();
     problems.check(&with_defaults(resource, object.clone()), None, |object| {
         object.at("metadata.labels").labels();
@@ -76,10 +76,10 @@ pub(crate) fn canonical_pod(template: &Value) -> Value {
 }
 
 /// Returns the validation errors of a pod template, with paths that begin with `template`.
-pub(crate) fn pod_problems(template: &Value) -> Vec<Cause> {
+pub(crate) fn pod_validation_errors(template: &Value) -> Vec<Cause> {
     let mut object = to_pod_template_object(template);
     match normalize(&mut object) {
-        Ok(()) => problems(&POD_TEMPLATES, &object),
+        Ok(()) => validation_errors(&POD_TEMPLATES, &object),
         Err(cause) => vec![cause],
     }
 }
@@ -91,7 +91,7 @@ pub(crate) fn digest(value: &Value) -> String {
 }
 
 /// `STEM-SUFFIX`, with the stem cut so that the name has at most `limit` characters.
-pub(crate) fn name_within(limit: usize, stem: &str, suffix: &str) -> String {
+pub(crate) fn truncated_name(limit: usize, stem: &str, suffix: &str) -> String {
     let stem: String = stem
         .chars()
         .take(limit.saturating_sub(suffix.len() + 1))
@@ -100,15 +100,15 @@ pub(crate) fn name_within(limit: usize, stem: &str, suffix: &str) -> String {
 }
 
 /// Formats validation errors as a one-line condition message.
-pub(crate) fn describe(causes: &[Cause]) -> String {
+pub(crate) fn format_causes(causes: &[Cause]) -> String {
     let messages = causes
         .iter()
         .map(|cause| format!("{}: {}", cause.field, cause.message));
-    summarize(messages)
+    join_truncated(messages)
 }
 
 /// Joins the first few items, followed by the count of the rest.
-pub(crate) fn summarize(items: impl IntoIterator<Item = impl Into<String>>) -> String {
+pub(crate) fn join_truncated(items: impl IntoIterator<Item = impl Into<String>>) -> String {
     let mut items = items.into_iter();
     let mut text = items
         .by_ref()

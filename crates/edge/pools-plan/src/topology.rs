@@ -8,7 +8,7 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 /// The topology of a Service, if it has one.
-pub fn topology(service: &Value) -> Option<&str> {
+pub fn topology_keys(service: &Value) -> Option<&str> {
     meta::annotation(service, TOPOLOGY_KEYS_ANNOTATION).filter(|keys| !keys.is_empty())
 }
 
@@ -38,7 +38,7 @@ fn project(object: &Value, service: Option<&str>) -> Value {
 
 /// Writes to a projected object if the topology of its Service is not the recorded one.
 pub fn plan(resource: &ApiResource, object: &Value, service: &Value, now: Timestamp) -> Plan {
-    let desired = topology(service);
+    let desired = topology_keys(service);
     Plan::from_iter((object["applied"].as_str() != desired).then(|| {
         let annotations = json!({
             APPLIED_TOPOLOGY_ANNOTATION: desired, UPDATE_TRIGGER_ANNOTATION: now.as_second().to_string(),

@@ -41,19 +41,27 @@ pub(crate) fn max_unavailable(amount: &Value, total: usize) -> Option<usize> {
 }
 
 /// An object's condition of a type, or null.
-pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
-    let matching = items(&object["status"]["conditions"]).find(|condition| condition["type"] == kind);
+pub(crate) fn condition<'a>(object: &'a Value, condition_type: &str) -> &'a Value {
+    let matching =
+        items(&object["status"]["conditions"]).find(|condition| condition["type"] == condition_type);
     matching.unwrap_or(&Value::Null)
 }
 
-pub(crate) fn is_condition_true(object: &Value, kind: &str) -> bool {
-    condition(object, kind)["status"] == "True"
+pub(crate) fn is_condition_true(object: &Value, condition_type: &str) -> bool {
+    condition(object, condition_type)["status"] == "True"
 }
 
 /// A condition to be merged into a list. An empty reason or message is left out, as the API server would.
-pub(crate) fn new_condition(kind: &str, is_true: bool, reason: &str, message: &str, now: Timestamp) -> Value {
+pub(crate) fn new_condition(
+    condition_type: &str,
+    is_true: bool,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> Value {
     let status = if is_true { "True" } else { "False" };
-    let mut condition = json!({"type": kind, "status": status, "lastTransitionTime": conditions::time(now)});
+    let mut condition =
+        json!({"type": condition_type, "status": status, "lastTransitionTime": conditions::time(now)});
     for (field, text) in [("reason", reason), ("message", message)] {
         if !text.is_empty() {
             condition[field] = json!(text);
@@ -117,7 +125,7 @@ pub(crate) fn is_controlled_by(object: &Value, owner: &Value) -> bool {
 }
 
 /// Returns an object's owner references plus `owner`, for a merge patch.
-pub(crate) fn owners_with(object: &Value, owner: &Value) -> Value {
+pub(crate) fn owner_references_with(object: &Value, owner: &Value) -> Value {
     let others = items(&object["metadata"]["ownerReferences"]).filter(|it| it["uid"] != meta::uid(owner));
     let controller = meta::OwnerReference::controller_of(owner).to_value();
     others.cloned().chain([controller]).collect()

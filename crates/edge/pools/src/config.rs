@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use pools_plan::admission::{Switch, Webhook};
+use pools_plan::admission::{DisableFlag, Webhook};
 use pools_plan::autonomy::monitor;
 
-use crate::{CONTROLLERS, Registration};
+use crate::{CONTROLLERS, ControllerRegistration};
 
 /// Yurt-Manager's controllers that Tombolo does not implement, by alias and name. `--controllers` may name them.
 const UNIMPLEMENTED_CONTROLLERS: &[(&str, &str)] = &[("delegatelease", "delegate-lease-controller")];
@@ -55,14 +55,14 @@ impl Default for Config {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// `controllers` has an unknown name.
-    #[error("--controllers: unknown controller {0:?}; choose from {known}", known = aliases())]
+    #[error("--controllers: unknown controller {0:?}; choose from {known}", known = controller_aliases())]
     Controller(String),
     /// `disabled_webhooks` has an unknown name.
     #[error("--disable-independent-webhooks: unknown webhook {0:?}; choose from {known}", known = INDEPENDENT_WEBHOOKS.join(", "))]
     Webhook(String),
 }
 
-fn aliases() -> String {
+fn controller_aliases() -> String {
     CONTROLLERS
         .iter()
         .map(|it| it.alias)
@@ -93,8 +93,10 @@ impl Config {
         unknown.map_or(Ok(()), |name| Err(ConfigError::Webhook(name.clone())))
     }
 
-    pub fn enabled_controllers(&self) -> impl Iterator<Item = &'static Registration> {
-        CONTROLLERS.iter().filter(|it| self.enables(it.alias, it.name))
+    pub fn enabled_controllers(&self) -> impl Iterator<Item = &'static ControllerRegistration> {
+        CONTROLLERS
+            .iter()
+            .filter(|it| self.is_controller_enabled(it.alias, it.name))
     }
 
     /// Returns the Yurt-Manager controllers that are enabled by name but not implemented here.
@@ -110,13 +112,15 @@ impl Config {
     pub fn enabled_webhooks(&self) -> impl Iterator<Item = &'static Webhook> {
         pools_plan::admission::WEBHOOKS
             .iter()
-            .filter(|webhook| match webhook.switch {
-                Switch::Controller(alias) => self.enabled_controllers().any(|it| it.alias == alias),
-                Switch::Independent(name) => !self.disabled_webhooks.iter().any(|it| it == name || it == "*"),
+            .filter(|webhook| match webhook.disable_flag {
+                DisableFlag::Controllers(alias) => self.enabled_controllers().any(|it| it.alias == alias),
+                DisableFlag::IndependentWebhooks(name) => {
+                    !self.disabled_webhooks.iter().any(|it| it == name || it == "*")
+                }
             })
     }
 
-    fn enables(&self, alias: &str, name: &str) -> bool {
+    fn is_controller_enabled(&self, alias: &str, name: &str) -> bool {
         let named = self
             .controllers
             .iter()
@@ -185,9 +189,9 @@ mod tests {
     #[test]
     fn every_webhook_can_be_disabled() {
         for webhook in pools_plan::admission::WEBHOOKS {
-            let exists = match webhook.switch {
-                Switch::Controller(alias) => CONTROLLERS.iter().any(|it| it.alias == alias),
-                Switch::Independent(name) => INDEPENDENT_WEBHOOKS.contains(&name),
+            let exists = match webhook.disable_flag {
+                DisableFlag::Controllers(alias) => CONTROLLERS.iter().any(|it| it.alias == alias),
+                DisableFlag::IndependentWebhooks(name) => INDEPENDENT_WEBHOOKS.contains(&name),
             };
             assert!(exists, "{}", webhook.name);
         }

@@ -30,7 +30,7 @@ pub const HEALTH_PORT: u16 = 10_272;
 /// The default port of the webhooks.
 pub const WEBHOOK_PORT: u16 = 10_273;
 /// The Lease in OpenYurt's chart: while Yurt-Manager holds it, Tombolo's controllers do not run.
-const LEASE: &str = "cloud-yurt-manager";
+const LEADER_ELECTION_LEASE: &str = "cloud-yurt-manager";
 /// `--controllers` in OpenYurt's chart, which leaves the node lifecycle to kube-controller-manager.
 pub const DEFAULT_CONTROLLERS: [&str; 2] = ["-nodelifecycle", "*"];
 
@@ -193,7 +193,7 @@ fn deployment(image: &str) -> Value {
     let args = [
         "pools".to_owned(),
         format!("--controllers={}", DEFAULT_CONTROLLERS.join(",")),
-        format!("--leader-elect-resource-name={LEASE}"),
+        format!("--leader-elect-resource-name={LEADER_ELECTION_LEASE}"),
         format!("--image={image}"),
     ];
     let container = json!({

@@ -8,7 +8,7 @@ mod manifest_upgrade;
 mod server;
 
 pub use config::{Config, ConfigError};
-pub use controllers::{CONTROLLERS, Registration, run};
+pub use controllers::{CONTROLLERS, ControllerRegistration, run};
 pub use manifest_upgrade::{ManifestUpgrade, UpgradeError};
 pub use pools_plan::autonomy::monitor::Settings as LifecycleSettings;
 pub use server::{Endpoint, Server, ServingCa, serve_status};

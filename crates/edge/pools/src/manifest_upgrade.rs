@@ -67,10 +67,11 @@ fn file_error(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Upgr
 impl ManifestUpgrade {
     /// Upgrades the manifest. The target is replaced atomically.
     pub async fn run(&self, stop: &CancellationToken) -> Result<(), UpgradeError> {
-        let has_hash =
-            |text: &[u8]| meta::annotation(&parse(text), STATIC_POD_HASH_ANNOTATION) == Some(&self.hash);
+        let has_hash = |text: &[u8]| {
+            meta::annotation(&parse_manifest(text), STATIC_POD_HASH_ANNOTATION) == Some(&self.hash)
+        };
         let new = self
-            .wait_for(&self.source, has_hash, stop)
+            .wait_for_content(&self.source, has_hash, stop)
             .await
             .ok_or_else(|| UpgradeError::Source {
                 path: self.source.clone(),
@@ -88,20 +89,24 @@ impl ManifestUpgrade {
         let backup = self.hidden_path("previous");
         // A worker that was killed halfway has left its backup.
         if !has_hash(&old) || !backup.exists() {
-            self.replace(&backup, &old)?;
+            self.write_atomically(&backup, &old)?;
         }
-        self.replace(&self.target, &new)?;
+        self.write_atomically(&self.target, &new)?;
         let started = tokio::time::Instant::now();
         let confirms = |text: &[u8]| text.trim_ascii() == self.hash.as_bytes();
-        if self.wait_for(&self.confirmation, confirms, stop).await.is_some() {
+        if self
+            .wait_for_content(&self.confirmation, confirms, stop)
+            .await
+            .is_some()
+        {
             return fs::remove_file(&backup).map_err(file_error("remove", &backup));
         }
-        self.rename(&backup, &self.target)
+        self.rename_durably(&backup, &self.target)
             .map_err(file_error("restore", &self.target))?;
         Err(UpgradeError::RolledBack(started.elapsed()))
     }
 
-    async fn wait_for(
+    async fn wait_for_content(
         &self,
         path: &Path,
         predicate: impl Fn(&[u8]) -> bool,
@@ -126,19 +131,19 @@ impl ManifestUpgrade {
         self.target.with_file_name(format!(".{name}.{suffix}"))
     }
 
-    fn replace(&self, path: &Path, text: &[u8]) -> Result<(), UpgradeError> {
+    fn write_atomically(&self, path: &Path, text: &[u8]) -> Result<(), UpgradeError> {
         let temporary = self.hidden_path("new");
         let write = || {
             let mut file = clock::disk::create_private(&temporary)?;
             file.set_permissions(fs::metadata(&self.target)?.permissions())?;
             file.write_all(text)?;
             file.sync_all()?;
-            self.rename(&temporary, path)
+            self.rename_durably(&temporary, path)
         };
         write().map_err(file_error("write", path))
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn rename_durably(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)?;
         let folder = self.target.parent().filter(|it| !it.as_os_str().is_empty());
         File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
@@ -146,7 +151,7 @@ impl ManifestUpgrade {
 }
 
 /// Parses a manifest. Returns null if it is invalid.
-fn parse(text: &[u8]) -> Value {
+fn parse_manifest(text: &[u8]) -> Value {
     let (text, budget) = (String::from_utf8_lossy(text), codec::MemoryBudget::default());
     let documents = codec::yaml::parse_with(&text, codec::yaml::Duplicates::LastWins, &budget);
     documents
@@ -157,7 +162,7 @@ fn parse(text: &[u8]) -> Value {
 }
 
 fn pod_name(text: &[u8]) -> String {
-    let pod = parse(text);
+    let pod = parse_manifest(text);
     let namespace = Some(meta::namespace(&pod)).filter(|it| !it.is_empty());
     format!("{}/{}", namespace.unwrap_or("default"), meta::name(&pod))
 }

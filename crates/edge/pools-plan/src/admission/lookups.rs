@@ -23,6 +23,7 @@ pub struct Lookup {
 pub enum LookupBy {
     /// One object, by name.
     Name(String),
+    /// All objects that match a label selector.
     Labels(String),
 }
 
@@ -47,7 +48,7 @@ impl Lookups {
 
     /// Adds an object that is known to exist.
     #[must_use]
-    pub fn with(mut self, resource: &ApiResource, object: Value) -> Self {
+    pub fn with_object(mut self, resource: &ApiResource, object: Value) -> Self {
         let lookup = Lookup {
             resource: resource.clone(),
             namespace: meta::namespace(&object).to_owned(),

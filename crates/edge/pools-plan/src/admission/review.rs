@@ -13,7 +13,7 @@ impl Request {
     ///
     /// # Errors
     /// 400 for an operation that no webhook is registered for.
-    pub fn take(request: &mut Value, working_namespace: &str) -> Result<Self, ApiError> {
+    pub fn take_from_review(request: &mut Value, working_namespace: &str) -> Result<Self, ApiError> {
         let operation = [Operation::Create, Operation::Update, Operation::Delete]
             .into_iter()
             .find(|it| request["operation"] == it.as_str())
@@ -40,7 +40,7 @@ pub fn respond(uid: &Value, outcome: Result<(&Value, &Value), &ApiError>) -> Val
         Err(error) => return json!({"uid": uid, "allowed": false, "status": error.to_value()}),
     };
     let mut patch = Vec::new();
-    diff("", sent, admitted, &mut patch);
+    append_json_patch("", sent, admitted, &mut patch);
     if patch.is_empty() {
         return json!({"uid": uid, "allowed": true});
     }
@@ -49,7 +49,7 @@ pub fn respond(uid: &Value, outcome: Result<(&Value, &Value), &ApiError>) -> Val
 }
 
 /// Appends the JSON patch from one value to another. A list that differs is replaced whole.
-fn diff(path: &str, from: &Value, to: &Value, patch: &mut Vec<Value>) {
+fn append_json_patch(path: &str, from: &Value, to: &Value, patch: &mut Vec<Value>) {
     if from == to {
         return;
     }
@@ -62,7 +62,7 @@ fn diff(path: &str, from: &Value, to: &Value, patch: &mut Vec<Value>) {
     }
     for (key, value) in to {
         match from.get(key) {
-            Some(old) => diff(&child_path(key), old, value, patch),
+            Some(old) => append_json_patch(&child_path(key), old, value, patch),
             None => patch.push(json!({"op": "add", "path": child_path(key), "value": value})),
         }
     }

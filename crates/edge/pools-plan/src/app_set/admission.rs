@@ -8,18 +8,18 @@ use serde_json::{Value, json};
 
 use super::desired::ParsedSpec;
 use super::revision::DEFAULT_HISTORY_LIMIT;
-use crate::admission::{Failure, Handler, Operation, Switch, Webhook, invalid};
+use crate::admission::{DisableFlag, FailurePolicy, Handler, Operation, Webhook, reject_if_invalid};
 
-pub(super) const TWEAKS: &str = "spec.workload.workloadTweaks";
+pub(super) const TWEAKS_PATH: &str = "spec.workload.workloadTweaks";
 /// The placeholder name for a pool that is selected by labels.
-pub(super) const ANY_POOL: &str = "pool";
+pub(super) const PLACEHOLDER_POOL_NAME: &str = "pool";
 
 pub(crate) const MUTATE: Webhook = Webhook {
     name: "myurtappset.kb.io",
     resource: YURT_APP_SETS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Fail,
-    switch: Switch::Controller("yurtappset"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("yurtappset"),
     match_condition: None,
     rules: &[],
     handler: Handler::Mutate(|_, _, set| {
@@ -34,13 +34,13 @@ pub(crate) const VALIDATE: Webhook = Webhook {
     name: "vyurtappset.kb.io",
     resource: YURT_APP_SETS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Fail,
-    switch: Switch::Controller("yurtappset"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("yurtappset"),
     match_condition: None,
     rules: &[Rule::new(APPS_GROUP, &["nodepools"], &["get"])],
     handler: Handler::ValidateAndWarn(
         |request, _| {
-            invalid(
+            reject_if_invalid(
                 &YURT_APP_SETS,
                 &request.object,
                 validation_errors(&request.object, &request.old_object),
@@ -64,7 +64,7 @@ fn validation_errors(set: &Value, old: &Value) -> Vec<Cause> {
         set.at("metadata.name").max_length(63);
         set.at("spec.revisionHistoryLimit").not_negative();
         set.at("spec.pools").all(builtin_kinds::formats::dns_subdomain);
-        set.at(TWEAKS).each(|tweak| {
+        set.at(TWEAKS_PATH).each(|tweak| {
             tweak.at("pools").all(builtin_kinds::formats::dns_subdomain);
             tweak.at("tweaks.replicas").not_negative();
             tweak.at("tweaks.containerImages").each(|image| {
@@ -92,15 +92,19 @@ fn render_errors(set: &Value, parsed: &ParsedSpec) -> Vec<Cause> {
     let render = |pool: &str, indexes: &[usize]| {
         let rendered = parsed
             .template
-            .render(meta::name(set), pool, &parsed.tweaks(indexes));
+            .render(meta::name(set), pool, &parsed.tweaks_at(indexes));
         rendered.err().unwrap_or_default()
     };
     let tweaks = &parsed.spec.workload.workload_tweaks;
-    let template_errors = render(ANY_POOL, &[]);
+    let template_errors = render(PLACEHOLDER_POOL_NAME, &[]);
     let mut reports_template_errors = tweaks.is_empty();
     let mut causes = Vec::new();
     for (index, tweak) in tweaks.iter().enumerate() {
-        let pool = tweak.target.pools.first().map_or(ANY_POOL, String::as_str);
+        let pool = tweak
+            .target
+            .pools
+            .first()
+            .map_or(PLACEHOLDER_POOL_NAME, String::as_str);
         let errors_alone = render(pool, &[index]);
         if errors_alone.is_empty() {
             continue;
@@ -116,7 +120,7 @@ fn render_errors(set: &Value, parsed: &ParsedSpec) -> Vec<Cause> {
         {
             if template_errors.iter().any(|it| it.field == cause.field) {
                 reports_template_errors = true;
-            } else if cause.field.starts_with(TWEAKS) {
+            } else if cause.field.starts_with(TWEAKS_PATH) {
                 causes.push(cause);
             } else {
                 let message = format!(
@@ -124,7 +128,7 @@ fn render_errors(set: &Value, parsed: &ParsedSpec) -> Vec<Cause> {
                     cause.field, cause.message
                 );
                 causes.push(Cause::invalid(
-                    &format!("{TWEAKS}[{index}].tweaks"),
+                    &format!("{TWEAKS_PATH}[{index}].tweaks"),
                     &json!(tweak.tweaks),
                     &message,
                 ));

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::render::ensure_object_at;
 use crate::conversion::{stash, take_stash};
 
-const TEMPLATES: [(&str, &str); 2] = [
+const TEMPLATE_FIELDS_AND_KINDS: [(&str, &str); 2] = [
     ("deploymentTemplate", "Deployment"),
     ("statefulSetTemplate", "StatefulSet"),
 ];
@@ -29,6 +29,7 @@ pub(crate) fn convert(mut set: Value, version: &str) -> Result<Value, String> {
                 json!({"totalWorkloads": 0, "readyWorkloads": 0}),
             );
             let (alpha, beta) = (v1alpha1::Spec::view(&spec), to_beta(&spec, &stashed));
+            // `lendsSelector` records that the template had no selector, and so got the set's own selector.
             let to_stash = json!({
                 "selector": alpha.selector(), "topology": alpha.topology().json(),
                 "lendsSelector": template(alpha.workload_template().json())["spec"]["selector"].is_null(),
@@ -39,7 +40,8 @@ pub(crate) fn convert(mut set: Value, version: &str) -> Result<Value, String> {
         (Some("v1beta1"), "v1alpha1") => {
             let beta = AppSetSpec::view(&spec);
             let (target, workload) = (beta.target(), beta.workload());
-            let kind = template_of(workload.workload_template().json()).map_or("", |(_, kind)| kind);
+            let kind =
+                template_field_and_kind(workload.workload_template().json()).map_or("", |(_, kind)| kind);
             convert_status(&mut set, [], json!({"templateType": kind, "replicas": 0}));
             let alpha = to_alpha(&spec, &stashed);
             let to_stash = json!({
@@ -60,6 +62,7 @@ pub(crate) fn convert(mut set: Value, version: &str) -> Result<Value, String> {
     Ok(set)
 }
 
+/// Removes the `dropped` status fields, and defaults the fields that the target version requires.
 fn convert_status<const N: usize>(set: &mut Value, dropped: [&str; N], required: Value) {
     if let Some(status) = set.get_mut("status") {
         for field in dropped {
@@ -70,14 +73,14 @@ fn convert_status<const N: usize>(set: &mut Value, dropped: [&str; N], required:
 }
 
 /// The field and the kind of the template that is set.
-fn template_of(templates: &Value) -> Option<(&'static str, &'static str)> {
-    TEMPLATES
+fn template_field_and_kind(templates: &Value) -> Option<(&'static str, &'static str)> {
+    TEMPLATE_FIELDS_AND_KINDS
         .into_iter()
         .find(|(field, _)| templates[*field].is_object())
 }
 
 fn template(templates: &Value) -> &Value {
-    template_of(templates).map_or(&Value::Null, |(field, _)| &templates[field])
+    template_field_and_kind(templates).map_or(&Value::Null, |(field, _)| &templates[field])
 }
 
 /// An object without its null entries.
@@ -88,7 +91,7 @@ fn without_nulls(mut object: Value) -> Value {
     object
 }
 
-fn non_empty(items: Vec<Value>) -> Value {
+fn null_if_empty(items: Vec<Value>) -> Value {
     if items.is_empty() {
         Value::Null
     } else {
@@ -101,11 +104,11 @@ fn topology_entry(pool: &Value, templates: &Value, tweaks: &Value) -> Value {
     let mut matching_tweaks = items(tweaks)
         .map(WorkloadTweak::view)
         .filter(|tweak| tweak.target().pools().as_slice().contains(pool));
-    let tweaked = matching_tweaks
+    let tweaked_replicas = matching_tweaks
         .by_ref()
         .rev()
         .find_map(|tweak| tweak.tweaks().replicas());
-    let replicas = tweaked
+    let replicas = tweaked_replicas
         .or(template(templates)["spec"]["replicas"].as_i64())
         .unwrap_or(1);
     let expression = json!({"key": NODE_POOL_LABEL, "operator": "In", "values": [pool]});
@@ -122,7 +125,8 @@ fn to_alpha(beta: &Value, stashed: &Value) -> Value {
         }))
     };
     let mut restored = build_spec(&stashed["selector"], &stashed["topology"]);
-    if let Some((field, _)) = template_of(templates).filter(|_| stashed["lendsSelector"] == true) {
+    if let Some((field, _)) = template_field_and_kind(templates).filter(|_| stashed["lendsSelector"] == true)
+    {
         set_field(
             ensure_object_at(&mut restored, &["workloadTemplate", field, "spec"]),
             "selector",
@@ -140,7 +144,7 @@ fn to_alpha(beta: &Value, stashed: &Value) -> Value {
         .unwrap_or_default();
     build_spec(
         &selector.into(),
-        &without_nulls(json!({"pools": non_empty(pools.collect())})),
+        &without_nulls(json!({"pools": null_if_empty(pools.collect())})),
     )
 }
 
@@ -154,7 +158,7 @@ fn to_beta(alpha: &Value, stashed: &Value) -> Value {
             .cloned()
             .unwrap_or_default()
     );
-    if let Some((field, _)) = template_of(&templates)
+    if let Some((field, _)) = template_field_and_kind(&templates)
         && templates[field]["spec"]["selector"].is_null()
         && *alpha.selector() != json!({})
         && let Some(spec) = templates[field].get_mut("spec")
@@ -175,22 +179,22 @@ fn to_beta(alpha: &Value, stashed: &Value) -> Value {
                 let replicas = WorkloadTweak::view(tweak).tweaks().replicas();
                 *tweak != json!({"pools": names, "tweaks": {"replicas": replicas}})
             });
-            let changes =
-                json!({"replicas": pool.json()["replicas"], "patches": non_empty(patches(pool, &templates))});
+            let patches = null_if_empty(tweak_patches(pool, &templates));
+            let changes = json!({"replicas": pool.json()["replicas"], "patches": patches});
             tweaks.push(json!({"pools": names, "tweaks": without_nulls(changes)}));
         }
         pools.extend(names);
     }
     without_nulls(json!({
-        "workload": without_nulls(json!({"workloadTemplate": templates, "workloadTweaks": non_empty(tweaks)})),
-        "pools": non_empty(pools), "nodepoolSelector": stashed["nodepoolSelector"], "rollout": stashed["rollout"],
+        "workload": without_nulls(json!({"workloadTemplate": templates, "workloadTweaks": null_if_empty(tweaks)})),
+        "pools": null_if_empty(pools), "nodepoolSelector": stashed["nodepoolSelector"], "rollout": stashed["rollout"],
         "revisionHistoryLimit": alpha.revision_history_limit(),
     }))
 }
 
 /// Converts a topology entry's tolerations and strategic merge patch into the patches of a tweak.
-fn patches(pool: v1alpha1::PoolView<'_>, templates: &Value) -> Vec<Value> {
-    let Some((field, kind)) = template_of(templates) else {
+fn tweak_patches(pool: v1alpha1::PoolView<'_>, templates: &Value) -> Vec<Value> {
+    let Some((field, kind)) = template_field_and_kind(templates) else {
         return Vec::new();
     };
     let mut before = templates[field].clone();
@@ -223,11 +227,11 @@ fn patches(pool: v1alpha1::PoolView<'_>, templates: &Value) -> Vec<Value> {
             Err(_) => patch::merge_patch(&mut after, pool.patch()),
         }
     }
-    diff("", &before, &after, &mut operations);
+    append_patch_operations("", &before, &after, &mut operations);
     operations
 }
 
-fn diff(path: &str, before: &Value, after: &Value, operations: &mut Vec<Value>) {
+fn append_patch_operations(path: &str, before: &Value, after: &Value, operations: &mut Vec<Value>) {
     match (before, after) {
         _ if before == after => {}
         (Value::Object(before), Value::Object(after)) => {
@@ -237,7 +241,7 @@ fn diff(path: &str, before: &Value, after: &Value, operations: &mut Vec<Value>) 
             }
             for (key, value) in after {
                 match before.get(key) {
-                    Some(old) => diff(&child_path(key), old, value, operations),
+                    Some(old) => append_patch_operations(&child_path(key), old, value, operations),
                     None => {
                         operations.push(json!({"operation": "add", "path": child_path(key), "value": value}))
                     }
@@ -246,7 +250,7 @@ fn diff(path: &str, before: &Value, after: &Value, operations: &mut Vec<Value>) 
         }
         (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
             for (index, (old, new)) in before.iter().zip(after).enumerate() {
-                diff(&format!("{path}/{index}"), old, new, operations);
+                append_patch_operations(&format!("{path}/{index}"), old, new, operations);
             }
         }
         _ => operations.push(json!({"operation": "replace", "path": path, "value": after})),

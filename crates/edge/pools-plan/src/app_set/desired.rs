@@ -1,5 +1,5 @@
 //! The desired state of a YurtAppSet. Rendering is the expensive part of a reconcile, so the controller caches a
-//! [`Desired`] while it is fresh.
+//! [`DesiredState`] while it is fresh.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use machinery::{ApiResource, Cause, meta};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::render::{Matcher, Template};
+use super::render::{PoolMatcher, Template};
 use super::revision;
 use crate::template;
 
@@ -16,8 +16,8 @@ use crate::template;
 pub(super) struct ParsedSpec {
     pub(super) spec: AppSetSpec,
     pub(super) template: Template,
-    pub(super) matcher: Matcher,
-    tweak_matchers: Vec<Matcher>,
+    pub(super) matcher: PoolMatcher,
+    tweak_matchers: Vec<PoolMatcher>,
 }
 
 impl ParsedSpec {
@@ -31,18 +31,18 @@ impl ParsedSpec {
         let tweak_matchers = spec.workload.workload_tweaks.iter().enumerate();
         let tweak_matchers = tweak_matchers
             .map(|(index, tweak)| {
-                Matcher::new(&tweak.target, &format!("spec.workload.workloadTweaks[{index}]"))
+                PoolMatcher::new(&tweak.target, &format!("spec.workload.workloadTweaks[{index}]"))
             })
             .collect::<Result<_, _>>()?;
         Ok(Self {
-            matcher: Matcher::new(&spec.target, "spec")?,
+            matcher: PoolMatcher::new(&spec.target, "spec")?,
             spec,
             template,
             tweak_matchers,
         })
     }
 
-    pub(super) fn tweaks(&self, indexes: &[usize]) -> Vec<(usize, &Tweaks)> {
+    pub(super) fn tweaks_at(&self, indexes: &[usize]) -> Vec<(usize, &Tweaks)> {
         let all = &self.spec.workload.workload_tweaks;
         indexes
             .iter()
@@ -51,10 +51,10 @@ impl ParsedSpec {
     }
 
     pub(super) fn render(&self, set: &Value, pool: &DesiredPool) -> Result<Value, String> {
-        let rendered = self
-            .template
-            .render(meta::name(set), &pool.name, &self.tweaks(&pool.tweaks));
-        rendered.map_err(|causes| template::describe(&causes))
+        let rendered =
+            self.template
+                .render(meta::name(set), &pool.name, &self.tweaks_at(&pool.tweak_indexes));
+        rendered.map_err(|causes| template::format_causes(&causes))
     }
 }
 
@@ -62,18 +62,19 @@ impl ParsedSpec {
 #[derive(Debug)]
 pub(super) struct DesiredPool {
     pub(super) name: String,
-    tweaks: Vec<usize>,
+    /// The indexes in `workloadTweaks` of the tweaks that apply to the pool.
+    tweak_indexes: Vec<usize>,
     /// The digest of the pool's workload, or its render error.
     pub(super) digest: Result<String, String>,
 }
 
 /// A set's pools in rollout order, each with the digest of its workload.
 #[derive(Debug)]
-pub struct Desired {
+pub struct DesiredState {
     uid: String,
     generation: i64,
-    matcher: Matcher,
-    tweak_matchers: Vec<Matcher>,
+    matcher: PoolMatcher,
+    tweak_matchers: Vec<PoolMatcher>,
     pub(super) resource: ApiResource,
     /// The digest of `spec.workload`.
     pub(super) digest: String,
@@ -81,24 +82,25 @@ pub struct Desired {
     pub(super) rollout: Option<PoolRollout>,
 }
 
-impl Desired {
+impl DesiredState {
     /// Renders a set for the `pools` that it selects.
     ///
     /// # Errors
     /// The reason why the spec is invalid for every pool.
     pub fn new(set: &Value, pools: &[Arc<Value>]) -> Result<Self, String> {
-        let parsed = ParsedSpec::of(set).map_err(|cause| template::describe(&[cause]))?;
-        let rendered = select(&parsed.matcher, &parsed.tweak_matchers, pools).map(|(name, tweaks)| {
-            let mut pool = DesiredPool {
-                name: name.to_owned(),
-                tweaks,
-                digest: Ok(String::new()),
-            };
-            pool.digest = parsed
-                .render(set, &pool)
-                .map(|workload| template::digest(&workload));
-            pool
-        });
+        let parsed = ParsedSpec::of(set).map_err(|cause| template::format_causes(&[cause]))?;
+        let rendered =
+            select_pools(&parsed.matcher, &parsed.tweak_matchers, pools).map(|(name, tweak_indexes)| {
+                let mut pool = DesiredPool {
+                    name: name.to_owned(),
+                    tweak_indexes,
+                    digest: Ok(String::new()),
+                };
+                pool.digest = parsed
+                    .render(set, &pool)
+                    .map(|workload| template::digest(&workload));
+                pool
+            });
         let pools = rendered.collect();
         Ok(Self {
             uid: meta::uid(set).to_owned(),
@@ -112,15 +114,15 @@ impl Desired {
         })
     }
 
-    /// Returns whether [`Desired::new`] would return the same result.
+    /// Returns whether [`DesiredState::new`] would return the same result.
     pub fn is_fresh(&self, set: &Value, pools: &[Arc<Value>]) -> bool {
         let cached_pools = self
             .pools
             .iter()
-            .map(|pool| (pool.name.as_str(), pool.tweaks.clone()));
+            .map(|pool| (pool.name.as_str(), pool.tweak_indexes.clone()));
         self.uid == meta::uid(set)
             && self.generation == meta::generation(set)
-            && select(&self.matcher, &self.tweak_matchers, pools).eq(cached_pools)
+            && select_pools(&self.matcher, &self.tweak_matchers, pools).eq(cached_pools)
     }
 
     /// Returns the workload resource: Deployments or StatefulSets.
@@ -136,9 +138,9 @@ impl Desired {
 }
 
 /// Returns the selected pools, each with the indexes of its tweaks. Pools listed in `spec.pools` come first.
-fn select<'a>(
-    matcher: &Matcher,
-    tweaks: &[Matcher],
+fn select_pools<'a>(
+    matcher: &PoolMatcher,
+    tweaks: &[PoolMatcher],
     pools: &'a [Arc<Value>],
 ) -> impl Iterator<Item = (&'a str, Vec<usize>)> {
     let mut selected: Vec<&Arc<Value>> = pools.iter().filter(|pool| matcher.matches(pool)).collect();

@@ -1,7 +1,7 @@
 //! The YurtAppSet controller: one workload for each selected pool.
 //!
-//! The caller runs [`plan`], executes each [`Step`] on its own, so that one pool's failure does not hold up the others,
-//! and then executes [`Decision::report`], which saves those failures in the status.
+//! The caller runs [`plan`], executes each [`WorkloadStep`] on its own, so that one pool's failure does not hold up
+//! the others, and then executes [`AppSetPlan::plan_status`], which saves those failures in the status.
 
 pub(crate) mod admission;
 pub(crate) mod conversion;
@@ -26,12 +26,12 @@ use machinery::{conditions, meta};
 use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
-pub use self::desired::Desired;
+pub use self::desired::DesiredState;
 use self::desired::ParsedSpec;
 pub use self::revision::project_revision;
 pub use self::workload::project_workload;
-use self::workload::{ObservedWorkload, Progress};
-use crate::template::summarize;
+use self::workload::{ObservedWorkload, WorkloadProgress};
+use crate::template::join_truncated;
 use crate::upgrade::{condition, new_condition};
 
 const ROLLOUT_COMPLETE: &str = "RolloutComplete";
@@ -41,7 +41,7 @@ const ROLLOUT_COMPLETE: &str = "RolloutComplete";
 pub struct Snapshot<'a> {
     pub set: &'a Value,
     /// The set's desired state.
-    pub desired: &'a Desired,
+    pub desired: &'a DesiredState,
     pub pools: &'a [Arc<Value>],
     /// The workloads with the set's label, after [`project_workload`].
     pub workloads: &'a [Arc<Value>],
@@ -51,7 +51,7 @@ pub struct Snapshot<'a> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verb {
+pub enum WorkloadOperation {
     /// The pool has no workload.
     Create,
     /// The workload's spec is outdated.
@@ -62,9 +62,9 @@ pub enum Verb {
     Delete,
 }
 
-impl Verb {
-    /// Returns the verb as used in event and condition reasons.
-    pub fn as_str(self) -> &'static str {
+impl WorkloadOperation {
+    /// Returns the operation as used in event and condition reasons.
+    pub fn as_reason(self) -> &'static str {
         match self {
             Self::Create => "CreateWorkload",
             Self::Update | Self::Relabel => "UpdateWorkload",
@@ -75,8 +75,8 @@ impl Verb {
 
 /// One write to one workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
-    pub verb: Verb,
+pub struct WorkloadStep {
+    pub operation: WorkloadOperation,
     pub pool: String,
     /// The workload. It has no uid before it is created.
     pub target: Target,
@@ -85,25 +85,25 @@ pub struct Step {
 /// The planned writes for a set.
 #[must_use]
 #[derive(Debug)]
-pub struct Decision<'a> {
+pub struct AppSetPlan<'a> {
     /// The ControllerRevision writes, which run first.
-    pub history: Vec<Action>,
+    pub revision_actions: Vec<Action>,
     /// The workload writes.
-    pub steps: Vec<Step>,
+    pub steps: Vec<WorkloadStep>,
     /// Whether an object without a controller may be adopted. The caller must first make sure that the set is not being
     /// deleted, or the garbage collector would delete objects that `--cascade=orphan` should keep.
-    pub adopts: bool,
+    pub adopts_orphans: bool,
     snapshot: Snapshot<'a>,
     revision: String,
     /// The last revision that was rolled out completely.
-    stable: Option<String>,
+    stable_revision: Option<String>,
     /// The workloads that are not deleted, by pool.
     workloads: BTreeMap<String, ObservedWorkload>,
-    rollout: Option<Value>,
+    rollout_condition: Option<Value>,
     requeue_after: Option<Duration>,
 }
 
-pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
+pub fn plan(snapshot: Snapshot<'_>) -> AppSetPlan<'_> {
     let Snapshot { set, desired, .. } = snapshot;
     let mut observed: Vec<ObservedWorkload> = snapshot
         .workloads
@@ -115,16 +115,16 @@ pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
     let stable = YurtAppSet::view(set).status().common().stable_revision();
     let mut in_use: Vec<&str> = observed.iter().map(|it| it.revision.as_str()).collect();
     in_use.extend(stable.filter(|_| desired.rollout.is_some()));
-    let (revision, history) = revision::plan(set, &desired.digest, snapshot.revisions, &in_use);
-    let mut decision = Decision {
-        adopts: false,
-        history,
+    let (revision, revision_actions) = revision::plan(set, &desired.digest, snapshot.revisions, &in_use);
+    let mut set_plan = AppSetPlan {
+        adopts_orphans: false,
+        revision_actions,
         steps: Vec::new(),
         snapshot,
         revision,
-        stable: stable.map(str::to_owned),
+        stable_revision: stable.map(str::to_owned),
         workloads: BTreeMap::new(),
-        rollout: None,
+        rollout_condition: None,
         requeue_after: None,
     };
     let (terminating, live): (Vec<_>, Vec<_>) = observed
@@ -133,17 +133,17 @@ pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
     let mut surplus = Vec::new();
     for workload in live {
         if desired.pools.iter().any(|pool| pool.name == workload.pool)
-            && !decision.workloads.contains_key(&workload.pool)
+            && !set_plan.workloads.contains_key(&workload.pool)
         {
-            decision.workloads.insert(workload.pool.clone(), workload);
+            set_plan.workloads.insert(workload.pool.clone(), workload);
         } else if workload.owner.is_some() {
-            surplus.push(step(Verb::Delete, &workload));
+            surplus.push(workload_step(WorkloadOperation::Delete, &workload));
         }
     }
     for pool in desired.pools.iter().filter(|pool| pool.digest.is_ok()) {
-        if !decision.workloads.contains_key(&pool.name) && terminating.iter().all(|it| it.pool != pool.name) {
-            decision.steps.push(Step {
-                verb: Verb::Create,
+        if !set_plan.workloads.contains_key(&pool.name) && terminating.iter().all(|it| it.pool != pool.name) {
+            set_plan.steps.push(WorkloadStep {
+                operation: WorkloadOperation::Create,
                 pool: pool.name.clone(),
                 target: Target {
                     namespace: meta::namespace(set).to_owned(),
@@ -155,11 +155,11 @@ pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
     }
     // A spec that cannot be rendered for one pool changes no running workload.
     if desired.pools.iter().all(|pool| pool.digest.is_ok()) {
-        decision.steps.extend(surplus);
-        decision.plan_updates();
+        set_plan.steps.extend(surplus);
+        set_plan.plan_updates();
     } else if desired.rollout.is_some() {
         let message = "the rollout has stopped: a workload cannot be rendered";
-        decision.rollout = Some(new_condition(
+        set_plan.rollout_condition = Some(new_condition(
             ROLLOUT_COMPLETE,
             false,
             "RenderFailed",
@@ -167,17 +167,17 @@ pub fn plan(snapshot: Snapshot<'_>) -> Decision<'_> {
             snapshot.now,
         ));
     }
-    decision.adopts = decision
-        .history
+    set_plan.adopts_orphans = set_plan
+        .revision_actions
         .iter()
         .any(|action| matches!(action, Action::Patch { .. }))
-        || (!decision.steps.is_empty() && decision.workloads.values().any(|it| it.owner.is_none()));
-    decision
+        || (!set_plan.steps.is_empty() && set_plan.workloads.values().any(|it| it.owner.is_none()));
+    set_plan
 }
 
-fn step(verb: Verb, workload: &ObservedWorkload) -> Step {
-    Step {
-        verb,
+fn workload_step(operation: WorkloadOperation, workload: &ObservedWorkload) -> WorkloadStep {
+    WorkloadStep {
+        operation,
         pool: workload.pool.clone(),
         target: Target {
             namespace: workload.metadata.namespace.clone(),
@@ -187,9 +187,9 @@ fn step(verb: Verb, workload: &ObservedWorkload) -> Step {
     }
 }
 
-impl Decision<'_> {
+impl AppSetPlan<'_> {
     /// Whether the saved status shows that the rollout of the current revision has stopped.
-    fn has_failed(&self) -> bool {
+    fn has_rollout_failed(&self) -> bool {
         let set = self.snapshot.set;
         condition(set, ROLLOUT_COMPLETE)["reason"] == "PoolFailed"
             && YurtAppSet::view(set).status().common().current_revision() == self.revision
@@ -201,8 +201,8 @@ impl Decision<'_> {
         let Snapshot {
             desired, revisions, ..
         } = self.snapshot;
-        let is_halted = desired.rollout.as_ref()?.paused || self.has_failed();
-        self.stable.as_deref().filter(|name| {
+        let is_halted = desired.rollout.as_ref()?.paused || self.has_rollout_failed();
+        self.stable_revision.as_deref().filter(|name| {
             is_halted && *name != self.revision && revisions.iter().any(|it| meta::name(it) == *name)
         })
     }
@@ -212,7 +212,7 @@ impl Decision<'_> {
         let mut set = self.snapshot.set.clone();
         set["spec"]["workload"] = revision::workload(revision).clone();
         let pool = self.snapshot.pools.iter().find(|it| meta::name(it) == pool)?;
-        let desired = Desired::new(&set, std::slice::from_ref(pool)).ok()?;
+        let desired = DesiredState::new(&set, std::slice::from_ref(pool)).ok()?;
         ParsedSpec::of(&set)
             .ok()?
             .render(&set, desired.pools.first()?)
@@ -238,7 +238,8 @@ impl Decision<'_> {
                     || workload.digest.is_none()
                     || workload.owner.is_none())
             {
-                self.steps.push(step(Verb::Relabel, workload));
+                self.steps
+                    .push(workload_step(WorkloadOperation::Relabel, workload));
             }
             let has_nodes =
                 |it: &Arc<Value>| meta::name(it) == pool.name && NodePool::view(it).has_ready_node();
@@ -248,10 +249,10 @@ impl Decision<'_> {
                 has_ready_node: desired.rollout.is_some() && pools.iter().any(has_nodes),
             });
         }
-        let update = if let Some(policy) = &desired.rollout {
+        let workloads_to_update = if let Some(policy) = &desired.rollout {
             let saved = condition(set, ROLLOUT_COMPLETE);
             // The missing workload may be the one that failed, and deleting it must not count as success.
-            if self.has_failed() && rollout_pools.len() < desired.pools.len() {
+            if self.has_rollout_failed() && rollout_pools.len() < desired.pools.len() {
                 return;
             }
             let since = saved["lastTransitionTime"]
@@ -259,7 +260,7 @@ impl Decision<'_> {
                 .filter(|_| saved["status"] == "False");
             let rollout_step =
                 rollout::advance(policy, &rollout_pools, since.and_then(|it| it.parse().ok()), now);
-            self.rollout = Some(new_condition(
+            self.rollout_condition = Some(new_condition(
                 ROLLOUT_COMPLETE,
                 rollout_step.is_complete,
                 rollout_step.reason,
@@ -268,57 +269,60 @@ impl Decision<'_> {
             ));
             self.requeue_after = rollout_step.requeue_after;
             if rollout_step.is_complete && rollout_pools.iter().any(|rollout_pool| rollout_pool.is_current) {
-                self.stable = Some(self.revision.clone());
+                self.stable_revision = Some(self.revision.clone());
             }
-            rollout_step.update
+            rollout_step.workloads_to_update
         } else {
-            self.stable = Some(self.revision.clone());
+            self.stable_revision = Some(self.revision.clone());
             rollout_pools
                 .iter()
                 .filter(|rollout_pool| !rollout_pool.is_current)
                 .map(|rollout_pool| rollout_pool.workload)
                 .collect()
         };
-        self.steps
-            .extend(update.into_iter().map(|workload| step(Verb::Update, workload)));
+        self.steps.extend(
+            workloads_to_update
+                .into_iter()
+                .map(|workload| workload_step(WorkloadOperation::Update, workload)),
+        );
     }
 
     /// Returns whether the remaining updates of this reconcile are skipped after one fails.
-    pub fn stops_at_failure(&self) -> bool {
+    pub fn stops_after_failed_update(&self) -> bool {
         self.snapshot.desired.rollout.is_some()
     }
 
-    /// Returns the write for a step. [`Verb::Update`] and [`Verb::Relabel`] need the whole workload as `live`, and
-    /// yield `None` if it now needs a different step. [`Verb::Create`] needs the whole
-    /// [`Decision::fallback_revision`], if there is one.
-    pub fn action(&self, step: &Step, live: &Value) -> Option<Action> {
+    /// Returns the write for a step. [`WorkloadOperation::Update`] and [`WorkloadOperation::Relabel`] need the whole
+    /// workload as `live`, and yield `None` if it now needs a different step. [`WorkloadOperation::Create`] needs the
+    /// whole [`AppSetPlan::fallback_revision`], if there is one.
+    pub fn action(&self, step: &WorkloadStep, live: &Value) -> Option<Action> {
         let Snapshot {
             set, desired, now, ..
         } = self.snapshot;
         let (resource, target) = (desired.resource.clone(), step.target.clone());
-        if step.verb == Verb::Delete {
+        if step.operation == WorkloadOperation::Delete {
             return Some(Action::Delete { resource, target });
         }
         let pool = desired.pools.iter().find(|pool| pool.name == step.pool)?;
         let rendered = ParsedSpec::of(set).ok()?.render(set, pool).ok()?;
-        if step.verb == Verb::Create {
+        if step.operation == WorkloadOperation::Create {
             let stable = self.fallback_revision();
             let stable = stable.and_then(|name| Some((self.render_revision(live, &step.pool)?, name)));
             let (rendered, revision) = stable.unwrap_or((rendered, &self.revision));
-            let object = workload::create(set, &step.pool, rendered, revision);
+            let object = workload::new_object(set, &step.pool, rendered, revision);
             return Some(Action::Create { resource, object });
         }
         let is_current = ObservedWorkload::of(live).is_current(pool.digest.as_ref().ok()?, &self.revision);
-        (is_current == (step.verb == Verb::Relabel)).then(|| Action::Patch {
+        (is_current == (step.operation == WorkloadOperation::Relabel)).then(|| Action::Patch {
             resource,
             target,
             subresource: None,
-            patch: workload::update(set, live, &rendered, &self.revision, now),
+            patch: workload::update_patch(set, live, &rendered, &self.revision, now),
         })
     }
 
     /// Plans the status update, given the failed steps and their errors.
-    pub fn report(&self, failures: &[(Step, String)]) -> Plan {
+    pub fn plan_status(&self, failures: &[(WorkloadStep, String)]) -> Plan {
         let Snapshot {
             set, desired, now, ..
         } = self.snapshot;
@@ -332,49 +336,58 @@ impl Decision<'_> {
                 .find(|pool| pool.name == workload.pool)
                 .and_then(|pool| pool.digest.as_ref().ok());
             digest.is_some_and(|digest| workload.is_current(digest, &self.revision))
-                && matches!(workload.progress, Progress::Starting | Progress::Complete)
+                && matches!(
+                    workload.progress,
+                    WorkloadProgress::Starting | WorkloadProgress::Complete
+                )
         };
         let pool_replicas: Map<String, Value> = self
             .workloads
             .iter()
-            .map(|(pool, it)| (pool.clone(), json!(it.replicas.0)))
+            .map(|(pool, it)| (pool.clone(), json!(it.replicas.desired())))
             .collect();
         let mut status = json!({
             "currentRevision": self.revision,
             "totalWorkloads": self.workloads.len(),
             "readyWorkloads": count(&ObservedWorkload::is_ready),
             "updatedWorkloads": count(&is_updated),
-            "replicas": self.workloads.values().map(|it| it.replicas.1).sum::<i64>(),
-            "readyReplicas": self.workloads.values().map(|it| it.replicas.2).sum::<i64>(),
+            "replicas": self.workloads.values().map(|it| it.replicas.existing()).sum::<i64>(),
+            "readyReplicas": self.workloads.values().map(|it| it.replicas.ready()).sum::<i64>(),
             "poolReplicas": pool_replicas,
         });
-        if let Some(stable) = &self.stable {
+        if let Some(stable) = &self.stable_revision {
             status["stableRevision"] = json!(stable);
         }
         let mut conditions = vec![self.pool_found_condition()];
-        for (kind, verb) in [
-            ("AppDispatched", Verb::Create),
-            ("AppUpdated", Verb::Update),
-            ("AppDeleted", Verb::Delete),
+        for (condition_type, operation) in [
+            ("AppDispatched", WorkloadOperation::Create),
+            ("AppUpdated", WorkloadOperation::Update),
+            ("AppDeleted", WorkloadOperation::Delete),
         ] {
             let failed = failures
                 .iter()
-                .filter(|(step, _)| step.verb.as_str() == verb.as_str());
-            let failed = summarize(failed.map(|(step, why)| format!("pool {:?}: {why}", step.pool)));
+                .filter(|(step, _)| step.operation.as_reason() == operation.as_reason());
+            let failed = join_truncated(failed.map(|(step, why)| format!("pool {:?}: {why}", step.pool)));
             // For a pool without a workload, a render error counts as a failed create.
-            let unrendered = desired.pools.iter().filter(|pool| match verb {
-                Verb::Create => !self.workloads.contains_key(&pool.name),
-                Verb::Update | Verb::Relabel => true,
-                Verb::Delete => false,
+            let unrendered = desired.pools.iter().filter(|pool| match operation {
+                WorkloadOperation::Create => !self.workloads.contains_key(&pool.name),
+                WorkloadOperation::Update | WorkloadOperation::Relabel => true,
+                WorkloadOperation::Delete => false,
             });
             let unrendered =
-                summarize(unrendered.filter_map(|pool| {
+                join_truncated(unrendered.filter_map(|pool| {
                     Some(format!("pool {:?}: {}", pool.name, pool.digest.as_ref().err()?))
                 }));
             conditions.push(match (unrendered.as_str(), failed.as_str()) {
-                ("", "") => new_condition(kind, true, "", "", now),
-                ("", failed) => new_condition(kind, false, &format!("{}Error", verb.as_str()), failed, now),
-                (unrendered, _) => new_condition(kind, false, "RenderFailed", unrendered, now),
+                ("", "") => new_condition(condition_type, true, "", "", now),
+                ("", failed) => new_condition(
+                    condition_type,
+                    false,
+                    &format!("{}Error", operation.as_reason()),
+                    failed,
+                    now,
+                ),
+                (unrendered, _) => new_condition(condition_type, false, "RenderFailed", unrendered, now),
             });
         }
         let unready = desired.pools.iter().filter(|pool| {
@@ -384,7 +397,7 @@ impl Decision<'_> {
                 .is_some_and(ObservedWorkload::is_ready)
         });
         conditions.push(
-            match summarize(unready.map(|pool| format!("{:?}", pool.name))).as_str() {
+            match join_truncated(unready.map(|pool| format!("{:?}", pool.name))).as_str() {
                 _ if self.workloads.is_empty() => {
                     new_condition("AppReady", false, "NoWorkloadFound", "", now)
                 }
@@ -398,7 +411,7 @@ impl Decision<'_> {
                 ),
             },
         );
-        conditions.extend(self.rollout.clone());
+        conditions.extend(self.rollout_condition.clone());
         let mut plan = plan_status_update(set, status, conditions);
         plan.next = self.requeue_after.map_or(Next::Done, Next::RequeueAfter);
         plan
@@ -407,11 +420,11 @@ impl Decision<'_> {
     fn pool_found_condition(&self) -> Value {
         let Snapshot { desired, now, .. } = self.snapshot;
         let mut message =
-            match summarize(desired.pools.iter().map(|pool| format!("{:?}", pool.name))).as_str() {
+            match join_truncated(desired.pools.iter().map(|pool| format!("{:?}", pool.name))).as_str() {
                 "" => "no NodePool is selected".to_owned(),
                 pools => format!("selected: {pools}"),
             };
-        let missing = summarize(desired.missing_pools().map(|name| format!("{name:?}")));
+        let missing = join_truncated(desired.missing_pools().map(|name| format!("{name:?}")));
         if !missing.is_empty() {
             message += &format!("; in spec.pools but not found: {missing}");
         }
@@ -426,8 +439,8 @@ impl Decision<'_> {
     }
 }
 
-/// The status of a set for which [`Desired::new`] fails. Its workloads stay as they are.
-pub fn report_invalid(set: &Value, why: &str, now: Timestamp) -> Plan {
+/// The status of a set for which [`DesiredState::new`] fails. Its workloads stay as they are.
+pub fn plan_invalid_spec_status(set: &Value, why: &str, now: Timestamp) -> Plan {
     // The CRD schema requires these status fields.
     let mut status = json!({"currentRevision": "", "totalWorkloads": 0, "readyWorkloads": 0});
     machinery::patch::merge_patch(

@@ -69,14 +69,15 @@ impl Template {
             set_replicas_and_images(&mut workload, tweaks);
         }
         for (index, tweaks) in tweaks {
-            for (at, patch) in tweaks.patches.iter().enumerate() {
+            for (patch_index, patch) in tweaks.patches.iter().enumerate() {
                 let value = with_pool_name(&patch.value, pool);
                 let operations = json!([{"op": patch.operation, "path": patch.path, "value": value}]);
                 let defaulted = || template::with_defaults(&self.resource, workload.clone());
                 workload = builtin_kinds::json_patch_with_defaults(&workload, &operations, defaulted)
                     .map_err(|error| {
-                        let field =
-                            format!("spec.workload.workloadTweaks[{index}].tweaks.patches[{at}].path");
+                        let field = format!(
+                            "spec.workload.workloadTweaks[{index}].tweaks.patches[{patch_index}].path"
+                        );
                         vec![Cause::invalid(&field, &json!(patch.path), &error.to_string())]
                     })?;
             }
@@ -90,7 +91,7 @@ impl Template {
         template::normalize(&mut workload).map_err(|cause| vec![cause])?;
         bind_to_pool(&mut workload, set, pool);
         set_field(&mut workload, "status", Value::Null);
-        let problems = template::problems(&self.resource, &workload);
+        let problems = template::validation_errors(&self.resource, &workload);
         if problems.is_empty() {
             Ok(workload)
         } else {
@@ -148,12 +149,12 @@ fn with_pool_name(value: &Value, pool: &str) -> Value {
 
 /// A [`PoolTarget`] whose selector is parsed.
 #[derive(Debug, Clone)]
-pub(super) struct Matcher {
+pub(super) struct PoolMatcher {
     pub(super) names: Vec<String>,
     selector: LabelSelector,
 }
 
-impl Matcher {
+impl PoolMatcher {
     /// `parent` is the path of the target in the set.
     pub(super) fn new(target: &PoolTarget, parent: &str) -> Result<Self, Cause> {
         let selector = LabelSelector::from_value(&target.nodepool_selector).map_err(|error| {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::render::Template;
 use crate::template;
-use crate::upgrade::{is_controlled_by, owners_with};
+use crate::upgrade::{is_controlled_by, owner_references_with};
 
 pub(super) const DEFAULT_HISTORY_LIMIT: u64 = 10;
 
@@ -58,17 +58,17 @@ pub(super) fn plan(
     let mut history: Vec<&Value> = revisions.iter().map(Arc::as_ref).collect();
     history.retain(|revision| is_controlled_by(revision, set) || meta::controller(revision).is_none());
     history.sort_by_key(|revision| (number(revision), meta::name(revision)));
-    let next = history.last().map_or(1, |newest| number(newest) + 1);
+    let next_number = history.last().map_or(1, |newest| number(newest) + 1);
     let mut actions = Vec::new();
-    let name = if let Some(at) = history.iter().rposition(|revision| revision["digest"] == digest) {
-        let current = history.remove(at);
+    let name = if let Some(index) = history.iter().rposition(|revision| revision["digest"] == digest) {
+        let current = history.remove(index);
         let mut patch = json!({"metadata": {"resourceVersion": meta::resource_version(current)}});
-        let (is_rollback, is_orphan) = (at < history.len(), !is_controlled_by(current, set));
+        let (is_rollback, is_orphan) = (index < history.len(), !is_controlled_by(current, set));
         if is_rollback {
-            patch["revision"] = json!(next);
+            patch["revision"] = json!(next_number);
         }
         if is_orphan {
-            patch["metadata"]["ownerReferences"] = owners_with(current, set);
+            patch["metadata"]["ownerReferences"] = owner_references_with(current, set);
         }
         if is_rollback || is_orphan {
             actions.push(Action::patch(&CONTROLLER_REVISIONS, current, patch));
@@ -76,14 +76,14 @@ pub(super) fn plan(
         meta::name(current).to_owned()
     } else {
         // The name becomes a label value.
-        let name = template::name_within(63, meta::name(set), digest);
+        let name = template::truncated_name(63, meta::name(set), digest);
         let mut revision = json!({
             "apiVersion": "apps/v1", "kind": "ControllerRevision",
             "metadata": {
                 "name": name, "namespace": meta::namespace(set), "labels": set["metadata"]["labels"],
                 "ownerReferences": [OwnerReference::controller_of(set).to_value()],
             },
-            "revision": next,
+            "revision": next_number,
             "data": {"spec": {"workload": spec.workload().json()}},
         });
         revision["data"]["spec"]["workload"]["$patch"] = json!("replace");

@@ -5,8 +5,8 @@ use std::time::Duration;
 use edge_api::app_set::PoolRollout;
 use jiff::Timestamp;
 
-use super::workload::{ObservedWorkload, Progress};
-use crate::template::summarize;
+use super::workload::{ObservedWorkload, WorkloadProgress};
+use crate::template::join_truncated;
 
 /// A pool that has a workload.
 #[derive(Debug, Clone, Copy)]
@@ -19,7 +19,7 @@ pub(super) struct RolloutPool<'a> {
 /// The next step of a rollout, and its `RolloutComplete` condition.
 #[derive(Debug, Default)]
 pub(super) struct RolloutStep<'a> {
-    pub(super) update: Vec<&'a ObservedWorkload>,
+    pub(super) workloads_to_update: Vec<&'a ObservedWorkload>,
     pub(super) is_complete: bool,
     pub(super) reason: &'static str,
     pub(super) message: String,
@@ -44,13 +44,15 @@ pub(super) fn advance<'a>(
             .updated_at
             .filter(|at| started.is_some_and(|it| *at >= it.as_second()))?;
         match pool.workload.progress {
-            Progress::Complete => None,
-            Progress::Stalled => Some(0),
-            Progress::Updating | Progress::Starting => Some((since + deadline - now.as_second()).max(0)),
+            WorkloadProgress::Complete => None,
+            WorkloadProgress::Stalled => Some(0),
+            WorkloadProgress::Updating | WorkloadProgress::Starting => {
+                Some((since + deadline - now.as_second()).max(0))
+            }
         }
     };
     let names =
-        |pools: &[&RolloutPool]| summarize(pools.iter().map(|pool| format!("{:?}", pool.workload.pool)));
+        |pools: &[&RolloutPool]| join_truncated(pools.iter().map(|pool| format!("{:?}", pool.workload.pool)));
     let (current, outdated): (Vec<&RolloutPool>, Vec<_>) = pools.iter().partition(|pool| pool.is_current);
     let waiting: Vec<&RolloutPool> = current
         .into_iter()
@@ -101,7 +103,7 @@ pub(super) fn advance<'a>(
             .max(1);
         let next = &pending[..max_concurrent.saturating_sub(waiting.len()).min(pending.len())];
         if started.is_some() {
-            step.update = next.iter().map(|pool| pool.workload).collect();
+            step.workloads_to_update = next.iter().map(|pool| pool.workload).collect();
         }
         let remaining = pending.len() - next.len();
         (

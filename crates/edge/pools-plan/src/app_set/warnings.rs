@@ -7,13 +7,13 @@ use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
 
-use super::admission::{ANY_POOL, TWEAKS};
+use super::admission::{PLACEHOLDER_POOL_NAME, TWEAKS_PATH};
 use super::desired::ParsedSpec;
 use crate::admission::Lookups;
 use crate::template::unknown_fields;
 
 /// The workload paths that a patch can change.
-const PATCHABLE: [&str; 3] = ["/spec", "/metadata/labels", "/metadata/annotations"];
+const PATCHABLE_PATHS: [&str; 3] = ["/spec", "/metadata/labels", "/metadata/annotations"];
 
 pub(super) fn warnings(set: &Value, lookups: &Lookups) -> Vec<String> {
     let Ok(parsed) = ParsedSpec::of(set) else {
@@ -30,9 +30,11 @@ pub(super) fn warnings(set: &Value, lookups: &Lookups) -> Vec<String> {
         let mut tweak_warnings = target_warnings(&parsed, &tweak.target, lookups);
         tweak_warnings.extend(no_effect_warnings(parsed.template.object(), &tweak.tweaks));
         if !tweak.tweaks.patches.is_empty()
-            && let Ok(patched) = parsed
-                .template
-                .render(meta::name(set), ANY_POOL, &parsed.tweaks(&[index]))
+            && let Ok(patched) = parsed.template.render(
+                meta::name(set),
+                PLACEHOLDER_POOL_NAME,
+                &parsed.tweaks_at(&[index]),
+            )
         {
             let added = unknown_fields(resource, &patched).into_iter();
             tweak_warnings.extend(
@@ -44,7 +46,7 @@ pub(super) fn warnings(set: &Value, lookups: &Lookups) -> Vec<String> {
         warnings.extend(
             tweak_warnings
                 .iter()
-                .map(|warning| format!("{TWEAKS}[{index}]{warning}")),
+                .map(|warning| format!("{TWEAKS_PATH}[{index}]{warning}")),
         );
     }
     warnings
@@ -69,7 +71,7 @@ fn target_warnings(parsed: &ParsedSpec, target: &PoolTarget, lookups: &Lookups) 
         .collect()
 }
 
-/// Warns of images for containers that the template lacks, and of patches outside [`PATCHABLE`].
+/// Warns of images for containers that the template lacks, and of patches outside [`PATCHABLE_PATHS`].
 fn no_effect_warnings(template: &Value, tweaks: &Tweaks) -> Vec<String> {
     let pod = &template["spec"]["template"]["spec"];
     let has_container = |name: &str| {
@@ -78,7 +80,9 @@ fn no_effect_warnings(template: &Value, tweaks: &Tweaks) -> Vec<String> {
             .any(|it| it["name"] == name)
     };
     let is_patchable = |path: &str| {
-        let mut suffixes = PATCHABLE.iter().filter_map(|prefix| path.strip_prefix(prefix));
+        let mut suffixes = PATCHABLE_PATHS
+            .iter()
+            .filter_map(|prefix| path.strip_prefix(prefix));
         ["", "/metadata"].contains(&path)
             || suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with('/'))
     };
@@ -98,7 +102,7 @@ fn no_effect_warnings(template: &Value, tweaks: &Tweaks) -> Vec<String> {
             format!(
                 ".tweaks.patches: the path {:?} must begin with one of {}",
                 patch.path,
-                PATCHABLE.join(", ")
+                PATCHABLE_PATHS.join(", ")
             )
         }))
         .collect()

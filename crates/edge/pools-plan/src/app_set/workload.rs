@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::render::ensure_object_at;
 use crate::template;
-use crate::upgrade::{condition, is_controlled_by, owners_with};
+use crate::upgrade::{condition, is_controlled_by, owner_references_with};
 
 /// The last-applied state of a workload, stored in an annotation. New fields need defaults, and existing ones must not
 /// change.
@@ -26,7 +26,9 @@ struct LastApplied {
     /// The digest of the pod template.
     pods: String,
     sets_replicas: bool,
+    /// The keys of the applied labels.
     labels: Vec<String>,
+    /// The keys of the applied annotations.
     annotations: Vec<String>,
     /// When the spec was last updated, in Unix seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,7 +54,7 @@ impl LastApplied {
         }
     }
 
-    fn write(&self, workload: &mut Value) {
+    fn store_in(&self, workload: &mut Value) {
         meta::set_label(workload, REVISION_HASH_LABEL, &self.revision);
         meta::set_annotation(workload, RENDERED_ANNOTATION, &json!(self).to_string());
     }
@@ -60,7 +62,7 @@ impl LastApplied {
 
 /// The rollout progress of a Deployment or StatefulSet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Progress {
+pub(super) enum WorkloadProgress {
     /// Some pods are of an older template.
     #[default]
     Updating,
@@ -73,7 +75,7 @@ pub(super) enum Progress {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Identity {
+pub(super) struct WorkloadMetadata {
     pub(super) name: String,
     pub(super) namespace: String,
     pub(super) uid: String,
@@ -84,12 +86,27 @@ pub(super) struct Identity {
 
 /// Desired, existing and ready pods.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Replicas(pub(super) i64, pub(super) i64, pub(super) i64);
+pub(super) struct Replicas(i64, i64, i64);
+
+impl Replicas {
+    pub(super) fn desired(self) -> i64 {
+        self.0
+    }
+
+    pub(super) fn existing(self) -> i64 {
+        self.1
+    }
+
+    pub(super) fn ready(self) -> i64 {
+        self.2
+    }
+}
 
 /// The workload fields that planning needs. It is flat, because a JSON map costs far more memory than its entries.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct ObservedWorkload {
-    pub(super) metadata: Identity,
+    pub(super) metadata: WorkloadMetadata,
+    /// The name of the YurtAppSet.
     set: String,
     pub(super) pool: String,
     pub(super) revision: String,
@@ -99,7 +116,7 @@ pub(super) struct ObservedWorkload {
     pub(super) digest: Option<String>,
     pub(super) updated_at: Option<i64>,
     pub(super) replicas: Replicas,
-    pub(super) progress: Progress,
+    pub(super) progress: WorkloadProgress,
 }
 
 /// Projects a Deployment or StatefulSet for the informer cache.
@@ -114,26 +131,26 @@ impl ObservedWorkload {
         let (desired, existing) = (desired_replicas(workload).unwrap_or(1), counts.total);
         // The pods that the StatefulSet's update strategy excludes from the update.
         let strategy = &workload["spec"]["updateStrategy"];
-        let held_back = match strategy["type"].as_str() {
+        let excluded_pods = match strategy["type"].as_str() {
             Some("OnDelete") => existing,
             _ => strategy["rollingUpdate"]["partition"]
                 .as_i64()
                 .unwrap_or_default(),
         };
         let progress = if counts.observed_generation < meta::generation(workload) && existing > 0 {
-            Progress::Updating
+            WorkloadProgress::Updating
         } else if condition(workload, "Progressing")["reason"] == "ProgressDeadlineExceeded" {
-            Progress::Stalled
-        } else if counts.updated + held_back < existing {
-            Progress::Updating
+            WorkloadProgress::Stalled
+        } else if counts.updated + excluded_pods < existing {
+            WorkloadProgress::Updating
         } else if existing == desired && counts.available >= desired {
-            Progress::Complete
+            WorkloadProgress::Complete
         } else {
-            Progress::Starting
+            WorkloadProgress::Starting
         };
         let record = LastApplied::of(workload);
         Self {
-            metadata: Identity {
+            metadata: WorkloadMetadata {
                 name: meta::name(workload).to_owned(),
                 namespace: meta::namespace(workload).to_owned(),
                 uid: meta::uid(workload).to_owned(),
@@ -171,7 +188,7 @@ pub(super) fn name(set: &Value, pool: &str, kind: &str) -> String {
     // A StatefulSet's name, with a hash of 11 characters, becomes a label value.
     let limit = if kind == "StatefulSet" { 52 } else { 63 };
     let stem = format!("{}-{pool}", meta::name(set)).replace('.', "-");
-    template::name_within(
+    template::truncated_name(
         limit,
         &stem,
         &template::digest(&json!([meta::name(set), pool]))[..5],
@@ -179,8 +196,8 @@ pub(super) fn name(set: &Value, pool: &str, kind: &str) -> String {
 }
 
 /// A rendered workload, ready to be created.
-pub(super) fn create(set: &Value, pool: &str, mut rendered: Value, revision: &str) -> Value {
-    LastApplied::new(&rendered, revision, None).write(&mut rendered);
+pub(super) fn new_object(set: &Value, pool: &str, mut rendered: Value, revision: &str) -> Value {
+    LastApplied::new(&rendered, revision, None).store_in(&mut rendered);
     meta::set_label(
         ensure_object_at(&mut rendered, &["spec", "template"]),
         REVISION_HASH_LABEL,
@@ -193,7 +210,13 @@ pub(super) fn create(set: &Value, pool: &str, mut rendered: Value, revision: &st
 }
 
 /// Returns the merge patch that updates a live workload to a revision. If the spec is current, only metadata changes.
-pub(super) fn update(set: &Value, live: &Value, rendered: &Value, revision: &str, now: Timestamp) -> Value {
+pub(super) fn update_patch(
+    set: &Value,
+    live: &Value,
+    rendered: &Value,
+    revision: &str,
+    now: Timestamp,
+) -> Value {
     let old = LastApplied::of(live).unwrap_or_default();
     let mut new = LastApplied::new(rendered, revision, old.updated_at);
     let mut patch = json!({"metadata": {"resourceVersion": meta::resource_version(live)}});
@@ -222,9 +245,9 @@ pub(super) fn update(set: &Value, live: &Value, rendered: &Value, revision: &str
             );
         }
     }
-    new.write(&mut patch);
+    new.store_in(&mut patch);
     if !is_controlled_by(live, set) {
-        patch["metadata"]["ownerReferences"] = owners_with(live, set);
+        patch["metadata"]["ownerReferences"] = owner_references_with(live, set);
     }
     patch
 }

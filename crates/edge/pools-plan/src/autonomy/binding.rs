@@ -22,7 +22,7 @@ use crate::node::ready_condition;
 const EVICTION_RESET_DELAY: Duration = Duration::from_secs(30);
 
 /// Each taint, and the annotation that saves the Pod's own `tolerationSeconds` for it.
-const TAINTS: [(&str, &str); 2] = [
+const TAINTS_AND_ANNOTATIONS: [(&str, &str); 2] = [
     (NOT_READY_TAINT, ORIGINAL_NOT_READY_TOLERATION_ANNOTATION),
     (UNREACHABLE_TAINT, ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION),
 ];
@@ -39,7 +39,11 @@ pub fn project(mut pod: Value) -> Value {
     if is_exempt {
         return projected;
     }
-    for key in [TAINTS[0].1, TAINTS[1].1, EVICTION_RESET_ANNOTATION] {
+    for key in [
+        ORIGINAL_NOT_READY_TOLERATION_ANNOTATION,
+        ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION,
+        EVICTION_RESET_ANNOTATION,
+    ] {
         if let Some(saved) = meta::annotation(&pod, key) {
             meta::set_annotation(&mut projected, key, saved);
         }
@@ -119,7 +123,7 @@ fn changes_toleration_seconds(pod: &Value, autonomy: Autonomy) -> bool {
 fn desired_tolerations(pod: &Value, autonomy: Autonomy) -> (Vec<Value>, Map<String, Value>) {
     let current_tolerations = list(&pod["spec"]["tolerations"]);
     let (mut tolerations, mut annotations) = (current_tolerations.to_vec(), Map::new());
-    for (taint, key) in TAINTS {
+    for (taint, key) in TAINTS_AND_ANNOTATIONS {
         // Eviction uses the first toleration that matches.
         let index = current_tolerations
             .iter()

@@ -11,7 +11,7 @@ use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
 use super::{Autonomy, condition};
-use crate::admission::{Failure, Handler, Lookups, Operation, Request, Switch, Webhook};
+use crate::admission::{DisableFlag, FailurePolicy, Handler, Lookups, Operation, Request, Webhook};
 
 const RULES: &[Rule] = &[Rule::new("", &["nodes", "pods"], &["get"])];
 
@@ -19,8 +19,8 @@ pub(crate) const MUTATE_ENDPOINTS: Webhook = Webhook {
     name: "mutate.core.v1.endpoints.openyurt.io",
     resource: ENDPOINTS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Ignore,
-    switch: Switch::Independent("endpoints"),
+    failure_policy: FailurePolicy::Ignore,
+    disable_flag: DisableFlag::IndependentWebhooks("endpoints"),
     match_condition: Some("has(object.subsets) && object.subsets.exists(s, has(s.notReadyAddresses))"),
     rules: RULES,
     handler: Handler::Mutate(mutate_endpoints),
@@ -30,8 +30,8 @@ pub(crate) const MUTATE_SLICE: Webhook = Webhook {
     name: "mutate.discovery.v1.endpointslice.k8s.io",
     resource: ENDPOINT_SLICES,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Ignore,
-    switch: Switch::Independent("endpointslice"),
+    failure_policy: FailurePolicy::Ignore,
+    disable_flag: DisableFlag::IndependentWebhooks("endpointslice"),
     match_condition: Some(
         "has(object.endpoints) && object.endpoints != null && \
          object.endpoints.exists(e, has(e.conditions) && has(e.conditions.ready) && !e.conditions.ready)",
@@ -42,7 +42,7 @@ pub(crate) const MUTATE_SLICE: Webhook = Webhook {
 
 fn mutate_endpoints(request: &Request, lookups: &Lookups, object: &mut Value) -> Result<(), ApiError> {
     let namespace = meta::namespace(&request.object);
-    for subset in entries(object, "subsets") {
+    for subset in list_items_mut(object, "subsets") {
         let (still_serving, not_ready): (Vec<Value>, Vec<Value>) = items(&subset["notReadyAddresses"])
             .cloned()
             .partition(|address| is_still_serving(address, namespace, lookups));
@@ -60,7 +60,7 @@ fn mutate_endpoints(request: &Request, lookups: &Lookups, object: &mut Value) ->
 
 fn mutate_slice(request: &Request, lookups: &Lookups, object: &mut Value) -> Result<(), ApiError> {
     let namespace = meta::namespace(&request.object);
-    for endpoint in entries(object, "endpoints") {
+    for endpoint in list_items_mut(object, "endpoints") {
         let conditions = &endpoint["conditions"];
         if conditions["ready"] == false
             && conditions["terminating"] != true
@@ -73,7 +73,7 @@ fn mutate_slice(request: &Request, lookups: &Lookups, object: &mut Value) -> Res
     Ok(())
 }
 
-fn entries<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
+fn list_items_mut<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
     object
         .get_mut(field)
         .and_then(Value::as_array_mut)

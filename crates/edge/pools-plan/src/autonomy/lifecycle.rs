@@ -9,7 +9,7 @@ use machinery::reconcile::{Action, Plan};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-use super::monitor::{Eviction, Verdict};
+use super::monitor::{Eviction, NodeHealth};
 use super::{Autonomy, NOT_READY_TAINT, UNREACHABLE_TAINT, condition};
 use crate::node::ready_condition;
 
@@ -33,12 +33,12 @@ const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
 /// Keeps the Node fields that the lifecycle controller reads.
 pub fn project(mut node: Value) -> Value {
     node["status"] = json!({"conditions": node["status"]["conditions"].take()});
-    crate::project::object(node)
+    crate::project::strip_managed_fields(node)
 }
 
 /// Returns the reason, if any, why this controller must not replace kube-controller-manager's, given the API server's
 /// `/version`.
-pub fn version_problem(version: &Value) -> Option<String> {
+pub fn unsupported_version_warning(version: &Value) -> Option<String> {
     // Some distributions write `32+`.
     let minor: u32 = version["minor"].as_str()?.trim_end_matches('+').parse().ok()?;
     (version["major"] == "1" && minor < 33).then(|| {
@@ -50,9 +50,9 @@ pub fn version_problem(version: &Value) -> Option<String> {
 }
 
 /// The next write to a Node: first its conditions, then its taints.
-pub fn plan(node: &Value, verdict: &Verdict, now: Timestamp) -> Plan {
+pub fn plan(node: &Value, health: &NodeHealth, now: Timestamp) -> Plan {
     let now = conditions::time(now);
-    if verdict.expired_heartbeat.is_some() {
+    if health.expired_heartbeat.is_some() {
         let conditions = unknown_conditions(node, &now);
         if conditions != list(&node["status"]["conditions"]) {
             let mut plan = Plan::from_iter([Action::patch_status(
@@ -70,7 +70,7 @@ pub fn plan(node: &Value, verdict: &Verdict, now: Timestamp) -> Plan {
             return plan;
         }
     }
-    let taints = desired_taints(node, verdict.eviction, &now);
+    let taints = desired_taints(node, health.eviction, &now);
     Plan::from_iter((taints != list(&node["spec"]["taints"])).then(|| {
         let metadata = json!({"resourceVersion": meta::resource_version(node)});
         Action::patch(
@@ -108,7 +108,7 @@ fn desired_taints(node: &Value, eviction: Eviction, now: &str) -> Vec<Value> {
     let by_condition =
         CONDITION_TAINTS.map(|(key, r#type, status)| (key, condition(node, r#type)["status"] == status));
     let cordon = (UNSCHEDULABLE_TAINT, node["spec"]["unschedulable"] == true);
-    let evicts = match eviction {
+    let needs_eviction_taint = match eviction {
         Eviction::Waiting => current.iter().any(is_eviction_taint),
         Eviction::Allowed => true,
         Eviction::Suspended => false,
@@ -119,7 +119,7 @@ fn desired_taints(node: &Value, eviction: Eviction, now: &str) -> Vec<Value> {
         .map(|&(key, is_desired)| (key, "NoSchedule", is_desired));
     let no_execute = by_condition[..2]
         .iter()
-        .map(|&(key, is_desired)| (key, "NoExecute", is_desired && evicts));
+        .map(|&(key, is_desired)| (key, "NoExecute", is_desired && needs_eviction_taint));
 
     let mut taints = current.to_vec();
     for (key, effect, is_desired) in no_schedule.chain(no_execute) {
@@ -135,7 +135,7 @@ fn desired_taints(node: &Value, eviction: Eviction, now: &str) -> Vec<Value> {
 
 /// Returns an ID for the current outage if the node's Pods must be marked not ready. They are marked once per outage,
 /// because a kubelet that still runs would mark them ready again.
-pub fn outage(node: &Value) -> Option<String> {
+pub fn outage_id(node: &Value) -> Option<String> {
     let ready = ready_condition(node);
     let is_down = ready["status"] == "False" || ready["status"] == "Unknown";
     (is_down && !Autonomy::of(node).is_on())
@@ -143,7 +143,7 @@ pub fn outage(node: &Value) -> Option<String> {
 }
 
 /// Marks Pods as not ready.
-pub fn plan_pods(pods: &[Value], now: Timestamp) -> Plan {
+pub fn mark_pods_not_ready(pods: &[Value], now: Timestamp) -> Plan {
     let ready = pods
         .iter()
         .filter(|pod| condition(pod, "Ready")["status"] == "True");

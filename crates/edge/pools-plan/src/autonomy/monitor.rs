@@ -60,7 +60,7 @@ pub enum Eviction {
 
 /// The monitor's assessment of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Verdict {
+pub struct NodeHealth {
     /// The node's last [`heartbeat`], if that is older than the grace period.
     pub expired_heartbeat: Option<String>,
     /// Whether the node is tainted for eviction.
@@ -72,14 +72,14 @@ struct TrackedNode {
     heartbeat: String,
     /// When the heartbeat was first seen. The clocks of nodes are not trusted.
     first_seen: Duration,
-    verdict: Verdict,
+    health: NodeHealth,
 }
 
 /// The heartbeats of all nodes.
 #[derive(Debug, Default)]
 pub struct Monitor {
     nodes: BTreeMap<String, TrackedNode>,
-    /// How many nodes each zone may taint now.
+    /// A token bucket per zone: how many nodes may be tainted now.
     tokens: BTreeMap<Zone, f64>,
     is_suspended: bool,
 }
@@ -95,30 +95,30 @@ pub fn heartbeat(node: &Value, lease: Option<&Value>) -> String {
 }
 
 impl Monitor {
-    /// Returns a node's verdict as of the last [`Monitor::observe`] call.
-    pub fn verdict(&self, name: &str) -> Verdict {
+    /// Returns a node's health as of the last [`Monitor::observe`] call.
+    pub fn health(&self, name: &str) -> NodeHealth {
         self.nodes
             .get(name)
-            .map(|it| it.verdict.clone())
+            .map(|it| it.health.clone())
             .unwrap_or_default()
     }
 
-    /// Records all Nodes with their [`heartbeat`]s, and returns the names of those whose verdict has changed. `now` is
+    /// Records all Nodes with their [`heartbeat`]s, and returns the names of those whose health has changed. `now` is
     /// monotonic.
     pub fn observe(&mut self, settings: &Settings, now: Duration, nodes: &[(&Value, String)]) -> Vec<String> {
-        let mut zones: BTreeMap<Zone, Health> = BTreeMap::new();
+        let mut zones: BTreeMap<Zone, ZoneHealth> = BTreeMap::new();
         for (node, _) in nodes {
-            let health = zones.entry(zone(node)).or_default();
+            let zone_health = zones.entry(zone(node)).or_default();
             if meta::label(node, EXCLUDE_DISRUPTION_LABEL).is_none() {
-                health.size += 1;
-                health.not_ready += usize::from(!is_ready(node));
+                zone_health.size += 1;
+                zone_health.not_ready += usize::from(!is_ready(node));
             }
         }
         let is_suspended =
             zones.values().all(|it| it.not_ready == it.size) && zones.values().any(|it| it.size > 0);
         // When the first node recovers, restart the grace period of the other nodes.
         let is_resuming = std::mem::replace(&mut self.is_suspended, is_suspended) && !is_suspended;
-        self.refill(settings, &zones);
+        self.refill_tokens(settings, &zones);
 
         let (mut previous, mut changed) = (std::mem::take(&mut self.nodes), Vec::new());
         for (node, heartbeat) in nodes {
@@ -140,28 +140,28 @@ impl Monitor {
                 Eviction::Suspended
             } else if is_down
                 && !is_tainted
-                && (tracked.verdict.eviction == Eviction::Allowed || self.take_token(node))
+                && (tracked.health.eviction == Eviction::Allowed || self.take_token(node))
             {
                 Eviction::Allowed
             } else {
                 Eviction::Waiting
             };
-            let verdict = Verdict {
+            let health = NodeHealth {
                 expired_heartbeat: is_expired.then(|| heartbeat.clone()),
                 eviction,
             };
-            if verdict != tracked.verdict {
+            if health != tracked.health {
                 changed.push(name.to_owned());
             }
             self.nodes
-                .insert(name.to_owned(), TrackedNode { verdict, ..tracked });
+                .insert(name.to_owned(), TrackedNode { health, ..tracked });
         }
         changed
     }
 
-    fn refill(&mut self, settings: &Settings, zones: &BTreeMap<Zone, Health>) {
-        let refilled = zones.iter().map(|(zone, health)| {
-            let new_tokens = health.rate(settings) * PERIOD.as_secs_f64();
+    fn refill_tokens(&mut self, settings: &Settings, zones: &BTreeMap<Zone, ZoneHealth>) {
+        let refilled = zones.iter().map(|(zone, zone_health)| {
+            let new_tokens = zone_health.eviction_rate(settings) * PERIOD.as_secs_f64();
             let capacity = if new_tokens > 0.0 { new_tokens.ceil() } else { 0.0 };
             let tokens = self
                 .tokens
@@ -179,13 +179,13 @@ impl Monitor {
 }
 
 #[derive(Default)]
-struct Health {
+struct ZoneHealth {
     size: usize,
     not_ready: usize,
 }
 
-impl Health {
-    fn rate(&self, settings: &Settings) -> f64 {
+impl ZoneHealth {
+    fn eviction_rate(&self, settings: &Settings) -> f64 {
         let is_partly_down = (3..self.size).contains(&self.not_ready)
             && self.not_ready as f64 / self.size as f64 >= settings.unhealthy_share;
         match (is_partly_down, self.size > settings.large_zone) {

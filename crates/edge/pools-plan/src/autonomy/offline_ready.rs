@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::condition;
 
 /// The proxy renews `OfflineReady` every 10 minutes.
-const GRACE: SignedDuration = SignedDuration::from_mins(30);
+const GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(30);
 /// The grace period while the kubelet is not reporting either, as happens behind a dead proxy.
-const UNREACHABLE_GRACE: SignedDuration = SignedDuration::from_mins(15);
+const UNREACHABLE_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(15);
 
 /// Returns the write that a Node needs. An unreachable node keeps `Autonomy`, because it may only be offline.
 pub fn plan(node: &Value, now: Timestamp) -> Plan {
@@ -27,13 +27,13 @@ pub fn plan(node: &Value, now: Timestamp) -> Plan {
     // YurtHub and earlier proxies write only `Autonomy`, and never renew it. If `Autonomy` is the newer condition, the
     // node runs such a proxy.
     let renewed = heartbeat(OFFLINE_READY_CONDITION);
-    let is_replaced = (renewed.zip(heartbeat(AUTONOMY_CONDITION)))
-        .is_some_and(|(renewed, autonomy)| autonomy.duration_since(renewed) > GRACE);
+    let runs_older_proxy = (renewed.zip(heartbeat(AUTONOMY_CONDITION)))
+        .is_some_and(|(renewed, autonomy)| autonomy.duration_since(renewed) > GRACE_PERIOD);
     let is_stale = heartbeat("Ready")
         .zip(renewed)
-        .is_some_and(|(kubelet, proxy)| kubelet.duration_since(proxy) > GRACE);
+        .is_some_and(|(kubelet, proxy)| kubelet.duration_since(proxy) > GRACE_PERIOD);
     let unreachable = renewed.filter(|_| condition(node, "Ready")["status"] == "Unknown");
-    let message = match unreachable.map(|renewed| UNREACHABLE_GRACE - now.duration_since(renewed)) {
+    let message = match unreachable.map(|renewed| UNREACHABLE_GRACE_PERIOD - now.duration_since(renewed)) {
         _ if is_stale => "The edge proxy has stopped reporting, although the kubelet has not.",
         None => return Plan::default(),
         Some(remaining) if remaining.is_positive() => {
@@ -51,7 +51,7 @@ pub fn plan(node: &Value, now: Timestamp) -> Plan {
     for entry in updated.iter_mut().filter(|entry| entry["status"] == "True") {
         let reason = match entry["type"].as_str() {
             Some(OFFLINE_READY_CONDITION) => "OfflineCheckIncomplete",
-            Some(AUTONOMY_CONDITION) if is_stale && !is_replaced => "ProxyNotReporting",
+            Some(AUTONOMY_CONDITION) if is_stale && !runs_older_proxy => "ProxyNotReporting",
             Some(_) | None => continue,
         };
         let expired = json!({

@@ -11,14 +11,14 @@ use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::x509::AttributeTypeAndValue;
 
-pub(super) struct Request {
+pub(super) struct CertificateRequest {
     pub(super) common_name: String,
     pub(super) organizations: Vec<String>,
     pub(super) dns_names: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
 }
 
-impl Request {
+impl CertificateRequest {
     /// Reads `spec.request`. Returns `None` for a request that the signer might read differently: several PEM blocks or
     /// common names, or alternative names other than DNS names and IP addresses.
     pub(super) fn parse(base64: &str) -> Option<Self> {
@@ -31,10 +31,12 @@ impl Request {
         let (_, parsed) = X509CertificationRequest::from_der(&der).ok()?;
         let info = &parsed.certification_request_info;
 
-        let [common_name] = texts(info.subject.iter_common_name())?.try_into().ok()?;
+        let [common_name] = attribute_strings(info.subject.iter_common_name())?
+            .try_into()
+            .ok()?;
         let mut request = Self {
             common_name,
-            organizations: texts(info.subject.iter_organization())?,
+            organizations: attribute_strings(info.subject.iter_organization())?,
             dns_names: Vec::new(),
             addresses: Vec::new(),
         };
@@ -53,13 +55,13 @@ impl Request {
                 names
                     .general_names
                     .iter()
-                    .try_for_each(|name| request.add(name))?;
+                    .try_for_each(|name| request.add_alternative_name(name))?;
             }
         }
         Some(request)
     }
 
-    fn add(&mut self, name: &GeneralName<'_>) -> Option<()> {
+    fn add_alternative_name(&mut self, name: &GeneralName<'_>) -> Option<()> {
         if let GeneralName::DNSName(dns) = name {
             self.dns_names.push((*dns).to_owned());
             return Some(());
@@ -76,7 +78,7 @@ impl Request {
     }
 }
 
-fn texts<'a>(values: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<Vec<String>> {
+fn attribute_strings<'a>(values: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<Vec<String>> {
     values
         .map(|value| value.as_str().ok().map(str::to_owned))
         .collect()

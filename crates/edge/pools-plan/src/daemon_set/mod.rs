@@ -26,7 +26,7 @@ const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 /// The prefix of the revision in the messages of `PodNeedUpgrade` and `PodImageReady`. The edge proxy parses it.
 const REVISION_PREFIX: &str = "controllerrevision: ";
 /// The maximum number of deletions in one plan.
-const BURST: usize = 250;
+const MAX_DELETIONS_PER_PLAN: usize = 250;
 
 /// Returns whether a DaemonSet requests an upgrade strategy, even an unknown one.
 pub fn is_managed(set: &Value) -> bool {
@@ -36,7 +36,7 @@ pub fn is_managed(set: &Value) -> bool {
 /// Projects a DaemonSet for the informer cache. It keeps only its name unless it [is managed](is_managed).
 pub fn project_set(set: Value) -> Value {
     if is_managed(&set) {
-        return crate::project::object(set);
+        return crate::project::strip_managed_fields(set);
     }
     json!({"metadata": {"name": meta::name(&set), "namespace": meta::namespace(&set)}})
 }
@@ -50,7 +50,7 @@ pub fn project_pod(mut pod: Value) -> Value {
 pub fn project_revision(mut revision: Value) -> Value {
     let digest = template_digest(&revision["data"]);
     revision["data"] = json!(digest);
-    crate::project::object(revision)
+    crate::project::strip_managed_fields(revision)
 }
 
 fn template_digest(owner: &Value) -> String {
@@ -82,7 +82,7 @@ pub struct Snapshot<'a> {
     /// The pods that the DaemonSet selects, after [`project_pod`].
     pub pods: &'a [Arc<Value>],
     /// The uids of pods that were deleted, though `pods` may not show it yet.
-    pub deleted: &'a BTreeSet<String>,
+    pub deleted_uids: &'a BTreeSet<String>,
     /// Returns whether the named node exists and is ready.
     pub is_node_ready: &'a dyn Fn(&str) -> bool,
     pub now: Timestamp,
@@ -93,13 +93,13 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     let Snapshot { set, now, .. } = *snapshot;
     let name = meta::annotation(set, UPDATE_STRATEGY_ANNOTATION).unwrap_or_default();
     let Some(strategy) = Strategy::parse(name) else {
-        return warning_plan(
+        return invalid_strategy_plan(
             set,
             format!("annotation {UPDATE_STRATEGY_ANNOTATION} is {name:?}; use OTA or AdvancedRollingUpdate"),
         );
     };
     if set["spec"]["updateStrategy"]["type"] != "OnDelete" {
-        return warning_plan(
+        return invalid_strategy_plan(
             set,
             format!(
                 "annotation {UPDATE_STRATEGY_ANNOTATION} has no effect unless spec.updateStrategy.type is OnDelete"
@@ -125,7 +125,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
         .filter(|pod| is_controlled_by(pod, set));
     let is_ota = strategy == Strategy::Ota;
     // An OTA upgrade offer is withdrawn when the strategy changes.
-    let marked = owned_pods.clone().filter(|pod| {
+    let pods_to_mark = owned_pods.clone().filter(|pod| {
         !meta::is_deleting(pod) && (is_ota || is_condition_true(pod, POD_NEED_UPGRADE_CONDITION))
     });
     let message = format!("{REVISION_PREFIX}{hash}");
@@ -138,7 +138,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
             now,
         )
     };
-    let mut plan: Plan = marked
+    let mut plan: Plan = pods_to_mark
         .filter_map(|pod| upgrade::set_pod_condition(pod, upgrade_condition(pod)))
         .collect();
     if !is_ota {
@@ -149,7 +149,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     plan
 }
 
-fn warning_plan(set: &Value, why: String) -> Plan {
+fn invalid_strategy_plan(set: &Value, why: String) -> Plan {
     Plan {
         actions: vec![Action::warning(set, "InvalidUpdateStrategy", why.clone())],
         next: Next::Blocked(why),
@@ -166,25 +166,27 @@ fn plan_rolling_update<'a>(
     let mut nodes: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for pod in owned_pods {
         let pods = nodes.entry(node_of(pod)).or_default();
-        if !meta::is_deleting(pod) && !snapshot.deleted.contains(meta::uid(pod)) {
+        if !meta::is_deleting(pod) && !snapshot.deleted_uids.contains(meta::uid(pod)) {
             pods.push(pod);
         }
     }
     let desired = Counts::from_daemon_set_status(&set["status"]).total;
     let desired = desired.and_then(|it| usize::try_from(it).ok());
     let total = desired.unwrap_or_default().max(nodes.len());
-    let amount = json!(meta::annotation(set, MAX_UNAVAILABLE_ANNOTATION));
-    let Some(limit) = upgrade::max_unavailable(&amount, total) else {
-        return warning_plan(
+    let max_unavailable = json!(meta::annotation(set, MAX_UNAVAILABLE_ANNOTATION));
+    let Some(limit) = upgrade::max_unavailable(&max_unavailable, total) else {
+        return invalid_strategy_plan(
             set,
             format!(
-                "annotation {MAX_UNAVAILABLE_ANNOTATION} is {amount}; use a number or a percentage of at most 100"
+                "annotation {MAX_UNAVAILABLE_ANNOTATION} is {max_unavailable}; use a number or a percentage \
+                 of at most 100"
             ),
         );
     };
     // Count the nodes whose old pod is gone and whose new pod does not exist yet.
     let mut unavailable = total - nodes.len();
-    let (mut broken, mut candidates, mut soonest) = (Vec::new(), Vec::new(), None::<u64>);
+    let (mut unavailable_outdated, mut candidates, mut requeue_seconds) =
+        (Vec::new(), Vec::new(), None::<u64>);
     for (_, pods) in nodes.iter().filter(|(node, _)| (snapshot.is_node_ready)(node)) {
         let [pod] = pods[..] else {
             unavailable += 1;
@@ -195,17 +197,21 @@ fn plan_rolling_update<'a>(
             (false, Some(0)) => candidates.push(pod),
             (true, seconds) => {
                 unavailable += 1;
-                soonest = soonest.into_iter().chain(seconds).min();
+                requeue_seconds = requeue_seconds.into_iter().chain(seconds).min();
             }
             (false, _) => {
                 unavailable += 1;
-                broken.push(pod);
+                unavailable_outdated.push(pod);
             }
         }
     }
     candidates.truncate(limit.saturating_sub(unavailable));
     let mut plan = Plan::default();
-    for pod in broken.into_iter().chain(candidates).take(BURST) {
+    for pod in unavailable_outdated
+        .into_iter()
+        .chain(candidates)
+        .take(MAX_DELETIONS_PER_PLAN)
+    {
         plan.push(Action::delete(&PODS, pod));
         plan.push(Action::normal(
             set,
@@ -213,7 +219,7 @@ fn plan_rolling_update<'a>(
             format!("Deleted pod: {}", meta::name(pod)),
         ));
     }
-    plan.next = soonest.map_or(Next::Done, |seconds| {
+    plan.next = requeue_seconds.map_or(Next::Done, |seconds| {
         Next::RequeueAfter(Duration::from_secs(seconds))
     });
     plan

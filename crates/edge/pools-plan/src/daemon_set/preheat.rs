@@ -53,14 +53,14 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
         .filter(|pod| is_controlled_by(pod, set) && !meta::is_deleting(pod) && requests_preheat(pod))
     {
         let name = job_name(pod, hash);
-        let Some(at) = stale_jobs.iter().position(|job| meta::name(job) == name) else {
+        let Some(index) = stale_jobs.iter().position(|job| meta::name(job) == name) else {
             plan.push(Action::Create {
                 resource: JOBS,
-                object: job(set, pod, &name),
+                object: new_job(set, pod, &name),
             });
             continue;
         };
-        let job = stale_jobs[at];
+        let job = stale_jobs[index];
         let mut job_pods = snapshot.job_pods.iter().filter(|it| is_controlled_by(it, job));
         let result = if is_condition_true(job, "Complete") || job_pods.any(|it| has_all_images(it)) {
             new_condition(POD_IMAGE_READY_CONDITION, true, "PullImageSuccess", &message, now)
@@ -71,7 +71,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
             );
             new_condition(POD_IMAGE_READY_CONDITION, false, "PullImageFail", &why, now)
         } else {
-            stale_jobs.remove(at);
+            stale_jobs.remove(index);
             continue;
         };
         plan.actions.extend(set_pod_condition(pod, result));
@@ -96,11 +96,11 @@ fn job_name(pod: &Value, hash: &str) -> String {
     if name.len() <= 63 {
         name
     } else {
-        template::name_within(63, &name, &template::digest(&json!(name)))
+        template::truncated_name(63, &name, &template::digest(&json!(name)))
     }
 }
 
-fn job(set: &Value, pod: &Value, name: &str) -> Value {
+fn new_job(set: &Value, pod: &Value, name: &str) -> Value {
     let spec = &set["spec"]["template"]["spec"];
     let source_containers = items(&spec["containers"]).chain(items(&spec["initContainers"]));
     let containers = source_containers.enumerate().map(|(index, container)| {

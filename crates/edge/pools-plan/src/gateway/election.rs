@@ -23,21 +23,21 @@ use machinery::reconcile::{Action, Plan};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-use super::liveness::{Agents, Liveness};
+use super::liveness::{AgentMonitor, Liveness};
 use super::services::{assign_services, load_balancer_address};
-use super::subnets::{Subnets, blocks_by_node};
+use super::subnets::{GatewaySubnets, blocks_by_node};
 
 /// The maximum number of problems listed in the `Valid` condition.
-const SHOWN_PROBLEMS: usize = 10;
+const MAX_LISTED_PROBLEMS: usize = 10;
 const DISABLED_REASON: &str = "Disabled";
 
 /// The inputs for a Gateway's status.
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot<'a> {
-    /// The Nodes with the Gateway's label, [projected](super::subnets::project_member) and sorted by name.
+    /// The Nodes with the Gateway's label, [projected](super::subnets::project_gateway_node) and sorted by name.
     pub members: &'a [Arc<Value>],
     /// The liveness of the nodes' agents.
-    pub agents: &'a Agents,
+    pub agents: &'a AgentMonitor,
     /// The ConfigMap `raven-cfg`.
     pub raven_config: Option<&'a Value>,
     /// The Gateway's Services of type LoadBalancer.
@@ -45,32 +45,33 @@ pub struct Snapshot<'a> {
     /// Calico's BlockAffinities, if they are known.
     pub blocks: Option<&'a [Arc<Value>]>,
     /// The subnets of all Gateways.
-    pub subnets: &'a [Arc<Subnets>],
+    pub subnets: &'a [Arc<GatewaySubnets>],
     pub now: Timestamp,
 }
 
-/// The tunnel or the proxy.
-struct Layer {
+/// An endpoint type, tunnel or proxy, with the settings of its election.
+struct EndpointType {
     r#type: &'static str,
+    /// The key in `raven-cfg` that enables this type.
     enable_key: &'static str,
-    condition: &'static str,
-    config: &'static str,
+    condition_type: &'static str,
+    config_field: &'static str,
     replicas: fn(SpecView<'_>) -> i64,
 }
 
-const LAYERS: [Layer; 2] = [
-    Layer {
+const ENDPOINT_TYPES: [EndpointType; 2] = [
+    EndpointType {
         r#type: PROXY,
         enable_key: ENABLE_PROXY,
-        condition: PROXY_ELECTED_CONDITION,
-        config: "proxyConfig",
+        condition_type: PROXY_ELECTED_CONDITION,
+        config_field: "proxyConfig",
         replicas: |spec| spec.proxy_config().replicas(),
     },
-    Layer {
+    EndpointType {
         r#type: TUNNEL,
         enable_key: ENABLE_TUNNEL,
-        condition: TUNNEL_ELECTED_CONDITION,
-        config: "tunnelConfig",
+        condition_type: TUNNEL_ELECTED_CONDITION,
+        config_field: "tunnelConfig",
         replicas: |spec| spec.tunnel_config().replicas(),
     },
 ];
@@ -83,7 +84,7 @@ type Problems = Vec<(&'static str, String)>;
 
 /// Updates the status, and records an event for each endpoint that is elected or lost.
 pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
-    let Some(gateway) = super::read(object).filter(|_| !meta::is_deleting(object)) else {
+    let Some(gateway) = super::parse_gateway(object).filter(|_| !meta::is_deleting(object)) else {
         return Plan::default();
     };
     let stored = gateway.status.clone().unwrap_or_default();
@@ -91,20 +92,20 @@ pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
     let spec = Gateway::view(object).spec();
     let stored_conditions = Gateway::view(object).status().conditions().as_slice();
     let mut conditions = stored_conditions.to_vec();
-    let mut set_condition = |r#type: &str, verdict: ConditionResult| {
-        let status = if verdict.is_ok() { "True" } else { "False" };
-        let (Ok((reason, message)) | Err((reason, message))) = verdict;
+    let mut set_condition = |r#type: &str, result: ConditionResult| {
+        let status = if result.is_ok() { "True" } else { "False" };
+        let (Ok((reason, message)) | Err((reason, message))) = result;
         let condition = json!({
             "type": r#type, "status": status, "reason": reason, "message": message,
             "observedGeneration": meta::generation(object), "lastTransitionTime": conditions::time(snapshot.now),
         });
         conditions = conditions::merge(&conditions, condition);
     };
-    for layer in &LAYERS {
-        let replicas = unsigned((layer.replicas)(spec)).unwrap_or(0);
-        let (elected, verdict) = elect(&gateway, layer, replicas, snapshot);
-        set_condition(layer.condition, verdict);
-        let (services, _) = assign_services(snapshot.services, layer.r#type, &elected);
+    for endpoint_type in &ENDPOINT_TYPES {
+        let replicas = unsigned((endpoint_type.replicas)(spec)).unwrap_or(0);
+        let (elected, result) = elect(&gateway, endpoint_type, replicas, snapshot);
+        set_condition(endpoint_type.condition_type, result);
+        let (services, _) = assign_services(snapshot.services, endpoint_type.r#type, &elected);
         for mut endpoint in elected {
             if spec.expose_type() == EXPOSE_LOAD_BALANCER && endpoint.public_ip.is_empty() {
                 let service = services.get(&endpoint.node_name).copied();
@@ -113,10 +114,10 @@ pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
             if let Some(report) = stored.agents.get(&endpoint.node_name) {
                 merge_agent_report(&mut endpoint, report);
             }
-            drop_malformed(&mut endpoint, &mut problems);
+            drop_malformed_fields(&mut endpoint, &mut problems);
             endpoint
                 .config
-                .insert(layer.enable_key.to_owned(), "true".to_owned());
+                .insert(endpoint_type.enable_key.to_owned(), "true".to_owned());
             active.push(endpoint);
         }
     }
@@ -148,15 +149,15 @@ pub fn plan(object: &Value, snapshot: &Snapshot<'_>) -> Plan {
 }
 
 /// Returns how many endpoints of a type are elected when all candidates are ready.
-pub(super) fn desired_endpoints(gateway: &Gateway, r#type: &str) -> usize {
-    let Some(layer) = LAYERS.iter().find(|it| it.r#type == r#type) else {
+pub(super) fn desired_endpoint_count(gateway: &Gateway, r#type: &str) -> usize {
+    let Some(endpoint_type) = ENDPOINT_TYPES.iter().find(|it| it.r#type == r#type) else {
         return 0;
     };
     let mut conditions = gateway.status.iter().flat_map(|status| &status.conditions);
-    if conditions.any(|it| it.r#type == layer.condition && it.reason == DISABLED_REASON) {
+    if conditions.any(|it| it.r#type == endpoint_type.condition_type && it.reason == DISABLED_REASON) {
         return 0;
     }
-    let replicas = (layer.replicas)(Gateway::view(&json!(gateway)).spec());
+    let replicas = (endpoint_type.replicas)(Gateway::view(&json!(gateway)).spec());
     gateway
         .candidates(r#type)
         .take(unsigned(replicas).unwrap_or(0))
@@ -165,21 +166,24 @@ pub(super) fn desired_endpoints(gateway: &Gateway, r#type: &str) -> usize {
 
 fn elect(
     gateway: &Gateway,
-    layer: &Layer,
+    endpoint_type: &EndpointType,
     replicas: usize,
     snapshot: &Snapshot<'_>,
 ) -> (Vec<Endpoint>, ConditionResult) {
-    let r#type = layer.r#type;
+    let r#type = endpoint_type.r#type;
     let no_election = |reason, message| (Vec::new(), Err((reason, message)));
-    if !is_enabled(snapshot.raven_config, layer.enable_key) {
+    if !is_enabled(snapshot.raven_config, endpoint_type.enable_key) {
         let message = format!(
             "{} is not \"true\" in ConfigMap {SWITCHES_CONFIG_MAP}",
-            layer.enable_key
+            endpoint_type.enable_key
         );
         return no_election(DISABLED_REASON, message);
     }
     if replicas == 0 {
-        return no_election(DISABLED_REASON, format!("spec.{}.Replicas is 0", layer.config));
+        return no_election(
+            DISABLED_REASON,
+            format!("spec.{}.Replicas is 0", endpoint_type.config_field),
+        );
     }
     let (mut eligible, mut rejections, mut candidate_names) = (Vec::new(), Vec::new(), BTreeSet::new());
     for candidate in gateway
@@ -203,6 +207,7 @@ fn elect(
         return no_election("NoCandidate", rejections.join("; "));
     }
     let liveness = |endpoint: &Endpoint| snapshot.agents.liveness(&endpoint.node_name);
+    // The lowest rank wins.
     eligible.sort_by_key(|candidate| {
         let is_active = gateway
             .active(r#type)
@@ -252,7 +257,7 @@ fn merge_agent_report(endpoint: &mut Endpoint, report: &AgentReport) {
     }
 }
 
-fn drop_malformed(endpoint: &mut Endpoint, problems: &mut Problems) {
+fn drop_malformed_fields(endpoint: &mut Endpoint, problems: &mut Problems) {
     let name = &endpoint.node_name;
     if !endpoint.public_ip.is_empty() && endpoint.public_ip.parse::<IpAddr>().is_err() {
         let address = std::mem::take(&mut endpoint.public_ip);
@@ -282,27 +287,32 @@ fn node_infos(
         }
         parsed.ok()
     };
-    let extra = meta::annotation(object, EXTRA_CIDRS_ANNOTATION).unwrap_or_default();
-    let extra = extra.split(',').map(str::trim).filter(|cidr| !cidr.is_empty());
+    let extra_cidrs = meta::annotation(object, EXTRA_CIDRS_ANNOTATION).unwrap_or_default();
+    let extra_cidrs = extra_cidrs
+        .split(',')
+        .map(str::trim)
+        .filter(|cidr| !cidr.is_empty());
     let source = format!("the annotation {EXTRA_CIDRS_ANNOTATION}");
-    let extra: Vec<String> = extra.filter_map(|cidr| parse(cidr, &source)).collect();
+    let extra_cidrs: Vec<String> = extra_cidrs.filter_map(|cidr| parse(cidr, &source)).collect();
     let blocks = snapshot.blocks.map(blocks_by_node);
-    let describe = |node: &Arc<Value>| {
+    let node_info = |node: &Arc<Value>| {
         let name = meta::name(node);
-        let calico: Vec<&str> = match &blocks {
+        let calico_blocks: Vec<&str> = match &blocks {
             _ if node["calico"] != true => Vec::new(),
             Some(blocks) => blocks.get(name).cloned().unwrap_or_default(),
             // Until Calico's blocks have been listed, a restart of the controller must not change routes.
             None => {
                 let stored = gateway.nodes().iter().filter(|it| it.node_name == name);
-                let stored = stored.flat_map(|it| &it.subnets).filter(|it| !extra.contains(it));
+                let stored = stored
+                    .flat_map(|it| &it.subnets)
+                    .filter(|it| !extra_cidrs.contains(it));
                 stored.map(String::as_str).collect()
             }
         };
-        let cidrs = if calico.is_empty() {
+        let cidrs = if calico_blocks.is_empty() {
             items(&node["podCIDRs"]).filter_map(Value::as_str).collect()
         } else {
-            calico
+            calico_blocks
         };
         let source = format!("the subnets of Node {name:?}");
         let cidrs = cidrs.into_iter().filter(|cidr| !cidr.is_empty());
@@ -311,7 +321,7 @@ fn node_infos(
             .iter()
             .any(|it| it.r#type == TUNNEL && it.node_name == name)
         {
-            subnets.extend(extra.iter().cloned());
+            subnets.extend(extra_cidrs.iter().cloned());
         }
         NodeInfo {
             node_name: name.to_owned(),
@@ -319,7 +329,7 @@ fn node_infos(
             subnets,
         }
     };
-    snapshot.members.iter().map(describe).collect()
+    snapshot.members.iter().map(node_info).collect()
 }
 
 fn valid_condition(
@@ -329,7 +339,7 @@ fn valid_condition(
     mut problems: Problems,
 ) -> ConditionResult {
     let cidrs = nodes.iter().flat_map(|node| &node.subnets);
-    let own = Subnets {
+    let own = GatewaySubnets {
         gateway: gateway.name().to_owned(),
         networks: cidrs.filter_map(|cidr| cidr.parse().ok()).collect(),
     };
@@ -345,10 +355,10 @@ fn valid_condition(
     let Some((reason, _)) = problems.first() else {
         return Ok(("Valid", "subnets, addresses and keys are well formed".to_owned()));
     };
-    let shown = problems.iter().take(SHOWN_PROBLEMS);
+    let shown = problems.iter().take(MAX_LISTED_PROBLEMS);
     let mut messages: Vec<String> = shown.map(|(_, message)| message.clone()).collect();
-    if problems.len() > SHOWN_PROBLEMS {
-        messages.push(format!("and {} more", problems.len() - SHOWN_PROBLEMS));
+    if problems.len() > MAX_LISTED_PROBLEMS {
+        messages.push(format!("and {} more", problems.len() - MAX_LISTED_PROBLEMS));
     }
     Err((reason, messages.join("; ")))
 }
@@ -356,12 +366,12 @@ fn valid_condition(
 fn election_events(gateway: &Value, before: &[Endpoint], after: &[Endpoint]) -> Vec<Action> {
     let [before, after] =
         [before, after].map(|all| BTreeSet::from_iter(all.iter().map(|it| (&it.node_name, &it.r#type))));
-    let lost = before.difference(&after).map(|(node, layer)| {
-        let note = format!("Node {node:?} is no longer a {layer} endpoint");
+    let lost = before.difference(&after).map(|(node, endpoint_type)| {
+        let note = format!("Node {node:?} is no longer a {endpoint_type} endpoint");
         Action::warning(gateway, "ActiveEndpointLost", note)
     });
-    let elected = after.difference(&before).map(|(node, layer)| {
-        let note = format!("Node {node:?} is now a {layer} endpoint");
+    let elected = after.difference(&before).map(|(node, endpoint_type)| {
+        let note = format!("Node {node:?} is now a {endpoint_type} endpoint");
         Action::normal(gateway, "ActiveEndpointElected", note)
     });
     lost.chain(elected).collect()

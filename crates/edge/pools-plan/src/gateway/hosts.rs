@@ -25,7 +25,7 @@ pub struct Snapshot<'a> {
 }
 
 /// A Node's InternalIP, or else its ExternalIP.
-pub fn address(node: &Value) -> Option<&str> {
+pub fn node_address(node: &Value) -> Option<&str> {
     let external = || items(&node["status"]["addresses"]).find(|it| it["type"] == "ExternalIP");
     let ip = crate::node::internal_ip(node).or_else(|| external()?["address"].as_str());
     // Accept only IPs, so that a node cannot inject hosts entries.
@@ -37,23 +37,23 @@ pub fn plan(stored: Option<&Value>, snapshot: &Snapshot<'_>) -> Plan {
     if stored.is_none() && snapshot.raven_config.is_none() {
         return Plan::default();
     }
-    let proxy = snapshot
+    let proxy_ip = snapshot
         .service
         .and_then(|service| service["spec"]["clusterIP"].as_str());
-    let proxy =
-        proxy.filter(|ip| is_enabled(snapshot.raven_config, ENABLE_PROXY) && ip.parse::<IpAddr>().is_ok());
+    let proxy_ip =
+        proxy_ip.filter(|ip| is_enabled(snapshot.raven_config, ENABLE_PROXY) && ip.parse::<IpAddr>().is_ok());
     // A client that reaches a proxy server at its InternalIP reaches the other nodes of its region too.
-    let serving = snapshot.gateways.iter();
-    let serving = serving.filter(|it| it.is_exposed() && it.active(PROXY).next().is_some());
-    let direct: BTreeSet<&str> = serving
+    let proxy_gateways = snapshot.gateways.iter();
+    let proxy_gateways = proxy_gateways.filter(|it| it.is_exposed() && it.active(PROXY).next().is_some());
+    let directly_reachable: BTreeSet<&str> = proxy_gateways
         .flat_map(|it| it.nodes())
         .map(|it| it.node_name.as_str())
         .collect();
     let line = |node: &Arc<Value>| {
         let name = meta::name(node);
-        let address = proxy
-            .filter(|_| !direct.contains(name))
-            .or_else(|| address(node))?;
+        let address = proxy_ip
+            .filter(|_| !directly_reachable.contains(name))
+            .or_else(|| node_address(node))?;
         Some(format!("{address}\t{name}"))
     };
     let lines: BTreeSet<String> = snapshot.nodes.iter().filter_map(line).collect();

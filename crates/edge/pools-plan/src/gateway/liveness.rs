@@ -1,5 +1,5 @@
-//! Tracks whether Raven's agents renew their Leases. The entry type is [`Agents`]. Node clocks are not trusted, so a
-//! Lease's age is measured from its last observed change.
+//! Tracks whether Raven's agents renew their Leases. The entry type is [`AgentMonitor`]. Node clocks are not trusted,
+//! so a Lease's age is measured from its last observed change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use machinery::meta;
 use serde_json::{Value, json};
 
-/// How often [`Agents::observe`] is called. A failover takes up to three of these periods.
+/// How often [`AgentMonitor::observe`] is called. A failover takes up to three of these periods.
 pub const PERIOD: Duration = Duration::from_millis(500);
 
 /// The state of one node's agent.
@@ -33,9 +33,11 @@ struct TrackedLease {
 }
 
 #[derive(Debug, Default)]
-pub struct Agents(BTreeMap<String, TrackedLease>);
+pub struct AgentMonitor {
+    leases_by_node: BTreeMap<String, TrackedLease>,
+}
 
-/// Keeps the Lease fields that [`Agents::observe`] reads.
+/// Keeps the Lease fields that [`AgentMonitor::observe`] reads.
 pub fn project(lease: Value) -> Value {
     let spec = &lease["spec"];
     json!({
@@ -44,15 +46,18 @@ pub fn project(lease: Value) -> Value {
     })
 }
 
-impl Agents {
-    /// The state of a node's agent at the last call of [`Agents::observe`].
+impl AgentMonitor {
+    /// The state of a node's agent at the last call of [`AgentMonitor::observe`].
     pub fn liveness(&self, node: &str) -> Liveness {
-        self.0.get(node).map(|it| it.liveness).unwrap_or_default()
+        self.leases_by_node
+            .get(node)
+            .map(|it| it.liveness)
+            .unwrap_or_default()
     }
 
     /// Records all Leases, and returns the nodes whose agent's state has changed. `now` is monotonic.
     pub fn observe(&mut self, now: Duration, leases: &[Arc<Value>]) -> Vec<String> {
-        let (mut previous, mut changed) = (std::mem::take(&mut self.0), Vec::new());
+        let (mut previous, mut changed) = (std::mem::take(&mut self.leases_by_node), Vec::new());
         for lease in leases {
             let Some(duration) = lease["spec"]["leaseDurationSeconds"].as_u64() else {
                 continue;
@@ -74,7 +79,7 @@ impl Agents {
                 changed_at,
                 liveness,
             };
-            self.0.insert(node.to_owned(), tracked);
+            self.leases_by_node.insert(node.to_owned(), tracked);
         }
         changed.extend(previous.into_keys());
         changed

@@ -16,6 +16,6 @@ use serde_json::Value;
 pub(crate) use versions::convert;
 
 /// Deserializes a Gateway. Returns `None` if it does not match the schema.
-pub fn read(gateway: &Value) -> Option<Gateway> {
+pub fn parse_gateway(gateway: &Value) -> Option<Gateway> {
     Gateway::deserialize(gateway).ok()
 }

@@ -1,5 +1,5 @@
-//! The selectorless Services that route to active endpoints, and their Endpoints: the [`internal`] Service for callers
-//! of the layer 7 proxy, and the [`public`] load balancers for other regions.
+//! The selectorless Services that route to active endpoints, and their Endpoints: the [internal](plan_internal)
+//! Service for callers of the layer 7 proxy, and the [public](plan_public) load balancers for other regions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ use machinery::reconcile::{Action, Plan};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::election::desired_endpoints;
+use super::election::desired_endpoint_count;
 
 /// The inputs for the Services, besides the Gateways.
 #[derive(Debug, Clone, Copy)]
@@ -35,7 +35,7 @@ pub struct Snapshot<'a> {
 
 impl Snapshot<'_> {
     /// The port of an address such as `:10262` in the agents' settings.
-    fn port(&self, key: &str, default: u16) -> u16 {
+    fn listen_port(&self, key: &str, default: u16) -> u16 {
         let address = self.agent_config.and_then(|map| map["data"][key].as_str());
         let port = address.and_then(|address| address.trim().rsplit(':').next()?.parse().ok());
         port.filter(|port| *port > 0).unwrap_or(default)
@@ -52,26 +52,30 @@ struct DesiredService<'a> {
 }
 
 /// Plans the Service in front of the proxy servers, which exists while the proxy is enabled and a Gateway is exposed.
-pub fn internal(gateways: &[Arc<Gateway>], raven_config: Option<&Value>, snapshot: &Snapshot<'_>) -> Plan {
+pub fn plan_internal(
+    gateways: &[Arc<Gateway>],
+    raven_config: Option<&Value>,
+    snapshot: &Snapshot<'_>,
+) -> Plan {
     let exposed: Vec<&Gateway> = gateways
         .iter()
         .map(|it| &**it)
         .filter(|it| it.is_exposed())
         .collect();
     if exposed.is_empty() || !is_enabled(raven_config, ENABLE_PROXY) {
-        return sync(Vec::new(), snapshot);
+        return plan_services(Vec::new(), snapshot);
     }
     let proxied = ProxiedPorts::of(exposed.iter().copied());
     let schemes = [
         (
             "http",
             proxied.http,
-            snapshot.port("proxy-internal-insecure-addr", PROXY_INSECURE_PORT),
+            snapshot.listen_port("proxy-internal-insecure-addr", PROXY_INSECURE_PORT),
         ),
         (
             "https",
             proxied.https,
-            snapshot.port("proxy-internal-secure-addr", PROXY_SECURE_PORT),
+            snapshot.listen_port("proxy-internal-secure-addr", PROXY_SECURE_PORT),
         ),
     ];
     let mut ports = Vec::new();
@@ -80,20 +84,22 @@ pub fn internal(gateways: &[Arc<Gateway>], raven_config: Option<&Value>, snapsho
         ports.extend(numbers.into_iter().map(port));
     }
     ports.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
-    let addresses = exposed
-        .iter()
-        .flat_map(|gateway| gateway.active(PROXY).filter_map(|it| address(gateway, it)));
+    let addresses = exposed.iter().flat_map(|gateway| {
+        gateway
+            .active(PROXY)
+            .filter_map(|it| private_ip_and_node(gateway, it))
+    });
     let desired = DesiredService {
         service: json!({"metadata": {"name": INTERNAL_SERVICE, "labels": {"app": "raven"}}, "spec": {"type": "ClusterIP"}}),
         ports,
         addresses: addresses.collect(),
     };
-    sync(vec![desired], snapshot)
+    plan_services(vec![desired], snapshot)
 }
 
 /// Plans one load balancer per active endpoint of a Gateway that requests them, and none for a deleted Gateway. After
 /// a failover the Service is reassigned to the new endpoint, so that its address does not change.
-pub fn public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
+pub fn plan_public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
     let wants_load_balancer = |gateway: &&Gateway| {
         gateway
             .spec
@@ -101,7 +107,7 @@ pub fn public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
             .is_some_and(|spec| spec.expose_type == EXPOSE_LOAD_BALANCER)
     };
     let Some(gateway) = gateway.filter(wants_load_balancer) else {
-        return sync(Vec::new(), snapshot);
+        return plan_services(Vec::new(), snapshot);
     };
     let mut desired = Vec::new();
     for (r#type, protocol, key, default) in [
@@ -110,15 +116,15 @@ pub fn public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
     ] {
         let active = Vec::from_iter(gateway.active(r#type).cloned());
         let (assigned, spare) = assign_services(snapshot.services, r#type, &active);
-        let vacancies = desired_endpoints(gateway, r#type).saturating_sub(active.len());
-        desired.extend(spare.into_iter().take(vacancies).map(|service| DesiredService {
+        let missing_endpoints = desired_endpoint_count(gateway, r#type).saturating_sub(active.len());
+        desired.extend(spare.into_iter().take(missing_endpoints).map(|service| DesiredService {
             service: json!({"metadata": {"name": meta::name(service), "labels": service["metadata"]["labels"]}}),
             ports: items(&service["spec"]["ports"]).cloned().collect(),
             addresses: BTreeMap::new(),
         }));
         for endpoint in &active {
             let name = assigned.get(&endpoint.node_name).map_or_else(
-                || public_name(gateway.name(), endpoint, snapshot.services),
+                || public_service_name(gateway.name(), endpoint, snapshot.services),
                 |it| meta::name(it).to_owned(),
             );
             let labels = json!({GATEWAY_LABEL: gateway.name(), GATEWAY_TYPE_LABEL: r#type, ENDPOINT_NODE_LABEL: endpoint.node_name});
@@ -129,16 +135,17 @@ pub fn public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
                     "spec": {"type": "LoadBalancer", "externalTrafficPolicy": "Local"},
                 }),
                 ports: vec![json!({
-                    "protocol": protocol, "port": port.unwrap_or(default.into()), "targetPort": snapshot.port(key, default),
+                    "protocol": protocol, "port": port.unwrap_or(default.into()),
+                    "targetPort": snapshot.listen_port(key, default),
                 })],
-                addresses: address(gateway, endpoint).into_iter().collect(),
+                addresses: private_ip_and_node(gateway, endpoint).into_iter().collect(),
             });
         }
     }
-    sync(desired, snapshot)
+    plan_services(desired, snapshot)
 }
 
-/// Whether a Service or Endpoints with a Gateway's label is one that [`public`] manages.
+/// Whether a Service or Endpoints with a Gateway's label is one that [`plan_public`] manages.
 pub fn is_public(object: &Value) -> bool {
     meta::label(object, GATEWAY_TYPE_LABEL).is_some() && meta::label(object, ENDPOINT_NODE_LABEL).is_some()
 }
@@ -172,7 +179,7 @@ pub(super) fn assign_services<'a>(
 }
 
 /// Derives a DNS label from the endpoint, so that a retry creates no second load balancer.
-fn public_name(gateway: &str, endpoint: &Endpoint, services: &[Arc<Value>]) -> String {
+fn public_service_name(gateway: &str, endpoint: &Endpoint, services: &[Arc<Value>]) -> String {
     let mut digest = Sha256::digest(format!("{gateway}/{}", endpoint.node_name));
     let prefix = format!("x-raven-{}-svc-{}", endpoint.r#type, gateway.replace('.', "-"));
     loop {
@@ -186,7 +193,7 @@ fn public_name(gateway: &str, endpoint: &Endpoint, services: &[Arc<Value>]) -> S
     }
 }
 
-fn address<'a>(gateway: &'a Gateway, endpoint: &Endpoint) -> Option<(&'a str, &'a str)> {
+fn private_ip_and_node<'a>(gateway: &'a Gateway, endpoint: &Endpoint) -> Option<(&'a str, &'a str)> {
     let node = gateway
         .nodes()
         .iter()
@@ -195,7 +202,7 @@ fn address<'a>(gateway: &'a Gateway, endpoint: &Endpoint) -> Option<(&'a str, &'
     Some((&node.private_ip, &node.node_name))
 }
 
-fn sync(desired: Vec<DesiredService<'_>>, snapshot: &Snapshot<'_>) -> Plan {
+fn plan_services(desired: Vec<DesiredService<'_>>, snapshot: &Snapshot<'_>) -> Plan {
     let mut plan = Plan::default();
     for (resource, stored) in [(&SERVICES, snapshot.services), (&ENDPOINTS, snapshot.endpoints)] {
         let is_desired = |name: &str| desired.iter().any(|it| meta::name(&it.service) == name);
@@ -213,13 +220,13 @@ fn sync(desired: Vec<DesiredService<'_>>, snapshot: &Snapshot<'_>) -> Plan {
                 .find(|it| meta::name(it) == meta::name(&desired.service));
             existing.map(|it| &**it)
         });
-        plan.actions.extend(sync_service(&desired, service));
-        plan.actions.extend(sync_endpoints(&desired, endpoints));
+        plan.actions.extend(plan_service(&desired, service));
+        plan.actions.extend(plan_endpoints(&desired, endpoints));
     }
     plan
 }
 
-fn sync_service(desired: &DesiredService<'_>, stored: Option<&Value>) -> Option<Action> {
+fn plan_service(desired: &DesiredService<'_>, stored: Option<&Value>) -> Option<Action> {
     let mut object = desired.service.clone();
     // Keep the port fields that the API server assigned.
     let with_assigned = |port: &Value| {
@@ -241,7 +248,7 @@ fn sync_service(desired: &DesiredService<'_>, stored: Option<&Value>) -> Option<
     (patched != *stored).then(|| Action::patch(&SERVICES, stored, object))
 }
 
-fn sync_endpoints(desired: &DesiredService<'_>, stored: Option<&Value>) -> Option<Action> {
+fn plan_endpoints(desired: &DesiredService<'_>, stored: Option<&Value>) -> Option<Action> {
     let addresses = desired.addresses.iter();
     let addresses: Vec<Value> = addresses
         .map(|(ip, node)| json!({"ip": ip, "nodeName": node}))

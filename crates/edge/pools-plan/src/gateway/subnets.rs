@@ -16,7 +16,7 @@ pub const BLOCK_AFFINITIES: ApiResource =
     ApiResource::cluster("crd.projectcalico.org", "v1", "blockaffinities", "BlockAffinity");
 
 /// Projects a Gateway's Node for the informer cache. It leaves out heartbeats, so equal projections need no reconcile.
-pub fn project_member(node: Value) -> Value {
+pub fn project_gateway_node(node: Value) -> Value {
     let spec = &node["spec"];
     let cidrs: Vec<&Value> = match spec["podCIDRs"].as_array().filter(|all| !all.is_empty()) {
         Some(all) => all.iter().collect(),
@@ -48,13 +48,13 @@ pub(super) fn blocks_by_node(affinities: &[Arc<Value>]) -> BTreeMap<&str, Vec<&s
 
 /// The subnets in the status of a Gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Subnets {
+pub struct GatewaySubnets {
     pub gateway: String,
     /// The well-formed subnets.
     pub networks: Vec<IpNet>,
 }
 
-impl Subnets {
+impl GatewaySubnets {
     /// Reads the subnets from `status.nodes`.
     pub fn of(gateway: &Value) -> Self {
         let all = Gateway::view(gateway)

@@ -25,21 +25,21 @@ const STASHED_FIELDS: [(&str, &str); 6] = [
 
 pub(crate) fn convert(gateway: Value, to: &str) -> Result<Value, String> {
     match (split_api_version(meta::api_version(&gateway)).1, to) {
-        ("v1alpha1", "v1beta1") => Ok(upgrade(gateway)),
-        ("v1beta1", "v1alpha1") => Ok(downgrade(gateway)),
+        ("v1alpha1", "v1beta1") => Ok(to_beta(gateway)),
+        ("v1beta1", "v1alpha1") => Ok(to_alpha(gateway)),
         ("v1alpha1" | "v1beta1", unknown) | (unknown, _) => Err(format!("unknown version {unknown:?}")),
     }
 }
 
-fn take(gateway: &mut Value, part: &str, field: &str) -> Option<Value> {
-    gateway.get_mut(part)?.as_object_mut()?.remove(field)
+fn take_field(gateway: &mut Value, section: &str, field: &str) -> Option<Value> {
+    gateway.get_mut(section)?.as_object_mut()?.remove(field)
 }
 
-fn downgrade(original: Value) -> Value {
+fn to_alpha(original: Value) -> Value {
     let (mut gateway, mut to_stash) = (original.clone(), json!({}));
-    for (part, field) in STASHED_FIELDS {
-        if let Some(value) = take(&mut gateway, part, field) {
-            to_stash[part][field] = value;
+    for (section, field) in STASHED_FIELDS {
+        if let Some(value) = take_field(&mut gateway, section, field) {
+            to_stash[section][field] = value;
         }
     }
     let tunnels = |endpoints: List<'_, Endpoint>| -> Vec<Value> {
@@ -53,35 +53,35 @@ fn downgrade(original: Value) -> Value {
     if let Some(active) = tunnels(removed.status().active_endpoints()).into_iter().next() {
         gateway["status"]["activeEndpoint"] = active;
     }
-    if upgrade(gateway.clone()) != original {
+    if to_beta(gateway.clone()) != original {
         stash(&mut gateway, to_stash);
     }
     gateway
 }
 
-fn upgrade(mut gateway: Value) -> Value {
+fn to_beta(mut gateway: Value) -> Value {
     // The API server does not check the result against the schema, and one field of a wrong type breaks every list.
     let stashed = take_stash(&mut gateway).filter(matches_schema);
     let mut fields = stashed.unwrap_or_else(|| {
         let spec = json!({"proxyConfig": {"Replicas": 1}, "tunnelConfig": {"Replicas": 1}});
         json!({"spec": spec})
     });
-    let active = Value::from_iter(take(&mut gateway, "status", "activeEndpoint"));
-    let endpoints = take(&mut gateway, "spec", "endpoints").unwrap_or_default();
-    for (part, field, alpha_endpoints) in [
+    let active = Value::from_iter(take_field(&mut gateway, "status", "activeEndpoint"));
+    let endpoints = take_field(&mut gateway, "spec", "endpoints").unwrap_or_default();
+    for (section, field, alpha_endpoints) in [
         ("spec", "endpoints", endpoints),
         ("status", "activeEndpoints", active),
     ] {
-        let merged = merge(&fields[part][field], &alpha_endpoints);
-        if !merged.is_empty() || fields[part][field].is_array() {
-            fields[part][field] = json!(merged);
+        let merged = merge_endpoints(&fields[section][field], &alpha_endpoints);
+        if !merged.is_empty() || fields[section][field].is_array() {
+            fields[section][field] = json!(merged);
         }
     }
-    for (part, field) in STASHED_FIELDS {
+    for (section, field) in STASHED_FIELDS {
         if let Some(value) =
-            take(&mut fields, part, field).filter(|it| !it.is_null() && gateway[part].is_object())
+            take_field(&mut fields, section, field).filter(|it| !it.is_null() && gateway[section].is_object())
         {
-            gateway[part][field] = value;
+            gateway[section][field] = value;
         }
     }
     gateway
@@ -103,11 +103,11 @@ fn matches_schema(data: &Value) -> bool {
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => true,
         }
     }
-    super::read(data).is_some_and(|gateway| has_shape(data, &json!(gateway)))
+    super::parse_gateway(data).is_some_and(|gateway| has_shape(data, &json!(gateway)))
 }
 
 /// Returns the stashed endpoints, with the tunnel endpoints replaced by those of the v1alpha1 object.
-fn merge(stashed: &Value, alpha_endpoints: &Value) -> Vec<Value> {
+fn merge_endpoints(stashed: &Value, alpha_endpoints: &Value) -> Vec<Value> {
     let is_tunnel = |endpoint: &Value| Endpoint::view(endpoint).r#type() == TUNNEL;
     let mut unused: Vec<&Value> = items(stashed).filter(|it| is_tunnel(it)).collect();
     let mut tunnels = items(alpha_endpoints).map(|endpoint| {

@@ -13,18 +13,20 @@ use machinery::patch::merge_patch;
 use machinery::{ApiError, meta, names};
 use serde_json::{Value, json};
 
-use crate::admission::{Failure, Handler, Lookups, Operation, Request, Switch, Webhook, invalid};
+use crate::admission::{
+    DisableFlag, FailurePolicy, Handler, Lookups, Operation, Request, Webhook, reject_if_invalid,
+};
 
 pub(crate) const MUTATE: Webhook = Webhook {
     name: "mutate.gateway.v1beta1.raven.openyurt.io",
     resource: GATEWAYS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Fail,
-    switch: Switch::Controller("gatewaypickup"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("gatewaypickup"),
     match_condition: None,
     rules: &[],
     handler: Handler::Mutate(|_, _, gateway| {
-        default(gateway);
+        set_defaults(gateway);
         Ok(())
     }),
 };
@@ -33,14 +35,14 @@ pub(crate) const VALIDATE: Webhook = Webhook {
     name: "validate.gateway.v1beta1.raven.openyurt.io",
     resource: GATEWAYS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Fail,
-    switch: Switch::Controller("gatewaypickup"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("gatewaypickup"),
     match_condition: None,
     rules: &[],
     handler: Handler::Validate(validate),
 };
 
-fn default(gateway: &mut Value) {
+fn set_defaults(gateway: &mut Value) {
     let selector = json!({"spec": {"nodeSelector": {"matchLabels": {GATEWAY_LABEL: meta::name(gateway)}}}});
     merge_patch(gateway, &selector);
     let endpoints = gateway
@@ -63,7 +65,7 @@ fn validate(request: &Request, _: &Lookups) -> Result<(), ApiError> {
     // Allow removing finalizers from a Gateway that was stored before a rule existed.
     if request.operation == Operation::Update {
         let mut old = request.old_object.clone();
-        default(&mut old);
+        set_defaults(&mut old);
         if old["spec"] == gateway["spec"] {
             return Ok(());
         }
@@ -74,7 +76,7 @@ fn validate(request: &Request, _: &Lookups) -> Result<(), ApiError> {
         gateway.at("metadata.name").is(label_value);
         validate_spec(gateway.at("spec"));
     });
-    invalid(&GATEWAYS, gateway, problems.into_causes())
+    reject_if_invalid(&GATEWAYS, gateway, problems.into_causes())
 }
 
 fn validate_spec(spec: Field) {
@@ -84,7 +86,7 @@ fn validate_spec(spec: Field) {
         .one_of(&[EXPOSE_PUBLIC_IP, EXPOSE_LOAD_BALANCER]);
     spec.at("tunnelConfig.Replicas").between(0, 1);
 
-    let (endpoints, mut seen) = (spec.at("endpoints"), BTreeSet::new());
+    let (endpoints, mut seen_endpoints) = (spec.at("endpoints"), BTreeSet::new());
     let first_is_under_nat = endpoints
         .list()
         .first()
@@ -112,7 +114,7 @@ fn validate_spec(spec: Field) {
                 .with_value(&json!(under_nat.is_true()))
                 .invalid("must be the same for all endpoints");
         }
-        if !seen.insert((endpoint.text_at("nodeName"), endpoint.text_at("type"))) {
+        if !seen_endpoints.insert((endpoint.text_at("nodeName"), endpoint.text_at("type"))) {
             endpoint.at("nodeName").duplicate();
         }
     }

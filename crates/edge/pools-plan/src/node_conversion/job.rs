@@ -11,7 +11,7 @@ use crate::node::pool;
 
 const HOST_ROOT: &str = "/openyurt";
 /// The limit of a label's value, and so of a Job's name.
-const MAX_NAME: usize = 63;
+const MAX_NAME_LENGTH: usize = 63;
 
 /// The name of the node that a Job converts.
 pub fn node_of(job: &Value) -> Option<&str> {
@@ -59,14 +59,14 @@ pub(super) fn new(direction: Direction, node: &Value, namespace: &str, image: &s
 
 /// Returns the name if it fits, or else a prefix of it plus a hash.
 fn shorten_name(name: &str) -> String {
-    if name.len() <= MAX_NAME {
+    if name.len() <= MAX_NAME_LENGTH {
         return name.to_owned();
     }
     let hash: String = Sha256::digest(name)[..5]
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
-    let start: String = name.chars().take(MAX_NAME - hash.len() - 1).collect();
+    let start: String = name.chars().take(MAX_NAME_LENGTH - hash.len() - 1).collect();
     format!("{}-{hash}", start.trim_end_matches('.'))
 }
 
@@ -79,22 +79,22 @@ pub(super) fn direction(job: &Value) -> Option<Direction> {
     })
 }
 
-fn condition<'a>(job: &'a Value, r#type: &str) -> Option<&'a Value> {
+fn true_condition<'a>(job: &'a Value, r#type: &str) -> Option<&'a Value> {
     items(&job["status"]["conditions"]).find(|it| it["type"] == r#type && it["status"] == "True")
 }
 
 pub(super) fn stage(job: &Value) -> Stage {
-    if condition(job, "Complete").is_some() {
+    if true_condition(job, "Complete").is_some() {
         Stage::Succeeded
-    } else if condition(job, "Failed").is_some() {
+    } else if true_condition(job, "Failed").is_some() {
         Stage::Failed
     } else {
         Stage::Running
     }
 }
 
-pub(super) fn failure(job: &Value) -> &str {
-    condition(job, "Failed")
+pub(super) fn failure_reason(job: &Value) -> &str {
+    true_condition(job, "Failed")
         .and_then(|it| it["reason"].as_str())
         .unwrap_or("no reason given")
 }

@@ -28,15 +28,15 @@ pub(super) const RESERVED_KEYS: [&str; 6] = [
     PREVIOUS_ATTRIBUTES_ANNOTATION,
 ];
 
-type Strings = BTreeMap<String, String>;
+type StringMap = BTreeMap<String, String>;
 
 /// A pool's attributes, in the format of Yurt-Manager's annotation.
 #[derive(Debug, Default, PartialEq, Serialize)]
 struct Attributes {
-    #[serde(skip_serializing_if = "Strings::is_empty")]
-    labels: Strings,
-    #[serde(skip_serializing_if = "Strings::is_empty")]
-    annotations: Strings,
+    #[serde(skip_serializing_if = "StringMap::is_empty")]
+    labels: StringMap,
+    #[serde(skip_serializing_if = "StringMap::is_empty")]
+    annotations: StringMap,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     taints: Vec<Value>,
 }
@@ -63,7 +63,7 @@ pub fn target_pool(node: &Value) -> Option<&str> {
 }
 
 /// Returns whether a Node update can change the plan.
-pub fn differs(old: &Value, new: &Value) -> bool {
+pub fn is_relevant_node_update(old: &Value, new: &Value) -> bool {
     meta::labels(old) != meta::labels(new)
         || meta::annotations(old) != meta::annotations(new)
         || old["spec"]["taints"] != new["spec"]["taints"]
@@ -131,8 +131,8 @@ pub fn plan(node: &Value, pool: Option<&Value>) -> Plan {
 /// The merge patch of a map of labels or annotations.
 fn map_patch(
     stored: Option<&Map<String, Value>>,
-    previous: &Strings,
-    desired: &Strings,
+    previous: &StringMap,
+    desired: &StringMap,
 ) -> Map<String, Value> {
     let stored = |key: &str| stored.and_then(|map| map.get(key)?.as_str());
     let keys = previous.keys().chain(desired.keys());

@@ -12,7 +12,7 @@ use machinery::meta;
 use machinery::reconcile::{Action, Plan};
 use serde_json::{Value, json};
 
-use super::{hash, is_owned_by, owned_by};
+use super::{is_owned_by, owner_references_to, stable_hash};
 
 /// The pool of a bucket: its owner, or else the pool named in its label.
 pub fn pool_of(bucket: &Value) -> Option<String> {
@@ -32,7 +32,9 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], buckets: &[Arc<Value>], capacity
     let mut unplaced: BTreeSet<&str> = nodes.iter().map(|node| meta::name(node)).collect();
     let mut contents: Vec<(&Value, Vec<&str>)> = Vec::new();
     for bucket in buckets.iter().filter(|bucket| !meta::is_deleting(bucket)) {
-        let bucket_nodes = names(bucket).filter(|name| unplaced.remove(name)).take(capacity);
+        let bucket_nodes = node_names(bucket)
+            .filter(|name| unplaced.remove(name))
+            .take(capacity);
         contents.push((bucket, bucket_nodes.collect()));
     }
     contents.sort_by_key(|(_, bucket_nodes)| Reverse(bucket_nodes.len()));
@@ -47,8 +49,8 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], buckets: &[Arc<Value>], capacity
     // Create buckets first and delete them last, so that a node which moves is always listed.
     let unplaced: Vec<&str> = unplaced.collect();
     let mut plan = Plan::default();
-    for (members, name) in unplaced.chunks(capacity).zip(unused_names(pool, buckets)) {
-        let mut object = fields(pool, members);
+    for (members, name) in unplaced.chunks(capacity).zip(unused_bucket_names(pool, buckets)) {
+        let mut object = bucket_fields(pool, members);
         object["apiVersion"] = json!(NODE_BUCKETS.api_version());
         object["kind"] = json!(NODE_BUCKETS.kind);
         object["metadata"]["name"] = json!(name);
@@ -58,14 +60,14 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], buckets: &[Arc<Value>], capacity
         });
     }
     for (bucket, members) in contents {
-        let is_current = names(bucket).eq(members.iter().copied())
+        let is_current = node_names(bucket).eq(members.iter().copied())
             && unsigned(NodeBucket::view(bucket).num_nodes()) == Some(members.len())
             && meta::label(bucket, OWNING_POOL_LABEL) == Some(meta::name(pool))
             && is_owned_by(bucket, pool);
         if members.is_empty() {
             plan.push(Action::delete(&NODE_BUCKETS, bucket));
         } else if !is_current {
-            let mut patch = fields(pool, &members);
+            let mut patch = bucket_fields(pool, &members);
             patch["metadata"]["resourceVersion"] = json!(meta::resource_version(bucket));
             plan.push(Action::patch(&NODE_BUCKETS, bucket, patch));
         }
@@ -73,7 +75,7 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], buckets: &[Arc<Value>], capacity
     plan
 }
 
-fn names(bucket: &Value) -> impl Iterator<Item = &str> {
+fn node_names(bucket: &Value) -> impl Iterator<Item = &str> {
     NodeBucket::view(bucket)
         .nodes()
         .iter()
@@ -82,17 +84,17 @@ fn names(bucket: &Value) -> impl Iterator<Item = &str> {
 
 /// Returns unused bucket names. They are derived from the pool's name, so a plan from a stale cache fails instead of
 /// creating a duplicate.
-fn unused_names<'a>(pool: &'a Value, buckets: &'a [Arc<Value>]) -> impl Iterator<Item = String> + 'a {
+fn unused_bucket_names<'a>(pool: &'a Value, buckets: &'a [Arc<Value>]) -> impl Iterator<Item = String> + 'a {
     let pool = meta::name(pool);
     (0_u32..)
-        .map(move |index| format!("{pool}-{:08x}", hash(pool, &index.to_string())))
+        .map(move |index| format!("{pool}-{:08x}", stable_hash(pool, &index.to_string())))
         .filter(|name| buckets.iter().all(|bucket| meta::name(bucket) != name))
 }
 
-fn fields(pool: &Value, members: &[&str]) -> Value {
+fn bucket_fields(pool: &Value, members: &[&str]) -> Value {
     let nodes: Vec<Value> = members.iter().map(|name| json!({"name": name})).collect();
     json!({
-        "metadata": {"labels": {OWNING_POOL_LABEL: meta::name(pool)}, "ownerReferences": owned_by(pool)},
+        "metadata": {"labels": {OWNING_POOL_LABEL: meta::name(pool)}, "ownerReferences": owner_references_to(pool)},
         "numNodes": members.len(), "nodes": nodes,
     })
 }

@@ -13,7 +13,7 @@ use machinery::patch::merge_diff;
 use machinery::reconcile::{Action, Plan};
 use serde_json::{Value, json};
 
-use super::{is_owned_by, owned_by};
+use super::{is_owned_by, owner_references_to};
 use crate::node;
 
 /// The name prefix of a pool's ConfigMap.
@@ -24,12 +24,12 @@ pub const MULTIPLEXER_ROLE: &str = "yurt-hub-multiplexer";
 const MAX_MEMBERS: usize = 100;
 
 /// Returns whether a Node update can change the ConfigMap.
-pub fn differs(old: &Value, new: &Value) -> bool {
+pub fn is_relevant_node_update(old: &Value, new: &Value) -> bool {
     node::internal_ip(old) != node::internal_ip(new)
 }
 
 /// Keeps a pool's ConfigMap, which is `stored` in `namespace`, in sync with the pool and its nodes.
-pub fn config_map(pool: &Value, nodes: &[Arc<Value>], stored: Option<&Value>, namespace: &str) -> Plan {
+pub fn plan_config_map(pool: &Value, nodes: &[Arc<Value>], stored: Option<&Value>, namespace: &str) -> Plan {
     if meta::is_deleting(pool) {
         return Plan::default();
     }
@@ -51,7 +51,7 @@ pub fn config_map(pool: &Value, nodes: &[Arc<Value>], stored: Option<&Value>, na
         "apiVersion": "v1", "kind": "ConfigMap", "data": data,
         "metadata": {
             "namespace": namespace, "name": name, "labels": {CONFIG_MAP_NAME_LABEL: label},
-            "ownerReferences": owned_by(pool),
+            "ownerReferences": owner_references_to(pool),
         },
     });
     Plan::from_iter(match stored {
@@ -76,7 +76,7 @@ fn join_entries<'a, const N: usize>(entries: impl Iterator<Item = [&'a str; N]>)
 }
 
 /// Keeps the leaders' ClusterRole in sync with the pool-scope resources of all pools. A wildcard is never granted.
-pub fn cluster_role(pools: &[Arc<Value>], stored: Option<&Value>) -> Plan {
+pub fn plan_cluster_role(pools: &[Arc<Value>], stored: Option<&Value>) -> Plan {
     let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for entry in pools
         .iter()

@@ -13,10 +13,10 @@ use machinery::reconcile::{Action, Next, Plan};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-use super::hash;
+use super::stable_hash;
 use crate::node;
 
-const CONDITION: &str = "LeaderReady";
+const LEADER_READY_CONDITION: &str = "LeaderReady";
 /// How long a leader must be not ready, and another node ready, before the leader is replaced. The delay is needed
 /// because the nodes of a pool that loses or regains its link do not all change readiness at once.
 const STABILIZATION_WINDOW: SignedDuration = SignedDuration::from_secs(30);
@@ -31,7 +31,7 @@ struct Candidate<'a> {
 }
 
 /// Returns whether a Node update can change the plan.
-pub fn differs(old: &Value, new: &Value) -> bool {
+pub fn is_relevant_node_update(old: &Value, new: &Value) -> bool {
     node::is_ready(old) != node::is_ready(new)
         || node::internal_ip(old) != node::internal_ip(new)
         || meta::labels(old) != meta::labels(new)
@@ -51,7 +51,7 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], now: Timestamp) -> Plan {
             .iter()
             .filter_map(|node| to_candidate(spec, node, now))
             .collect();
-        eligible.sort_by_cached_key(|it| (hash(meta::name(pool), it.name), it.name));
+        eligible.sort_by_cached_key(|it| (stable_hash(meta::name(pool), it.name), it.name));
         let elected = elect(stored, &eligible, leader_count);
         if elected.iter().any(|it| !it.is_ready)
             && let Some(wait) = eligible.iter().filter_map(|it| it.stable_in).min()
@@ -63,13 +63,16 @@ pub fn plan(pool: &Value, nodes: &[Arc<Value>], now: Timestamp) -> Plan {
                 .iter()
                 .map(|it| json!({"nodeName": it.name, "address": it.address})),
         );
-        conditions = conditions::merge(&conditions, condition(pool, &elected, leader_count, now));
+        conditions = conditions::merge(
+            &conditions,
+            leader_ready_condition(pool, &elected, leader_count, now),
+        );
     } else {
-        conditions.retain(|condition| condition["type"] != CONDITION);
+        conditions.retain(|condition| condition["type"] != LEADER_READY_CONDITION);
     }
 
-    let is_counted = unsigned::<usize>(status.leader_num()).unwrap_or(0) == leaders.len();
-    if leaders == stored.as_slice() && is_counted && conditions == status.conditions().as_slice() {
+    let is_leader_num_current = unsigned::<usize>(status.leader_num()).unwrap_or(0) == leaders.len();
+    if leaders == stored.as_slice() && is_leader_num_current && conditions == status.conditions().as_slice() {
         return plan;
     }
     let mut patch = json!({"leaderEndpoints": leaders, "leaderNum": leaders.len(), "conditions": conditions});
@@ -127,7 +130,12 @@ fn elect<'a>(
     elected
 }
 
-fn condition(pool: &Value, elected: &[&Candidate], leader_count: usize, now: Timestamp) -> Value {
+fn leader_ready_condition(
+    pool: &Value,
+    elected: &[&Candidate],
+    leader_count: usize,
+    now: Timestamp,
+) -> Value {
     let ready = elected.iter().filter(|it| it.is_ready).count();
     let (status, reason, message) = if elected.is_empty() {
         let selected = if NodePool::view(pool).spec().leader_election_strategy() == Some("mark") {
@@ -155,7 +163,7 @@ fn condition(pool: &Value, elected: &[&Candidate], leader_count: usize, now: Tim
         )
     };
     json!({
-        "type": CONDITION, "status": status, "reason": reason, "message": message,
+        "type": LEADER_READY_CONDITION, "status": status, "reason": reason, "message": message,
         "observedGeneration": meta::generation(pool), "lastTransitionTime": conditions::time(now),
     })
 }

@@ -1,5 +1,5 @@
-//! NodePools: their [`status`], their nodes' [`attributes`], their [`buckets`], their [`leaders`] and the configuration
-//! published to edge proxies ([`leader_config`]).
+//! NodePools: their [status](plan_status), their nodes' [`attributes`], their [`buckets`], their [`leaders`] and the
+//! configuration published to edge proxies ([`leader_config`]).
 
 pub mod attributes;
 pub mod buckets;
@@ -24,7 +24,7 @@ pub(crate) use versions::convert;
 use crate::node;
 
 /// Lists and counts a pool's nodes in its status.
-pub fn status(pool: &Value, nodes: &[Arc<Value>]) -> Plan {
+pub fn plan_status(pool: &Value, nodes: &[Arc<Value>]) -> Plan {
     let mut names: Vec<&str> = nodes.iter().map(|node| meta::name(node)).collect();
     names.sort_unstable();
     let ready = nodes.iter().filter(|node| node::is_ready(node)).count();
@@ -46,7 +46,7 @@ pub fn status(pool: &Value, nodes: &[Arc<Value>]) -> Plan {
 }
 
 /// The `ownerReferences` of an object that is garbage-collected with its pool.
-fn owned_by(pool: &Value) -> Value {
+fn owner_references_to(pool: &Value) -> Value {
     let reference = OwnerReference {
         api_version: NODE_POOLS.api_version(),
         kind: NODE_POOLS.kind.into_owned(),
@@ -63,7 +63,7 @@ fn is_owned_by(object: &Value, pool: &Value) -> bool {
 }
 
 /// A stable, evenly spread number for an item of a pool.
-fn hash(pool: &str, item: &str) -> u32 {
+fn stable_hash(pool: &str, item: &str) -> u32 {
     let digest = Sha256::digest(format!("{pool}/{item}"));
     u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
 }

@@ -11,7 +11,9 @@ use machinery::{ApiError, Cause, meta};
 use serde_json::{Value, json};
 
 use super::attributes::target_pool;
-use crate::admission::{Failure, Handler, Lookups, Operation, Request, Switch, Webhook, invalid};
+use crate::admission::{
+    DisableFlag, FailurePolicy, Handler, Lookups, Operation, Request, Webhook, reject_if_invalid,
+};
 use crate::node;
 
 /// CEL: whether a write adds, changes or removes one of the labels in a CEL list.
@@ -30,8 +32,8 @@ pub(crate) const MUTATE_NODE: Webhook = Webhook {
     name: "mutate.core.v1.node.openyurt.io",
     resource: NODES,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Ignore,
-    switch: Switch::Independent("node"),
+    failure_policy: FailurePolicy::Ignore,
+    disable_flag: DisableFlag::IndependentWebhooks("node"),
     match_condition: Some(changes_label!(
         "['apps.openyurt.io/nodepool', 'apps.openyurt.io/desired-nodepool']"
     )),
@@ -43,8 +45,8 @@ pub(crate) const VALIDATE_NODE: Webhook = Webhook {
     name: "validate.core.v1.node.openyurt.io",
     resource: NODES,
     operations: &[Operation::Update],
-    failure: Failure::Ignore,
-    switch: Switch::Independent("node"),
+    failure_policy: FailurePolicy::Ignore,
+    disable_flag: DisableFlag::IndependentWebhooks("node"),
     match_condition: Some(changes_label!(
         "['apps.openyurt.io/nodepool', 'nodepool.openyurt.io/hostnetwork', 'openyurt.io/is-edge-worker']"
     )),
@@ -56,8 +58,8 @@ pub(crate) const MUTATE_POD: Webhook = Webhook {
     name: "mutate.core.v1.pod.openyurt.io",
     resource: PODS,
     operations: &[Operation::Create],
-    failure: Failure::Ignore,
-    switch: Switch::Independent("pod"),
+    failure_policy: FailurePolicy::Ignore,
+    disable_flag: DisableFlag::IndependentWebhooks("pod"),
     match_condition: Some(
         "has(object.metadata.annotations) && 'apps.openyurt.io/exclude-host-network-pool' in object.metadata.annotations",
     ),
@@ -122,7 +124,7 @@ fn validate_labels(request: &Request, _: &Lookups) -> Result<(), ApiError> {
             ),
         );
     }
-    invalid(&NODES, new, causes)
+    reject_if_invalid(&NODES, new, causes)
 }
 
 fn avoid_host_network_pools(_: &Request, _: &Lookups, pod: &mut Value) -> Result<(), ApiError> {

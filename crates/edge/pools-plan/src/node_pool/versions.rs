@@ -9,23 +9,23 @@ use serde_json::{Value, json};
 
 use crate::conversion::{remove_annotation, stash, take_stash};
 
-const VERSIONS: [&str; 3] = ["v1alpha1", "v1beta1", HUB];
-const HUB: &str = "v1beta2";
+const VERSIONS: [&str; 3] = ["v1alpha1", "v1beta1", V1BETA2];
+const V1BETA2: &str = "v1beta2";
 
 /// The fields that not every version has, and the versions that have them.
-const FIELDS: [(&str, &str, &[&str]); 12] = [
+const VERSION_SPECIFIC_FIELDS: [(&str, &str, &[&str]); 12] = [
     ("spec", "selector", &["v1alpha1"]),
-    ("spec", "hostNetwork", &["v1beta1", HUB]),
-    ("spec", "interConnectivity", &[HUB]),
-    ("spec", "enableLeaderElection", &[HUB]),
-    ("spec", "leaderElectionStrategy", &[HUB]),
-    ("spec", "leaderNodeLabelSelector", &[HUB]),
-    ("spec", "leaderReplicas", &[HUB]),
-    ("spec", "poolScopeMetadata", &[HUB]),
-    ("status", "conditions", &[HUB]),
-    ("status", "leaderEndpoints", &[HUB]),
-    ("status", "leaderLastElectedTime", &[HUB]),
-    ("status", "leaderNum", &[HUB]),
+    ("spec", "hostNetwork", &["v1beta1", V1BETA2]),
+    ("spec", "interConnectivity", &[V1BETA2]),
+    ("spec", "enableLeaderElection", &[V1BETA2]),
+    ("spec", "leaderElectionStrategy", &[V1BETA2]),
+    ("spec", "leaderNodeLabelSelector", &[V1BETA2]),
+    ("spec", "leaderReplicas", &[V1BETA2]),
+    ("spec", "poolScopeMetadata", &[V1BETA2]),
+    ("status", "conditions", &[V1BETA2]),
+    ("status", "leaderEndpoints", &[V1BETA2]),
+    ("status", "leaderLastElectedTime", &[V1BETA2]),
+    ("status", "leaderNum", &[V1BETA2]),
 ];
 
 /// The stash key that records whether the host-network annotation was `added` by the conversion, or is `ignored` as it
@@ -41,19 +41,19 @@ pub(crate) fn convert(mut pool: Value, to: &str) -> Result<Value, String> {
         return Err(format!("unknown version {unknown:?}"));
     }
     // The API server does not check the result against the schema, and one field of a wrong type breaks every list.
-    let is_typed =
+    let matches_schema =
         |data: &Value| NodePool::deserialize(data).is_ok() && NodePoolV1alpha1::deserialize(data).is_ok();
-    let stashed = take_stash(&mut pool).filter(is_typed).unwrap_or_default();
-    for (part, field, versions) in FIELDS {
-        if !versions.contains(&&*from) && !stashed[part][field].is_null() {
-            meta::ensure_map(&mut pool, part).insert(field.to_owned(), stashed[part][field].clone());
+    let stashed = take_stash(&mut pool).filter(matches_schema).unwrap_or_default();
+    for (section, field, versions) in VERSION_SPECIFIC_FIELDS {
+        if !versions.contains(&&*from) && !stashed[section][field].is_null() {
+            meta::ensure_map(&mut pool, section).insert(field.to_owned(), stashed[section][field].clone());
         }
     }
     // Before v1beta2, OpenYurt's clients request a host-network pool by an annotation.
-    if from != HUB {
+    if from != V1BETA2 {
         match stashed[ANNOTATION_STATE_KEY].as_str() {
             Some("added") => drop(remove_annotation(&mut pool, HOST_NETWORK_LABEL)),
-            None if is_annotated(&pool) => {
+            None if has_host_network_annotation(&pool) => {
                 drop(meta::ensure_map(&mut pool, "spec").insert("hostNetwork".to_owned(), json!(true)))
             }
             Some(_) | None => {}
@@ -61,21 +61,24 @@ pub(crate) fn convert(mut pool: Value, to: &str) -> Result<Value, String> {
     }
 
     let mut to_stash = json!({});
-    if to != HUB {
+    if to != V1BETA2 {
         let is_host_network = NodePool::view(&pool).spec().is_host_network();
         if is_host_network && meta::annotation(&pool, HOST_NETWORK_LABEL).is_none() {
             meta::set_annotation(&mut pool, HOST_NETWORK_LABEL, "true");
             to_stash[ANNOTATION_STATE_KEY] = json!("added");
-        } else if !is_host_network && is_annotated(&pool) {
+        } else if !is_host_network && has_host_network_annotation(&pool) {
             to_stash[ANNOTATION_STATE_KEY] = json!("ignored");
         }
     }
-    for (part, field, _) in FIELDS.iter().filter(|(_, _, versions)| !versions.contains(&to)) {
+    for (section, field, _) in VERSION_SPECIFIC_FIELDS
+        .iter()
+        .filter(|(_, _, versions)| !versions.contains(&to))
+    {
         if let Some(value) = pool
-            .get_mut(part)
-            .and_then(|part| part.as_object_mut()?.remove(*field))
+            .get_mut(section)
+            .and_then(|section| section.as_object_mut()?.remove(*field))
         {
-            to_stash[part][field] = value;
+            to_stash[section][field] = value;
         }
     }
     if to_stash != json!({}) {
@@ -84,6 +87,6 @@ pub(crate) fn convert(mut pool: Value, to: &str) -> Result<Value, String> {
     Ok(pool)
 }
 
-fn is_annotated(pool: &Value) -> bool {
+fn has_host_network_annotation(pool: &Value) -> bool {
     meta::annotation(pool, HOST_NETWORK_LABEL).is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }

@@ -12,32 +12,34 @@ use machinery::{ApiError, Reason, meta, names};
 use serde_json::{Value, json};
 
 use super::attributes::RESERVED_KEYS;
-use crate::admission::{Failure, Handler, Lookups, Operation, Request, Switch, Webhook, invalid};
+use crate::admission::{
+    DisableFlag, FailurePolicy, Handler, Lookups, Operation, Request, Webhook, reject_if_invalid,
+};
 
 pub(crate) const MUTATE_POOL: Webhook = Webhook {
     name: "m.v1beta2.nodepool.kb.io",
     resource: NODE_POOLS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Fail,
-    switch: Switch::Controller("nodepool"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("nodepool"),
     match_condition: None,
     rules: &[],
-    handler: Handler::Mutate(default),
+    handler: Handler::Mutate(set_defaults),
 };
 
 pub(crate) const VALIDATE_POOL: Webhook = Webhook {
     name: "v.v1beta2.nodepool.kb.io",
     resource: NODE_POOLS,
     operations: &[Operation::Create, Operation::Update, Operation::Delete],
-    failure: Failure::Fail,
-    switch: Switch::Controller("nodepool"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("nodepool"),
     match_condition: None,
     rules: &[Rule::new("", &["nodes"], &["list"])],
     handler: Handler::Validate(validate),
 };
 
 /// Applies defaults, on updates too: `kubectl replace` with the file that created a pool must not lose its defaults.
-fn default(request: &Request, _: &Lookups, pool: &mut Value) -> Result<(), ApiError> {
+fn set_defaults(request: &Request, _: &Lookups, pool: &mut Value) -> Result<(), ApiError> {
     meta::ensure_map(pool, "spec");
     let spec = &mut pool["spec"];
     for (field, default) in [("type", "Edge"), ("leaderElectionStrategy", "random")] {
@@ -62,7 +64,7 @@ fn default(request: &Request, _: &Lookups, pool: &mut Value) -> Result<(), ApiEr
     let label = Spec::view(spec)
         .common()
         .r#type()
-        .filter(|it| TYPES.contains(it))
+        .filter(|it| POOL_TYPES.contains(it))
         .map(str::to_lowercase);
     if let Some(label) = label {
         meta::set_label(pool, POOL_TYPE_LABEL, &label);
@@ -70,7 +72,7 @@ fn default(request: &Request, _: &Lookups, pool: &mut Value) -> Result<(), ApiEr
     Ok(())
 }
 
-const TYPES: [&str; 2] = ["Edge", "Cloud"];
+const POOL_TYPES: [&str; 2] = ["Edge", "Cloud"];
 
 fn validate(request: &Request, lookups: &Lookups) -> Result<(), ApiError> {
     let (pool, old) = (&request.object, &request.old_object);
@@ -90,11 +92,11 @@ fn validate(request: &Request, lookups: &Lookups) -> Result<(), ApiError> {
             problems.check(pool, Some(old), |pool| validate_spec(pool.at("spec")));
         }
     }
-    invalid(&NODE_POOLS, pool, problems.into_causes())
+    reject_if_invalid(&NODE_POOLS, pool, problems.into_causes())
 }
 
 fn validate_spec(spec: Field) {
-    spec.at("type").one_of(&TYPES);
+    spec.at("type").one_of(&POOL_TYPES);
     if spec.text_at("type") == "Cloud" && spec.at("hostNetwork").is_true() {
         spec.at("hostNetwork")
             .invalid("a Cloud pool cannot be a host-network pool");

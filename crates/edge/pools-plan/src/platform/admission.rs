@@ -7,19 +7,21 @@ use machinery::{Cause, meta};
 use serde_json::{Value, json};
 
 use super::catalog::VERSIONS;
-use super::{component_names, set_name};
-use crate::admission::{Failure, Handler, Lookups, Operation, Request, Switch, Webhook, invalid};
+use super::{app_set_name, component_names};
+use crate::admission::{
+    DisableFlag, FailurePolicy, Handler, Lookups, Operation, Request, Webhook, reject_if_invalid,
+};
 
 const PLATFORM: &str = "edgex";
 /// The maximum length of a YurtAppSet's name.
-const NAME_LIMIT: usize = 63;
+const MAX_SET_NAME_LENGTH: usize = 63;
 
 pub(crate) const MUTATE: Webhook = Webhook {
     name: "mplatformadmin.kb.io",
     resource: PLATFORM_ADMINS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Fail,
-    switch: Switch::Controller("platformadmin"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("platformadmin"),
     match_condition: None,
     rules: &[],
     handler: Handler::Mutate(|_, _, admin| {
@@ -37,15 +39,15 @@ pub(crate) const VALIDATE: Webhook = Webhook {
     name: "vplatformadmin.kb.io",
     resource: PLATFORM_ADMINS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Fail,
-    switch: Switch::Controller("platformadmin"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("platformadmin"),
     match_condition: None,
     rules: &[
         Rule::new(APPS_GROUP, &["nodepools"], &["get"]),
         Rule::new(GROUP, &["platformadmins"], &["list"]),
     ],
     handler: Handler::Validate(|request, lookups| {
-        invalid(
+        reject_if_invalid(
             &PLATFORM_ADMINS,
             &request.object,
             validation_errors(request, lookups),
@@ -93,9 +95,10 @@ fn validation_errors(request: &Request, lookups: &Lookups) -> Vec<Cause> {
         .into_iter()
         .max_by_key(|name| name.len())
         .unwrap_or_default();
-    if set_name(admin, longest).len() > NAME_LIMIT {
-        let why =
-            format!("the name of the YurtAppSet NAME-{longest} may have at most {NAME_LIMIT} characters");
+    if app_set_name(admin, longest).len() > MAX_SET_NAME_LENGTH {
+        let why = format!(
+            "the name of the YurtAppSet NAME-{longest} may have at most {MAX_SET_NAME_LENGTH} characters"
+        );
         causes.push(Cause::invalid("metadata.name", &json!(meta::name(admin)), &why));
     }
     let pools = spec.nodepools().as_slice();

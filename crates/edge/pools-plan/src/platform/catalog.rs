@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 /// The supported versions, the default first.
 pub(super) const VERSIONS: [&str; 2] = ["napa", "minnesota"];
 /// The component that runs `tombolo iot`, under YurtIoTDock's name.
-pub(super) const DOCK: &str = "yurt-iot-dock";
+pub(super) const IOT_DOCK: &str = "yurt-iot-dock";
 /// The placeholder for Tombolo's own image in the framework.
-pub(super) const OWN_IMAGE: &str = "tombolo";
+pub(super) const TOMBOLO_IMAGE_PLACEHOLDER: &str = "tombolo";
 /// The ConfigMap from which every EdgeX component takes environment variables.
-pub(super) const VARIABLES: &str = "common-variables";
+pub(super) const VARIABLES_CONFIG_MAP: &str = "common-variables";
 
 /// The component that writes the common configuration into Consul.
 pub(super) const BOOTSTRAPPER: &str = "edgex-core-common-config-bootstrapper";
@@ -41,9 +41,9 @@ pub(super) struct StandardComponent {
     tags: [&'static str; 2],
     port: Option<u16>,
     args: &'static [&'static str],
-    variables: &'static [(&'static str, &'static str)],
+    env: &'static [(&'static str, &'static str)],
     /// The directory that the component writes to.
-    directory: Option<&'static str>,
+    data_directory: Option<&'static str>,
 }
 
 const fn optional(name: &'static str, repository: &'static str, port: u16) -> StandardComponent {
@@ -54,8 +54,8 @@ const fn optional(name: &'static str, repository: &'static str, port: u16) -> St
         tags: EDGEX_TAGS,
         port: Some(port),
         args: &[],
-        variables: &[],
-        directory: None,
+        env: &[],
+        data_directory: None,
     }
 }
 
@@ -66,21 +66,21 @@ const fn required(name: &'static str, repository: &'static str, port: u16) -> St
     }
 }
 
-pub(super) const STANDARD: &[StandardComponent] = &[
+pub(super) const STANDARD_COMPONENTS: &[StandardComponent] = &[
     StandardComponent {
         tags: ["1.16.6", "1.15.2"],
         args: &["agent", "-server", "-bootstrap", "-client", "0.0.0.0"],
-        directory: Some("/consul/data"),
+        data_directory: Some("/consul/data"),
         ..required(CONSUL, "hashicorp/consul", 8500)
     },
     StandardComponent {
         tags: ["7.0.15-alpine", "7.0.11-alpine"],
-        directory: Some("/data"),
+        data_directory: Some("/data"),
         ..required(REDIS, "library/redis", 6379)
     },
     StandardComponent {
         port: None,
-        variables: &[
+        env: &[
             ("ALL_SERVICES_DATABASE_HOST", REDIS),
             ("ALL_SERVICES_MESSAGEBUS_HOST", REDIS),
             ("ALL_SERVICES_REGISTRY_HOST", CONSUL),
@@ -100,7 +100,7 @@ pub(super) const STANDARD: &[StandardComponent] = &[
         59_860,
     ),
     StandardComponent {
-        variables: &[
+        env: &[
             ("INTERVALACTIONS_SCRUBAGED_HOST", "edgex-core-data"),
             ("INTERVALACTIONS_SCRUBPUSHED_HOST", "edgex-core-data"),
         ],
@@ -112,7 +112,7 @@ pub(super) const STANDARD: &[StandardComponent] = &[
     },
     StandardComponent {
         tags: ["3.1.1", "3.0.1"],
-        variables: &[("EDGEX_PROFILE", "rules-engine")],
+        env: &[("EDGEX_PROFILE", "rules-engine")],
         ..optional(
             "edgex-app-rules-engine",
             "edgexfoundry/app-service-configurable",
@@ -121,7 +121,7 @@ pub(super) const STANDARD: &[StandardComponent] = &[
     },
     StandardComponent {
         tags: ["1.11.5-alpine", "1.9.2-alpine"],
-        variables: &[
+        env: &[
             ("EDGEX__DEFAULT__TYPE", "redis"),
             ("EDGEX__DEFAULT__PROTOCOL", "redis"),
             ("EDGEX__DEFAULT__SERVER", REDIS),
@@ -130,7 +130,7 @@ pub(super) const STANDARD: &[StandardComponent] = &[
             ("KUIPER__BASIC__CONSOLELOG", "true"),
             ("KUIPER__BASIC__RESTPORT", "59720"),
         ],
-        directory: Some("/kuiper/data"),
+        data_directory: Some("/kuiper/data"),
         ..optional("edgex-kuiper", "lfedge/ekuiper", 59_720)
     },
     StandardComponent {
@@ -141,20 +141,20 @@ pub(super) const STANDARD: &[StandardComponent] = &[
 
 impl StandardComponent {
     /// Returns the component's entry in the framework. The image has no tag, so that it follows the version.
-    pub(super) fn entry(&self) -> Value {
-        let edgex_variables = [
+    pub(super) fn framework_entry(&self) -> Value {
+        let edgex_env = [
             ("EDGEX_SECURITY_SECRET_STORE", "false"),
             ("SERVICE_HOST", self.name),
         ];
-        let edgex_variables = edgex_variables
+        let edgex_env = edgex_env
             .iter()
             .filter(|_| self.repository.starts_with("edgexfoundry/"));
-        let variables = edgex_variables
-            .chain(self.variables)
+        let env = edgex_env
+            .chain(self.env)
             .map(|(name, value)| json!({"name": name, "value": value}));
         let mut container = json!({
-            "name": self.name, "image": self.repository, "env": variables.collect::<Value>(),
-            "envFrom": [{"configMapRef": {"name": VARIABLES}}],
+            "name": self.name, "image": self.repository, "env": env.collect::<Value>(),
+            "envFrom": [{"configMapRef": {"name": VARIABLES_CONFIG_MAP}}],
         });
         // An EdgeX service listens on its SERVICE_HOST. Setting the hostname makes that resolve to the pod's own
         // address.
@@ -165,8 +165,8 @@ impl StandardComponent {
         if !self.args.is_empty() {
             container["args"] = json!(self.args);
         }
-        if let Some(directory) = self.directory {
-            container["volumeMounts"] = json!([{"name": "data", "mountPath": directory}]);
+        if let Some(data_directory) = self.data_directory {
+            container["volumeMounts"] = json!([{"name": "data", "mountPath": data_directory}]);
             pod["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
         }
         if let Some(port) = self.port {
@@ -183,7 +183,7 @@ impl StandardComponent {
 
     /// The image for an index of [`VERSIONS`], if `image` is this component's: our repository without a tag, or
     /// OpenYurt's mirror with the tag of any version.
-    pub(super) fn image(&self, image: &str, version: usize) -> Option<String> {
+    pub(super) fn versioned_image(&self, image: &str, version: usize) -> Option<String> {
         let (_, name) = self.repository.split_once('/')?;
         let mirror = format!("openyurt/{name}");
         if self.tags.iter().any(|tag| image == format!("{mirror}:{tag}")) {
@@ -194,12 +194,13 @@ impl StandardComponent {
 }
 
 /// Returns the framework entry of the dock (`tombolo iot`, which replaces YurtIoTDock).
-pub(super) fn dock() -> Value {
+pub(super) fn iot_dock_entry() -> Value {
     let field =
         |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     let probe = |path: &str| json!({"httpGet": {"path": path, "port": DOCK_HEALTH_PORT}});
     let container = json!({
-        "name": DOCK, "image": OWN_IMAGE, "args": ["iot", "--nodepool=$(POOL)", "--namespace=$(NAMESPACE)"],
+        "name": IOT_DOCK, "image": TOMBOLO_IMAGE_PLACEHOLDER,
+        "args": ["iot", "--nodepool=$(POOL)", "--namespace=$(NAMESPACE)"],
         "env": [field("POOL", &format!("metadata.labels['{POOL_NAME_LABEL}']")), field("NAMESPACE", "metadata.namespace")],
         "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
         "resources": {"requests": {"cpu": "50m", "memory": "32Mi"}},
@@ -209,7 +210,7 @@ pub(super) fn dock() -> Value {
         "serviceAccountName": DOCK_ACCOUNT,
         "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
     });
-    json!({"name": DOCK, "deployment": deployment(json!({"app": DOCK}), pod, container)})
+    json!({"name": IOT_DOCK, "deployment": deployment(json!({"app": IOT_DOCK}), pod, container)})
 }
 
 fn deployment(labels: Value, mut pod: Value, container: Value) -> Value {

@@ -22,11 +22,11 @@ use machinery::workload::{Counts, desired_replicas};
 use machinery::{ApiResource, conditions, meta};
 use serde_json::{Value, json};
 
-use self::catalog::{DOCK, STANDARD, VERSIONS};
-use self::framework::{Framework, Images};
-use self::owned::Owned;
+use self::catalog::{IOT_DOCK, STANDARD_COMPONENTS, VERSIONS};
+use self::framework::{Framework, ImageSettings};
+use self::owned::OwnedObjects;
 use crate::admission::{Lookups, Operation, Request};
-use crate::template::{self, describe, summarize};
+use crate::template::{self, format_causes, join_truncated};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 pub const SERVICE_ACCOUNTS: ApiResource =
@@ -64,7 +64,7 @@ pub struct Snapshot<'a> {
 /// Projects an object for the informer cache. It keeps only its name unless a PlatformAdmin generated or reads it.
 pub fn project(object: Value) -> Value {
     if meta::label(&object, GENERATED_LABEL).is_some() || meta::name(&object) == FRAMEWORK_CONFIG_MAP {
-        return crate::project::object(object);
+        return crate::project::strip_managed_fields(object);
     }
     json!({"metadata": {"name": meta::name(&object), "namespace": meta::namespace(&object)}})
 }
@@ -85,11 +85,11 @@ pub fn project_deployment(deployment: Value) -> Value {
 /// Returns the required components, the dock and the components in the spec, without duplicates.
 fn component_names(admin: &Value) -> Vec<&str> {
     let mut names = Vec::from_iter(
-        STANDARD
+        STANDARD_COMPONENTS
             .iter()
             .filter(|it| it.is_required)
             .map(|it| it.name)
-            .chain([DOCK]),
+            .chain([IOT_DOCK]),
     );
     let components = PlatformAdmin::view(admin).spec().components();
     for name in components.iter().map(|it| it.name()) {
@@ -100,7 +100,7 @@ fn component_names(admin: &Value) -> Vec<&str> {
     names
 }
 
-fn set_name(admin: &Value, component: &str) -> String {
+fn app_set_name(admin: &Value, component: &str) -> String {
     format!("{}-{component}", meta::name(admin))
 }
 
@@ -125,17 +125,20 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     };
     let unsupported = admission::unsupported_settings(PlatformAdmin::view(admin).spec());
     if !unsupported.is_empty() {
-        return report_failure(COMPONENTS_AVAILABLE, ("Unsupported", describe(&unsupported)));
+        return report_failure(COMPONENTS_AVAILABLE, ("Unsupported", format_causes(&unsupported)));
     }
     let framework = match stored.map_or_else(|| Ok(Framework::standard()), Framework::parse) {
         Ok(framework) => framework,
         Err(why) => {
-            let message = format!("ConfigMap {FRAMEWORK_CONFIG_MAP}, key {}: {why}", framework::KEY);
+            let message = format!(
+                "ConfigMap {FRAMEWORK_CONFIG_MAP}, key {}: {why}",
+                framework::DATA_KEY
+            );
             return report_failure(CONFIG_MAPS_AVAILABLE, ("ConfigmapProvisioningFailed", message));
         }
     };
     let fields = stored.map_or_else(
-        || json!({"data": {framework::KEY: framework.to_text()}}),
+        || json!({"data": {framework::DATA_KEY: framework.to_text()}}),
         |_| json!({}),
     );
     // A user-created framework is also read, and outlives the PlatformAdmin.
@@ -144,7 +147,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
             .ensure(FRAMEWORK_CONFIG_MAP, fields)
             .unwrap_or_default(),
     );
-    let config_map_problem = snapshot.config_maps(&framework, &mut writes);
+    let config_map_problem = snapshot.plan_config_maps(&framework, &mut writes);
     let (mut status, component_problem) = snapshot.plan_components(&framework, &mut writes);
     let conditions = [
         (CONFIG_MAPS_AVAILABLE, config_map_problem),
@@ -159,8 +162,8 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
 }
 
 impl<'a> Snapshot<'a> {
-    fn owned(&self, resource: ApiResource, label: &'static str, live: &'a [Arc<Value>]) -> Owned<'a> {
-        Owned {
+    fn owned(&self, resource: ApiResource, label: &'static str, live: &'a [Arc<Value>]) -> OwnedObjects<'a> {
+        OwnedObjects {
             admin: self.admin,
             resource,
             label,
@@ -168,7 +171,7 @@ impl<'a> Snapshot<'a> {
         }
     }
 
-    fn config_maps(&self, framework: &Framework, writes: &mut Vec<Action>) -> Option<Problem> {
+    fn plan_config_maps(&self, framework: &Framework, writes: &mut Vec<Action>) -> Option<Problem> {
         let (owned, desired) = (
             self.owned(CONFIG_MAPS, "Configmap", self.config_maps),
             framework.config_maps(),
@@ -190,24 +193,24 @@ impl<'a> Snapshot<'a> {
             }
         }
         let is_up_to_date = writes.len() == writes_before;
-        writes.extend(owned.release(|name| desired.iter().any(|(it, _)| *it == name)));
+        writes.extend(owned.release_unless(|name| desired.iter().any(|(it, _)| *it == name)));
         if failures.is_empty() {
             (!is_up_to_date).then(|| ("ConfigmapProvisioning", String::new()))
         } else {
-            Some(("ConfigmapProvisioningFailed", summarize(failures)))
+            Some(("ConfigmapProvisioningFailed", join_truncated(failures)))
         }
     }
 
     /// Returns the status fields about components and pools.
     fn plan_components(&self, framework: &Framework, writes: &mut Vec<Action>) -> (Value, Option<Problem>) {
         let spec = PlatformAdmin::view(self.admin).spec();
-        let images = Images {
-            version: VERSIONS
+        let images = ImageSettings {
+            version_index: VERSIONS
                 .iter()
                 .position(|it| spec.version() == Some(it))
                 .unwrap_or_default(),
             registry: spec.image_registry().unwrap_or_default().trim_end_matches('/'),
-            own: self.image,
+            tombolo_image: self.image,
         };
         let sets = self.owned(YURT_APP_SETS, "Deployment", self.sets);
         let services = self.owned(SERVICES, "Service", self.services);
@@ -233,11 +236,11 @@ impl<'a> Snapshot<'a> {
                 component_writes(&component, &sets, &services)
             });
             let is_current = planned.as_ref().is_ok_and(Vec::is_empty);
-            let set = sets.get(&set_name(self.admin, name)).filter(|_| is_current);
+            let set = sets.get(&app_set_name(self.admin, name)).filter(|_| is_current);
             unready.extend(
                 pools
                     .iter()
-                    .filter(|pool| !set.is_some_and(|set| self.is_ready(set, pool)))
+                    .filter(|pool| !set.is_some_and(|set| self.is_ready_in_pool(set, pool)))
                     .map(|pool| (name, pool)),
             );
             match planned {
@@ -245,8 +248,12 @@ impl<'a> Snapshot<'a> {
                 Err(why) => failures.push(format!("component {name:?}: {why}")),
             }
         }
-        writes.extend(sets.release(|set| names.iter().any(|name| set == set_name(self.admin, name))));
-        writes.extend(services.release(|name| names.contains(&name) && !without_service.contains(&name)));
+        writes.extend(
+            sets.release_unless(|set| names.iter().any(|name| set == app_set_name(self.admin, name))),
+        );
+        writes.extend(
+            services.release_unless(|name| names.contains(&name) && !without_service.contains(&name)),
+        );
 
         let unready_in = |pool: &Value| {
             Vec::from_iter(
@@ -268,7 +275,7 @@ impl<'a> Snapshot<'a> {
             "readyComponentNum": ready, "unreadyComponentNum": names.len() - ready, "pools": pools.iter().map(pool_status).collect::<Value>(),
         });
         let problem = if !failures.is_empty() {
-            Some(("ComponentProvisioningFailed", summarize(failures)))
+            Some(("ComponentProvisioningFailed", join_truncated(failures)))
         } else if pools.is_empty() {
             Some(("NoNodePools", "spec.nodepools is empty".to_owned()))
         } else {
@@ -279,14 +286,14 @@ impl<'a> Snapshot<'a> {
             (!unready.is_empty()).then(|| {
                 (
                     "ComponentProvisioning",
-                    format!("not ready in {}", summarize(waiting)),
+                    format!("not ready in {}", join_truncated(waiting)),
                 )
             })
         };
         (status, problem)
     }
 
-    fn is_ready(&self, set: &Value, pool: &Value) -> bool {
+    fn is_ready_in_pool(&self, set: &Value, pool: &Value) -> bool {
         let status = YurtAppSet::view(set).status().common();
         let is_current = |it: &Value| it["ready"] == status.current_revision();
         status.observed_generation() == Some(meta::generation(set))
@@ -306,9 +313,9 @@ impl<'a> Snapshot<'a> {
         let old = Value::Object(stored.json().as_object().cloned().unwrap_or_default());
         let (mut status, mut merged, mut warnings) =
             (old.clone(), stored.conditions().as_slice().to_vec(), Vec::new());
-        for (kind, problem) in problems {
+        for (condition_type, problem) in problems {
             let mut condition = json!({
-                "type": kind, "status": if problem.is_none() { "True" } else { "False" },
+                "type": condition_type, "status": if problem.is_none() { "True" } else { "False" },
                 "observedGeneration": meta::generation(self.admin), "lastTransitionTime": conditions::time(self.now),
             });
             if let Some((reason, message)) = problem {
@@ -332,22 +339,22 @@ impl<'a> Snapshot<'a> {
 /// Plans a component's YurtAppSet and Service. Neither is written if the API server would reject either.
 fn component_writes(
     component: &Value,
-    sets: &Owned<'_>,
-    services: &Owned<'_>,
+    sets: &OwnedObjects<'_>,
+    services: &OwnedObjects<'_>,
 ) -> Result<Vec<Action>, String> {
     let name = text(&component["name"]);
     let template = json!({"metadata": {"labels": {"app": name}}, "spec": component["deployment"]});
-    let set_name = set_name(sets.admin, name);
+    let app_set_name = app_set_name(sets.admin, name);
     let pools = PlatformAdmin::view(sets.admin).spec().nodepools().as_slice();
     let set = json!({"spec": {
         "pools": pools, "revisionHistoryLimit": 10, "workload": {"workloadTemplate": {"deploymentTemplate": template}},
     }});
-    let mut writes = Vec::from_iter(sets.ensure(&set_name, set.clone())?);
+    let mut writes = Vec::from_iter(sets.ensure(&app_set_name, set.clone())?);
     if !writes.is_empty() {
         let request = Request {
             operation: Operation::Create,
             user: String::new(),
-            object: sets.object(&set_name, set),
+            object: sets.object(&app_set_name, set),
             old_object: Value::Null,
             working_namespace: String::new(),
         };
@@ -360,10 +367,10 @@ fn component_writes(
         let mut full_service = services.object(name, service.clone());
         let causes = template::normalize(&mut full_service).map_or_else(
             |cause| vec![cause],
-            |()| template::problems(&SERVICES, &full_service),
+            |()| template::validation_errors(&SERVICES, &full_service),
         );
         if !causes.is_empty() {
-            return Err(format!("its Service is invalid: {}", describe(&causes)));
+            return Err(format!("its Service is invalid: {}", format_causes(&causes)));
         }
         writes.extend(services.ensure(name, service)?);
     }

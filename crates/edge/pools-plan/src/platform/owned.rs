@@ -14,7 +14,7 @@ use machinery::reconcile::Action;
 use serde_json::{Value, json};
 
 /// The objects of one resource in the namespace.
-pub(super) struct Owned<'a> {
+pub(super) struct OwnedObjects<'a> {
     pub(super) admin: &'a Value,
     pub(super) resource: ApiResource,
     /// The label value that marks the generated objects.
@@ -39,7 +39,7 @@ fn contains_all_fields(live: &Value, desired: &Value) -> bool {
     }
 }
 
-impl Owned<'_> {
+impl OwnedObjects<'_> {
     pub(super) fn get(&self, name: &str) -> Option<&Value> {
         self.live.iter().map(|it| &**it).find(|it| meta::name(it) == name)
     }
@@ -48,7 +48,7 @@ impl Owned<'_> {
         reference["uid"] == meta::uid(self.admin)
     }
 
-    fn reference(&self) -> Value {
+    fn owner_reference(&self) -> Value {
         let mut reference = OwnerReference::controller_of(self.admin).to_value();
         if let Some(fields) = reference
             .as_object_mut()
@@ -66,7 +66,7 @@ impl Owned<'_> {
         meta::set_label(&mut fields, GENERATED_LABEL, self.label);
         fields["metadata"]["name"] = json!(name);
         fields["metadata"]["namespace"] = json!(meta::namespace(self.admin));
-        fields["metadata"]["ownerReferences"] = json!([self.reference()]);
+        fields["metadata"]["ownerReferences"] = json!([self.owner_reference()]);
         fields
     }
 
@@ -101,7 +101,8 @@ impl Owned<'_> {
         }
         let owners = list(&live["metadata"]["ownerReferences"]);
         if !owners.iter().any(|it| self.refers_to_admin(it)) {
-            patch["metadata"]["ownerReferences"] = owners.iter().cloned().chain([self.reference()]).collect();
+            patch["metadata"]["ownerReferences"] =
+                owners.iter().cloned().chain([self.owner_reference()]).collect();
         }
         Ok((patch != json!({})).then(|| self.patch(live, patch)))
     }
@@ -112,7 +113,7 @@ impl Owned<'_> {
     }
 
     /// Releases the PlatformAdmin's objects that are not `desired`: deletes them, unless they have another owner.
-    pub(super) fn release(&self, desired: impl Fn(&str) -> bool) -> Vec<Action> {
+    pub(super) fn release_unless(&self, desired: impl Fn(&str) -> bool) -> Vec<Action> {
         let is_generated = |it: &&Arc<Value>| meta::label(it, GENERATED_LABEL) == Some(self.label);
         let unwanted = self
             .live

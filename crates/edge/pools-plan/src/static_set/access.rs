@@ -16,9 +16,9 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 pub const ROLES: ApiResource = ApiResource::namespaced(RBAC, "v1", "roles", "Role");
 
 /// The Role and the RoleBinding with the name of a set's ConfigMap, if they exist.
-pub type Access = [Option<Arc<Value>>; 2];
+pub type RbacObjects = [Option<Arc<Value>>; 2];
 
-pub(super) fn plan(set: &Value, live: &Access, nodes: &[&str]) -> Vec<Action> {
+pub(super) fn plan(set: &Value, live: &RbacObjects, nodes: &[&str]) -> Vec<Action> {
     let name = config_map_name(meta::name(set));
     let live = [ROLES, ROLE_BINDINGS].into_iter().zip(live);
     if nodes.is_empty() {

@@ -6,7 +6,7 @@ use edge_api::static_set::YurtStaticSet;
 use machinery::{Cause, meta};
 use serde_json::Value;
 
-use crate::admission::{Failure, Handler, Operation, Switch, Webhook, invalid};
+use crate::admission::{DisableFlag, FailurePolicy, Handler, Operation, Webhook, reject_if_invalid};
 use crate::template;
 use crate::upgrade::{Strategy, max_unavailable};
 
@@ -14,12 +14,12 @@ pub(crate) const MUTATE: Webhook = Webhook {
     name: "mutate.apps.v1alpha1.yurtstaticset.openyurt.io",
     resource: YURT_STATIC_SETS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Fail,
-    switch: Switch::Controller("yurtstaticset"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("yurtstaticset"),
     match_condition: None,
     rules: &[],
     handler: Handler::Mutate(|_, _, set| {
-        default(set);
+        set_defaults(set);
         Ok(())
     }),
 };
@@ -28,8 +28,8 @@ pub(crate) const VALIDATE: Webhook = Webhook {
     name: "validate.apps.v1alpha1.yurtstaticset.openyurt.io",
     resource: YURT_STATIC_SETS,
     operations: &[Operation::Create, Operation::Update],
-    failure: Failure::Fail,
-    switch: Switch::Controller("yurtstaticset"),
+    failure_policy: FailurePolicy::Fail,
+    disable_flag: DisableFlag::Controllers("yurtstaticset"),
     match_condition: None,
     rules: &[],
     handler: Handler::ValidateAndWarn(
@@ -37,7 +37,7 @@ pub(crate) const VALIDATE: Webhook = Webhook {
             let (set, old) = (&request.object, &request.old_object);
             // Allow removing a finalizer from an invalid stored set.
             let is_unchanged = !old.is_null() && set["spec"] == old["spec"];
-            invalid(
+            reject_if_invalid(
                 &YURT_STATIC_SETS,
                 set,
                 if is_unchanged {
@@ -58,7 +58,7 @@ pub(crate) const VALIDATE: Webhook = Webhook {
 };
 
 /// Applies a set's defaults, except those of the pod template, which the kubelet applies to static pods.
-pub(super) fn default(set: &mut Value) {
+pub(super) fn set_defaults(set: &mut Value) {
     let Some(spec) = set.get_mut("spec") else { return };
     default_field(spec, "revisionHistoryLimit", 10);
     if let Some(strategy) = field_mut(spec, "upgradeStrategy") {
@@ -87,19 +87,19 @@ pub(super) fn validation_errors(set: &Value) -> Vec<Cause> {
             "must be the file's name without its extension; .yaml is appended",
         );
         let strategy = set.at("spec.upgradeStrategy");
-        let amount = strategy.at("maxUnavailable");
+        let max_unavailable_field = strategy.at("maxUnavailable");
         match Strategy::parse(strategy.text_at("type")) {
             None => strategy.at("type").unsupported(&Strategy::NAMES),
             Some(Strategy::Ota) => {}
             Some(Strategy::Rolling) => {
-                let is_valid = max_unavailable(amount.value, 1).is_some();
-                amount
+                let is_valid = max_unavailable(max_unavailable_field.value, 1).is_some();
+                max_unavailable_field
                     .required()
                     .must(is_valid, "must be a number or a percentage of at most 100");
             }
         }
     });
-    let in_template = template::pod_problems(YurtStaticSet::view(set).spec().template()).into_iter();
+    let in_template = template::pod_validation_errors(YurtStaticSet::view(set).spec().template()).into_iter();
     problems.extend(
         in_template
             .map(|cause| Cause {

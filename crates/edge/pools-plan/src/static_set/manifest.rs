@@ -11,7 +11,7 @@ use machinery::reconcile::Action;
 use serde_json::{Value, json};
 
 use crate::template;
-use crate::upgrade::owners_with;
+use crate::upgrade::owner_references_with;
 
 pub fn config_map_name(set: &str) -> String {
     format!("yurt-static-set-{set}")
@@ -85,7 +85,7 @@ pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<A
             desired["data"] = data;
             meta::set_annotation(&mut desired, STATIC_POD_HASH_ANNOTATION, &hash);
             if meta::controller(live).is_none() {
-                desired["metadata"]["ownerReferences"] = owners_with(live, set);
+                desired["metadata"]["ownerReferences"] = owner_references_with(live, set);
             }
             (desired != *live).then(|| {
                 let mut patch = merge_diff(live, &desired);
@@ -102,6 +102,7 @@ pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<A
 pub(super) fn is_current(mirror: &Value, set: &Value, hash: &str) -> bool {
     match meta::annotation(mirror, STATIC_POD_HASH_ANNOTATION) {
         Some(pod_hash) => pod_hash == hash,
+        // The informer projection keeps the comparable fields of a pod without a hash in `unhashed`.
         None => is_subset(
             &comparable_fields(YurtStaticSet::view(set).spec().template()),
             &comparable_fields(&mirror["unhashed"]),

@@ -19,15 +19,16 @@ use machinery::reconcile::{Action, Plan};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-pub use self::access::{Access, ROLES};
+pub use self::access::{ROLES, RbacObjects};
 pub use self::manifest::config_map_name;
-pub use self::worker::Image;
-use crate::template::{describe, summarize};
+pub use self::worker::WorkerImage;
+use crate::template::{format_causes, join_truncated};
 use crate::upgrade::{
     self, Strategy, condition, is_condition_true, is_controlled_by, new_condition, node_of,
 };
 
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+/// The condition type.
 const UPGRADED: &str = "Upgraded";
 
 /// The inputs of one reconcile of a set.
@@ -36,12 +37,12 @@ pub struct Snapshot<'a> {
     pub set: &'a Value,
     pub config_map: Option<&'a Value>,
     /// The set's RBAC objects, if they can be read.
-    pub access: Option<&'a Access>,
+    pub access: Option<&'a RbacObjects>,
     /// The pods of the set's namespace, after [`project_pod`].
     pub pods: &'a [Arc<Value>],
     /// Returns whether the named node exists and is ready.
     pub is_node_ready: &'a dyn Fn(&str) -> bool,
-    pub image: Option<Image<'a>>,
+    pub image: Option<WorkerImage<'a>>,
     pub now: Timestamp,
 }
 
@@ -123,13 +124,13 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     let Snapshot { set: stored, now, .. } = *snapshot;
     // The set may have been stored without the webhooks.
     let mut set = stored.clone();
-    admission::default(&mut set);
+    admission::set_defaults(&mut set);
     let problems = admission::validation_errors(&set);
     if !problems.is_empty() {
         return plan_status(
             stored,
             reported_counts(stored),
-            new_condition(UPGRADED, false, "InvalidSpec", &describe(&problems), now),
+            new_condition(UPGRADED, false, "InvalidSpec", &format_causes(&problems), now),
         );
     }
     let (hash, write) = manifest::plan(&set, snapshot.config_map);
@@ -172,9 +173,9 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     if let Some(image) = snapshot.image.filter(|_| !is_ota && failures.is_empty()) {
         let limit = upgrade::max_unavailable(upgrade_strategy.max_unavailable(), by_node.len()).unwrap_or(1);
         plan.actions.extend(
-            next_nodes(&by_node, limit, snapshot.is_node_ready).map(|node| Action::Create {
+            next_nodes_to_upgrade(&by_node, limit, snapshot.is_node_ready).map(|node| Action::Create {
                 resource: PODS,
-                object: worker::pod(&set, node, &hash, image),
+                object: worker::new_pod(&set, node, &hash, image),
             }),
         );
     }
@@ -189,11 +190,11 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     let outdated = by_node
         .iter()
         .filter(|(_, pods)| !pods.is_current || !pods.workers.is_empty());
-    let upgraded = match summarize(outdated.map(|(node, _)| format!("{node:?}"))).as_str() {
+    let upgraded = match join_truncated(outdated.map(|(node, _)| format!("{node:?}"))).as_str() {
         _ if !failures.is_empty() => {
             let message = format!(
                 "the upgrade has stopped; change the template, or delete the worker to retry: {}",
-                summarize(failures)
+                join_truncated(failures)
             );
             new_condition(UPGRADED, false, "WorkerFailed", &message, now)
         }
@@ -250,15 +251,15 @@ fn reconcile_workers(by_node: &BTreeMap<&str, NodePods>, hash: &str, plan: &mut 
 
 /// The nodes that get a worker now. A worker counts against the limit even on a node that is not ready, because the
 /// worker may have caused that.
-fn next_nodes<'a>(
+fn next_nodes_to_upgrade<'a>(
     by_node: &BTreeMap<&'a str, NodePods>,
     limit: usize,
     is_node_ready: &dyn Fn(&str) -> bool,
 ) -> impl Iterator<Item = &'a str> {
-    let (mut busy, mut waiting) = (0, Vec::new());
+    let (mut upgrading, mut waiting) = (0, Vec::new());
     for (node, pods) in by_node {
         if !pods.workers.is_empty() || (pods.is_current && !pods.is_ready() && is_node_ready(node)) {
-            busy += 1;
+            upgrading += 1;
         } else if !pods.is_current && is_node_ready(node) {
             waiting.push((pods.is_ready(), *node));
         }
@@ -267,7 +268,7 @@ fn next_nodes<'a>(
     waiting.sort_unstable();
     waiting
         .into_iter()
-        .take(limit.saturating_sub(busy))
+        .take(limit.saturating_sub(upgrading))
         .map(|(_, node)| node)
 }
 

@@ -18,15 +18,15 @@ const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
 const DEADLINE_SECONDS: u32 = 1_200;
 
 #[derive(Debug, Clone, Copy)]
-pub enum Image<'a> {
+pub enum WorkerImage<'a> {
     /// Tombolo's image.
-    Own(&'a str),
+    Tombolo(&'a str),
     /// OpenYurt's node-servant image, which checks through the node's edge proxy that the new pod runs.
     NodeServant(&'a str),
 }
 
-pub(super) fn pod(set: &Value, node: &str, hash: &str, image: Image<'_>) -> Value {
-    let (Image::Own(reference) | Image::NodeServant(reference)) = image;
+pub(super) fn new_pod(set: &Value, node: &str, hash: &str, image: WorkerImage<'_>) -> Value {
+    let (WorkerImage::Tombolo(reference) | WorkerImage::NodeServant(reference)) = image;
     let (name, namespace) = (meta::name(set), meta::namespace(set));
     let manifest = YurtStaticSet::view(set).spec().static_pod_manifest();
     let mut container = json!({
@@ -46,7 +46,7 @@ pub(super) fn pod(set: &Value, node: &str, hash: &str, image: Image<'_>) -> Valu
             {"name": "upgrade", "mountPath": "/upgrade", "readOnly": true},
         ],
     });
-    if matches!(image, Image::NodeServant(_)) {
+    if matches!(image, WorkerImage::NodeServant(_)) {
         container["command"] = json!(["/usr/local/bin/node-servant"]);
         container["args"] = json!([
             "static-pod-upgrade",
@@ -63,7 +63,7 @@ pub(super) fn pod(set: &Value, node: &str, hash: &str, image: Image<'_>) -> Valu
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {
-            "name": template::name_within(63, &format!("yss-upgrade-worker-{name}-{node}"), &suffix),
+            "name": template::truncated_name(63, &format!("yss-upgrade-worker-{name}-{node}"), &suffix),
             "namespace": namespace,
             "annotations": {STATIC_POD_HASH_ANNOTATION: hash},
             "ownerReferences": [OwnerReference::controller_of(set).to_value()],

@@ -13,17 +13,17 @@ use machinery::patch::merge_patch;
 use machinery::reconcile::Plan;
 use machinery::{ApiError, meta};
 use pools_plan::admission::{Lookups, Operation, Request, WEBHOOKS};
-use pools_plan::app_set::{self, Desired, Snapshot, Verb};
+use pools_plan::app_set::{self, DesiredState, Snapshot, WorkloadOperation};
 use pools_plan::conversion::convert;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::seeded;
+use crate::node_pools::seeded_proptest_config;
 use crate::objects::Objects;
 
 const ALPHA: &str = "apps.openyurt.io/v1alpha1";
 const BETA: &str = "apps.openyurt.io/v1beta1";
-const IMAGE: &str = "/spec/template/spec/containers/0/image";
+const IMAGE_POINTER: &str = "/spec/template/spec/containers/0/image";
 
 fn template(image: &str) -> Value {
     json!({"spec": {
@@ -82,7 +82,7 @@ impl Cluster {
         self.objects.get(&YURT_APP_SETS, "shop", "web").unwrap().clone()
     }
 
-    fn edit(&mut self, spec: Value) -> Vec<String> {
+    fn edit_spec(&mut self, spec: Value) -> Vec<String> {
         let mut set = self.set();
         merge_patch(&mut set["spec"], &spec);
         set["metadata"]["generation"] = json!(meta::generation(&set) + 1);
@@ -106,11 +106,11 @@ impl Cluster {
             let workloads = projected(&DEPLOYMENTS, app_set::project_workload);
             let revisions = projected(&CONTROLLER_REVISIONS, app_set::project_revision);
             let (desired, now) = (
-                Desired::new(&set, &pools).unwrap(),
+                DesiredState::new(&set, &pools).unwrap(),
                 Timestamp::from_second(self.now).unwrap(),
             );
             assert!(desired.is_fresh(&set, &pools));
-            let decision = app_set::plan(Snapshot {
+            let set_plan = app_set::plan(Snapshot {
                 set: &set,
                 desired: &desired,
                 pools: &pools,
@@ -118,25 +118,35 @@ impl Cluster {
                 revisions: &revisions,
                 now,
             });
-            let mut plan = Plan::from_iter(decision.history.clone());
-            for step in &decision.steps {
-                let live = match decision.fallback_revision().filter(|_| step.verb == Verb::Create) {
+            let mut plan = Plan::from_iter(set_plan.revision_actions.clone());
+            for step in &set_plan.steps {
+                let live = match set_plan
+                    .fallback_revision()
+                    .filter(|_| step.operation == WorkloadOperation::Create)
+                {
                     Some(name) => self.objects.get(&CONTROLLER_REVISIONS, "shop", name),
                     None => self.objects.get(&DEPLOYMENTS, "shop", &step.target.name),
                 };
                 let live = live.unwrap_or(&Value::Null);
-                plan.push(decision.action(step, live).unwrap());
-                steps.extend((step.verb != Verb::Relabel).then(|| format!("{:?} {}", step.verb, step.pool)));
+                plan.push(set_plan.action(step, live).unwrap());
+                steps.extend(
+                    (step.operation != WorkloadOperation::Relabel)
+                        .then(|| format!("{:?} {}", step.operation, step.pool)),
+                );
             }
-            if decision.steps.is_empty() {
-                plan.actions.extend(decision.report(&[]).actions);
+            if set_plan.steps.is_empty() {
+                plan.actions.extend(set_plan.plan_status(&[]).actions);
             }
             if !plan.has_writes() {
                 return steps;
             }
             self.objects.apply(plan);
             // Increment the generation, as the API server does on a spec change.
-            for step in decision.steps.iter().filter(|step| step.verb == Verb::Update) {
+            for step in set_plan
+                .steps
+                .iter()
+                .filter(|step| step.operation == WorkloadOperation::Update)
+            {
                 let generation = meta::generation(&self.workload(&step.pool)) + 1;
                 self.patch_workload(&step.pool, json!({"metadata": {"generation": generation}}));
             }
@@ -173,7 +183,7 @@ impl Cluster {
         self.objects.insert(&DEPLOYMENTS, workload);
     }
 
-    fn delete(&mut self, pool: &str) -> Vec<String> {
+    fn delete_workload(&mut self, pool: &str) -> Vec<String> {
         let deletion = machinery::reconcile::Action::delete(&DEPLOYMENTS, &self.workload(pool));
         self.objects.apply(Plan::from_iter([deletion]));
         self.converge()
@@ -189,7 +199,7 @@ impl Cluster {
         self.converge()
     }
 
-    fn running(spec: Value) -> Self {
+    fn with_ready_pods(spec: Value) -> Self {
         let mut cluster = Self::new(spec);
         for pool in ["a", "b", "c"] {
             cluster.roll_out_pod(pool, 1);
@@ -206,7 +216,7 @@ impl Cluster {
     }
 }
 
-const NONE: [&str; 0] = [];
+const EMPTY: [&str; 0] = [];
 
 #[test]
 fn tweaks_apply_only_to_their_pools_regardless_of_order() {
@@ -217,7 +227,7 @@ fn tweaks_apply_only_to_their_pools_regardless_of_order() {
         cluster.workload_values("/spec/replicas"),
         [json!(2), json!(3), Value::Null]
     );
-    assert_eq!(cluster.edit(with_tweaks(json!([tweak_b, tweak_a]))), NONE);
+    assert_eq!(cluster.edit_spec(with_tweaks(json!([tweak_b, tweak_a]))), EMPTY);
     let pods = cluster.workload_values("/spec/template");
 
     let images =
@@ -225,11 +235,11 @@ fn tweaks_apply_only_to_their_pools_regardless_of_order() {
     let by_label =
         json!({"nodepoolSelector": {"matchLabels": {"tier": "iron"}}, "tweaks": {"containerImages": images}});
     assert_eq!(
-        cluster.edit(with_tweaks(json!([tweak_b, tweak_a, by_label]))),
+        cluster.edit_spec(with_tweaks(json!([tweak_b, tweak_a, by_label]))),
         ["Update c"]
     );
     assert_eq!(
-        cluster.workload_values(IMAGE),
+        cluster.workload_values(IMAGE_POINTER),
         ["nginx:1", "nginx:1", "nginx-test"]
     );
     assert_eq!(
@@ -249,7 +259,7 @@ fn tweaks_apply_only_to_their_pools_regardless_of_order() {
     cluster.set_pool("a", "iron", 1);
     assert_eq!(cluster.converge(), ["Update a"]);
     assert_eq!(
-        cluster.workload_values(IMAGE),
+        cluster.workload_values(IMAGE_POINTER),
         ["nginx-test", "nginx:1", "nginx-test"]
     );
 }
@@ -257,7 +267,7 @@ fn tweaks_apply_only_to_their_pools_regardless_of_order() {
 #[test]
 fn patches_apply_after_tweaks_and_defaults_and_cannot_change_the_pool() {
     let patches = json!([
-        {"operation": "replace", "path": IMAGE, "value": "tomcat:1.18"},
+        {"operation": "replace", "path": IMAGE_POINTER, "value": "tomcat:1.18"},
         {"operation": "add", "path": "/spec/template/spec/volumes", "value": [{"name": "v", "configMap": {"name": "{{nodepool-name}}-configmap"}}]},
         {"operation": "replace", "path": "/spec/strategy/rollingUpdate/maxSurge", "value": 2},
         {"operation": "replace", "path": "/spec/template/spec/nodeSelector", "value": {NODE_POOL_LABEL: "b", "disk": "ssd"}},
@@ -270,7 +280,7 @@ fn patches_apply_after_tweaks_and_defaults_and_cannot_change_the_pool() {
     ))
     .workload("a");
     let pod = &workload["spec"]["template"]["spec"];
-    assert_eq!(workload.pointer(IMAGE).unwrap(), "tomcat:1.18");
+    assert_eq!(workload.pointer(IMAGE_POINTER).unwrap(), "tomcat:1.18");
     assert_eq!(pod["volumes"][0]["configMap"]["name"], "a-configmap");
     assert_eq!(
         workload["spec"]["strategy"]["rollingUpdate"],
@@ -285,14 +295,14 @@ fn only_listed_or_selected_pools_have_workloads() {
     let mut cluster = Cluster::new(json!({"pools": ["a", "c"]}));
     let mut spec = with_image("nginx:2");
     spec["pools"] = json!(["a", "b"]);
-    assert_eq!(cluster.edit(spec), ["Create b", "Delete c", "Update a"]);
+    assert_eq!(cluster.edit_spec(spec), ["Create b", "Delete c", "Update a"]);
     let spec = json!({"pools": ["a", "missing"], "nodepoolSelector": {"matchLabels": {"tier": "iron"}}});
-    assert_eq!(cluster.edit(spec), ["Create c", "Delete b"]);
+    assert_eq!(cluster.edit_spec(spec), ["Create c", "Delete b"]);
     assert_eq!(
         cluster.condition("PoolFound"),
         r#"True FindPools: selected: "a", "c"; in spec.pools but not found: "missing""#
     );
-    cluster.edit(json!({"pools": null, "nodepoolSelector": null}));
+    cluster.edit_spec(json!({"pools": null, "nodepoolSelector": null}));
     assert_eq!(
         cluster.condition("PoolFound"),
         "False NoFindPools: no NodePool is selected"
@@ -327,8 +337,8 @@ fn an_update_keeps_unowned_fields_and_removes_dropped_fields() {
         json!({"metadata": {"labels": {"foreign": "1"}}, "spec": {"replicas": 7}}),
     );
     let pods = cluster.workload_values("/spec/template");
-    cluster.edit(with_tweaks(json!([{"pools": ["b"], "tweaks": {"replicas": 5}}])));
-    cluster.edit(labelled(json!({"team": null})));
+    cluster.edit_spec(with_tweaks(json!([{"pools": ["b"], "tweaks": {"replicas": 5}}])));
+    cluster.edit_spec(labelled(json!({"team": null})));
     assert_eq!(
         cluster.workload_values("/spec/replicas"),
         [json!(7), json!(5), Value::Null]
@@ -338,7 +348,7 @@ fn an_update_keeps_unowned_fields_and_removes_dropped_fields() {
         (meta::label(&workload, "team"), meta::label(&workload, "foreign")),
         (None, Some("1"))
     );
-    cluster.edit(with_tweaks(Value::Null));
+    cluster.edit_spec(with_tweaks(Value::Null));
     assert_eq!(
         cluster.workload_values("/spec/replicas"),
         [json!(7), Value::Null, Value::Null]
@@ -348,12 +358,12 @@ fn an_update_keeps_unowned_fields_and_removes_dropped_fields() {
 
 #[test]
 fn a_set_that_cannot_be_rendered_for_one_pool_changes_no_workload() {
-    let mut cluster = Cluster::running(json!({}));
+    let mut cluster = Cluster::with_ready_pods(json!({}));
     let before = cluster.workloads();
     let mut spec = with_image("nginx:2");
     spec["pools"] = json!(["a", "b"]);
     spec["workload"]["workloadTweaks"] = json!([{"pools": ["b"], "tweaks": {"patches": [{"operation": "remove", "path": "/spec/nothing/here"}]}}]);
-    assert_eq!(cluster.edit(spec), NONE);
+    assert_eq!(cluster.edit_spec(spec), EMPTY);
     assert_eq!(cluster.workloads(), before);
     let condition = cluster.condition("AppUpdated");
     assert!(
@@ -378,13 +388,13 @@ fn revisions_are_reused_and_pruned() {
         numbers
     };
     let first = cluster.set()["status"]["currentRevision"].clone();
-    cluster.edit(with_image("nginx:2"));
-    cluster.edit(with_image("nginx:1"));
+    cluster.edit_spec(with_image("nginx:2"));
+    cluster.edit_spec(with_image("nginx:1"));
     assert_eq!(
         (numbers(&cluster), &cluster.set()["status"]["currentRevision"]),
         (vec![2, 3], &first)
     );
-    cluster.edit(with_image("nginx:3"));
+    cluster.edit_spec(with_image("nginx:3"));
     assert_eq!(numbers(&cluster), [3, 4]);
 }
 
@@ -429,7 +439,7 @@ fn workloads_of_yurt_manager_are_taken_over_without_a_restart() {
             cluster.set()["status"]["currentRevision"] == "web-7c9f",
             keeps_history
         );
-        assert_eq!(cluster.edit(with_image("nginx:2")).len(), 3);
+        assert_eq!(cluster.edit_spec(with_image("nginx:2")).len(), 3);
     }
 }
 
@@ -452,17 +462,18 @@ fn the_last_applied_annotation_of_the_first_release_is_parsed() {
 
 #[test]
 fn a_rollout_goes_pool_by_pool_in_order_and_can_be_paused() {
-    let mut cluster = Cluster::running(json!({"pools": ["c"], "nodepoolSelector": {}, "rollout": {}}));
-    assert_eq!(cluster.edit(with_image("nginx:2")), ["Update c"]);
+    let mut cluster =
+        Cluster::with_ready_pods(json!({"pools": ["c"], "nodepoolSelector": {}, "rollout": {}}));
+    assert_eq!(cluster.edit_spec(with_image("nginx:2")), ["Update c"]);
     assert_eq!(
         cluster.condition("RolloutComplete"),
         r#"False InProgress: updating "c"; pools left: 2"#
     );
-    assert_eq!(cluster.roll_out_pod("c", 0), NONE);
-    cluster.edit(json!({"rollout": {"paused": true}}));
-    assert_eq!(cluster.roll_out_pod("c", 1), NONE);
+    assert_eq!(cluster.roll_out_pod("c", 0), EMPTY);
+    cluster.edit_spec(json!({"rollout": {"paused": true}}));
+    assert_eq!(cluster.roll_out_pod("c", 1), EMPTY);
     assert_eq!(
-        cluster.edit(json!({"rollout": {"paused": false, "maxConcurrentPools": 2}})),
+        cluster.edit_spec(json!({"rollout": {"paused": false, "maxConcurrentPools": 2}})),
         ["Update a", "Update b"]
     );
     cluster.roll_out_pod("a", 1);
@@ -472,22 +483,25 @@ fn a_rollout_goes_pool_by_pool_in_order_and_can_be_paused() {
 
 #[test]
 fn a_rollout_stops_at_a_failure_and_a_rollback_repairs_that_pool_first() {
-    let mut cluster = Cluster::running(json!({"rollout": {"progressDeadlineSeconds": 60}}));
-    cluster.edit(with_image("nginx:2"));
+    let mut cluster = Cluster::with_ready_pods(json!({"rollout": {"progressDeadlineSeconds": 60}}));
+    cluster.edit_spec(with_image("nginx:2"));
     assert_eq!(cluster.roll_out_pod("a", 1), ["Update b"]);
     // The update takes the pool's nodes down, which must not cause the rollout to skip the pool.
     cluster.set_pool("b", "gold", 0);
     cluster.now += 60;
-    assert_eq!(cluster.roll_out_pod("b", 0), NONE);
+    assert_eq!(cluster.roll_out_pod("b", 0), EMPTY);
     assert!(
         cluster
             .condition("RolloutComplete")
             .starts_with("False PoolFailed: ")
     );
     let unrelated = with_tweaks(json!([{"pools": ["c"], "tweaks": {"replicas": 1}}]));
-    assert_eq!(cluster.edit(unrelated), NONE);
-    assert_eq!(cluster.workload_values(IMAGE), ["nginx:2", "nginx:2", "nginx:1"]);
-    assert_eq!(cluster.edit(with_image("nginx:1")), ["Update b"]);
+    assert_eq!(cluster.edit_spec(unrelated), EMPTY);
+    assert_eq!(
+        cluster.workload_values(IMAGE_POINTER),
+        ["nginx:2", "nginx:2", "nginx:1"]
+    );
+    assert_eq!(cluster.edit_spec(with_image("nginx:1")), ["Update b"]);
     assert_eq!(cluster.roll_out_pod("b", 1), ["Update a"]);
 }
 
@@ -495,8 +509,8 @@ fn a_rollout_stops_at_a_failure_and_a_rollback_repairs_that_pool_first() {
 fn a_stopped_or_paused_rollout_creates_missing_workloads_from_the_stable_revision() {
     let mut spec = with_tweaks(json!([{"pools": ["c"], "tweaks": {"replicas": 1}}]));
     (spec["rollout"], spec["revisionHistoryLimit"]) = (json!({"progressDeadlineSeconds": 60}), json!(1));
-    let mut cluster = Cluster::running(spec);
-    cluster.edit(with_image("broken"));
+    let mut cluster = Cluster::with_ready_pods(spec);
+    cluster.edit_spec(with_image("broken"));
     cluster.now += 60;
     cluster.roll_out_pod("a", 0);
     let set = cluster.set();
@@ -506,34 +520,40 @@ fn a_stopped_or_paused_rollout_creates_missing_workloads_from_the_stable_revisio
         "PoolFailed",
         "the condition shown in the MESSAGE column"
     );
-    assert_eq!(cluster.delete("c"), ["Create c"]);
-    assert_eq!(cluster.workload_values(IMAGE), ["broken", "nginx:1", "nginx:1"]);
+    assert_eq!(cluster.delete_workload("c"), ["Create c"]);
+    assert_eq!(
+        cluster.workload_values(IMAGE_POINTER),
+        ["broken", "nginx:1", "nginx:1"]
+    );
     assert_eq!(cluster.workload_values("/spec/replicas")[2], 1);
     // The pool that failed is tried again before any other.
-    assert_eq!(cluster.delete("a"), ["Create a", "Update a"]);
+    assert_eq!(cluster.delete_workload("a"), ["Create a", "Update a"]);
 
     let mut spec = with_image("nginx:3");
     (spec["rollout"], spec["pools"]) = (json!({"paused": true}), json!(["a"]));
-    cluster.edit(spec);
+    cluster.edit_spec(spec);
     // No workload has the stable revision by now.
-    assert_eq!(cluster.edit(json!({"pools": ["a", "b"]})), ["Create b"]);
-    assert_eq!(cluster.workload_values(IMAGE), ["broken", "nginx:1"]);
-    assert_eq!(cluster.edit(json!({"rollout": {"paused": false}})), ["Update a"]);
+    assert_eq!(cluster.edit_spec(json!({"pools": ["a", "b"]})), ["Create b"]);
+    assert_eq!(cluster.workload_values(IMAGE_POINTER), ["broken", "nginx:1"]);
+    assert_eq!(
+        cluster.edit_spec(json!({"rollout": {"paused": false}})),
+        ["Update a"]
+    );
     cluster.roll_out_pod("a", 1);
     cluster.roll_out_pod("b", 1);
     let mut spec = with_image("nginx:4");
     spec["rollout"] = json!({"paused": true});
-    cluster.edit(spec);
-    cluster.delete("b");
-    assert_eq!(cluster.workload_values(IMAGE), ["nginx:3"; 2]);
+    cluster.edit_spec(spec);
+    cluster.delete_workload("b");
+    assert_eq!(cluster.workload_values(IMAGE_POINTER), ["nginx:3"; 2]);
 }
 
 #[test]
 fn a_pool_without_a_ready_node_is_updated_when_it_returns() {
     let mut cluster =
-        Cluster::running(json!({"pools": ["a", "b", "c"], "rollout": {"maxConcurrentPools": 2}}));
+        Cluster::with_ready_pods(json!({"pools": ["a", "b", "c"], "rollout": {"maxConcurrentPools": 2}}));
     cluster.set_pool("a", "gold", 0);
-    assert_eq!(cluster.edit(with_image("nginx:2")), ["Update b", "Update c"]);
+    assert_eq!(cluster.edit_spec(with_image("nginx:2")), ["Update b", "Update c"]);
     cluster.roll_out_pod("b", 1);
     cluster.roll_out_pod("c", 1);
     assert_eq!(
@@ -579,7 +599,7 @@ pub(crate) fn warnings(object: Value, old: Value) -> Vec<String> {
     let lookups = ["gold", "iron"]
         .into_iter()
         .fold(Lookups::default(), |all, name| {
-            all.with(
+            all.with_object(
                 &NODE_POOLS,
                 json!({"metadata": {"name": name, "labels": {"tier": name}}}),
             )
@@ -617,7 +637,7 @@ fn fields_without_effect_are_admitted_with_a_warning() {
             in_template(json!({"spec": {"template": {"spec": {"containers": misspelt}}}})),
             "containers[0].resouces\"",
         ),
-        (patch(IMAGE), ""),
+        (patch(IMAGE_POINTER), ""),
         (patch("/metadata/labels/site"), ""),
         (
             patch("/spec/template/spec/hostnam"),
@@ -655,7 +675,7 @@ fn fields_without_effect_are_admitted_with_a_warning() {
             "{spec}: {actual:?}"
         );
         let stored = admit(set(spec), Value::Null).unwrap();
-        assert_eq!(warnings(stored.clone(), stored), NONE);
+        assert_eq!(warnings(stored.clone(), stored), EMPTY);
     }
 }
 
@@ -769,7 +789,7 @@ fn a_v1alpha1_set_keeps_its_replicas_tolerations_and_patches() {
     spec["workload"]["workloadTemplate"]["deploymentTemplate"]["spec"]["replicas"] = json!(9);
     let cluster = Cluster::new(spec);
     assert_eq!(cluster.workload_values("/spec/replicas"), [2, 3]);
-    assert_eq!(cluster.workload_values(IMAGE), ["nginx:2", "nginx:1"]);
+    assert_eq!(cluster.workload_values(IMAGE_POINTER), ["nginx:2", "nginx:1"]);
     assert_eq!(
         cluster.workload_values("/spec/template/spec/tolerations/0/operator"),
         [Value::Null, json!("Exists")]
@@ -783,7 +803,7 @@ fn an_edit_through_v1alpha1_changes_only_the_edited_fields() {
         json!({"pools": ["a"], "tweaks": {"containerImages": [{"name": "nginx", "targetImage": "nginx:2"}]}});
     let mut spec = with_tweaks(json!([images, {"pools": ["a"], "tweaks": {"replicas": 2}}]));
     spec["rollout"] = json!({"paused": true});
-    let mut alpha = convert(Cluster::running(spec).set(), ALPHA).unwrap();
+    let mut alpha = convert(Cluster::with_ready_pods(spec).set(), ALPHA).unwrap();
     assert_eq!(
         (
             &alpha["status"]["readyReplicas"],
@@ -846,20 +866,20 @@ fn any_spec() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, ..seeded() })]
+    #![proptest_config(ProptestConfig { cases: 32, ..seeded_proptest_config() })]
 
     /// `converge` fails unless replanning after the apply yields no writes.
     #[test]
     fn workloads_depend_on_the_last_spec_alone(specs in prop::collection::vec(any_spec(), 1..4)) {
         let mut edited = Cluster::new(json!({}));
         for spec in specs {
-            edited.edit(spec);
+            edited.edit_spec(spec);
         }
         let mut spec = edited.set()["spec"].clone();
         // An absent field becomes null, which removes the default pools.
         spec["pools"] = spec.get("pools").cloned().unwrap_or_default();
         let fresh = Cluster::new(spec);
-        for pointer in [IMAGE, "/spec/replicas", "/metadata/labels", "/metadata/name"] {
+        for pointer in [IMAGE_POINTER, "/spec/replicas", "/metadata/labels", "/metadata/name"] {
             prop_assert_eq!(edited.workload_values(pointer), fresh.workload_values(pointer));
         }
     }

@@ -17,11 +17,11 @@ use pools_plan::autonomy::{Autonomy, binding, lifecycle};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::{apply_plan, seeded};
+use crate::node_pools::{apply_plan, seeded_proptest_config};
 use crate::objects::merged;
 
 const TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
-const SAVED: [&str; 2] = [
+const ORIGINAL_TOLERATION_ANNOTATIONS: [&str; 2] = [
     ORIGINAL_NOT_READY_TOLERATION_ANNOTATION,
     ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION,
 ];
@@ -59,7 +59,7 @@ fn pod_after_binding(node: &Value, pod: &Value) -> Value {
 }
 
 /// Returns, for each taint, the seconds after which Kubernetes evicts the Pod; `None` means never.
-fn evicted_after(pod: &Value) -> [Option<i64>; 2] {
+fn eviction_delays(pod: &Value) -> [Option<i64>; 2] {
     TAINTS.map(|taint| {
         let matches = |it: &&Value| (it["key"] == taint || it["key"] == "") && it["effect"] != "NoSchedule";
         items(&pod["spec"]["tolerations"])
@@ -115,9 +115,9 @@ fn classifies_node_autonomy() {
             node,
             json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}),
         );
-        assert_eq!(lifecycle::outage(&down).is_none(), expected.is_on(), "{down}");
+        assert_eq!(lifecycle::outage_id(&down).is_none(), expected.is_on(), "{down}");
         assert_eq!(
-            evicted_after(&pod_after_binding(&down, &default_pod())) != [Some(300); 2],
+            eviction_delays(&pod_after_binding(&down, &default_pod())) != [Some(300); 2],
             expected.is_on(),
             "{down}"
         );
@@ -137,8 +137,11 @@ fn binding_sets_tolerations_and_saves_the_originals() {
         (edge_node(json!({BINDING_ANNOTATION: "true"})), None),
     ] {
         let pod = pod_after_binding(&node, &default_pod());
-        assert_eq!(evicted_after(&pod), [seconds; 2]);
-        assert_eq!(SAVED.map(|key| meta::annotation(&pod, key)), [Some("300"); 2]);
+        assert_eq!(eviction_delays(&pod), [seconds; 2]);
+        assert_eq!(
+            ORIGINAL_TOLERATION_ANNOTATIONS.map(|key| meta::annotation(&pod, key)),
+            [Some("300"); 2]
+        );
     }
 }
 
@@ -166,7 +169,7 @@ fn daemon_set_pods_and_static_pods_are_left_alone() {
             &node_with_autonomy_duration("0"),
             &merged(default_pod(), json!({"metadata": metadata})),
         );
-        assert_eq!(evicted_after(&pod), [Some(300); 2]);
+        assert_eq!(eviction_delays(&pod), [Some(300); 2]);
     }
 }
 
@@ -197,7 +200,7 @@ fn an_annotation_without_effect_is_reported_and_changes_no_pod() {
 fn a_duration_that_cannot_be_parsed_is_reported_and_evicts_nothing() {
     let node = node_with_autonomy_duration("1w");
     assert_eq!(
-        evicted_after(&pod_after_binding(&node, &default_pod())),
+        eviction_delays(&pod_after_binding(&node, &default_pod())),
         [None; 2]
     );
     let plan = plan_now(&node, None);
@@ -243,7 +246,7 @@ fn changing_toleration_seconds_during_an_outage_resets_the_eviction_timer() {
                 assert_eq!(plan.next, next);
                 pod = apply_plan(&PODS, &pod, plan);
                 assert_eq!(
-                    evicted_after(&pod),
+                    eviction_delays(&pod),
                     [limit; 2],
                     "{old} to {new}, after {second} s"
                 );
@@ -270,7 +273,7 @@ fn warns_about_replacing_the_node_lifecycle_controller_before_1_33() {
         ("34+", false),
         ("", false),
     ] {
-        let problem = lifecycle::version_problem(&json!({"major": "1", "minor": minor}));
+        let problem = lifecycle::unsupported_version_warning(&json!({"major": "1", "minor": minor}));
         assert_eq!(
             problem.map(|it| it.contains("--controllers=-nodelifecycle,*")),
             warns.then_some(true)
@@ -287,26 +290,26 @@ fn any_toleration() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 512, ..seeded() })]
+    #![proptest_config(ProptestConfig { cases: 512, ..seeded_proptest_config() })]
 
     #[test]
     fn binding_converges_and_is_undone_when_autonomy_ends(
         tolerations in prop::collection::vec(any_toleration(), 0..4),
         durations in prop::collection::vec(0..3_i64, 1..4),
     ) {
-        let original = evicted_after(&pod(&tolerations));
+        let original = eviction_delays(&pod(&tolerations));
         let mut pod = pod(&tolerations);
         for minutes in durations {
             let node = node_with_autonomy_duration(&format!("{minutes}m"));
             pod = pod_after_binding(&node, &pod);
             let expected = original.map(|seconds| seconds.and((minutes > 0).then_some(minutes * 60)));
-            prop_assert_eq!(evicted_after(&pod), expected);
+            prop_assert_eq!(eviction_delays(&pod), expected);
             prop_assert!(!plan_now(&node, [&binding::project(pod.clone())]).has_writes());
         }
         let plain = edge_node(json!({}));
         pod = pod_after_binding(&plain, &pod);
-        prop_assert_eq!(evicted_after(&pod), original);
-        prop_assert_eq!(SAVED.map(|key| meta::annotation(&pod, key)), [None; 2]);
+        prop_assert_eq!(eviction_delays(&pod), original);
+        prop_assert_eq!(ORIGINAL_TOLERATION_ANNOTATIONS.map(|key| meta::annotation(&pod, key)), [None; 2]);
         prop_assert!(!plan_now(&plain, [&binding::project(pod)]).has_writes());
     }
 }
@@ -337,11 +340,10 @@ fn run_mutating_webhook(resource: &ApiResource, lookups: &Lookups, body: Value) 
 
 /// Returns whether the webhooks, which must agree, keep a not-ready endpoint in service.
 fn stays_an_endpoint(node: &Value, pod: Option<Value>, change: Value) -> bool {
-    let lookups = pod
-        .into_iter()
-        .fold(Lookups::default().with(&NODES, node.clone()), |all, pod| {
-            all.with(&PODS, pod)
-        });
+    let lookups = pod.into_iter().fold(
+        Lookups::default().with_object(&NODES, node.clone()),
+        |all, pod| all.with_object(&PODS, pod),
+    );
     let target = json!({"kind": "Pod", "namespace": "shop", "name": "p", "uid": "u"});
     let (address, other) = (
         merged(json!({"nodeName": "n", "targetRef": target}), change),
@@ -409,8 +411,8 @@ fn only_a_pod_that_its_kubelet_found_ready_stays_an_endpoint() {
 #[test]
 fn a_terminating_endpoint_stays_as_it_is() {
     let lookups = Lookups::default()
-        .with(&NODES, node_with_autonomy_duration("0"))
-        .with(&PODS, pod_on_unreachable_node());
+        .with_object(&NODES, node_with_autonomy_duration("0"))
+        .with_object(&PODS, pod_on_unreachable_node());
     let endpoints = json!([{
         "nodeName": "n", "targetRef": {"kind": "Pod", "name": "p"}, "conditions": {"ready": false, "terminating": true},
     }]);
@@ -464,9 +466,9 @@ impl Cluster {
                 .collect();
             self.monitor.observe(&Settings::default(), self.now, &observed);
             for node in &mut self.nodes {
-                let verdict = self.monitor.verdict(meta::name(node));
+                let health = self.monitor.health(meta::name(node));
                 for step in 0.. {
-                    let plan = lifecycle::plan(node, &verdict, Timestamp::UNIX_EPOCH);
+                    let plan = lifecycle::plan(node, &health, Timestamp::UNIX_EPOCH);
                     if !plan.has_writes() {
                         break;
                     }

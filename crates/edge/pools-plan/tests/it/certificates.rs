@@ -13,13 +13,14 @@ use serde_json::{Value, json};
 
 use crate::node_pools::apply_plan;
 
-const PROXY: &str = "O=openyurt:yurthub O=system:nodes CN=system:node:n1";
-const SERVER: &str = "O=system:nodes CN=system:node:n1";
-const NODE: &str = "system:node:n1 system:nodes";
-const OTHER_NODE: &str = "system:node:n2 system:nodes";
-const TOKEN: &str = "system:bootstrap:abcdef system:bootstrappers";
-const RAVEN: &str = "system:serviceaccount:kube-system:raven-agent-account";
+const PROXY_SUBJECT: &str = "O=openyurt:yurthub O=system:nodes CN=system:node:n1";
+const SERVER_SUBJECT: &str = "O=system:nodes CN=system:node:n1";
+const NODE_REQUESTER: &str = "system:node:n1 system:nodes";
+const OTHER_NODE_REQUESTER: &str = "system:node:n2 system:nodes";
+const BOOTSTRAP_REQUESTER: &str = "system:bootstrap:abcdef system:bootstrappers";
+const RAVEN_REQUESTER: &str = "system:serviceaccount:kube-system:raven-agent-account";
 
+/// Encodes a DER element with this tag and the concatenated `parts` as its content.
 fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
     let length = match u16::try_from(body.len()).unwrap().to_be_bytes() {
@@ -33,6 +34,9 @@ fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 /// Builds a CSR from space-separated `KEY=value` pairs. It is encoded by hand because certificate libraries reject
 /// some of the tested subjects. Its key and signature are not valid.
 fn pem(subject_and_names: &str) -> String {
+    // DER tags: 0x30 SEQUENCE, 0x31 SET, 2 INTEGER, 3 BIT STRING, 4 OCTET STRING, 6 OID, 12 UTF8String, 0xa0
+    // attributes.
+    // Alternative name tags: 0x82 DNS name, 0x86 URI, 0x87 IP address.
     let (mut subject, mut names) = (Vec::new(), Vec::new());
     for (kind, value) in subject_and_names
         .split(' ')
@@ -121,7 +125,7 @@ fn plan(request: &Value, requester_node: Option<&Value>) -> Plan {
 
 /// Asserts the outcome: `approved`, `ignored`, or a substring of the reason for not approving.
 #[track_caller]
-fn check(request: &Value, requester_node: Option<&Value>, expected: &str) {
+fn assert_outcome(request: &Value, requester_node: Option<&Value>, expected: &str) {
     let planned = plan(request, requester_node);
     let outcome = match &planned.actions[..] {
         [] => "ignored".to_owned(),
@@ -138,31 +142,55 @@ fn check(request: &Value, requester_node: Option<&Value>, expected: &str) {
 
 #[test]
 fn a_client_csr_is_approved_for_its_node_or_a_bootstrap_token() {
-    let tenant = format!("{PROXY} O=openyurt:tenant:shop");
+    let tenant = format!("{PROXY_SUBJECT} O=openyurt:tenant:shop");
     for (requester, subject_and_names, expected) in [
-        (NODE, PROXY, "approved"),
-        (TOKEN, PROXY, "approved"),
-        (TOKEN, &tenant, "approved"),
-        (&format!("{NODE} openyurt:tenant:shop"), &tenant, "approved"),
-        (NODE, &tenant, "not in the group \"openyurt:tenant:shop\""),
+        (NODE_REQUESTER, PROXY_SUBJECT, "approved"),
+        (BOOTSTRAP_REQUESTER, PROXY_SUBJECT, "approved"),
+        (BOOTSTRAP_REQUESTER, &tenant, "approved"),
         (
-            OTHER_NODE,
-            PROXY,
+            &format!("{NODE_REQUESTER} openyurt:tenant:shop"),
+            &tenant,
+            "approved",
+        ),
+        (
+            NODE_REQUESTER,
+            &tenant,
+            "not in the group \"openyurt:tenant:shop\"",
+        ),
+        (
+            OTHER_NODE_REQUESTER,
+            PROXY_SUBJECT,
             "the requester \"system:node:n2\" is not the node \"system:node:n1\"",
         ),
-        ("system:node:n1", PROXY, "is not the node"),
+        ("system:node:n1", PROXY_SUBJECT, "is not the node"),
         (
             "system:serviceaccount:shop:default system:serviceaccounts",
-            PROXY,
+            PROXY_SUBJECT,
             "is not the node",
         ),
-        (TOKEN, &format!("{PROXY} DNS=n1"), "alternative names"),
-        (TOKEN, &format!("{PROXY} O=system:masters"), "ignored"),
-        (TOKEN, &format!("{PROXY} CN=admin"), "ignored"),
-        (TOKEN, "O=openyurt:yurthub O=system:nodes CN=admin", "ignored"),
-        (TOKEN, SERVER, "ignored"),
+        (
+            BOOTSTRAP_REQUESTER,
+            &format!("{PROXY_SUBJECT} DNS=n1"),
+            "alternative names",
+        ),
+        (
+            BOOTSTRAP_REQUESTER,
+            &format!("{PROXY_SUBJECT} O=system:masters"),
+            "ignored",
+        ),
+        (
+            BOOTSTRAP_REQUESTER,
+            &format!("{PROXY_SUBJECT} CN=admin"),
+            "ignored",
+        ),
+        (
+            BOOTSTRAP_REQUESTER,
+            "O=openyurt:yurthub O=system:nodes CN=admin",
+            "ignored",
+        ),
+        (BOOTSTRAP_REQUESTER, SERVER_SUBJECT, "ignored"),
     ] {
-        check(
+        assert_outcome(
             &request(CLIENT_SIGNER, requester, subject_and_names),
             None,
             expected,
@@ -175,49 +203,68 @@ fn a_serving_certificate_has_only_the_names_of_its_node_and_of_the_proxy() {
     let registered = node("n1", true, &["192.168.1.5", "2001:db8::5", "n1.example.com"]);
     let proxy = "DNS=kubernetes DNS=kubernetes.default.svc.cluster.local IP=10.96.0.1 IP=169.254.2.1 IP=fd00::2:1 IP=127.0.0.1";
     for (requester, requester_node, names, expected) in [
-        (NODE, Some(&registered), "DNS=n1", "approved"),
+        (NODE_REQUESTER, Some(&registered), "DNS=n1", "approved"),
         (
-            NODE,
+            NODE_REQUESTER,
             Some(&registered),
             &format!("{proxy} IP=192.168.1.5 IP=2001:db8:0::5 DNS=N1.example.com"),
             "approved",
         ),
         (
-            NODE,
+            NODE_REQUESTER,
             Some(&registered),
             "IP=192.168.1.6",
             "192.168.1.6 is not in status.addresses of Node \"n1\"",
         ),
         (
-            NODE,
+            NODE_REQUESTER,
             Some(&registered),
             "DNS=n1 DNS=shop.example.com",
             "\"shop.example.com\" is not a name",
         ),
-        (NODE, Some(&registered), "DNS=n1 URI=spiffe://n1", "ignored"),
-        (OTHER_NODE, Some(&registered), "DNS=n1", "is not the node"),
-        (TOKEN, None, "DNS=n1", "is not the node"),
-        (NODE, None, &format!("{proxy} IP=192.168.1.9"), "approved"),
         (
-            NODE,
+            NODE_REQUESTER,
+            Some(&registered),
+            "DNS=n1 URI=spiffe://n1",
+            "ignored",
+        ),
+        (
+            OTHER_NODE_REQUESTER,
+            Some(&registered),
+            "DNS=n1",
+            "is not the node",
+        ),
+        (BOOTSTRAP_REQUESTER, None, "DNS=n1", "is not the node"),
+        (
+            NODE_REQUESTER,
+            None,
+            &format!("{proxy} IP=192.168.1.9"),
+            "approved",
+        ),
+        (
+            NODE_REQUESTER,
             None,
             "IP=192.168.1.5 IP=192.168.1.6",
             "192.168.1.6 is not in status.addresses",
         ),
         (
-            NODE,
+            NODE_REQUESTER,
             None,
             "IP=10.0.0.2",
             "10.0.0.2 is the address of Node \"master\"",
         ),
     ] {
-        check(
-            &request(SERVING_SIGNER, requester, &format!("{SERVER} {names}")),
+        assert_outcome(
+            &request(SERVING_SIGNER, requester, &format!("{SERVER_SUBJECT} {names}")),
             requester_node,
             expected,
         );
     }
-    check(&request(SERVING_SIGNER, NODE, SERVER), None, "ignored");
+    assert_outcome(
+        &request(SERVING_SIGNER, NODE_REQUESTER, SERVER_SUBJECT),
+        None,
+        "ignored",
+    );
 }
 
 #[test]
@@ -231,16 +278,20 @@ fn raven_csrs_are_approved_for_the_raven_service_account() {
         ),
         (SERVING_SIGNER, server),
     ] {
-        check(&request(signer, RAVEN, subject_and_names), None, "approved");
-        check(
-            &request(signer, NODE, subject_and_names),
+        assert_outcome(
+            &request(signer, RAVEN_REQUESTER, subject_and_names),
+            None,
+            "approved",
+        );
+        assert_outcome(
+            &request(signer, NODE_REQUESTER, subject_and_names),
             None,
             "raven-agent-account",
         );
     }
     for name in ["DNS=kubernetes.default.svc", "DNS=*.default.svc", "IP=10.96.0.1"] {
-        check(
-            &request(SERVING_SIGNER, RAVEN, &format!("{server} {name}")),
+        assert_outcome(
+            &request(SERVING_SIGNER, RAVEN_REQUESTER, &format!("{server} {name}")),
             None,
             "the API server",
         );
@@ -261,15 +312,15 @@ fn a_raven_agent_gets_only_the_certificates_of_its_own_node() {
         ("vpn", CLIENT_SIGNER, user, "not a proxy endpoint"),
         ("edge", SERVING_SIGNER, server, "not a proxy endpoint"),
     ] {
-        let mut request = request(signer, RAVEN, subject_and_names);
+        let mut request = request(signer, RAVEN_REQUESTER, subject_and_names);
         request["spec"]["extra"] = json!({"authentication.kubernetes.io/node-name": [node]});
-        check(&request, None, expected);
+        assert_outcome(&request, None, expected);
     }
 }
 
 #[test]
 fn decided_malformed_and_foreign_requests_are_ignored() {
-    let two_blocks = STANDARD.encode(pem(PROXY) + &pem(PROXY));
+    let two_blocks = STANDARD.encode(pem(PROXY_SUBJECT) + &pem(PROXY_SUBJECT));
     for (change, expected) in [
         (
             json!({"spec": {"usages": ["digital signature", "client auth"]}}),
@@ -294,8 +345,8 @@ fn decided_malformed_and_foreign_requests_are_ignored() {
             "ignored",
         ),
     ] {
-        let mut csr = request(CLIENT_SIGNER, NODE, PROXY);
+        let mut csr = request(CLIENT_SIGNER, NODE_REQUESTER, PROXY_SUBJECT);
         machinery::patch::merge_patch(&mut csr, &change);
-        check(&csr, None, expected);
+        assert_outcome(&csr, None, expected);
     }
 }

@@ -11,15 +11,15 @@ use machinery::meta;
 use machinery::reconcile::Action;
 use pools_plan::admission::{Lookups, Operation, Request, WEBHOOKS};
 use pools_plan::conversion::convert;
-use pools_plan::gateway::liveness::Agents;
-use pools_plan::gateway::subnets::{Subnets, project_member};
-use pools_plan::gateway::{election, hosts, read, services};
+use pools_plan::gateway::liveness::AgentMonitor;
+use pools_plan::gateway::subnets::{GatewaySubnets, project_gateway_node};
+use pools_plan::gateway::{election, hosts, parse_gateway, services};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use crate::objects::Objects;
 
-const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+const PUBLIC_KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 fn raven_config(value: &str) -> Value {
     json!({"data": {"enable-l7-proxy": value, "enable-l3-tunnel": value}})
@@ -54,23 +54,23 @@ fn node(number: u8, ready: bool) -> Value {
 
 struct Cluster {
     nodes: Vec<Value>,
-    agents: Agents,
+    agents: AgentMonitor,
     raven_config: Option<Value>,
     services: Vec<Arc<Value>>,
     blocks: Option<Vec<Arc<Value>>>,
-    others: Vec<Arc<Subnets>>,
+    other_subnets: Vec<Arc<GatewaySubnets>>,
 }
 
 impl Cluster {
     /// Creates three nodes. Only the nodes listed in `numbers` are ready.
-    fn ready(numbers: &[u8]) -> Self {
+    fn with_ready_nodes(numbers: &[u8]) -> Self {
         Self {
             nodes: (1..=3).map(|it| node(it, numbers.contains(&it))).collect(),
-            agents: Agents::default(),
+            agents: AgentMonitor::default(),
             raven_config: Some(raven_config("True")),
             services: Vec::new(),
             blocks: None,
-            others: Vec::new(),
+            other_subnets: Vec::new(),
         }
     }
 
@@ -79,7 +79,7 @@ impl Cluster {
         let members: Vec<_> = self
             .nodes
             .iter()
-            .map(|it| Arc::new(project_member(it.clone())))
+            .map(|it| Arc::new(project_gateway_node(it.clone())))
             .collect();
         let snapshot = election::Snapshot {
             members: &members,
@@ -87,7 +87,7 @@ impl Cluster {
             raven_config: self.raven_config.as_ref(),
             services: &self.services,
             blocks: self.blocks.as_deref(),
-            subnets: &self.others,
+            subnets: &self.other_subnets,
             now: Timestamp::UNIX_EPOCH,
         };
         let plan = election::plan(&gateway, &snapshot);
@@ -141,7 +141,7 @@ fn an_endpoint_whose_agent_is_down_fails_over_only_to_an_agent_that_may_be_runni
         // The whole region lost the API server at second 48.
         ([Some(40), Some(48), Some(44)], "1p 1t", "False AgentDown"),
     ] {
-        let mut cluster = Cluster::ready(&[1, 2, 3]);
+        let mut cluster = Cluster::with_ready_nodes(&[1, 2, 3]);
         for second in 0..=60 {
             let lease = |(number, last): (u8, Option<u64>)| {
                 let spec = json!({"renewTime": last.map(|it| it.min(second)), "leaseDurationSeconds": last.map(|_| 20)});
@@ -182,7 +182,7 @@ fn an_endpoint_stays_active_while_ready_and_a_candidate() {
     ] {
         let mut gateway = gateway(candidates, before);
         gateway["spec"]["proxyConfig"]["Replicas"] = json!(proxies);
-        let (gateway, reasons) = Cluster::ready(ready).reconcile(gateway);
+        let (gateway, reasons) = Cluster::with_ready_nodes(ready).reconcile(gateway);
         let actual = (
             active_endpoints(&gateway),
             reasons.join(" ").replace("ActiveEndpoint", ""),
@@ -197,7 +197,7 @@ fn an_endpoint_stays_active_while_ready_and_a_candidate() {
 
 #[test]
 fn a_condition_explains_why_no_endpoint_is_elected() {
-    let mut cluster = Cluster::ready(&[2]);
+    let mut cluster = Cluster::with_ready_nodes(&[2]);
     let mut empty = gateway("1t 7t", "");
     empty["status"]["activeEndpoints"] = Value::Null;
     let (reconciled, _) = cluster.reconcile(empty);
@@ -216,16 +216,15 @@ fn a_condition_explains_why_no_endpoint_is_elected() {
 
 #[test]
 fn agent_reports_and_load_balancers_fill_in_empty_spec_fields() {
-    let mut cluster = Cluster::ready(&[1]);
+    let mut cluster = Cluster::with_ready_nodes(&[1]);
     let mut gateway = gateway("1t", "");
     gateway["spec"]["endpoints"][0]["config"] = json!({"publicKey": "stale"});
-    let report =
-        json!({"publicKey": KEY, "publicIP": "192.0.2.1", "publicPort": 9, "natType": "Full cone NAT"});
+    let report = json!({"publicKey": PUBLIC_KEY, "publicIP": "192.0.2.1", "publicPort": 9, "natType": "Full cone NAT"});
     gateway["status"]["agents"] = json!({"node-1": report, "node-2": report});
     let (reconciled, _) = cluster.reconcile(gateway.clone());
     let expected = json!([{
         "nodeName": "node-1", "type": "tunnel", "publicIP": "192.0.2.1", "publicPort": 9, "natType": "Full cone NAT",
-        "config": {"publicKey": KEY, "enable-l3-tunnel": "true"},
+        "config": {"publicKey": PUBLIC_KEY, "enable-l3-tunnel": "true"},
     }]);
     assert_eq!(reconciled["status"]["activeEndpoints"], expected);
     assert_eq!(reconciled["status"]["agents"], json!({"node-1": report}));
@@ -251,7 +250,7 @@ fn subnets(gateway: &Value) -> Value {
 
 #[test]
 fn malformed_fields_are_ignored_and_reported_in_a_condition() {
-    let mut cluster = Cluster::ready(&[1]);
+    let mut cluster = Cluster::with_ready_nodes(&[1]);
     cluster.nodes[1]["spec"] = json!({"podCIDR": ""});
     cluster.nodes[2]["spec"]["podCIDRs"] = json!(["10.244.3.0/24", "fd00:3::/64"]);
     let mut gateway = gateway("1t", "");
@@ -290,9 +289,9 @@ fn subnets_that_overlap_another_gateways_are_reported() {
         ("other", "::/0", false),
         ("gw", "10.244.2.0/24", false),
     ] {
-        let mut cluster = Cluster::ready(&[1]);
+        let mut cluster = Cluster::with_ready_nodes(&[1]);
         let other = json!({"metadata": {"name": name}, "status": {"nodes": [{"subnets": ["", cidr]}]}});
-        cluster.others.push(Arc::new(Subnets::of(&other)));
+        cluster.other_subnets.push(Arc::new(GatewaySubnets::of(&other)));
         let valid = condition(&cluster.reconcile(gateway("1t", "")).0, "Valid");
         let is_named = valid.starts_with("False OverlappingSubnets")
             && valid.ends_with(&format!("{cidr} of Gateway \"other\""));
@@ -302,7 +301,7 @@ fn subnets_that_overlap_another_gateways_are_reported() {
 
 #[test]
 fn calico_blocks_replace_the_pod_cidr_and_survive_a_restart() {
-    let mut cluster = Cluster::ready(&[1]);
+    let mut cluster = Cluster::with_ready_nodes(&[1]);
     for node in &mut cluster.nodes {
         meta::set_annotation(node, "projectcalico.org/IPv4Address", "x");
     }
@@ -327,7 +326,7 @@ fn calico_blocks_replace_the_pod_cidr_and_survive_a_restart() {
 fn exposed_gateway(expose_type: &str, candidates: &str) -> Value {
     let mut gateway = gateway(candidates, "");
     gateway["spec"]["exposeType"] = json!(expose_type);
-    Cluster::ready(&[1, 2]).reconcile(gateway).0
+    Cluster::with_ready_nodes(&[1, 2]).reconcile(gateway).0
 }
 
 #[test]
@@ -337,11 +336,13 @@ fn the_hosts_file_maps_proxied_nodes_to_the_proxy() {
     nodes[3]["status"]["addresses"] = json!([]);
     nodes[4]["status"]["addresses"][0]["address"] = json!("192.0.2.1 kubernetes\n192.0.2.1");
     let (nodes, service) = (nodes.map(Arc::new), json!({"spec": {"clusterIP": "10.96.0.9"}}));
-    let cloud = [Arc::new(read(&exposed_gateway("PublicIP", "1p")).unwrap())];
+    let cloud = [Arc::new(
+        parse_gateway(&exposed_gateway("PublicIP", "1p")).unwrap(),
+    )];
     let direct = "192.168.0.10\tnode-10\n192.168.0.2\tnode-2\n192.168.0.4\tnode-4";
     let proxied =
         |names: &[u8]| Vec::from_iter(names.iter().map(|it| format!("10.96.0.9\tnode-{it}"))).join("\n");
-    for (switch, service, gateways, expected) in [
+    for (proxy_enabled, service, gateways, expected) in [
         ("false", Some(&service), &[][..], direct.to_owned()),
         ("true", None, &[], direct.to_owned()),
         ("true", Some(&service), &[], proxied(&[10, 2, 4, 5, 6])),
@@ -352,7 +353,7 @@ fn the_hosts_file_maps_proxied_nodes_to_the_proxy() {
             proxied(&[10, 4, 5, 6]) + "\n192.168.0.2\tnode-2",
         ),
     ] {
-        let raven_config = raven_config(switch);
+        let raven_config = raven_config(proxy_enabled);
         let snapshot = hosts::Snapshot {
             raven_config: Some(&raven_config),
             service,
@@ -380,7 +381,7 @@ fn the_hosts_file_maps_proxied_nodes_to_the_proxy() {
 }
 
 /// Applies a Service plan, and asserts that replanning yields no writes.
-fn sync(
+fn apply_service_plan(
     objects: &mut Objects,
     config: &Value,
     plan: impl Fn(&services::Snapshot<'_>) -> machinery::reconcile::Plan,
@@ -414,9 +415,9 @@ fn the_internal_service_has_each_port_once_and_only_active_endpoints() {
         gateway["spec"]["proxyConfig"] =
             json!({"Replicas": 1, "proxyHTTPPort": http, "proxyHTTPSPort": https});
     }
-    let typed = |all: &[Value]| Vec::from_iter(all.iter().map(|it| Arc::new(read(it).unwrap())));
-    sync(&mut objects, &Value::Null, |snapshot| {
-        services::internal(&typed(&gateways), Some(&enabled_config), snapshot)
+    let typed = |all: &[Value]| Vec::from_iter(all.iter().map(|it| Arc::new(parse_gateway(it).unwrap())));
+    apply_service_plan(&mut objects, &Value::Null, |snapshot| {
+        services::plan_internal(&typed(&gateways), Some(&enabled_config), snapshot)
     });
     let ports = items(&objects.get(&SERVICES, "ns", INTERNAL_SERVICE).unwrap()["spec"]["ports"]);
     let ports =
@@ -432,16 +433,16 @@ fn the_internal_service_has_each_port_once_and_only_active_endpoints() {
         json!([{"ip": "192.168.0.1", "nodeName": "node-1"}, {"ip": "192.168.0.2", "nodeName": "node-2"}]);
     assert_eq!(subsets(&objects)[0]["addresses"], addresses);
 
-    sync(&mut objects, &Value::Null, |snapshot| {
-        services::internal(
+    apply_service_plan(&mut objects, &Value::Null, |snapshot| {
+        services::plan_internal(
             &typed(&[exposed_gateway("PublicIP", "3p")]),
             Some(&enabled_config),
             snapshot,
         )
     });
     assert_eq!(subsets(&objects), json!([]));
-    sync(&mut objects, &Value::Null, |snapshot| {
-        services::internal(&typed(&gateways), None, snapshot)
+    apply_service_plan(&mut objects, &Value::Null, |snapshot| {
+        services::plan_internal(&typed(&gateways), None, snapshot)
     });
     assert_eq!(objects, Objects::default());
 }
@@ -463,10 +464,12 @@ fn a_public_service_keeps_its_name_and_server_assigned_fields() {
     let mut gateway = exposed_gateway("LoadBalancer", "1p 2t");
     gateway["metadata"]["name"] = json!("a.b".repeat(21));
     let (gateway, config) = (
-        read(&gateway),
+        parse_gateway(&gateway),
         json!({"data": {"proxy-external-addr": ":10263", "tunnel-bind-addr": "abc"}}),
     );
-    sync(&mut objects, &config, |it| services::public(gateway.as_ref(), it));
+    apply_service_plan(&mut objects, &config, |it| {
+        services::plan_public(gateway.as_ref(), it)
+    });
     let (services, endpoints) = (objects.list(&SERVICES), objects.list(&ENDPOINTS));
     assert_eq!(services[0]["spec"], spec(10_263));
     assert_eq!(
@@ -478,7 +481,7 @@ fn a_public_service_keeps_its_name_and_server_assigned_fields() {
         [0, 1].map(|at| meta::name(&endpoints[at])),
         ["older", meta::name(&services[1])]
     );
-    sync(&mut objects, &config, |it| services::public(None, it));
+    apply_service_plan(&mut objects, &config, |it| services::plan_public(None, it));
     assert_eq!(objects, Objects::default());
 }
 
@@ -501,9 +504,9 @@ fn load_balancers_survive_failovers_until_scaled_down() {
         gateway["spec"]["proxyConfig"]["Replicas"] = json!(replicas);
         gateway["status"]["conditions"] =
             json!([{"type": "ProxyElected", "status": "", "reason": reason, "message": ""}]);
-        let gateway = read(&gateway).unwrap();
-        sync(&mut objects, &json!({}), |snapshot| {
-            services::public(Some(&gateway), snapshot)
+        let gateway = parse_gateway(&gateway).unwrap();
+        apply_service_plan(&mut objects, &json!({}), |snapshot| {
+            services::plan_public(Some(&gateway), snapshot)
         });
         let (services, backends) = (objects.list(&SERVICES), objects.list(&ENDPOINTS));
         names.extend(services.iter().map(|it| meta::name(it).to_owned()));

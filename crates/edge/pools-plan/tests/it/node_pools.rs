@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::objects::Objects;
 
-pub(crate) fn seeded() -> ProptestConfig {
+pub(crate) fn seeded_proptest_config() -> ProptestConfig {
     ProptestConfig {
         cases: 64,
         rng_seed: RngSeed::Fixed(1),
@@ -46,7 +46,7 @@ fn taint(key: &str) -> Value {
     json!({"key": key, "effect": "NoSchedule"})
 }
 
-fn member(annotations: Value, taints: &[Value]) -> Value {
+fn member_node(annotations: Value, taints: &[Value]) -> Value {
     json!({
         "metadata": {"name": "n", "labels": {NODE_POOL_LABEL: "p", "label1": "1", "label2": "2"}, "annotations": annotations},
         "spec": {"taints": taints},
@@ -63,7 +63,7 @@ fn reconcile_node(node: &Value, pool: Option<&Value>) -> Value {
 fn pool_attributes_are_merged_with_node_attributes() {
     let spec = json!({"labels": {"pool": "1"}, "annotations": {"note": "1"}, "taints": [taint("pool")]});
     let node = reconcile_node(
-        &member(json!({"own": "1"}), &[taint("key1")]),
+        &member_node(json!({"own": "1"}), &[taint("key1")]),
         Some(&pool(spec.clone())),
     );
     assert_eq!(
@@ -84,7 +84,7 @@ fn attributes_that_the_pool_no_longer_has_are_removed() {
     let previous =
         json!({"labels": {"label2": "2"}, "annotations": {"a2": "2", "a3": "3"}, "taints": [taint("key1")]});
     let annotations = json!({"a1": "1", "a2": "2", PREVIOUS_ATTRIBUTES_ANNOTATION: previous.to_string()});
-    let node = member(annotations, &[taint("key1"), taint("key2"), taint("key3")]);
+    let node = member_node(annotations, &[taint("key1"), taint("key2"), taint("key3")]);
     let node = reconcile_node(
         &node,
         Some(&pool(json!({"labels": {"pool": "1"}, "taints": [taint("pool")]}))),
@@ -107,7 +107,7 @@ fn attributes_that_the_pool_no_longer_has_are_removed() {
 fn a_node_that_yurt_manager_has_synced_is_not_written_unless_it_drifted() {
     let record =
         r#"{"labels":{"label1":"1"},"annotations":null,"taints":[{"key":"t","effect":"NoSchedule"}]}"#;
-    let mut node = member(json!({PREVIOUS_ATTRIBUTES_ANNOTATION: record}), &[taint("t")]);
+    let mut node = member_node(json!({PREVIOUS_ATTRIBUTES_ANNOTATION: record}), &[taint("t")]);
     let pool = pool(json!({"labels": {"label1": "1"}, "annotations": {}, "taints": [taint("t")]}));
     assert_eq!(attributes::plan(&node, Some(&pool)), Plan::default());
     node["metadata"]["labels"]["label1"] = json!("edited");
@@ -130,7 +130,7 @@ fn a_corrupt_annotation_and_a_missing_pool_cause_warnings() {
         plan.actions.into_iter().filter_map(reason).collect()
     };
     let (node, pool) = (
-        member(json!({PREVIOUS_ATTRIBUTES_ANNOTATION: "{"}), &[]),
+        member_node(json!({PREVIOUS_ATTRIBUTES_ANNOTATION: "{"}), &[]),
         pool(json!({"labels": {"a": "1"}})),
     );
     assert_eq!(
@@ -160,12 +160,12 @@ fn the_status_counts_and_sorts_the_nodes() {
         [node("c", "True"), node("a", "Unknown"), node("b", "True")],
         pool(json!({})),
     );
-    let pool = apply_plan(&NODE_POOLS, &pool, node_pool::status(&pool, &nodes));
+    let pool = apply_plan(&NODE_POOLS, &pool, node_pool::plan_status(&pool, &nodes));
     assert_eq!(
         pool["status"],
         json!({"nodes": ["a", "b", "c"], "readyNodeNum": 2, "unreadyNodeNum": 1})
     );
-    assert_eq!(node_pool::status(&pool, &nodes), Plan::default());
+    assert_eq!(node_pool::plan_status(&pool, &nodes), Plan::default());
 }
 
 /// Plans and applies, checks that nothing is left to do, and returns the buckets' contents by name.
@@ -242,11 +242,11 @@ fn any_spec() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(seeded_proptest_config())]
 
     #[test]
     fn leaving_a_pool_restores_the_original_node(specs in prop::collection::vec(any_spec(), 1..5)) {
-        let mut original = member(json!({"own": "1"}), &[taint("a")]);
+        let mut original = member_node(json!({"own": "1"}), &[taint("a")]);
         let mut node = original.clone();
         for spec in specs {
             node = reconcile_node(&node, Some(&pool(spec.clone())));

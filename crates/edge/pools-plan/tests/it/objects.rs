@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 
 /// Objects by plural, namespace and name.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(crate) struct Objects(BTreeMap<(String, String, String), Value>);
+pub(crate) struct Objects {
+    by_key: BTreeMap<(String, String, String), Value>,
+}
 
 fn key(resource: &ApiResource, namespace: &str, name: &str) -> (String, String, String) {
     (resource.plural.to_string(), namespace.to_owned(), name.to_owned())
@@ -21,19 +23,19 @@ impl Objects {
     pub(crate) fn insert(&mut self, resource: &ApiResource, mut object: Value) {
         object["apiVersion"] = json!(resource.api_version());
         object["kind"] = json!(resource.kind);
-        self.0.insert(
+        self.by_key.insert(
             key(resource, meta::namespace(&object), meta::name(&object)),
             object,
         );
     }
 
     pub(crate) fn get(&self, resource: &ApiResource, namespace: &str, name: &str) -> Option<&Value> {
-        self.0.get(&key(resource, namespace, name))
+        self.by_key.get(&key(resource, namespace, name))
     }
 
     pub(crate) fn list(&self, resource: &ApiResource) -> Vec<Arc<Value>> {
         let all = self
-            .0
+            .by_key
             .iter()
             .filter(|((plural, ..), _)| *plural == resource.plural);
         all.map(|(_, object)| Arc::new(object.clone())).collect()
@@ -50,7 +52,7 @@ impl Objects {
                 }
                 Action::Apply { resource, object } => {
                     let key = key(&resource, meta::namespace(&object), meta::name(&object));
-                    merge_patch(self.0.entry(key).or_default(), &object);
+                    merge_patch(self.by_key.entry(key).or_default(), &object);
                 }
                 Action::Patch {
                     resource,
@@ -58,11 +60,14 @@ impl Objects {
                     patch,
                     ..
                 } => {
-                    let object = self.0.get_mut(&key(&resource, &target.namespace, &target.name));
+                    let object = self
+                        .by_key
+                        .get_mut(&key(&resource, &target.namespace, &target.name));
                     merge_patch(object.expect("a patched object exists"), &patch);
                 }
                 Action::Delete { resource, target } => {
-                    self.0.remove(&key(&resource, &target.namespace, &target.name));
+                    self.by_key
+                        .remove(&key(&resource, &target.namespace, &target.name));
                 }
                 Action::Event { .. } => {}
             }

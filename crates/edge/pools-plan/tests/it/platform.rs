@@ -19,7 +19,7 @@ fn admin(patch: &Value) -> Value {
 fn admit(old: Value, mut object: Value) -> Result<Value, ApiError> {
     let mut lookups = Lookups::default();
     for pool in ["free", "taken"] {
-        lookups = lookups.with(&NODE_POOLS, json!({"metadata": {"name": pool}}));
+        lookups = lookups.with_object(&NODE_POOLS, json!({"metadata": {"name": pool}}));
     }
     let list_all = Lookup {
         resource: PLATFORM_ADMINS,

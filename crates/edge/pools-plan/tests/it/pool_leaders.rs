@@ -13,7 +13,7 @@ use pools_plan::node_pool::{leader_config, leaders};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::{apply_plan, pool, seeded};
+use crate::node_pools::{apply_plan, pool, seeded_proptest_config};
 use crate::objects::Objects;
 
 const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
@@ -137,7 +137,7 @@ fn resource(group: &str, resource: &str) -> Value {
 fn config_map(objects: &mut Objects, pool: &Value, nodes: &[Arc<Value>]) -> Value {
     let name = format!("leader-hub-{}", meta::name(pool));
     let plan = |objects: &Objects| {
-        leader_config::config_map(pool, nodes, objects.get(&CONFIG_MAPS, "edge", &name), "edge")
+        leader_config::plan_config_map(pool, nodes, objects.get(&CONFIG_MAPS, "edge", &name), "edge")
     };
     objects.apply(plan(objects));
     assert_eq!(plan(objects), Plan::default());
@@ -207,7 +207,7 @@ fn the_cluster_role_has_one_rule_for_each_group_and_no_wildcard() {
     ]
     .map(|(group, name)| Arc::new(pool(json!({"poolScopeMetadata": [resource(group, name)]}))));
     let mut objects = Objects::default();
-    objects.apply(leader_config::cluster_role(&pools, None));
+    objects.apply(leader_config::plan_cluster_role(&pools, None));
     let rule = |group: &str, resources: &[&str]| json!({"apiGroups": [group], "resources": resources, "verbs": ["list", "watch"]});
     let role = objects.get(&CLUSTER_ROLES, "", "yurt-hub-multiplexer").unwrap();
     assert_eq!(
@@ -241,7 +241,7 @@ fn the_cluster_role_has_one_rule_for_each_group_and_no_wildcard() {
         ),
     ] {
         assert_eq!(
-            leader_config::cluster_role(&pools, Some(&json!({"rules": rules}))).has_writes(),
+            leader_config::plan_cluster_role(&pools, Some(&json!({"rules": rules}))).has_writes(),
             writes,
             "{rules:?}"
         );
@@ -249,7 +249,7 @@ fn the_cluster_role_has_one_rule_for_each_group_and_no_wildcard() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(seeded_proptest_config())]
 
     #[test]
     fn a_ready_leader_is_never_replaced(

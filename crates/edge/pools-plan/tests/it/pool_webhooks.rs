@@ -8,12 +8,12 @@ use edge_api::keys::{
 };
 use machinery::patch::merge_patch;
 use machinery::{ApiError, meta};
-use pools_plan::admission::{Failure, Lookup, LookupBy, Lookups, Operation, Request, WEBHOOKS};
+use pools_plan::admission::{FailurePolicy, Lookup, LookupBy, Lookups, Operation, Request, WEBHOOKS};
 use pools_plan::conversion::{self, convert};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::{pool, seeded};
+use crate::node_pools::{pool, seeded_proptest_config};
 
 const MUTATE_POOL: &str = "/mutate-apps-openyurt-io-v1beta2-nodepool";
 const VALIDATE_POOL: &str = "/validate-apps-openyurt-io-v1beta2-nodepool";
@@ -71,7 +71,7 @@ fn only_webhooks_for_custom_resources_fail_closed() {
     assert_eq!(paths.len(), WEBHOOKS.len());
     for webhook in WEBHOOKS {
         assert_eq!(
-            webhook.failure == Failure::Fail,
+            webhook.failure_policy == FailurePolicy::Fail,
             webhook.resource.group.ends_with("openyurt.io"),
             "{}",
             webhook.name
@@ -254,7 +254,7 @@ fn a_webhook_rejects_an_object_of_another_kind() {
 
 #[test]
 fn a_new_node_joins_its_desired_pool_before_the_pool_exists() {
-    let lookups = Lookups::default().with(&NODE_POOLS, pool(json!({"hostNetwork": true})));
+    let lookups = Lookups::default().with_object(&NODE_POOLS, pool(json!({"hostNetwork": true})));
     for (name, host_network) in [("p", Some("true")), ("later", None)] {
         let new = node(json!({DESIRED_NODE_POOL_LABEL: name}));
         let admitted = admit_as(
@@ -307,7 +307,7 @@ fn convert_to(version: &str, object: &Value) -> Value {
     convert(object.clone(), &format!("apps.openyurt.io/{version}")).unwrap()
 }
 
-fn old_pool(version: &str, annotations: Value, spec: Value) -> Value {
+fn pool_in_version(version: &str, annotations: Value, spec: Value) -> Value {
     json!({
         "apiVersion": format!("apps.openyurt.io/{version}"), "kind": "NodePool",
         "metadata": {"name": "p", "annotations": annotations}, "spec": spec,
@@ -316,14 +316,14 @@ fn old_pool(version: &str, annotations: Value, spec: Value) -> Value {
 
 #[test]
 fn an_edit_through_an_old_version_keeps_the_leader_settings() {
-    let hub =
+    let v1beta2_pool =
         pool(json!({"type": "Edge", "hostNetwork": true, "enableLeaderElection": true, "leaderReplicas": 3}));
-    let mut old = convert_to("v1alpha1", &hub);
+    let mut old = convert_to("v1alpha1", &v1beta2_pool);
     assert_eq!(
         (&old["spec"], meta::annotation(&old, HOST_NETWORK_LABEL)),
         (&json!({"type": "Edge"}), Some("true"))
     );
-    let mut expected = hub;
+    let mut expected = v1beta2_pool;
     for pool in [&mut old, &mut expected] {
         pool["spec"]["labels"] = json!({"a": "b"});
     }
@@ -333,9 +333,9 @@ fn an_edit_through_an_old_version_keeps_the_leader_settings() {
 #[test]
 fn an_old_client_requests_host_network_by_field_or_annotation() {
     for old in [
-        old_pool("v1beta1", json!({"a": "b"}), json!({"hostNetwork": true})),
-        old_pool("v1beta1", json!({HOST_NETWORK_LABEL: "True"}), json!({})),
-        old_pool("v1alpha1", json!({HOST_NETWORK_LABEL: "true"}), Value::Null),
+        pool_in_version("v1beta1", json!({"a": "b"}), json!({"hostNetwork": true})),
+        pool_in_version("v1beta1", json!({HOST_NETWORK_LABEL: "True"}), json!({})),
+        pool_in_version("v1alpha1", json!({HOST_NETWORK_LABEL: "true"}), Value::Null),
     ] {
         assert_eq!(
             convert_to("v1beta2", &old)["spec"],
@@ -347,7 +347,7 @@ fn an_old_client_requests_host_network_by_field_or_annotation() {
 
 #[test]
 fn the_selector_of_v1alpha1_survives_storage() {
-    let old = old_pool(
+    let old = pool_in_version(
         "v1alpha1",
         json!({"a": "b"}),
         json!({"selector": {"matchLabels": {"a": "b"}}}),
@@ -367,7 +367,7 @@ fn a_corrupt_conversion_annotation_is_ignored() {
         r#"{"spec": {"leaderReplicas": "x"}}"#,
         r#"{"spec": {"type": "Cloud"}}"#,
     ] {
-        let old = old_pool(
+        let old = pool_in_version(
             "v1beta1",
             json!({CONVERSION_ANNOTATION: data}),
             json!({"type": "Edge"}),
@@ -403,7 +403,7 @@ fn a_review_of_an_unknown_version_or_kind_fails_with_the_reason() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(seeded_proptest_config())]
 
     #[test]
     fn a_pool_round_trips_through_any_sequence_of_versions(
@@ -421,9 +421,9 @@ proptest! {
         ], 0..=10),
         versions in prop::collection::vec(prop::sample::select(vec!["v1alpha1", "v1beta1", "v1beta2"]), 1..5),
     ) {
-        let mut hub = pool(json!({}));
-        parts.iter().for_each(|part| merge_patch(&mut hub, part));
-        let last = versions.iter().fold(hub.clone(), |object, version| convert_to(version, &object));
-        prop_assert_eq!(convert_to("v1beta2", &last), hub);
+        let mut v1beta2_pool = pool(json!({}));
+        parts.iter().for_each(|part| merge_patch(&mut v1beta2_pool, part));
+        let last = versions.iter().fold(v1beta2_pool.clone(), |object, version| convert_to(version, &object));
+        prop_assert_eq!(convert_to("v1beta2", &last), v1beta2_pool);
     }
 }

@@ -16,7 +16,7 @@ use pools_plan::{load_balancer, topology};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::{apply_plan, seeded};
+use crate::node_pools::{apply_plan, seeded_proptest_config};
 use crate::objects::Objects;
 
 #[test]
@@ -51,9 +51,11 @@ fn each_change_of_topology_writes_once_even_within_a_second() {
 }
 
 /// A cluster with the pools `a`, `b` and `c`, and a Service `web` that selects `a` and `b`.
-struct World(Objects);
+struct Cluster {
+    objects: Objects,
+}
 
-impl World {
+impl Cluster {
     fn new() -> Self {
         let mut objects = Objects::default();
         for (name, tier) in [("a", "shop"), ("b", "shop"), ("c", "lab")] {
@@ -66,21 +68,21 @@ impl World {
             "metadata": {"name": "web", "uid": "web", "annotations": {NODE_POOL_SELECTOR_ANNOTATION: "tier=shop"}},
             "spec": {"type": "LoadBalancer", "loadBalancerClass": "elb"},
         }));
-        let mut world = Self(objects);
-        world.reconcile();
-        world
+        let mut cluster = Self { objects };
+        cluster.reconcile();
+        cluster
     }
 
     fn service(&self) -> &Value {
-        self.0.get(&SERVICES, "", "web").unwrap()
+        self.objects.get(&SERVICES, "", "web").unwrap()
     }
 
     fn plan(&self) -> Plan {
-        let mut candidates = self.0.list(&POOL_SERVICES);
-        candidates.retain(|it| load_balancer::possible_services(it).any(|name| name == "web"));
+        let mut candidates = self.objects.list(&POOL_SERVICES);
+        candidates.retain(|it| load_balancer::possible_owner_services(it).any(|name| name == "web"));
         load_balancer::plan(
             &load_balancer::project(self.service().clone()),
-            &self.0.list(&NODE_POOLS),
+            &self.objects.list(&NODE_POOLS),
             &candidates,
         )
     }
@@ -88,9 +90,9 @@ impl World {
     /// Returns the reasons of the events.
     fn reconcile(&mut self) -> Vec<String> {
         let first = self.plan();
-        self.0.apply(first.clone());
+        self.objects.apply(first.clone());
         // The finalizer is removed in a second step.
-        self.0.apply(self.plan());
+        self.objects.apply(self.plan());
         assert!(!self.plan().has_writes(), "{:?}", self.plan());
         let reason = |action| {
             if let Action::Event { reason, .. } = action {
@@ -102,27 +104,27 @@ impl World {
         first.actions.into_iter().filter_map(reason).collect()
     }
 
-    fn change(&mut self, resource: &ApiResource, name: &str, patch: Value) -> Vec<String> {
+    fn patch_and_reconcile(&mut self, resource: &ApiResource, name: &str, patch: Value) -> Vec<String> {
         let mut object = self
-            .0
+            .objects
             .get(resource, "", name)
             .cloned()
             .unwrap_or(json!({"metadata": {"name": name}}));
         merge_patch(&mut object, &patch);
-        self.0.insert(resource, object);
+        self.objects.insert(resource, object);
         self.reconcile()
     }
 
-    fn select(&mut self, selector: &str) -> Vec<String> {
-        self.change(
+    fn set_pool_selector(&mut self, selector: &str) -> Vec<String> {
+        self.patch_and_reconcile(
             &SERVICES,
             "web",
             json!({"metadata": {"annotations": {NODE_POOL_SELECTOR_ANNOTATION: selector}}}),
         )
     }
 
-    fn names(&self) -> Vec<String> {
-        self.0
+    fn pool_service_names(&self) -> Vec<String> {
+        self.objects
             .list(&POOL_SERVICES)
             .iter()
             .map(|it: &Arc<Value>| meta::name(it).to_owned())
@@ -132,82 +134,85 @@ impl World {
 
 #[test]
 fn pool_services_follow_the_selector_and_the_pools() {
-    let mut world = World::new();
-    assert_eq!(world.names(), ["web-a", "web-b"]);
-    assert!(meta::has_finalizer(world.service(), POOL_SERVICE_FINALIZER));
-    world.select("name in (b, c)");
-    assert_eq!(world.names(), ["web-b", "web-c"]);
-    assert_eq!(world.select("name in (b"), ["InvalidNodePoolSelector"]);
-    assert_eq!(world.names(), ["web-b", "web-c"]);
-    world.select("tier=shop");
-    world.change(
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.pool_service_names(), ["web-a", "web-b"]);
+    assert!(meta::has_finalizer(cluster.service(), POOL_SERVICE_FINALIZER));
+    cluster.set_pool_selector("name in (b, c)");
+    assert_eq!(cluster.pool_service_names(), ["web-b", "web-c"]);
+    assert_eq!(
+        cluster.set_pool_selector("name in (b"),
+        ["InvalidNodePoolSelector"]
+    );
+    assert_eq!(cluster.pool_service_names(), ["web-b", "web-c"]);
+    cluster.set_pool_selector("tier=shop");
+    cluster.patch_and_reconcile(
         &NODE_POOLS,
         "a",
         json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
     );
-    assert_eq!(world.names(), ["web-b"]);
-    assert_eq!(world.select("tier=none"), ["NoMatchNodePool"]);
-    assert_eq!(world.names(), [""; 0]);
+    assert_eq!(cluster.pool_service_names(), ["web-b"]);
+    assert_eq!(cluster.set_pool_selector("tier=none"), ["NoMatchNodePool"]);
+    assert_eq!(cluster.pool_service_names(), [""; 0]);
 }
 
 #[test]
 fn the_statuses_are_aggregated_in_the_service() {
-    let mut world = World::new();
+    let mut cluster = Cluster::new();
     for (name, ip, id) in [("web-a", "2.2.3.4", "lb34567"), ("web-b", "1.2.3.4", "lb23456")] {
         let status = json!({
             "loadBalancer": {"ingress": [{"ip": ip}]}, "aggregateToAnnotations": {"lb-id": id}, "aggregateToLabels": {"kind": "elb"},
         });
-        world.change(&POOL_SERVICES, name, json!({"status": status}));
+        cluster.patch_and_reconcile(&POOL_SERVICES, name, json!({"status": status}));
     }
     assert_eq!(
-        world.service()["status"]["loadBalancer"]["ingress"],
+        cluster.service()["status"]["loadBalancer"]["ingress"],
         json!([{"ip": "1.2.3.4"}, {"ip": "2.2.3.4"}])
     );
     assert_eq!(
-        meta::annotation(world.service(), "aggregated.lb-id"),
+        meta::annotation(cluster.service(), "aggregated.lb-id"),
         Some("lb23456,lb34567")
     );
-    assert_eq!(meta::label(world.service(), "aggregated.kind"), Some("elb"));
+    assert_eq!(meta::label(cluster.service(), "aggregated.kind"), Some("elb"));
 
     // A comma is not allowed in a label.
-    let events = world.change(
+    let events = cluster.patch_and_reconcile(
         &POOL_SERVICES,
         "web-b",
         json!({"status": {"aggregateToLabels": {"kind": "nlb"}}}),
     );
     assert_eq!(events, ["InvalidAggregate"]);
-    assert_eq!(meta::label(world.service(), "aggregated.kind"), None);
+    assert_eq!(meta::label(cluster.service(), "aggregated.kind"), None);
 
-    world.select("name=a");
+    cluster.set_pool_selector("name=a");
     assert_eq!(
-        meta::annotation(world.service(), "aggregated.lb-id"),
+        meta::annotation(cluster.service(), "aggregated.lb-id"),
         Some("lb34567")
     );
-    world.change(
+    cluster.patch_and_reconcile(
         &POOL_SERVICES,
         "web-a",
         json!({"status": {"aggregateToAnnotations": null}}),
     );
-    assert_eq!(meta::annotation(world.service(), "aggregated.lb-id"), None);
+    assert_eq!(meta::annotation(cluster.service(), "aggregated.lb-id"), None);
 }
 
 #[test]
 fn the_finalizer_is_removed_after_the_last_pool_service() {
-    let mut world = World::new();
-    world.change(
+    let mut cluster = Cluster::new();
+    cluster.patch_and_reconcile(
         &POOL_SERVICES,
         "web-a",
         json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
     );
-    world.change(&SERVICES, "web", json!({"spec": {"type": "ClusterIP"}}));
-    assert_eq!(world.names(), ["web-a"]);
-    assert!(meta::has_finalizer(world.service(), POOL_SERVICE_FINALIZER));
-    world.change(
+    cluster.patch_and_reconcile(&SERVICES, "web", json!({"spec": {"type": "ClusterIP"}}));
+    assert_eq!(cluster.pool_service_names(), ["web-a"]);
+    assert!(meta::has_finalizer(cluster.service(), POOL_SERVICE_FINALIZER));
+    cluster.patch_and_reconcile(
         &POOL_SERVICES,
         "web-a",
         json!({"metadata": {"deletionTimestamp": null}}),
     );
-    assert!(!meta::has_finalizer(world.service(), POOL_SERVICE_FINALIZER));
+    assert!(!meta::has_finalizer(cluster.service(), POOL_SERVICE_FINALIZER));
 }
 
 #[test]
@@ -218,13 +223,13 @@ fn an_unowned_pool_service_is_not_modified() {
         json!({"labels": {POOL_SERVICE_MANAGED_BY_LABEL: "other"}}),
         json!({"ownerReferences": [other_service]}),
     ] {
-        let mut world = World::new();
+        let mut cluster = Cluster::new();
         assert_eq!(
-            world.change(&POOL_SERVICES, "web-a", json!({"metadata": metadata})),
+            cluster.patch_and_reconcile(&POOL_SERVICES, "web-a", json!({"metadata": metadata})),
             ["ManagedConflict"]
         );
-        world.select("name=b");
-        assert_eq!(world.names(), ["web-a", "web-b"]);
+        cluster.set_pool_selector("name=b");
+        assert_eq!(cluster.pool_service_names(), ["web-a", "web-b"]);
     }
 }
 
@@ -235,30 +240,33 @@ fn edits_of_a_pool_service_are_undone() {
         json!({"metadata": {"ownerReferences": null}}),
         json!({"spec": {"loadBalancerClass": "x"}}),
     ] {
-        let mut world = World::new();
-        let before = world.0.clone();
-        assert_eq!(world.change(&POOL_SERVICES, "web-a", edit), ["Modified"]);
-        assert_eq!(world.0, before);
+        let mut cluster = Cluster::new();
+        let before = cluster.objects.clone();
+        assert_eq!(
+            cluster.patch_and_reconcile(&POOL_SERVICES, "web-a", edit),
+            ["Modified"]
+        );
+        assert_eq!(cluster.objects, before);
     }
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(seeded_proptest_config())]
 
     #[test]
     fn the_service_lists_the_addresses_of_the_selected_pools(
         selections in prop::collection::vec(prop::sample::subsequence(&["a", "b", "c"][..], 1..=3), 1..5),
     ) {
-        let mut world = World::new();
+        let mut cluster = Cluster::new();
         for pools in selections {
-            world.select(&format!("name in ({})", pools.join(",")));
+            cluster.set_pool_selector(&format!("name in ({})", pools.join(",")));
             for pool in &pools {
                 let status = json!({"loadBalancer": {"ingress": [{"hostname": pool}]}});
-                world.change(&POOL_SERVICES, &format!("web-{pool}"), json!({"status": status}));
+                cluster.patch_and_reconcile(&POOL_SERVICES, &format!("web-{pool}"), json!({"status": status}));
             }
             let expected: Value = pools.iter().map(|pool| json!({"hostname": pool})).collect();
-            prop_assert_eq!(&world.service()["status"]["loadBalancer"]["ingress"], &expected);
-            prop_assert_eq!(world.names().len(), pools.len());
+            prop_assert_eq!(&cluster.service()["status"]["loadBalancer"]["ingress"], &expected);
+            prop_assert_eq!(cluster.pool_service_names().len(), pools.len());
         }
     }
 }

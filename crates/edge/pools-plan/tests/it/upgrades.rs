@@ -16,16 +16,16 @@ use machinery::meta::{self, OwnerReference};
 use machinery::reconcile::{Action, Next, Plan};
 use pools_plan::daemon_set::{self, preheat};
 use pools_plan::platform::ROLE_BINDINGS;
-use pools_plan::static_set::{self, Image, ROLES};
+use pools_plan::static_set::{self, ROLES, WorkerImage};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use crate::app_sets::{admit, warnings};
-use crate::node_pools::seeded;
+use crate::node_pools::seeded_proptest_config;
 use crate::objects::{Objects, merged};
 
 const NAMESPACE: &str = "kube-system";
-const NONE: [&str; 0] = [];
+const EMPTY: [&str; 0] = [];
 
 fn now() -> Timestamp {
     "2027-01-01T00:00:00Z".parse().unwrap()
@@ -67,22 +67,26 @@ fn static_set(spec: Value) -> Value {
     })
 }
 
-struct StaticSetFixture(Objects);
+struct StaticSetFixture {
+    objects: Objects,
+}
 
 impl StaticSetFixture {
     fn new(spec: Value) -> Self {
-        let mut fixture = Self(Objects::default());
-        fixture.0.insert(&YURT_STATIC_SETS, static_set(spec));
+        let mut fixture = Self {
+            objects: Objects::default(),
+        };
+        fixture.objects.insert(&YURT_STATIC_SETS, static_set(spec));
         fixture.converge();
         fixture
     }
 
     fn set(&self) -> &Value {
-        self.0.get(&YURT_STATIC_SETS, NAMESPACE, "hub").unwrap()
+        self.objects.get(&YURT_STATIC_SETS, NAMESPACE, "hub").unwrap()
     }
 
     fn config_map(&self) -> Option<&Value> {
-        self.0.get(&CONFIG_MAPS, NAMESPACE, "yurt-static-set-hub")
+        self.objects.get(&CONFIG_MAPS, NAMESPACE, "yurt-static-set-hub")
     }
 
     fn hash(&self) -> String {
@@ -91,9 +95,9 @@ impl StaticSetFixture {
             .to_owned()
     }
 
-    fn mirror(&mut self, node: &str, hash: &str, is_ready: bool) {
+    fn set_mirror_pod(&mut self, node: &str, hash: &str, is_ready: bool) {
         let annotations = json!({"kubernetes.io/config.mirror": "x", STATIC_POD_HASH_ANNOTATION: hash});
-        self.0.insert(
+        self.objects.insert(
             &PODS,
             merged(
                 pod(&format!("hub-{node}"), node, is_ready),
@@ -103,7 +107,7 @@ impl StaticSetFixture {
     }
 
     fn workers(&self) -> Vec<Arc<Value>> {
-        self.0
+        self.objects
             .list(&PODS)
             .into_iter()
             .filter(|pod| meta::controller(pod).is_some())
@@ -111,7 +115,7 @@ impl StaticSetFixture {
     }
 
     fn finish_worker(&mut self, status: Value) {
-        self.0.insert(
+        self.objects.insert(
             &PODS,
             merged((*self.workers()[0]).clone(), json!({"status": status})),
         );
@@ -123,10 +127,10 @@ impl StaticSetFixture {
             let plan = static_set::plan(&static_set::Snapshot {
                 set: self.set(),
                 config_map: self.config_map(),
-                access: Some(&[ROLES, ROLE_BINDINGS].map(|it| self.0.list(&it).pop())),
-                pods: &projected_pods(&self.0, static_set::project_pod),
+                access: Some(&[ROLES, ROLE_BINDINGS].map(|it| self.objects.list(&it).pop())),
+                pods: &projected_pods(&self.objects, static_set::project_pod),
                 is_node_ready: &is_node_ready,
-                image: Some(Image::Own("tombolo")),
+                image: Some(WorkerImage::Tombolo("tombolo")),
                 now: now(),
             });
             if !plan.has_writes() {
@@ -136,12 +140,12 @@ impl StaticSetFixture {
                     .map(|it| it["spec"]["nodeName"].as_str().unwrap().to_owned())
                     .collect();
             }
-            self.0.apply(plan);
+            self.objects.apply(plan);
         }
         panic!("the reconcile does not converge");
     }
 
-    fn counts(&self) -> [u64; 3] {
+    fn total_ready_upgraded(&self) -> [u64; 3] {
         ["totalNumber", "readyNumber", "upgradedNumber"].map(|it| self.set()["status"][it].as_u64().unwrap())
     }
 }
@@ -151,11 +155,11 @@ fn nodes_are_never_bound_to_an_unowned_role() {
     for resource in [ROLES, ROLE_BINDINGS] {
         let mut fixture = StaticSetFixture::new(json!({"upgradeStrategy": {"type": "OTA"}}));
         let foreign = json!({"metadata": {"name": "yurt-static-set-hub", "namespace": NAMESPACE}});
-        fixture.0.insert(&resource, foreign);
-        let rbac = |fixture: &StaticSetFixture| [ROLES, ROLE_BINDINGS].map(|it| fixture.0.list(&it));
+        fixture.objects.insert(&resource, foreign);
+        let rbac = |fixture: &StaticSetFixture| [ROLES, ROLE_BINDINGS].map(|it| fixture.objects.list(&it));
         let before = rbac(&fixture);
         for hash in ["old".to_owned(), fixture.hash()] {
-            fixture.mirror("a", &hash, true);
+            fixture.set_mirror_pod("a", &hash, true);
             fixture.converge();
             assert_eq!(rbac(&fixture), before);
         }
@@ -213,7 +217,7 @@ fn static_sets_are_defaulted_and_validated() {
         defaulted(strategy(json!({"type": "ota"}))),
         json!({"type": "ota"})
     );
-    assert_eq!(warnings(static_set(json!({})), Value::Null), NONE);
+    assert_eq!(warnings(static_set(json!({})), Value::Null), EMPTY);
     assert_eq!(
         warnings(
             static_set(json!({"template": {"spec": {"hostNetwrk": true}}})),
@@ -228,20 +232,20 @@ fn static_pods_are_upgraded_on_ready_nodes_and_confirmed_when_ready() {
     let mut fixture = StaticSetFixture::new(json!({}));
     let hash = fixture.hash();
     for node in ["n1", "n2", "off"] {
-        fixture.mirror(node, "old", true);
+        fixture.set_mirror_pod(node, "old", true);
     }
     // The static pod of the set `hub-cloud`.
     let other = merged(
         pod("hub-cloud-n1", "n1", true),
         json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}),
     );
-    fixture.0.insert(&PODS, other);
+    fixture.objects.insert(&PODS, other);
     assert_eq!(
-        (fixture.converge(), fixture.counts()),
+        (fixture.converge(), fixture.total_ready_upgraded()),
         (vec!["n1".to_owned()], [3, 3, 0])
     );
     for is_ready in [false, true] {
-        fixture.mirror("n1", &hash, is_ready);
+        fixture.set_mirror_pod("n1", &hash, is_ready);
         assert_eq!(fixture.converge(), ["n1"]);
         assert_eq!(
             meta::annotation(&fixture.workers()[0], UPGRADE_CONFIRMED_ANNOTATION),
@@ -250,9 +254,12 @@ fn static_pods_are_upgraded_on_ready_nodes_and_confirmed_when_ready() {
     }
     fixture.finish_worker(json!({"phase": "Succeeded"}));
     assert_eq!(fixture.converge(), ["n2"]);
-    fixture.mirror("n2", &hash, true);
+    fixture.set_mirror_pod("n2", &hash, true);
     fixture.finish_worker(json!({"phase": "Succeeded"}));
-    assert_eq!((fixture.converge(), fixture.counts()), (vec![], [3, 3, 2]));
+    assert_eq!(
+        (fixture.converge(), fixture.total_ready_upgraded()),
+        (vec![], [3, 3, 2])
+    );
     assert_eq!(
         condition(fixture.set(), "Upgraded")["message"],
         r#"nodes left: "off""#
@@ -264,20 +271,20 @@ fn workers_start_only_on_ready_nodes_and_are_deleted_only_when_finished() {
     let mut fixture = StaticSetFixture::new(json!({"upgradeStrategy": {"maxUnavailable": "100%"}}));
     let hash = fixture.hash();
     for node in ["n1", "n2", "n3", "off"] {
-        fixture.mirror(node, "old", false);
+        fixture.set_mirror_pod(node, "old", false);
     }
     assert_eq!(fixture.converge(), ["n1", "n2", "n3"]);
-    fixture.mirror("n1", &hash, true);
-    fixture.mirror("n4", &hash, false);
+    fixture.set_mirror_pod("n1", &hash, true);
+    fixture.set_mirror_pod("n4", &hash, false);
     fixture.finish_worker(json!({"phase": "Succeeded"}));
     assert_eq!(fixture.converge(), ["n2", "n3"]);
-    assert_eq!(fixture.counts(), [5, 1, 2]);
+    assert_eq!(fixture.total_ready_upgraded(), [5, 1, 2]);
 }
 
 #[test]
 fn a_failed_worker_stops_the_upgrade_until_the_template_changes() {
     let mut fixture = StaticSetFixture::new(json!({"upgradeStrategy": {"maxUnavailable": 2}}));
-    fixture.mirror("n1", "old", true);
+    fixture.set_mirror_pod("n1", "old", true);
     fixture.converge();
     fixture.finish_worker(json!({"phase": "Failed", "reason": "DeadlineExceeded"}));
     assert_eq!(fixture.converge(), ["n1"]);
@@ -287,7 +294,7 @@ fn a_failed_worker_stops_the_upgrade_until_the_template_changes() {
     );
     let terminated = json!({"terminated": {"exitCode": 1, "message": "starting\nerror: restored\n"}});
     fixture.finish_worker(json!({"phase": "Failed", "containerStatuses": [{"state": terminated}]}));
-    fixture.mirror("n2", "old", true);
+    fixture.set_mirror_pod("n2", "old", true);
     assert_eq!(fixture.converge(), ["n1"]);
     let upgraded = condition(fixture.set(), "Upgraded");
     assert!(
@@ -301,7 +308,7 @@ fn a_failed_worker_stops_the_upgrade_until_the_template_changes() {
         fixture.set().clone(),
         json!({"spec": {"template": {"spec": {"hostNetwork": true}}}}),
     );
-    fixture.0.insert(&YURT_STATIC_SETS, fixed);
+    fixture.objects.insert(&YURT_STATIC_SETS, fixed);
     assert_eq!(fixture.converge(), ["n1", "n2"]);
 }
 
@@ -329,9 +336,9 @@ fn ota_offers_the_upgrade_to_outdated_static_pods() {
             merged(pod("hub-n1", "n1", true), pod_template()),
             json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}),
         );
-        fixture.0.insert(&PODS, merged(mirror, difference.clone()));
-        assert_eq!(fixture.converge(), NONE);
-        let mirror = fixture.0.get(&PODS, NAMESPACE, "hub-n1").unwrap();
+        fixture.objects.insert(&PODS, merged(mirror, difference.clone()));
+        assert_eq!(fixture.converge(), EMPTY);
+        let mirror = fixture.objects.get(&PODS, NAMESPACE, "hub-n1").unwrap();
         assert_eq!(
             (
                 &condition(mirror, "PodNeedUpgrade")["status"],
@@ -352,9 +359,12 @@ fn the_hash_of_yurt_manager_is_kept_while_the_template_is_the_same() {
     manifest["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
     let text = codec::yaml::to_string(&manifest);
     let yurt_manager_config_map = json!({"metadata": {"name": "yurt-static-set-hub", "namespace": NAMESPACE, "annotations": annotations}, "data": {"old-name": text}});
-    fixture.0.insert(&CONFIG_MAPS, yurt_manager_config_map);
-    fixture.mirror("n1", "5d8f", true);
-    assert_eq!((fixture.converge(), fixture.counts()), (vec![], [1, 1, 1]));
+    fixture.objects.insert(&CONFIG_MAPS, yurt_manager_config_map);
+    fixture.set_mirror_pod("n1", "5d8f", true);
+    assert_eq!(
+        (fixture.converge(), fixture.total_ready_upgraded()),
+        (vec![], [1, 1, 1])
+    );
     assert_eq!(fixture.config_map().unwrap()["data"], json!({"yurthub": text}));
     assert_eq!(
         meta::controller(fixture.config_map().unwrap()).unwrap().uid,
@@ -368,7 +378,7 @@ fn dropping_a_pull_policy_that_the_user_set_is_a_change() {
     template["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
     let mut fixture = StaticSetFixture::new(json!({"template": template}));
     let before = fixture.hash();
-    fixture.0.insert(&YURT_STATIC_SETS, static_set(json!({})));
+    fixture.objects.insert(&YURT_STATIC_SETS, static_set(json!({})));
     fixture.converge();
     assert_ne!(fixture.hash(), before);
 }
@@ -424,7 +434,7 @@ impl DaemonSetFixture {
             set: &self.set,
             revisions: &self.revisions(),
             pods: &projected_pods(&self.objects, daemon_set::project_pod),
-            deleted: &self.deleted,
+            deleted_uids: &self.deleted,
             is_node_ready: &is_node_ready,
             now: now(),
         })
@@ -499,7 +509,7 @@ fn a_rolling_update_waits_for_its_deletions_and_for_min_ready_seconds() {
         &[("a", "old", true), ("b", "old", true), ("c", "new", true)],
     );
     fixture.deleted.insert("b".to_owned());
-    assert_eq!(fixture.deletions(), NONE);
+    assert_eq!(fixture.deletions(), EMPTY);
     fixture.deleted.clear();
     fixture.set["spec"]["minReadySeconds"] = json!(25);
     fixture.objects.insert(
@@ -589,7 +599,7 @@ fn any_nodes() -> impl Strategy<Value = Vec<(String, bool, bool)>> {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(seeded_proptest_config())]
 
     #[test]
     fn a_rolling_update_stays_within_its_limit_and_converges(nodes in any_nodes(), limit in 1..4_usize) {
@@ -608,7 +618,7 @@ proptest! {
         let mut fixture = StaticSetFixture::new(json!({"upgradeStrategy": {"maxUnavailable": limit}}));
         let hash = fixture.hash();
         for (node, is_current, is_ready) in &nodes {
-            fixture.mirror(node, if *is_current { &hash } else { "old" }, *is_ready);
+            fixture.set_mirror_pod(node, if *is_current { &hash } else { "old" }, *is_ready);
         }
         let workers = fixture.converge();
         prop_assert!(workers.len() <= limit);

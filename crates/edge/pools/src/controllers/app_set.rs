@@ -13,16 +13,16 @@ use futures::future::join_all;
 use k8s_client::controller::{Context, EventKind, Index, Plan, is_stale};
 use k8s_client::{Cache, CacheOptions, Change, Error, ObjectKey};
 use machinery::{ApiResource, meta};
-use pools_plan::app_set::{self, Decision, Desired, Snapshot, Step, Verb};
+use pools_plan::app_set::{self, AppSetPlan, DesiredState, Snapshot, WorkloadOperation, WorkloadStep};
 use runtime::Chain;
 use serde_json::Value;
 
-use super::{ControllerHost, Registration};
+use super::{ControllerHost, ControllerRegistration};
 
 /// How many workloads of one set are written at a time.
 const CONCURRENT_WRITES: usize = 10;
 
-pub(super) const REGISTRATION: Registration = Registration {
+pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
     alias: "yurtappset",
     name: "yurt-app-set-controller",
     rules: &[
@@ -55,7 +55,7 @@ fn set_of(object: &Value) -> Vec<ObjectKey> {
 }
 
 async fn run(host: ControllerHost) {
-    let labelled = |resource, project| {
+    let labelled_informer = |resource, project| {
         host.context.informer(
             resource,
             CacheOptions {
@@ -64,9 +64,9 @@ async fn run(host: ControllerHost) {
             },
         )
     };
-    let deployments = labelled(DEPLOYMENTS, app_set::project_workload);
-    let stateful_sets = labelled(STATEFUL_SETS, app_set::project_workload);
-    let revisions = labelled(CONTROLLER_REVISIONS, app_set::project_revision);
+    let deployments = labelled_informer(DEPLOYMENTS, app_set::project_workload);
+    let stateful_sets = labelled_informer(STATEFUL_SETS, app_set::project_workload);
+    let revisions = labelled_informer(CONTROLLER_REVISIONS, app_set::project_revision);
     let reconciler = Reconciler {
         context: host.context.clone(),
         sets: host.informer(YURT_APP_SETS),
@@ -78,7 +78,7 @@ async fn run(host: ControllerHost) {
     };
     host.controller()
         .reconciles(&reconciler.sets)
-        .watches_changes(&reconciler.pools, |change| reconciler.affected_by(change))
+        .watches_changes(&reconciler.pools, |change| reconciler.sets_affected_by(change))
         .watches(&deployments, set_of)
         .watches(&stateful_sets, set_of)
         .watches(&revisions, set_of)
@@ -93,13 +93,13 @@ struct Reconciler {
     deployments: Index<ObjectKey>,
     stateful_sets: Index<ObjectKey>,
     revisions: Index<ObjectKey>,
-    desired: Mutex<BTreeMap<ObjectKey, Arc<Desired>>>,
+    desired: Mutex<BTreeMap<ObjectKey, Arc<DesiredState>>>,
 }
 
 impl Reconciler {
     /// Returns the sets to reconcile: all if a pool is created, deleted or relabelled, and those with a rollout if it
     /// gains or loses its last ready node.
-    fn affected_by(&self, pool: &Change) -> Vec<ObjectKey> {
+    fn sets_affected_by(&self, pool: &Change) -> Vec<ObjectKey> {
         let affects_all = match (&pool.old, &pool.new) {
             (Some(old), Some(new)) if meta::labels(old) == meta::labels(new) => {
                 if NodePool::view(old).has_ready_node() == NodePool::view(new).has_ready_node() {
@@ -124,12 +124,12 @@ impl Reconciler {
         };
         let (pools, now) = (self.pools.list(), self.context.env().now());
         let cached = cached.filter(|desired| desired.is_fresh(&set, &pools));
-        let desired = match cached.map_or_else(|| Desired::new(&set, &pools).map(Arc::new), Ok) {
+        let desired = match cached.map_or_else(|| DesiredState::new(&set, &pools).map(Arc::new), Ok) {
             Ok(desired) => desired,
-            Err(why) => return Ok(app_set::report_invalid(&set, &why, now)),
+            Err(why) => return Ok(app_set::plan_invalid_spec_status(&set, &why, now)),
         };
         self.desired.locked().insert(key.clone(), desired.clone());
-        let mut decision = app_set::plan(Snapshot {
+        let mut set_plan = app_set::plan(Snapshot {
             set: &set,
             desired: &desired,
             pools: &pools,
@@ -141,7 +141,7 @@ impl Reconciler {
             revisions: &revisions,
             now,
         });
-        if decision.adopts {
+        if set_plan.adopts_orphans {
             let fresh = self
                 .context
                 .client()
@@ -154,7 +154,7 @@ impl Reconciler {
         // `AlreadyExists` means that the informer has not delivered the revision yet.
         if let Err(failed) = self
             .context
-            .execute_actions(std::mem::take(&mut decision.history))
+            .execute_actions(std::mem::take(&mut set_plan.revision_actions))
             .await
             && !failed.error.is_already_exists()
         {
@@ -162,17 +162,17 @@ impl Reconciler {
                 .record_error(&set, "FailedRevisionProvision", &failed.error);
             return Err(failed.error);
         }
-        self.execute(&set, desired.resource(), &decision).await
+        self.execute(&set, desired.resource(), &set_plan).await
     }
 
     async fn execute(
         &self,
         set: &Value,
         resource: &ApiResource,
-        decision: &Decision<'_>,
+        set_plan: &AppSetPlan<'_>,
     ) -> Result<Plan, Error> {
         let (mut failures, mut last_error) = (Vec::new(), None);
-        for (step, error) in self.write_all(set, resource, decision).await {
+        for (step, error) in self.write_workloads(set, resource, set_plan).await {
             if !is_stale(&error) || self.is_name_taken(set, resource, step, &error).await {
                 let mut message = error
                     .api()
@@ -183,7 +183,7 @@ impl Reconciler {
                 self.context.record(
                     set,
                     EventKind::Warning,
-                    &format!("Failed {}", step.verb.as_str()),
+                    &format!("Failed {}", step.operation.as_reason()),
                     &message,
                 );
                 failures.push((step.clone(), message));
@@ -193,67 +193,78 @@ impl Reconciler {
         match last_error {
             Some(error) => {
                 if !failures.is_empty() {
-                    self.context.execute(decision.report(&failures)).await?;
+                    self.context.execute(set_plan.plan_status(&failures)).await?;
                 }
                 Err(error)
             }
-            None if decision.steps.is_empty() => Ok(decision.report(&[])),
+            None if set_plan.steps.is_empty() => Ok(set_plan.plan_status(&[])),
             // Each write causes another reconcile, which reports the result.
             None => Ok(Plan::default()),
         }
     }
 
     /// Executes the steps, and returns those that failed.
-    async fn write_all<'a>(
+    async fn write_workloads<'a>(
         &self,
         set: &Value,
         resource: &ApiResource,
-        decision: &'a Decision<'_>,
-    ) -> Vec<(&'a Step, Error)> {
-        let is_ordered = decision.stops_at_failure();
+        set_plan: &'a AppSetPlan<'_>,
+    ) -> Vec<(&'a WorkloadStep, Error)> {
+        let is_ordered = set_plan.stops_after_failed_update();
         let mut failed = Vec::new();
-        for batch in decision
+        for batch in set_plan
             .steps
             .chunks(if is_ordered { 1 } else { CONCURRENT_WRITES })
         {
             let mut writes = Vec::new();
             for step in batch {
-                writes.push(
-                    async move { Some((step, self.write(set, resource, decision, step).await.err()?)) },
-                );
+                writes.push(async move {
+                    Some((
+                        step,
+                        self.write_workload(set, resource, set_plan, step).await.err()?,
+                    ))
+                });
             }
             failed.extend(join_all(writes).await.into_iter().flatten());
-            if is_ordered && failed.last().is_some_and(|(step, _)| step.verb == Verb::Update) {
+            if is_ordered
+                && failed
+                    .last()
+                    .is_some_and(|(step, _)| step.operation == WorkloadOperation::Update)
+            {
                 break;
             }
         }
         failed
     }
 
-    async fn write(
+    async fn write_workload(
         &self,
         set: &Value,
         resource: &ApiResource,
-        decision: &Decision<'_>,
-        step: &Step,
+        set_plan: &AppSetPlan<'_>,
+        step: &WorkloadStep,
     ) -> Result<(), Error> {
         let target = &step.target;
         let (client, namespace) = (self.context.client(), Some(target.namespace.as_str()));
-        let live = match (step.verb, decision.fallback_revision()) {
-            (Verb::Update | Verb::Relabel, _) => client.get(resource, namespace, &target.name).await?,
-            (Verb::Create, Some(name)) => client.get(&CONTROLLER_REVISIONS, namespace, name).await?,
-            (Verb::Create | Verb::Delete, _) => Value::Null,
+        let live = match (step.operation, set_plan.fallback_revision()) {
+            (WorkloadOperation::Update | WorkloadOperation::Relabel, _) => {
+                client.get(resource, namespace, &target.name).await?
+            }
+            (WorkloadOperation::Create, Some(name)) => {
+                client.get(&CONTROLLER_REVISIONS, namespace, name).await?
+            }
+            (WorkloadOperation::Create | WorkloadOperation::Delete, _) => Value::Null,
         };
-        let Some(action) = decision.action(step, &live) else {
+        let Some(action) = set_plan.action(step, &live) else {
             return Ok(());
         };
         self.context.execute(Plan::from_iter([action])).await?;
-        if step.verb != Verb::Relabel {
+        if step.operation != WorkloadOperation::Relabel {
             let note = format!("{} {:?} in pool {:?}", resource.kind, target.name, step.pool);
             self.context.record(
                 set,
                 EventKind::Normal,
-                &format!("Successful {}", step.verb.as_str()),
+                &format!("Successful {}", step.operation.as_reason()),
                 &note,
             );
         }
@@ -261,7 +272,13 @@ impl Reconciler {
     }
 
     /// Returns whether a create failed because an object that does not belong to this set has the same name.
-    async fn is_name_taken(&self, set: &Value, resource: &ApiResource, step: &Step, error: &Error) -> bool {
+    async fn is_name_taken(
+        &self,
+        set: &Value,
+        resource: &ApiResource,
+        step: &WorkloadStep,
+        error: &Error,
+    ) -> bool {
         if !error.is_already_exists() {
             return false;
         }

@@ -14,11 +14,11 @@ use pools_plan::autonomy::{Autonomy, binding, lifecycle, offline_ready};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{ControllerHost, Registration};
+use super::{ControllerHost, ControllerRegistration};
 
-const NODE_LEASES: &str = "kube-node-lease";
+const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
-pub(super) const POD_BINDING: Registration = Registration {
+pub(super) const POD_BINDING: ControllerRegistration = ControllerRegistration {
     alias: "podbinding",
     name: "pod-binding-controller",
     rules: &[
@@ -28,7 +28,7 @@ pub(super) const POD_BINDING: Registration = Registration {
     run: |host| Box::pin(bind_pods(host)),
 };
 
-pub(super) const NODE_LIFECYCLE: Registration = Registration {
+pub(super) const NODE_LIFECYCLE: ControllerRegistration = ControllerRegistration {
     alias: "nodelifecycle",
     name: "node-life-cycle-controller",
     rules: &[
@@ -40,7 +40,7 @@ pub(super) const NODE_LIFECYCLE: Registration = Registration {
     run: |host| Box::pin(run_lifecycle(host)),
 };
 
-pub(super) const OFFLINE_READY: Registration = Registration {
+pub(super) const OFFLINE_READY: ControllerRegistration = ControllerRegistration {
     alias: "offlineready",
     name: "offline-ready-controller",
     rules: &[
@@ -114,29 +114,29 @@ async fn bind_pods(host: ControllerHost) {
         .await;
 }
 
-struct Lifecycle {
+struct LifecycleController {
     host: ControllerHost,
     nodes: Cache,
     leases: Cache,
     monitor: Mutex<Monitor>,
     /// For each node, the ID of the outage during which its Pods were marked not ready.
-    marked: Mutex<BTreeMap<String, String>>,
+    handled_outages: Mutex<BTreeMap<String, String>>,
 }
 
 async fn run_lifecycle(host: ControllerHost) {
     let options = CacheOptions {
         project: |lease| {
-            let metadata = json!({"namespace": NODE_LEASES, "name": meta::name(&lease)});
+            let metadata = json!({"namespace": NODE_LEASE_NAMESPACE, "name": meta::name(&lease)});
             json!({"metadata": metadata, "spec": {"renewTime": lease["spec"]["renewTime"]}})
         },
-        ..CacheOptions::namespace(NODE_LEASES)
+        ..CacheOptions::namespace(NODE_LEASE_NAMESPACE)
     };
     let controller = host.controller();
-    let lifecycle = Lifecycle {
+    let lifecycle = LifecycleController {
         nodes: host.projected_informer(NODES, lifecycle::project),
         leases: host.context.informer(LEASES, options),
         monitor: Mutex::default(),
-        marked: Mutex::default(),
+        handled_outages: Mutex::default(),
         host,
     };
     let queue = controller.handle();
@@ -151,7 +151,7 @@ async fn check_version(host: &ControllerHost) {
     loop {
         match host.context.client().get_path("/version").await {
             Ok(version) => {
-                if let Some(problem) = lifecycle::version_problem(&version) {
+                if let Some(problem) = lifecycle::unsupported_version_warning(&version) {
                     tracing::warn!(problem, "the controller nodelifecycle needs Kubernetes 1.33");
                 }
                 return;
@@ -164,7 +164,7 @@ async fn check_version(host: &ControllerHost) {
     }
 }
 
-impl Lifecycle {
+impl LifecycleController {
     async fn monitor(&self, queue: &Handle) {
         let started = Instant::now();
         loop {
@@ -183,7 +183,9 @@ impl Lifecycle {
         let heartbeat = |node| {
             monitor::heartbeat(
                 node,
-                self.leases.get(Some(NODE_LEASES), meta::name(node)).as_deref(),
+                self.leases
+                    .get(Some(NODE_LEASE_NAMESPACE), meta::name(node))
+                    .as_deref(),
             )
         };
         let nodes: Vec<(&Value, String)> = nodes.iter().map(|node| (&**node, heartbeat(node))).collect();
@@ -199,35 +201,38 @@ impl Lifecycle {
     async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
         let (context, name) = (&self.host.context, key.name.as_str());
         let Some(node) = self.nodes.get_key(&key) else {
-            self.marked.locked().remove(name);
+            self.handled_outages.locked().remove(name);
             return Ok(Plan::default());
         };
-        let mut verdict = self.monitor.locked().verdict(name);
-        if verdict.expired_heartbeat.is_some() {
-            // The verdict is a few seconds old, and the informer may lag.
-            let lease = context.client().get_opt(&LEASES, Some(NODE_LEASES), name).await?;
-            verdict
+        let mut health = self.monitor.locked().health(name);
+        if health.expired_heartbeat.is_some() {
+            // The health assessment is a few seconds old, and the informer may lag.
+            let lease = context
+                .client()
+                .get_opt(&LEASES, Some(NODE_LEASE_NAMESPACE), name)
+                .await?;
+            health
                 .expired_heartbeat
                 .take_if(|last| *last != monitor::heartbeat(&node, lease.as_ref()));
         }
         context
-            .execute(lifecycle::plan(&node, &verdict, context.env().now()))
+            .execute(lifecycle::plan(&node, &health, context.env().now()))
             .await?;
 
-        let Some(outage) = lifecycle::outage(&node) else {
-            self.marked.locked().remove(name);
+        let Some(outage) = lifecycle::outage_id(&node) else {
+            self.handled_outages.locked().remove(name);
             return Ok(Plan::default());
         };
-        if self.marked.locked().get(name) != Some(&outage) {
+        if self.handled_outages.locked().get(name) != Some(&outage) {
             let options = ListOptions {
                 field_selector: format!("spec.nodeName={name}"),
                 ..ListOptions::default()
             };
             let pods = context.client().list_all(&PODS, None, &options).await?;
             context
-                .execute(lifecycle::plan_pods(&pods.items, context.env().now()))
+                .execute(lifecycle::mark_pods_not_ready(&pods.items, context.env().now()))
                 .await?;
-            self.marked.locked().insert(key.name, outage);
+            self.handled_outages.locked().insert(key.name, outage);
         }
         Ok(Plan::default())
     }

@@ -8,11 +8,11 @@ use k8s_client::{Change, Error, ListOptions, ObjectKey};
 use pools_plan::csr::{self, CLIENT_SIGNER, SERVING_SIGNER, Snapshot};
 use serde_json::Value;
 
-use super::{ControllerHost, Registration};
+use super::{ControllerHost, ControllerRegistration};
 
 const GROUP: &str = "certificates.k8s.io";
 
-pub(super) const REGISTRATION: Registration = Registration {
+pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
     alias: "csrapprover",
     name: "csr-approver-controller",
     rules: &[

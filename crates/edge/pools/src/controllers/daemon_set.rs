@@ -15,10 +15,10 @@ use pools_plan::daemon_set::{self, preheat};
 use pools_plan::{node, project};
 use serde_json::Value;
 
-use super::watches::{Filter, Watches, on_readiness};
-use super::{ControllerHost, Registration};
+use super::watches::{OwnerWatches, RequeueFilter, owners_on_readiness_change};
+use super::{ControllerHost, ControllerRegistration};
 
-pub(super) const UPDATER: Registration = Registration {
+pub(super) const UPDATER: ControllerRegistration = ControllerRegistration {
     alias: "daemonpodupdater",
     name: "daemon-pod-updater-controller",
     rules: &[
@@ -30,7 +30,7 @@ pub(super) const UPDATER: Registration = Registration {
     run: |host| Box::pin(run_updater(host)),
 };
 
-pub(super) const PREHEAT: Registration = Registration {
+pub(super) const PREHEAT: ControllerRegistration = ControllerRegistration {
     alias: "imagepreheat",
     name: "image-preheat-controller",
     rules: &[
@@ -43,10 +43,10 @@ pub(super) const PREHEAT: Registration = Registration {
 };
 
 /// Returns a key's DaemonSet if it requests an upgrade strategy, and otherwise stops its watches.
-fn managed_daemon_set(sets: &Cache, key: &ObjectKey, watches: &Watches) -> Option<Arc<Value>> {
+fn managed_daemon_set(sets: &Cache, key: &ObjectKey, watches: &OwnerWatches) -> Option<Arc<Value>> {
     let set = sets.get_key(key).filter(|set| daemon_set::is_managed(set));
     if set.is_none() {
-        watches.remove(key);
+        watches.stop(key);
     }
     set
 }
@@ -55,7 +55,7 @@ fn label_watch(
     resource: ApiResource,
     selector: &str,
     project: fn(Value) -> Value,
-) -> (ApiResource, CacheOptions, Filter) {
+) -> (ApiResource, CacheOptions, RequeueFilter) {
     (
         resource,
         CacheOptions {
@@ -67,7 +67,7 @@ fn label_watch(
 }
 
 /// The watches of a DaemonSet's revisions and pods. Its selector is immutable.
-fn revision_and_pod_watches(set: &Value) -> Option<[(ApiResource, CacheOptions, Filter); 2]> {
+fn revision_and_pod_watches(set: &Value) -> Option<[(ApiResource, CacheOptions, RequeueFilter); 2]> {
     let selector = LabelSelector::from_value(&set["spec"]["selector"])
         .ok()?
         .to_string();
@@ -83,21 +83,21 @@ async fn run_updater(host: ControllerHost) {
         host.nodes(),
     );
     let controller = host.controller().reconciles(&sets);
-    let watches = Watches::new(&host.context, controller.handle());
+    let watches = OwnerWatches::new(&host.context, controller.handle());
     // For each DaemonSet, the UIDs of pods that were deleted but are still in the informer cache.
-    let deleted: Mutex<BTreeMap<ObjectKey, BTreeSet<String>>> = Mutex::default();
-    let deleted = || deleted.locked();
+    let deleted_pods: Mutex<BTreeMap<ObjectKey, BTreeSet<String>>> = Mutex::default();
+    let deleted_pods = || deleted_pods.locked();
     let plan = |key: &ObjectKey| {
-        let mut uids = deleted().remove(key).unwrap_or_default();
+        let mut uids = deleted_pods().remove(key).unwrap_or_default();
         let set = managed_daemon_set(&sets, key, &watches)?;
-        let [revisions, pods] = watches.get(&set, revision_and_pod_watches(&set)?)?;
+        let [revisions, pods] = watches.informers_for(&set, revision_and_pod_watches(&set)?)?;
         let pods = pods.list();
         uids.retain(|uid| pods.iter().any(|pod| meta::uid(pod) == uid));
         let plan = daemon_set::plan(&daemon_set::Snapshot {
             set: &set,
             revisions: &revisions.list(),
             pods: &pods,
-            deleted: &uids,
+            deleted_uids: &uids,
             is_node_ready: &|name| nodes.get(None, name).is_some_and(|it| node::is_ready(&it)),
             now: host.context.env().now(),
         });
@@ -106,16 +106,16 @@ async fn run_updater(host: ControllerHost) {
                 uids.insert(target.uid.clone());
             }
         }
-        deleted().insert(key.clone(), uids);
+        deleted_pods().insert(key.clone(), uids);
         Some(plan)
     };
     controller
         .watches_changes(&nodes, |change| {
-            on_readiness(change, &sets, daemon_set::is_managed)
+            owners_on_readiness_change(change, &sets, daemon_set::is_managed)
         })
         .on_error(|key, error| {
             // Not all of the plan's deletions have happened.
-            deleted().remove(key);
+            deleted_pods().remove(key);
             if let Some(set) = sets.get_key(key) {
                 host.context.record_error(&set, "FailedUpgrade", error);
             }
@@ -127,7 +127,7 @@ async fn run_updater(host: ControllerHost) {
 async fn pull_images(host: ControllerHost) {
     let sets = host.projected_informer(DAEMON_SETS, daemon_set::project_set);
     let controller = host.controller().reconciles(&sets);
-    let watches = Watches::new(&host.context, controller.handle());
+    let watches = OwnerWatches::new(&host.context, controller.handle());
     let plan = |key: &ObjectKey| {
         let set = managed_daemon_set(&sets, key, &watches)?;
         let [revisions, pods] = revision_and_pod_watches(&set)?;
@@ -135,10 +135,12 @@ async fn pull_images(host: ControllerHost) {
         let desired = [
             revisions,
             pods,
-            label_watch(JOBS, &job_selector, project::object),
-            label_watch(PODS, &job_selector, project::object),
+            label_watch(JOBS, &job_selector, project::strip_managed_fields),
+            label_watch(PODS, &job_selector, project::strip_managed_fields),
         ];
-        let [revisions, pods, jobs, job_pods] = watches.get(&set, desired)?.map(|informer| informer.list());
+        let [revisions, pods, jobs, job_pods] = watches
+            .informers_for(&set, desired)?
+            .map(|informer| informer.list());
         Some(preheat::plan(&preheat::Snapshot {
             set: &set,
             revisions: &revisions,

@@ -13,20 +13,20 @@ use edge_api::raven::{
 use k8s_client::controller::{Handle, Index, Watch};
 use k8s_client::{Cache, CacheOptions, Change, ObjectKey};
 use machinery::{ApiResource, meta};
-use pools_plan::gateway::liveness::{self, Agents};
-use pools_plan::gateway::subnets::{BLOCK_AFFINITIES, Subnets, project_member};
-use pools_plan::gateway::{election, hosts, read, services};
+use pools_plan::gateway::liveness::{self, AgentMonitor};
+use pools_plan::gateway::subnets::{BLOCK_AFFINITIES, GatewaySubnets, project_gateway_node};
+use pools_plan::gateway::{election, hosts, parse_gateway, services};
 use pools_plan::project;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{ControllerHost, Registration};
+use super::{ControllerHost, ControllerRegistration};
 
-const READ: &[&str] = &["list", "watch"];
-const WATCH_GATEWAYS: Rule = Rule::new(GROUP, &["gateways"], READ);
-const WATCH_NODES: Rule = Rule::new("", &["nodes"], READ);
-const WATCH_SERVICES: Rule = Rule::new("", &["services"], READ).in_working_namespace();
-const WATCH_SETTINGS: Rule = Rule::new("", &["configmaps"], READ)
+const LIST_AND_WATCH: &[&str] = &["list", "watch"];
+const WATCH_GATEWAYS: Rule = Rule::new(GROUP, &["gateways"], LIST_AND_WATCH);
+const WATCH_NODES: Rule = Rule::new("", &["nodes"], LIST_AND_WATCH);
+const WATCH_SERVICES: Rule = Rule::new("", &["services"], LIST_AND_WATCH).in_working_namespace();
+const WATCH_SETTINGS: Rule = Rule::new("", &["configmaps"], LIST_AND_WATCH)
     .named(&[SWITCHES_CONFIG_MAP, AGENT_CONFIG_MAP])
     .in_working_namespace();
 const MANAGE_SERVICES: Rule = Rule::new(
@@ -36,7 +36,7 @@ const MANAGE_SERVICES: Rule = Rule::new(
 )
 .in_working_namespace();
 
-pub(super) const ELECTION: Registration = Registration {
+pub(super) const ELECTION: ControllerRegistration = ControllerRegistration {
     alias: "gatewaypickup",
     name: "gateway-pickup-controller",
     rules: &[
@@ -45,13 +45,13 @@ pub(super) const ELECTION: Registration = Registration {
         WATCH_SERVICES,
         WATCH_SETTINGS,
         Rule::new(GROUP, &["gateways/status"], &["patch"]),
-        Rule::new("coordination.k8s.io", &["leases"], READ),
-        Rule::new("crd.projectcalico.org", &["blockaffinities"], READ),
+        Rule::new("coordination.k8s.io", &["leases"], LIST_AND_WATCH),
+        Rule::new("crd.projectcalico.org", &["blockaffinities"], LIST_AND_WATCH),
     ],
     run: |host| Box::pin(run_election(host)),
 };
 
-pub(super) const DNS: Registration = Registration {
+pub(super) const DNS: ControllerRegistration = ControllerRegistration {
     alias: "gatewaydns",
     name: "gateway-dns-controller",
     rules: &[
@@ -67,14 +67,14 @@ pub(super) const DNS: Registration = Registration {
     run: |host| Box::pin(run_hosts_file(host)),
 };
 
-pub(super) const INTERNAL: Registration = Registration {
+pub(super) const INTERNAL: ControllerRegistration = ControllerRegistration {
     alias: "gatewayinternalservice",
     name: "gateway-internal-service-controller",
     rules: &[WATCH_GATEWAYS, WATCH_SETTINGS, MANAGE_SERVICES],
     run: |host| Box::pin(run_internal_service(host)),
 };
 
-pub(super) const PUBLIC: Registration = Registration {
+pub(super) const PUBLIC: ControllerRegistration = ControllerRegistration {
     alias: "gatewaypublicservice",
     name: "gateway-public-service-controller",
     rules: &[WATCH_GATEWAYS, WATCH_SETTINGS, MANAGE_SERVICES],
@@ -85,7 +85,7 @@ pub(super) const PUBLIC: Registration = Registration {
 fn informer_by_name(host: &ControllerHost, resource: ApiResource, name: &str) -> Cache {
     let options = CacheOptions {
         field_selector: format!("metadata.name={name}"),
-        project: project::object,
+        project: project::strip_managed_fields,
         ..CacheOptions::namespace(&host.config.working_namespace)
     };
     host.context.informer(resource, options)
@@ -95,7 +95,7 @@ fn informer_by_name(host: &ControllerHost, resource: ApiResource, name: &str) ->
 fn informer_by_gateway_label(host: &ControllerHost, resource: ApiResource) -> Cache {
     let options = CacheOptions {
         label_selector: GATEWAY_LABEL.to_owned(),
-        project: project::object,
+        project: project::strip_managed_fields,
         ..CacheOptions::namespace(&host.config.working_namespace)
     };
     host.context.informer(resource, options)
@@ -123,9 +123,12 @@ fn gateway_keys_of_node(node: &Value) -> Vec<ObjectKey> {
 
 /// The exposed Gateways, each parsed once per change.
 fn exposed_gateways(gateways: &Cache) -> Index<(), Option<Arc<Gateway>>> {
-    Index::with_values(gateways, key_if_exposed, |gateway| read(gateway).map(Arc::new))
+    Index::with_values(gateways, key_if_exposed, |gateway| {
+        parse_gateway(gateway).map(Arc::new)
+    })
 }
 
+/// Indexes all exposed Gateways under the single key `()`.
 fn key_if_exposed(gateway: &Value) -> Vec<()> {
     let is_exposed = !Gateway::view(gateway).spec().expose_type().is_empty();
     Vec::from_iter(is_exposed.then_some(()))
@@ -138,17 +141,17 @@ async fn run_election(host: ControllerHost) {
     );
     let raven_config = informer_by_name(&host, CONFIG_MAPS, SWITCHES_CONFIG_MAP);
     let options = CacheOptions {
-        project: project_member,
+        project: project_gateway_node,
         ..CacheOptions::labels(GATEWAY_LABEL)
     };
     let nodes = host.context.informer(NODES, options);
-    let (members, own_services) = (
+    let (members, services_by_gateway) = (
         Index::new(&nodes, gateway_keys_of_node),
         Index::new(&services, gateway_keys_by_label),
     );
-    let subnets = Index::with_values(&gateways, |_| vec![()], |it| Arc::new(Subnets::of(it)));
+    let subnets = Index::with_values(&gateways, |_| vec![()], |it| Arc::new(GatewaySubnets::of(it)));
     let overlapping = |change: &Change| {
-        let changed_subnets: Vec<Subnets> = change.states().map(Subnets::of).collect();
+        let changed_subnets: Vec<GatewaySubnets> = change.states().map(GatewaySubnets::of).collect();
         if matches!(&changed_subnets[..], [old, new] if old == new) {
             return Vec::new();
         }
@@ -172,7 +175,7 @@ async fn run_election(host: ControllerHost) {
             states.into_iter().flat_map(gateway_keys_of_node).collect()
         });
     // Only a cluster with Calico serves BlockAffinities.
-    let (handle, calico) = (controller.handle(), OnceLock::<Watch>::new());
+    let (handle, calico_watch) = (controller.handle(), OnceLock::<Watch>::new());
     let watch_blocks = |owner: &ObjectKey| {
         let nodes = nodes.clone();
         handle.watch(owner.clone(), host.informer(BLOCK_AFFINITIES), move |block| {
@@ -186,11 +189,11 @@ async fn run_election(host: ControllerHost) {
     let elections = controller.run(|key| {
         let members = members.find(&key);
         let blocks = members.iter().any(|node| node["calico"] == true);
-        let blocks = blocks.then(|| calico.get_or_init(|| watch_blocks(&key)).informer());
+        let blocks = blocks.then(|| calico_watch.get_or_init(|| watch_blocks(&key)).informer());
         let blocks = blocks.filter(|it| it.has_synced()).map(Cache::list);
         let (raven_config, services, subnets) = (
             single_object(&raven_config),
-            own_services.find(&key),
+            services_by_gateway.find(&key),
             subnets.find(&()),
         );
         let snapshot = election::Snapshot {
@@ -215,7 +218,7 @@ async fn run_election(host: ControllerHost) {
 }
 
 /// Queues the Gateway of each agent whose liveness changes. Elections do not wait for the Leases.
-async fn monitor_agents(host: &ControllerHost, nodes: &Cache, agents: &Mutex<Agents>, queue: &Handle) {
+async fn monitor_agents(host: &ControllerHost, nodes: &Cache, agents: &Mutex<AgentMonitor>, queue: &Handle) {
     let options = CacheOptions {
         project: liveness::project,
         ..CacheOptions::namespace(REPORT_NAMESPACE)
@@ -254,7 +257,7 @@ async fn run_hosts_file(host: ControllerHost) {
             key_if_exposed(gateway)
         })
         .watches_changes(&nodes, |change| {
-            let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().map(hosts::address));
+            let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().map(hosts::node_address));
             Vec::from_iter((old != new && single_object(&stored).is_some()).then_some(()))
         })
         .run(|()| {
@@ -302,7 +305,7 @@ async fn run_internal_service(host: ControllerHost) {
                 namespace: &host.config.working_namespace,
             };
             let gateways = Vec::from_iter(exposed.find(&()).into_iter().flatten());
-            let plan = services::internal(&gateways, single_object(&raven_config).as_deref(), &snapshot);
+            let plan = services::plan_internal(&gateways, single_object(&raven_config).as_deref(), &snapshot);
             async { Ok(plan) }
         })
         .await;
@@ -335,10 +338,10 @@ async fn run_public_services(host: ControllerHost) {
                 endpoints: &endpoints,
                 namespace: &host.config.working_namespace,
             };
-            let plan = match gateways.get_key(&key).map(|it| read(&it)) {
+            let plan = match gateways.get_key(&key).map(|it| parse_gateway(&it)) {
                 // A Gateway that cannot be decoded keeps its load balancers.
                 Some(None) => k8s_client::controller::Plan::default(),
-                gateway => services::public(gateway.flatten().as_ref(), &snapshot),
+                gateway => services::plan_public(gateway.flatten().as_ref(), &snapshot),
             };
             async { Ok(plan) }
         })

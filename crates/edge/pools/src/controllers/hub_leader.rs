@@ -11,16 +11,16 @@ use pools_plan::node_pool::leaders;
 use pools_plan::project;
 
 use super::node_pool::{PATCH_POOL_STATUS, WATCH_NODES, WATCH_POOLS, affected_pools, is_relevant, pool_of};
-use super::{ControllerHost, Registration};
+use super::{ControllerHost, ControllerRegistration};
 
-pub(super) const ELECTION: Registration = Registration {
+pub(super) const ELECTION: ControllerRegistration = ControllerRegistration {
     alias: "hubleader",
     name: "hubleader-controller",
     rules: &[WATCH_POOLS, WATCH_NODES, PATCH_POOL_STATUS],
     run: |host| Box::pin(run_election(host)),
 };
 
-pub(super) const CONFIG: Registration = Registration {
+pub(super) const CONFIG: ControllerRegistration = ControllerRegistration {
     alias: "hubleaderconfig",
     name: "hubleaderconfig-controller",
     rules: &[
@@ -31,7 +31,7 @@ pub(super) const CONFIG: Registration = Registration {
     run: |host| Box::pin(run_config_maps(host)),
 };
 
-pub(super) const RBAC: Registration = Registration {
+pub(super) const RBAC: ControllerRegistration = ControllerRegistration {
     alias: "hubleaderrbac",
     name: "hubleaderrbac-controller",
     rules: &[
@@ -52,7 +52,7 @@ async fn run_election(host: ControllerHost) {
     host.controller()
         .reconciles(&pools)
         .watches_changes(&nodes, |change| {
-            affected_pools(&members, change, leaders::differs)
+            affected_pools(&members, change, leaders::is_relevant_node_update)
         })
         .run(|key| {
             let now = host.context.env().now();
@@ -68,7 +68,7 @@ async fn run_config_maps(host: ControllerHost) {
     let (pools, namespace) = (host.pools(), host.config.working_namespace.as_str());
     let options = CacheOptions {
         label_selector: CONFIG_MAP_NAME_LABEL.to_owned(),
-        project: project::object,
+        project: project::strip_managed_fields,
         ..CacheOptions::namespace(namespace)
     };
     let config_maps = host.context.informer(CONFIG_MAPS, options);
@@ -77,7 +77,7 @@ async fn run_config_maps(host: ControllerHost) {
     host.controller()
         .reconciles(&pools)
         .watches_changes(&nodes, |change| {
-            affected_pools(&members, change, leader_config::differs)
+            affected_pools(&members, change, leader_config::is_relevant_node_update)
         })
         .watches(&config_maps, |map| {
             Vec::from_iter(
@@ -89,7 +89,7 @@ async fn run_config_maps(host: ControllerHost) {
         .run(|key| {
             let stored = config_maps.get(Some(namespace), &format!("{CONFIG_MAP_PREFIX}{}", key.name));
             let plan = pools.get_key(&key).map(|pool| {
-                leader_config::config_map(&pool, &members.find(&key), stored.as_deref(), namespace)
+                leader_config::plan_config_map(&pool, &members.find(&key), stored.as_deref(), namespace)
             });
             async { Ok(plan.unwrap_or_default()) }
         })
@@ -110,7 +110,7 @@ async fn run_cluster_role(host: ControllerHost) {
         })
         .watches(&roles, |_| vec![MULTIPLEXER_ROLE])
         .run(|name| {
-            let plan = leader_config::cluster_role(&pools.list(), roles.get(None, name).as_deref());
+            let plan = leader_config::plan_cluster_role(&pools.list(), roles.get(None, name).as_deref());
             async { Ok(plan) }
         })
         .await;

@@ -27,7 +27,7 @@ use serde_json::Value;
 
 use crate::Config;
 
-pub static CONTROLLERS: &[Registration] = &[
+pub static CONTROLLERS: &[ControllerRegistration] = &[
     autonomy::POD_BINDING,
     autonomy::NODE_LIFECYCLE,
     autonomy::OFFLINE_READY,
@@ -56,7 +56,7 @@ const DEFAULT_WORKERS: usize = 3;
 
 /// A controller with its Yurt-Manager names and its RBAC rules, excluding the rules for events.
 #[derive(Debug)]
-pub struct Registration {
+pub struct ControllerRegistration {
     /// The short name in `--controllers`.
     pub alias: &'static str,
     /// The name in logs and metrics, which `--controllers` accepts too.
@@ -67,7 +67,7 @@ pub struct Registration {
 
 /// Runs the enabled controllers until the context is stopped. A controller waits until its CRD is installed.
 pub fn run(config: Arc<Config>, context: Context) -> BoxFuture<'static, ()> {
-    let start = |registration: &Registration| {
+    let start = |registration: &ControllerRegistration| {
         let workers = config
             .workers
             .get(registration.alias)
@@ -102,7 +102,7 @@ impl ControllerHost {
     }
 
     fn informer(&self, resource: ApiResource) -> Cache {
-        self.projected_informer(resource, project::object)
+        self.projected_informer(resource, project::strip_managed_fields)
     }
 
     fn pools(&self) -> Cache {

@@ -8,9 +8,9 @@ use pools_plan::node_pool::buckets;
 use serde_json::Value;
 
 use super::node_pool::{WATCH_NODES, WATCH_POOLS, affected_pools, is_relevant, pool_of};
-use super::{ControllerHost, Registration};
+use super::{ControllerHost, ControllerRegistration};
 
-pub(super) const REGISTRATION: Registration = Registration {
+pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
     alias: "nodebucket",
     name: "node-bucket-controller",
     rules: &[

@@ -9,9 +9,9 @@ use pools_plan::node_conversion::{self, Snapshot};
 use pools_plan::{node, project};
 use serde_json::Value;
 
-use super::{ControllerHost, Registration};
+use super::{ControllerHost, ControllerRegistration};
 
-pub(super) const REGISTRATION: Registration = Registration {
+pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
     alias: "yurtnodeconversion",
     name: "yurt-node-conversion-controller",
     rules: &[
@@ -36,7 +36,7 @@ async fn run(host: ControllerHost) {
     let (nodes, pools, config) = (host.nodes(), host.pools(), &host.config);
     let options = CacheOptions {
         label_selector: CONVERSION_NODE_LABEL.to_owned(),
-        project: project::object,
+        project: project::strip_managed_fields,
         ..CacheOptions::namespace(&config.working_namespace)
     };
     let jobs = host.context.informer(JOBS, options);

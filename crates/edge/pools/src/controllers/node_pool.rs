@@ -7,13 +7,13 @@ use pools_plan::node;
 use pools_plan::node_pool::{self, attributes};
 use serde_json::Value;
 
-use super::{ControllerHost, Registration};
+use super::{ControllerHost, ControllerRegistration};
 
 pub(super) const WATCH_POOLS: Rule = Rule::new(APPS_GROUP, &["nodepools"], &["list", "watch"]);
 pub(super) const WATCH_NODES: Rule = Rule::new("", &["nodes"], &["list", "watch"]);
 pub(super) const PATCH_POOL_STATUS: Rule = Rule::new(APPS_GROUP, &["nodepools/status"], &["patch"]);
 
-pub(super) const REGISTRATION: Registration = Registration {
+pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
     alias: "nodepool",
     name: "nodepool-controller",
     rules: &[
@@ -71,7 +71,7 @@ async fn run_pool_status(host: &ControllerHost) {
         .run(|key| {
             let plan = pools
                 .get_key(&key)
-                .map(|pool| node_pool::status(&pool, &members.find(&key)));
+                .map(|pool| node_pool::plan_status(&pool, &members.find(&key)));
             async { Ok(plan.unwrap_or_default()) }
         })
         .await;
@@ -87,7 +87,9 @@ async fn run_node_attributes(host: &ControllerHost) {
         .workers(host.workers)
         .watches_changes(&nodes, |change| {
             by_pool.catch_up();
-            Vec::from_iter(is_relevant(change, attributes::differs).then(|| change.key.clone()))
+            Vec::from_iter(
+                is_relevant(change, attributes::is_relevant_node_update).then(|| change.key.clone()),
+            )
         })
         .watches_changes(&pools, |change| {
             let changed = is_relevant(change, |old, new| old["spec"] != new["spec"]);

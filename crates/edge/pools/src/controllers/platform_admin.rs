@@ -9,13 +9,13 @@ use k8s_client::controller::Plan;
 use k8s_client::{CacheOptions, ObjectKey};
 use pools_plan::platform::{self, ROLE_BINDINGS, SERVICE_ACCOUNTS, Snapshot};
 
-use super::watches::{Filter, Watches};
-use super::{ControllerHost, Registration};
+use super::watches::{OwnerWatches, RequeueFilter};
+use super::{ControllerHost, ControllerRegistration};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
-const WRITE: &[&str] = &["list", "watch", "create", "patch", "delete"];
+const WATCH_AND_WRITE: &[&str] = &["list", "watch", "create", "patch", "delete"];
 
-pub(super) const REGISTRATION: Registration = Registration {
+pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
     alias: "platformadmin",
     name: "platform-admin-controller",
     rules: &[
@@ -23,14 +23,14 @@ pub(super) const REGISTRATION: Registration = Registration {
         Rule::new(GROUP, &["platformadmins/status"], &["patch"]),
         // For `blockOwnerDeletion`.
         Rule::new(GROUP, &["platformadmins/finalizers"], &["update"]),
-        Rule::new(APPS_GROUP, &["yurtappsets"], WRITE),
-        Rule::new("", &["configmaps", "services"], WRITE),
+        Rule::new(APPS_GROUP, &["yurtappsets"], WATCH_AND_WRITE),
+        Rule::new("", &["configmaps", "services"], WATCH_AND_WRITE),
         Rule::new("apps", &["deployments"], &["list", "watch"]),
         // RBAC cannot restrict `create` to a name.
         Rule::new("", &["serviceaccounts"], &["create"]),
-        Rule::new("", &["serviceaccounts"], WRITE).named(&[DOCK_ACCOUNT]),
+        Rule::new("", &["serviceaccounts"], WATCH_AND_WRITE).named(&[DOCK_ACCOUNT]),
         Rule::new(RBAC, &["rolebindings"], &["create"]),
-        Rule::new(RBAC, &["rolebindings"], WRITE).named(&[DOCK_ACCOUNT]),
+        Rule::new(RBAC, &["rolebindings"], WATCH_AND_WRITE).named(&[DOCK_ACCOUNT]),
         Rule::new(RBAC, &["clusterroles"], &["bind"]).named(&[DOCK_ACCOUNT]),
     ],
     run: |host| Box::pin(run(host)),
@@ -39,13 +39,13 @@ pub(super) const REGISTRATION: Registration = Registration {
 async fn run(host: ControllerHost) {
     let admins = host.informer(PLATFORM_ADMINS);
     let controller = host.controller().reconciles(&admins);
-    let watches = Watches::new(&host.context, controller.handle());
+    let watches = OwnerWatches::new(&host.context, controller.handle());
     let plan = |key: &ObjectKey| {
         let Some(admin) = admins.get_key(key) else {
-            watches.remove(key);
+            watches.stop(key);
             return None;
         };
-        let any: Filter = |_, _| true;
+        let any_change: RequeueFilter = |_, _| true;
         let default_options = || CacheOptions {
             project: platform::project,
             ..CacheOptions::default()
@@ -58,14 +58,14 @@ async fn run(host: ControllerHost) {
             project: platform::project_deployment,
             ..CacheOptions::labels(APP_SET_LABEL)
         };
-        let informers = watches.get(
+        let informers = watches.informers_for(
             &admin,
             [
-                (CONFIG_MAPS, default_options(), any),
-                (SERVICES, default_options(), any),
-                (YURT_APP_SETS, default_options(), any),
-                (SERVICE_ACCOUNTS, dock_options(), any),
-                (ROLE_BINDINGS, dock_options(), any),
+                (CONFIG_MAPS, default_options(), any_change),
+                (SERVICES, default_options(), any_change),
+                (YURT_APP_SETS, default_options(), any_change),
+                (SERVICE_ACCOUNTS, dock_options(), any_change),
+                (ROLE_BINDINGS, dock_options(), any_change),
                 (DEPLOYMENTS, app_set_options, |admin, deployment| {
                     deployment["set"]
                         .as_str()

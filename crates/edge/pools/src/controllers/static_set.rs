@@ -6,13 +6,13 @@ use k8s_client::controller::Plan;
 use k8s_client::{CacheOptions, ObjectKey};
 use machinery::meta;
 use pools_plan::platform::ROLE_BINDINGS;
-use pools_plan::static_set::{self, Image, ROLES, Snapshot};
+use pools_plan::static_set::{self, ROLES, Snapshot, WorkerImage};
 use pools_plan::{node, project};
 
-use super::watches::{Watches, on_readiness};
-use super::{ControllerHost, Registration};
+use super::watches::{OwnerWatches, owners_on_readiness_change};
+use super::{ControllerHost, ControllerRegistration};
 
-pub(super) const REGISTRATION: Registration = Registration {
+pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
     alias: "yurtstaticset",
     name: "yurt-static-set-controller",
     rules: &[
@@ -36,27 +36,31 @@ pub(super) const REGISTRATION: Registration = Registration {
 async fn run(host: ControllerHost) {
     let (sets, nodes) = (host.informer(YURT_STATIC_SETS), host.nodes());
     let controller = host.controller().reconciles(&sets);
-    let watches = Watches::new(&host.context, controller.handle());
+    let watches = OwnerWatches::new(&host.context, controller.handle());
     // Separate watches, so that missing RBAC rules for them affect only OTA upgrades.
-    let access_watches = Watches::new(&host.context, controller.handle());
-    let node_servant = host.config.node_servant_image.as_deref().map(Image::NodeServant);
+    let rbac_watches = OwnerWatches::new(&host.context, controller.handle());
+    let node_servant = host
+        .config
+        .node_servant_image
+        .as_deref()
+        .map(WorkerImage::NodeServant);
     let plan = |key: &ObjectKey| {
         let Some(set) = sets.get_key(key).filter(|set| !meta::is_deleting(set)) else {
-            watches.remove(key);
-            access_watches.remove(key);
+            watches.stop(key);
+            rbac_watches.stop(key);
             return None;
         };
         let name = static_set::config_map_name(&key.name);
         let options_by_name = || CacheOptions {
             field_selector: format!("metadata.name={name}"),
-            project: project::object,
+            project: project::strip_managed_fields,
             ..CacheOptions::default()
         };
         let pods = CacheOptions {
             project: static_set::project_pod,
             ..CacheOptions::default()
         };
-        let access = access_watches.get(
+        let access = rbac_watches.informers_for(
             &set,
             [
                 (ROLES, options_by_name(), |_, _| true),
@@ -64,7 +68,7 @@ async fn run(host: ControllerHost) {
             ],
         );
         let access = access.map(|informers| informers.map(|it| it.get(key.namespace(), &name)));
-        let [config_maps, pods] = watches.get(
+        let [config_maps, pods] = watches.informers_for(
             &set,
             [
                 (CONFIG_MAPS, options_by_name(), |_, _| true),
@@ -79,12 +83,14 @@ async fn run(host: ControllerHost) {
             access: access.as_ref(),
             pods: &pods.list(),
             is_node_ready: &|name| nodes.get(None, name).is_some_and(|it| node::is_ready(&it)),
-            image: node_servant.or(host.config.image.as_deref().map(Image::Own)),
+            image: node_servant.or(host.config.image.as_deref().map(WorkerImage::Tombolo)),
             now: host.context.env().now(),
         }))
     };
     controller
-        .watches_changes(&nodes, |change| on_readiness(change, &sets, |_| true))
+        .watches_changes(&nodes, |change| {
+            owners_on_readiness_change(change, &sets, |_| true)
+        })
         .on_error(|key, error| {
             if let Some(set) = sets.get_key(key) {
                 host.context.record_error(&set, "ReconcileError", error);

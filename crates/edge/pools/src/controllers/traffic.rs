@@ -8,11 +8,11 @@ use machinery::{ApiResource, meta};
 use pools_plan::{load_balancer, topology};
 use serde_json::Value;
 
-use super::{ControllerHost, Registration};
+use super::{ControllerHost, ControllerRegistration};
 
 const READ_SERVICES: Rule = Rule::new("", &["services"], &["list", "watch"]);
 
-pub(super) const ENDPOINTS_TOPOLOGY: Registration = Registration {
+pub(super) const ENDPOINTS_TOPOLOGY: ControllerRegistration = ControllerRegistration {
     alias: "servicetopologyendpoints",
     name: "service-topology-endpoints-controller",
     rules: &[
@@ -22,7 +22,7 @@ pub(super) const ENDPOINTS_TOPOLOGY: Registration = Registration {
     run: |host| Box::pin(run_topology(host, ENDPOINTS, topology::project_endpoints)),
 };
 
-pub(super) const SLICE_TOPOLOGY: Registration = Registration {
+pub(super) const SLICE_TOPOLOGY: ControllerRegistration = ControllerRegistration {
     alias: "servicetopologyendpointslices",
     name: "service-topology-endpointslice-controller",
     rules: &[
@@ -36,7 +36,7 @@ pub(super) const SLICE_TOPOLOGY: Registration = Registration {
     run: |host| Box::pin(run_topology(host, ENDPOINT_SLICES, topology::project_slice)),
 };
 
-pub(super) const LOAD_BALANCER_SET: Registration = Registration {
+pub(super) const LOAD_BALANCER_SET: ControllerRegistration = ControllerRegistration {
     alias: "loadbalancerset",
     name: "load-balancer-set-controller",
     rules: &[
@@ -92,8 +92,8 @@ async fn run_topology(host: ControllerHost, resource: ApiResource, project: fn(V
         .await;
 }
 
-fn possible_services(pool_service: &Value) -> Vec<ObjectKey> {
-    let names = load_balancer::possible_services(pool_service);
+fn possible_owner_services(pool_service: &Value) -> Vec<ObjectKey> {
+    let names = load_balancer::possible_owner_services(pool_service);
     names
         .map(|name| ObjectKey::new(meta::namespace(pool_service), name))
         .collect()
@@ -101,9 +101,9 @@ fn possible_services(pool_service: &Value) -> Vec<ObjectKey> {
 
 async fn run_load_balancers(host: ControllerHost) {
     let (services, pools, pool_services) = (services(&host), host.pools(), host.informer(POOL_SERVICES));
-    let by_service = Index::new(&pool_services, possible_services);
-    let selecting = Index::new(&services, |service| {
-        Vec::from_iter(load_balancer::selector(service).map(drop))
+    let by_service = Index::new(&pool_services, possible_owner_services);
+    let services_with_selector = Index::new(&services, |service| {
+        Vec::from_iter(load_balancer::pool_selector(service).map(drop))
     });
     let selection_changes = |change: &Change| {
         let [old, new] = [&change.old, &change.new].map(|pool| {
@@ -113,15 +113,15 @@ async fn run_load_balancers(host: ControllerHost) {
         if old == new {
             Vec::new()
         } else {
-            Vec::from_iter(selecting.keys(&[()]))
+            Vec::from_iter(services_with_selector.keys(&[()]))
         }
     };
     host.controller()
         .reconciles(&services)
-        .watches(&pool_services, possible_services)
+        .watches(&pool_services, possible_owner_services)
         .watches_changes(&pools, selection_changes)
         .run(|key| {
-            selecting.catch_up();
+            services_with_selector.catch_up();
             let candidates = by_service.find(&key);
             let plan = services
                 .get_key(&key)

@@ -10,17 +10,17 @@ use machinery::ApiResource;
 use serde_json::Value;
 
 /// Decides whether a change to a watched object requeues the owner with the given key.
-pub(super) type Filter = fn(&ObjectKey, &Value) -> bool;
+pub(super) type RequeueFilter = fn(&ObjectKey, &Value) -> bool;
 
 /// The watches of one controller, by the object that needs them. Equal informers are shared.
-pub(super) struct Watches {
+pub(super) struct OwnerWatches {
     context: Context,
     handle: Handle,
     /// The running watches by owner, with the owner's UID.
     active: Mutex<BTreeMap<ObjectKey, (String, Vec<Watch>)>>,
 }
 
-impl Watches {
+impl OwnerWatches {
     pub(super) fn new(context: &Context, handle: Handle) -> Self {
         Self {
             context: context.clone(),
@@ -31,10 +31,10 @@ impl Watches {
 
     /// Returns an owner's namespaced informers, starting them on the first call. Returns `None` until all have synced,
     /// and then requeues the owner.
-    pub(super) fn get<const N: usize>(
+    pub(super) fn informers_for<const N: usize>(
         &self,
         owner: &Value,
-        specs: [(ApiResource, CacheOptions, Filter); N],
+        specs: [(ApiResource, CacheOptions, RequeueFilter); N],
     ) -> Option<[Cache; N]> {
         let (key, uid) = (ObjectKey::from_object(owner), machinery::meta::uid(owner));
         let mut active = self.active.locked();
@@ -52,18 +52,19 @@ impl Watches {
             });
             active.insert(key.clone(), (uid.to_owned(), watches.into()));
         }
-        let informers: [Cache; N] = std::array::from_fn(|index| active[&key].1[index].informer().clone());
+        let (_, watches) = &active[&key];
+        let informers: [Cache; N] = std::array::from_fn(|index| watches[index].informer().clone());
         informers.iter().all(Cache::is_ready).then_some(informers)
     }
 
     /// Stops an owner's watches.
-    pub(super) fn remove(&self, owner: &ObjectKey) {
+    pub(super) fn stop(&self, owner: &ObjectKey) {
         self.active.locked().remove(owner);
     }
 }
 
 /// Returns the keys of all `owners` if a node's readiness changed.
-pub(super) fn on_readiness(
+pub(super) fn owners_on_readiness_change(
     change: &k8s_client::Change,
     owners: &Cache,
     is_relevant: fn(&Value) -> bool,

@@ -47,7 +47,7 @@ const PROXY_RULES: &[Rule] = &[
 ];
 
 /// The agents' environment variables, by their keys in the ConfigMap `raven-agent-config`.
-const SETTINGS: &[(&str, &str)] = &[
+const ENV_BY_CONFIG_KEY: &[(&str, &str)] = &[
     ("vpn-driver", "VPN_DRIVER"),
     ("tunnel-bind-addr", "VPN_BIND_ADDRESS"),
     ("tunnel-mtu", "TUNNEL_MTU"),
@@ -67,14 +67,17 @@ const SETTINGS: &[(&str, &str)] = &[
 /// Returns the manifests, including the DaemonSet if `image` is set. The layer 3 tunnel and the layer 7 proxy are off
 /// until they are enabled in `raven-cfg`.
 pub(super) fn manifests(image: Option<&str>) -> Vec<Value> {
-    let core = |kind: &str, name: &str, namespace| json!({"apiVersion": "v1", "kind": kind, "metadata": metadata(name, namespace)});
+    let core_object = |kind: &str, name: &str, namespace| {
+        let metadata = metadata(name, namespace);
+        json!({"apiVersion": "v1", "kind": kind, "metadata": metadata})
+    };
     let mut objects = vec![
-        core("Namespace", REPORT_NAMESPACE, None),
-        core("ServiceAccount", SERVICE_ACCOUNT, Some(NAMESPACE)),
+        core_object("Namespace", REPORT_NAMESPACE, None),
+        core_object("ServiceAccount", SERVICE_ACCOUNT, Some(NAMESPACE)),
     ];
     // Omit `data`, so that an administrator's entries are preserved.
     let config_maps = [SWITCHES_CONFIG_MAP, AGENT_CONFIG_MAP, HOSTS_CONFIG_MAP];
-    objects.extend(config_maps.map(|name| core("ConfigMap", name, Some(NAMESPACE))));
+    objects.extend(config_maps.map(|name| core_object("ConfigMap", name, Some(NAMESPACE))));
 
     let agent = json!({"kind": "ServiceAccount", "name": SERVICE_ACCOUNT, "namespace": NAMESPACE});
     objects.extend(roles_and_bindings(
@@ -95,13 +98,13 @@ pub(super) fn manifests(image: Option<&str>) -> Vec<Value> {
         &PROXY_RULES.iter().collect(),
         &proxy,
     ));
-    objects.extend(policy());
+    objects.extend(admission_policy());
     objects.extend(image.map(daemon_set));
     objects
 }
 
 /// Returns the admission policy that limits an agent to its own node's reports, because RBAC cannot restrict fields.
-fn policy() -> [Value; 2] {
+fn admission_policy() -> [Value; 2] {
     let api_version = "admissionregistration.k8s.io/v1";
     let rule = |group: &str, version: &str, resource: &str| json!({"apiGroups": [group], "apiVersions": [version], "resources": [resource], "operations": ["CREATE", "UPDATE"]});
     let is_unchanged = |field: &str| {
@@ -157,7 +160,7 @@ fn daemon_set(image: &str) -> Value {
             json!({"secretKeyRef": {"name": SECRET, "key": SECRET_PSK_KEY, "optional": true}}),
         ),
     ];
-    env.extend(SETTINGS.iter().map(|(key, name)| {
+    env.extend(ENV_BY_CONFIG_KEY.iter().map(|(key, name)| {
         variable(
             name,
             json!({"configMapKeyRef": {"name": AGENT_CONFIG_MAP, "key": key, "optional": true}}),

@@ -26,11 +26,11 @@ use crate::Config;
 use crate::install::CA_SECRET;
 
 /// How often the certificate is issued again, and the webhook configurations and CRDs are checked.
-const RESYNC: Duration = Duration::from_mins(1);
+const RESYNC_PERIOD: Duration = Duration::from_mins(1);
 /// The wait after a failure.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How long a serving certificate is valid.
-const LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
+const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 
 /// Where the CA of the webhooks is kept.
 #[derive(Debug)]
@@ -118,7 +118,7 @@ impl Server {
             let identity = ca.issue_server(
                 edge_api::SERVICE_ACCOUNT,
                 std::slice::from_ref(&host),
-                LIFETIME,
+                CERTIFICATE_LIFETIME,
                 env,
             )?;
             self.metrics.set_certificate("webhook-ca", ca.certificate_pem());
@@ -152,7 +152,12 @@ impl Server {
             if let Err(error) = &result {
                 tracing::warn!(error = %Chain(error), "the webhooks cannot be registered");
             }
-            tokio::time::sleep(if result.is_ok() { RESYNC } else { RETRY }).await;
+            tokio::time::sleep(if result.is_ok() {
+                RESYNC_PERIOD
+            } else {
+                RETRY_DELAY
+            })
+            .await;
             let renewed = self.issue_certificate().await;
             match renewed.and_then(|(pem, identity)| certificate.replace(&identity).map(|()| pem)) {
                 Ok(pem) => ca_pem = pem,

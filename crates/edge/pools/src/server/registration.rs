@@ -81,7 +81,9 @@ pub(super) async fn register(
         let enabled = config
             .enabled_webhooks()
             .filter(|it| it.is_mutating() == (resource == MUTATING_WEBHOOKS));
-        let webhooks: Vec<Value> = enabled.map(|it| it.entry(client_config(&it.path()))).collect();
+        let webhooks: Vec<Value> = enabled
+            .map(|it| it.configuration_entry(client_config(&it.path())))
+            .collect();
         // A merge patch replaces the whole list, including Yurt-Manager's entries. Under name-restricted RBAC, only an
         // apply can create the object.
         let patch = match client.get_opt(&resource, None, name).await? {

@@ -11,16 +11,16 @@ use k8s_client::{Client, ListOptions};
 use kube_http::listen::Handle;
 use kube_http::{Body, Peer, respond};
 use machinery::{ApiError, Reason, names};
-use pools_plan::admission::{self, Failure, Lookup, LookupBy, Lookups, Webhook};
+use pools_plan::admission::{self, FailurePolicy, Lookup, LookupBy, Lookups, Webhook};
 use runtime::Chain;
 use serde_json::{Value, json};
 
 use crate::Config;
 
 /// The maximum size in bytes of a ConversionReview, which holds a whole list.
-const CONVERSION_LIMIT: usize = 64 << 20;
+const MAX_CONVERSION_BYTES: usize = 64 << 20;
 /// The maximum size in bytes of an AdmissionReview: two objects of the largest size, plus the envelope.
-const ADMISSION_LIMIT: usize = 7 << 20;
+const MAX_ADMISSION_BYTES: usize = 7 << 20;
 /// The longest that an API server waits for a webhook.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of handler runs per request.
@@ -74,7 +74,7 @@ impl Webhooks {
         }
         let body = request
             .into_body()
-            .read(webhook.map_or(CONVERSION_LIMIT, |_| ADMISSION_LIMIT))
+            .read(webhook.map_or(MAX_CONVERSION_BYTES, |_| MAX_ADMISSION_BYTES))
             .await;
         let body =
             body.map_err(|error| ApiError::bad_request(format!("the review cannot be read: {error}")))?;
@@ -95,7 +95,7 @@ impl Webhooks {
     }
 
     async fn admit(&self, webhook: &Webhook, mut review: Value) -> Result<Value, ApiError> {
-        let request = admission::Request::take(&mut review, &self.config.working_namespace)?;
+        let request = admission::Request::take_from_review(&mut review, &self.config.working_namespace)?;
         let mut lookups = Lookups::default();
         for _ in 0..MAX_HANDLER_RUNS {
             let outcome = webhook.admit(&request, &lookups);
@@ -109,7 +109,7 @@ impl Webhooks {
                 }
                 return Ok(response);
             }
-            let reads = futures::stream::iter(misses).map(|lookup| self.read(lookup));
+            let reads = futures::stream::iter(misses).map(|lookup| self.execute_lookup(lookup));
             match reads
                 .buffer_unordered(CONCURRENT_LOOKUPS)
                 .try_collect::<Vec<_>>()
@@ -123,9 +123,9 @@ impl Webhooks {
                     let error = ApiError::internal(format!("cannot read the cluster: {}", Chain(&error)));
                     // Reject the request: only a rejection shows the client the reason, and the failure policy cannot
                     // override it.
-                    return match webhook.failure {
-                        Failure::Fail => Ok(admission::respond(&review["uid"], Err(&error))),
-                        Failure::Ignore => Err(error),
+                    return match webhook.failure_policy {
+                        FailurePolicy::Fail => Ok(admission::respond(&review["uid"], Err(&error))),
+                        FailurePolicy::Ignore => Err(error),
                     };
                 }
             }
@@ -136,7 +136,7 @@ impl Webhooks {
         )))
     }
 
-    async fn read(&self, lookup: Lookup) -> Result<(Lookup, Vec<Value>), k8s_client::Error> {
+    async fn execute_lookup(&self, lookup: Lookup) -> Result<(Lookup, Vec<Value>), k8s_client::Error> {
         let namespace = Some(lookup.namespace.as_str()).filter(|it| !it.is_empty());
         let objects = match &lookup.by {
             // A mutating webhook sees an object before it is validated.

@@ -7,19 +7,19 @@ use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, HOSTS_CONFIG_MAP, INTERNAL_SERVIC
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::world::World;
+use crate::world::TestCluster;
 
-const SYSTEM: Option<&str> = Some("kube-system");
+const KUBE_SYSTEM: Option<&str> = Some("kube-system");
 
-async fn add_member(world: &World, name: &str, gateway: &str, number: u8) {
-    world.add_node(name, "", &format!("192.168.0.{number}")).await;
+async fn add_gateway_node(cluster: &TestCluster, name: &str, gateway: &str, number: u8) {
+    cluster.add_node(name, "", &format!("192.168.0.{number}")).await;
     let member = json!({"metadata": {"labels": {GATEWAY_LABEL: gateway}}, "spec": {"podCIDR": format!("10.244.{number}.0/24")}});
-    world.patch(&NODES, None, name, &member).await;
+    cluster.patch(&NODES, None, name, &member).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_both_sides() {
-    let world = World::start(&[
+    let cluster = TestCluster::start(&[
         "gatewaypickup",
         "gatewaydns",
         "gatewayinternalservice",
@@ -27,13 +27,13 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     ])
     .await;
     for (name, gateway, number) in [("c1", "cloud", 1), ("c2", "cloud", 2), ("e1", "edge", 3)] {
-        add_member(&world, name, gateway, number).await;
+        add_gateway_node(&cluster, name, gateway, number).await;
     }
     let proxy = |node: &str| json!({"nodeName": node, "type": "proxy", "port": 443});
     let cloud = json!({"exposeType": "LoadBalancer", "proxyConfig": {"Replicas": 1}, "endpoints": [proxy("c1"), proxy("c2")]});
     let edge = json!({"tunnelConfig": {"Replicas": 1}, "endpoints": [{"nodeName": "e1", "type": "tunnel"}]});
     for (name, spec) in [("cloud", cloud), ("edge", edge)] {
-        world
+        cluster
             .create(
                 &GATEWAYS,
                 None,
@@ -41,17 +41,17 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
             )
             .await;
     }
-    world.assert_no_writes().await;
+    cluster.assert_no_writes().await;
     let raven_config = json!({"metadata": {"name": "raven-cfg"}, "data": {"enable-l7-proxy": "true", "enable-l3-tunnel": "true"}});
-    world.create(&CONFIG_MAPS, SYSTEM, &raven_config).await;
+    cluster.create(&CONFIG_MAPS, KUBE_SYSTEM, &raven_config).await;
     let routes_to =
         |node: &'static str| move |it: &Value| it["subsets"][0]["addresses"][0]["nodeName"] == node;
-    world
-        .await_object(&ENDPOINTS, SYSTEM, INTERNAL_SERVICE, routes_to("c1"))
+    cluster
+        .await_object(&ENDPOINTS, KUBE_SYSTEM, INTERNAL_SERVICE, routes_to("c1"))
         .await;
-    world.assert_no_writes().await;
-    let address = world.get(&SERVICES, SYSTEM, INTERNAL_SERVICE).await["spec"]["clusterIP"].take();
-    let hosts = world.get(&CONFIG_MAPS, SYSTEM, HOSTS_CONFIG_MAP).await;
+    cluster.assert_no_writes().await;
+    let address = cluster.get(&SERVICES, KUBE_SYSTEM, INTERNAL_SERVICE).await["spec"]["clusterIP"].take();
+    let hosts = cluster.get(&CONFIG_MAPS, KUBE_SYSTEM, HOSTS_CONFIG_MAP).await;
     let expected = format!(
         "{}\te1\n192.168.0.1\tc1\n192.168.0.2\tc2",
         address.as_str().unwrap()
@@ -59,24 +59,24 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     assert_eq!(hosts["data"]["tunnel-nodes"], expected);
 
     let ready = |status: &str| json!({"conditions": [{"type": "Ready", "status": status}]});
-    world.patch_status(&NODES, None, "c1", &ready("Unknown")).await;
-    world
-        .await_object(&ENDPOINTS, SYSTEM, INTERNAL_SERVICE, routes_to("c2"))
+    cluster.patch_status(&NODES, None, "c1", &ready("Unknown")).await;
+    cluster
+        .await_object(&ENDPOINTS, KUBE_SYSTEM, INTERNAL_SERVICE, routes_to("c2"))
         .await;
-    world.patch_status(&NODES, None, "c1", &ready("True")).await;
-    world.assert_no_writes().await;
-    let services = world.list(&SERVICES, SYSTEM).await;
+    cluster.patch_status(&NODES, None, "c1", &ready("True")).await;
+    cluster.assert_no_writes().await;
+    let services = cluster.list(&SERVICES, KUBE_SYSTEM).await;
     let [_, public] = &services[..] else {
         panic!("{services:?}")
     };
     assert!(routes_to("c2")(
-        &world.get(&ENDPOINTS, SYSTEM, meta::name(public)).await
+        &cluster.get(&ENDPOINTS, KUBE_SYSTEM, meta::name(public)).await
     ));
     let ingress = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
-    world
-        .patch_status(&SERVICES, SYSTEM, meta::name(public), &ingress)
+    cluster
+        .patch_status(&SERVICES, KUBE_SYSTEM, meta::name(public), &ingress)
         .await;
-    world
+    cluster
         .await_object(&GATEWAYS, None, "cloud", |gateway| {
             gateway["status"]["activeEndpoints"][0]["publicIP"] == "192.0.2.1"
         })
@@ -88,9 +88,9 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
     ] {
         let annotated =
             json!({"metadata": {"annotations": {edge_api::raven::EXTRA_CIDRS_ANNOTATION: extra}}});
-        world.patch(&GATEWAYS, None, "edge", &annotated).await;
+        cluster.patch(&GATEWAYS, None, "edge", &annotated).await;
         for name in ["cloud", "edge"] {
-            world
+            cluster
                 .await_object(&GATEWAYS, None, name, |gateway| {
                     gateway["status"]["conditions"][2]["reason"] == reason
                 })
@@ -98,29 +98,29 @@ async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_bot
         }
     }
 
-    world.delete(&GATEWAYS, None, "cloud").await;
-    world.assert_no_writes().await;
+    cluster.delete(&GATEWAYS, None, "cloud").await;
+    cluster.assert_no_writes().await;
     for resource in [SERVICES, ENDPOINTS] {
-        assert_eq!(world.list(&resource, SYSTEM).await, [Value::Null; 0]);
+        assert_eq!(cluster.list(&resource, KUBE_SYSTEM).await, [Value::Null; 0]);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_dead_agent_fails_over_within_30_seconds_except_for_older_releases() {
-    let world = World::start(&["gatewaypickup"]).await;
-    let reports = Some(REPORT_NAMESPACE);
-    world.create_namespaces(&[REPORT_NAMESPACE]).await;
+    let cluster = TestCluster::start(&["gatewaypickup"]).await;
+    let lease_namespace = Some(REPORT_NAMESPACE);
+    cluster.create_namespaces(&[REPORT_NAMESPACE]).await;
     let raven_config = json!({"metadata": {"name": "raven-cfg"}, "data": {"enable-l3-tunnel": "true"}});
-    world.create(&CONFIG_MAPS, SYSTEM, &raven_config).await;
+    cluster.create(&CONFIG_MAPS, KUBE_SYSTEM, &raven_config).await;
     for (name, number) in [("a", 1), ("b", 2)] {
-        add_member(&world, name, "site", number).await;
+        add_gateway_node(&cluster, name, "site", number).await;
         let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": name}});
-        world.create(&LEASES, reports, &lease).await;
+        cluster.create(&LEASES, lease_namespace, &lease).await;
     }
     let endpoints = ["a", "b"].map(|node| json!({"nodeName": node, "type": "tunnel"}));
     let gateway = json!({"metadata": {"name": "site"}, "spec": {"tunnelConfig": {"Replicas": 1}, "endpoints": endpoints}});
-    world.create(&GATEWAYS, None, &gateway).await;
-    world.assert_no_writes().await;
+    cluster.create(&GATEWAYS, None, &gateway).await;
+    cluster.assert_no_writes().await;
     // Each step lists the agents that renew their Lease, and the number of 8 s periods that the step lasts.
     for (running, periods, elected, reason) in [
         (&["b"][..], 100, "a", "Elected"),
@@ -133,12 +133,14 @@ async fn a_dead_agent_fails_over_within_30_seconds_except_for_older_releases() {
         for _ in 0..periods {
             for name in running {
                 let spec =
-                    json!({"renewTime": format!("{:.6}", world.env.now()), "leaseDurationSeconds": 20});
-                world.patch(&LEASES, reports, name, &json!({"spec": spec})).await;
+                    json!({"renewTime": format!("{:.6}", cluster.env.now()), "leaseDurationSeconds": 20});
+                cluster
+                    .patch(&LEASES, lease_namespace, name, &json!({"spec": spec}))
+                    .await;
             }
             tokio::time::sleep(Duration::from_secs(8)).await;
         }
-        let status = world.get(&GATEWAYS, None, "site").await["status"].take();
+        let status = cluster.get(&GATEWAYS, None, "site").await["status"].take();
         assert_eq!(status["activeEndpoints"][0]["nodeName"], elected, "{running:?}");
         assert_eq!(status["conditions"][1]["reason"], reason, "{running:?}");
     }

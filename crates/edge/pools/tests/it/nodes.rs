@@ -10,80 +10,92 @@ use machinery::meta;
 use pools::Config;
 use serde_json::{Value, json};
 
-use crate::world::World;
+use crate::world::TestCluster;
 
-const DEFAULT: Option<&str> = Some("default");
+const DEFAULT_NAMESPACE: Option<&str> = Some("default");
 
-async fn add_ready_pod(world: &World, node: &str) {
+async fn add_ready_pod(cluster: &TestCluster, node: &str) {
     let tolerations = ["not-ready", "unreachable"].map(|taint| {
         json!({"key": format!("node.kubernetes.io/{taint}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300})
     });
     let spec =
         json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}], "tolerations": tolerations});
-    world
-        .create(&PODS, DEFAULT, &json!({"metadata": {"name": node}, "spec": spec}))
+    cluster
+        .create(
+            &PODS,
+            DEFAULT_NAMESPACE,
+            &json!({"metadata": {"name": node}, "spec": spec}),
+        )
         .await;
-    world
+    cluster
         .patch_status(
             &PODS,
-            DEFAULT,
+            DEFAULT_NAMESPACE,
             node,
             &json!({"conditions": [{"type": "Ready", "status": "True"}]}),
         )
         .await;
 }
 
-fn reason<'a>(object: &'a Value, r#type: &str) -> Option<&'a str> {
+fn condition_reason<'a>(object: &'a Value, r#type: &str) -> Option<&'a str> {
     items(&object["status"]["conditions"]).find(|it| it["type"] == r#type)?["reason"].as_str()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pools_annotation_binds_the_pods_of_its_nodes() {
-    let world = World::start(&["podbinding", "nodepool"]).await;
-    world
+    let cluster = TestCluster::start(&["podbinding", "nodepool"]).await;
+    cluster
         .add_pool(
             "site",
             json!({"annotations": {AUTONOMY_DURATION_ANNOTATION: "2h"}}),
         )
         .await;
-    world.add_node("n", "site", "10.0.0.1").await;
-    add_ready_pod(&world, "n").await;
+    cluster.add_node("n", "site", "10.0.0.1").await;
+    add_ready_pod(&cluster, "n").await;
     let tolerates = |seconds: i64| {
         move |pod: &Value| items(&pod["spec"]["tolerations"]).all(|it| it["tolerationSeconds"] == seconds)
     };
-    world.await_object(&PODS, DEFAULT, "n", tolerates(7200)).await;
+    cluster
+        .await_object(&PODS, DEFAULT_NAMESPACE, "n", tolerates(7200))
+        .await;
 
     let down = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
-    world.patch_status(&NODES, None, "n", &down).await;
+    cluster.patch_status(&NODES, None, "n", &down).await;
     let raised = json!({"spec": {"annotations": {AUTONOMY_DURATION_ANNOTATION: "7d"}}});
-    world.patch_pool("site", &raised).await;
+    cluster.patch_pool("site", &raised).await;
     let is_unlimited = |pod: &Value| pod["spec"]["tolerations"][1]["tolerationSeconds"].is_null();
-    world.await_object(&PODS, DEFAULT, "n", is_unlimited).await;
-    world.await_object(&PODS, DEFAULT, "n", tolerates(604_800)).await;
+    cluster
+        .await_object(&PODS, DEFAULT_NAMESPACE, "n", is_unlimited)
+        .await;
+    cluster
+        .await_object(&PODS, DEFAULT_NAMESPACE, "n", tolerates(604_800))
+        .await;
 
-    world
+    cluster
         .patch_pool("site", &json!({"spec": {"annotations": null}}))
         .await;
-    world.await_object(&PODS, DEFAULT, "n", tolerates(300)).await;
-    world.assert_no_writes().await;
+    cluster
+        .await_object(&PODS, DEFAULT_NAMESPACE, "n", tolerates(300))
+        .await;
+    cluster.assert_no_writes().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn pods_on_an_unreachable_node_stay_ready_only_with_autonomy() {
-    let world = World::start(&["nodelifecycle"]).await;
+    let cluster = TestCluster::start(&["nodelifecycle"]).await;
     let leases = Some("kube-node-lease");
     for name in ["alive", "autonomous", "plain"] {
-        world.add_node(name, "site", "10.0.0.1").await;
-        add_ready_pod(&world, name).await;
+        cluster.add_node(name, "site", "10.0.0.1").await;
+        add_ready_pod(&cluster, name).await;
     }
     let autonomy = json!({"metadata": {"annotations": {AUTONOMY_DURATION_ANNOTATION: "0"}}});
-    world.patch(&NODES, None, "autonomous", &autonomy).await;
-    world
+    cluster.patch(&NODES, None, "autonomous", &autonomy).await;
+    cluster
         .create(&LEASES, leases, &json!({"metadata": {"name": "alive"}}))
         .await;
     for _ in 0..9 {
-        let renewed = json!({"spec": {"renewTime": format!("{:.6}", world.env.now())}});
-        world.patch(&LEASES, leases, "alive", &renewed).await;
+        let renewed = json!({"spec": {"renewTime": format!("{:.6}", cluster.env.now())}});
+        cluster.patch(&LEASES, leases, "alive", &renewed).await;
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
     for (name, is_tainted, ready) in [
@@ -92,8 +104,8 @@ async fn pods_on_an_unreachable_node_stay_ready_only_with_autonomy() {
         ("plain", true, "False"),
     ] {
         let (node, pod) = (
-            world.get(&NODES, None, name).await,
-            world.get(&PODS, DEFAULT, name).await,
+            cluster.get(&NODES, None, name).await,
+            cluster.get(&PODS, DEFAULT_NAMESPACE, name).await,
         );
         assert_eq!(
             items(&node["spec"]["taints"]).any(|it| it["effect"] == "NoExecute"),
@@ -102,7 +114,7 @@ async fn pods_on_an_unreachable_node_stay_ready_only_with_autonomy() {
         );
         assert_eq!(pod["status"]["conditions"][0]["status"], ready, "{name}");
     }
-    world.assert_no_writes().await;
+    cluster.assert_no_writes().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,9 +124,9 @@ async fn a_node_is_converted_and_reverted_and_keeps_its_other_conditions() {
         image: Some("tombolo:1".to_owned()),
         ..Config::default()
     };
-    let world = World::start_with(config).await;
+    let cluster = TestCluster::start_with(config).await;
     let status = json!({"conditions": [{"type": "DiskPressure", "status": "False", "reason": "Kept"}]});
-    world
+    cluster
         .create(
             &NODES,
             None,
@@ -123,7 +135,7 @@ async fn a_node_is_converted_and_reverted_and_keeps_its_other_conditions() {
         .await;
     let name = "node-servant-conversion-n";
     for (pool, command, final_reason) in [(Some("site"), "join", "Converted"), (None, "leave", "Reverted")] {
-        world
+        cluster
             .patch(
                 &NODES,
                 None,
@@ -132,35 +144,40 @@ async fn a_node_is_converted_and_reverted_and_keeps_its_other_conditions() {
             )
             .await;
         if pool.is_some() {
-            world.assert_no_writes().await;
-            world.add_pool("site", json!({"type": "Edge"})).await;
+            cluster.assert_no_writes().await;
+            cluster.add_pool("site", json!({"type": "Edge"})).await;
         }
         let runs_command =
             |job: &Value| job["spec"]["template"]["spec"]["containers"][0]["args"][0] == command;
-        world
+        cluster
             .await_object(&JOBS, Some(NAMESPACE), name, runs_command)
             .await;
-        assert_eq!(world.get(&NODES, None, "n").await["spec"]["unschedulable"], true);
+        assert_eq!(
+            cluster.get(&NODES, None, "n").await["spec"]["unschedulable"],
+            true
+        );
         let complete = json!({
             "conditions": (["SuccessCriteriaMet", "Complete"].map(|it| json!({"type": it, "status": "True"}))),
             "startTime": "2026-01-01T00:00:00Z", "completionTime": "2026-01-01T00:01:00Z",
         });
-        world.patch_status(&JOBS, Some(NAMESPACE), name, &complete).await;
-        let node = world
+        cluster
+            .patch_status(&JOBS, Some(NAMESPACE), name, &complete)
+            .await;
+        let node = cluster
             .await_object(&NODES, None, "n", |node| {
-                reason(node, "YurtNodeConversionFailed") == Some(final_reason)
+                condition_reason(node, "YurtNodeConversionFailed") == Some(final_reason)
             })
             .await;
         assert_eq!(meta::label(&node, EDGE_WORKER_LABEL), pool.map(|_| "true"));
         assert_ne!(node["spec"]["unschedulable"], true);
-        assert_eq!(reason(&node, "DiskPressure"), Some("Kept"));
-        world.assert_no_writes().await;
+        assert_eq!(condition_reason(&node, "DiskPressure"), Some("Kept"));
+        cluster.assert_no_writes().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn offline_ready_expires_when_only_the_kubelet_keeps_reporting() {
-    let world = World::start(&["offlineready"]).await;
+    let cluster = TestCluster::start(&["offlineready"]).await;
     for (name, kubelet, autonomy) in [
         ("fresh", "12:30", "08:00"),
         ("stale", "12:31", "08:00"),
@@ -176,26 +193,26 @@ async fn offline_ready_expires_when_only_the_kubelet_keeps_reporting() {
             json!({"type": kind, "status": "True", "reason": "Kept", "lastHeartbeatTime": format!("2030-01-01T{time}:00Z")})
         });
         let node = json!({"metadata": {"name": name}, "status": {"conditions": conditions}});
-        world.create(&NODES, None, &node).await;
+        cluster.create(&NODES, None, &node).await;
     }
-    let is_expired = |node: &Value| reason(node, "OfflineReady") == Some("OfflineCheckIncomplete");
-    let stale = world.await_object(&NODES, None, "stale", is_expired).await;
-    assert_eq!(reason(&stale, "Other"), Some("Kept"));
-    assert_eq!(reason(&stale, "Autonomy"), Some("ProxyNotReporting"));
-    let replaced = world.await_object(&NODES, None, "yurthub", is_expired).await;
-    world.assert_no_writes().await;
-    let fresh = world.get(&NODES, None, "fresh").await;
+    let is_expired = |node: &Value| condition_reason(node, "OfflineReady") == Some("OfflineCheckIncomplete");
+    let stale = cluster.await_object(&NODES, None, "stale", is_expired).await;
+    assert_eq!(condition_reason(&stale, "Other"), Some("Kept"));
+    assert_eq!(condition_reason(&stale, "Autonomy"), Some("ProxyNotReporting"));
+    let replaced = cluster.await_object(&NODES, None, "yurthub", is_expired).await;
+    cluster.assert_no_writes().await;
+    let fresh = cluster.get(&NODES, None, "fresh").await;
     assert!(!is_expired(&fresh));
     assert_eq!(
-        [&fresh, &replaced].map(|node| reason(node, "Autonomy")),
+        [&fresh, &replaced].map(|node| condition_reason(node, "Autonomy")),
         [Some("Kept"); 2]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn offline_ready_expires_when_a_dead_proxy_blocks_all_reports() {
-    let world = World::start(&["offlineready"]).await;
-    let now = machinery::conditions::time(world.env.now());
+    let cluster = TestCluster::start(&["offlineready"]).await;
+    let now = machinery::conditions::time(cluster.env.now());
     let conditions = [
         ("Ready", "Unknown"),
         ("Autonomy", "True"),
@@ -205,11 +222,11 @@ async fn offline_ready_expires_when_a_dead_proxy_blocks_all_reports() {
         |(kind, status)| json!({"type": kind, "status": status, "reason": "Kept", "lastHeartbeatTime": now}),
     );
     let node = json!({"metadata": {"name": "dead"}, "status": {"conditions": conditions}});
-    world.create(&NODES, None, &node).await;
+    cluster.create(&NODES, None, &node).await;
     for (minutes, expected) in [(14, "Kept"), (2, "OfflineCheckIncomplete")] {
         tokio::time::sleep(std::time::Duration::from_mins(minutes)).await;
-        let node = world.get(&NODES, None, "dead").await;
-        assert_eq!(reason(&node, "OfflineReady"), Some(expected));
-        assert_eq!(reason(&node, "Autonomy"), Some("Kept"));
+        let node = cluster.get(&NODES, None, "dead").await;
+        assert_eq!(condition_reason(&node, "OfflineReady"), Some(expected));
+        assert_eq!(condition_reason(&node, "Autonomy"), Some("Kept"));
     }
 }

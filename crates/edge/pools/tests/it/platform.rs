@@ -15,22 +15,22 @@ use machinery::meta;
 use pools::Config;
 use serde_json::{Value, json};
 
-use crate::world::World;
+use crate::world::TestCluster;
 
 const NS: Option<&str> = Some("default");
 
-async fn start(image: Option<&str>) -> World {
+async fn start(image: Option<&str>) -> TestCluster {
     let controllers = ["platformadmin", "yurtappset"].map(str::to_owned).into();
-    let world = World::start_with(Config {
+    let cluster = TestCluster::start_with(Config {
         controllers,
         image: image.map(str::to_owned),
         ..Config::default()
     })
     .await;
     for pool in ["harbor", "airport", "depot"] {
-        world.add_pool(pool, json!({})).await;
+        cluster.add_pool(pool, json!({})).await;
     }
-    world
+    cluster
 }
 
 fn example() -> Value {
@@ -38,7 +38,7 @@ fn example() -> Value {
     codec::yaml::parse_one(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
-impl World {
+impl TestCluster {
     /// The PlatformAdmin `edgex`, after the controllers have reconciled it.
     async fn reconciled_admin(&self) -> Value {
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -85,34 +85,34 @@ impl World {
     }
 }
 
-fn messages(admin: &Value) -> String {
+fn condition_messages(admin: &Value) -> String {
     Vec::from_iter(items(&admin["status"]["conditions"]).filter_map(|it| it["message"].as_str())).join("\n")
 }
 
 #[tokio::test(start_paused = true)]
 async fn deploys_to_each_pool_and_follows_the_spec() {
-    let world = start(Some("registry.example/tombolo:1")).await;
-    world.create(&PLATFORM_ADMINS, NS, &example()).await;
+    let cluster = start(Some("registry.example/tombolo:1")).await;
+    cluster.create(&PLATFORM_ADMINS, NS, &example()).await;
     assert_eq!(
-        messages(&world.reconciled_admin().await),
+        condition_messages(&cluster.reconciled_admin().await),
         r#"not ready in "harbor", "airport""#
     );
-    assert_eq!(world.list(&DEPLOYMENTS, NS).await.len(), 2 * 7);
+    assert_eq!(cluster.list(&DEPLOYMENTS, NS).await.len(), 2 * 7);
     assert_eq!(
-        world.container("edgex-core-metadata", "harbor").await["image"],
+        cluster.container("edgex-core-metadata", "harbor").await["image"],
         "edgexfoundry/core-metadata:3.1.1"
     );
     assert_eq!(
-        world.container("yurt-iot-dock", "airport").await["image"],
+        cluster.container("yurt-iot-dock", "airport").await["image"],
         "registry.example/tombolo:1"
     );
-    let service = world.get(&SERVICES, NS, "edgex-core-command").await;
+    let service = cluster.get(&SERVICES, NS, "edgex-core-command").await;
     assert_eq!(
         meta::annotation(&service, TOPOLOGY_KEYS_ANNOTATION),
         Some("openyurt.io/nodepool")
     );
     let dock = Client::from_service(
-        world
+        cluster
             .server
             .client_service(UserInfo::service_account("default", DOCK_ACCOUNT)),
     );
@@ -127,7 +127,7 @@ async fn deploys_to_each_pool_and_follows_the_spec() {
         assert_eq!(listed.is_ok(), is_allowed);
     }
 
-    let status = &world.make_ready("harbor").await["status"];
+    let status = &cluster.make_ready("harbor").await["status"];
     assert_eq!(
         (&status["ready"], &status["unreadyComponentNum"]),
         (&json!(false), &json!(7))
@@ -136,25 +136,25 @@ async fn deploys_to_each_pool_and_follows_the_spec() {
         (&status["pools"][0], &status["pools"][1]["ready"]),
         (&json!({"name": "harbor", "ready": true}), &json!(false))
     );
-    let status = &world.make_ready("airport").await["status"];
+    let status = &cluster.make_ready("airport").await["status"];
     assert_eq!(
         (&status["ready"], &status["readyComponentNum"]),
         (&json!(true), &json!(7))
     );
-    world.assert_no_writes().await;
+    cluster.assert_no_writes().await;
 
-    let admin = world
+    let admin = cluster
         .edit_admin(json!({"nodepools": ["harbor"], "components": null}))
         .await;
     assert_eq!(
         (
             &admin["status"]["ready"],
-            world.list(&DEPLOYMENTS, NS).await.len()
+            cluster.list(&DEPLOYMENTS, NS).await.len()
         ),
         (&json!(true), 6)
     );
-    world.await_deleted(&SERVICES, NS, "edgex-device-virtual").await;
-    let admin = world
+    cluster.await_deleted(&SERVICES, NS, "edgex-device-virtual").await;
+    let admin = cluster
         .edit_admin(json!({"version": "minnesota", "imageRegistry": "mirror.example:5000/"}))
         .await;
     assert_eq!(
@@ -165,22 +165,25 @@ async fn deploys_to_each_pool_and_follows_the_spec() {
         5
     );
     assert_eq!(
-        world.container("edgex-core-metadata", "harbor").await["image"],
+        cluster.container("edgex-core-metadata", "harbor").await["image"],
         "mirror.example:5000/edgexfoundry/core-metadata:3.0.0"
     );
 
-    let admin = world.edit_admin(json!({"nodepools": []})).await;
+    let admin = cluster.edit_admin(json!({"nodepools": []})).await;
     assert_eq!(
-        (&*messages(&admin), world.list(&DEPLOYMENTS, NS).await.len()),
+        (
+            &*condition_messages(&admin),
+            cluster.list(&DEPLOYMENTS, NS).await.len()
+        ),
         ("spec.nodepools is empty", 0)
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_standard_component_is_valid_and_an_edited_framework_wins() {
-    let world = start(Some("tombolo:1")).await;
-    world.create(&PLATFORM_ADMINS, NS, &example()).await;
-    world.reconciled_admin().await;
+    let cluster = start(Some("tombolo:1")).await;
+    cluster.create(&PLATFORM_ADMINS, NS, &example()).await;
+    cluster.reconciled_admin().await;
     let mut names = Value::Null;
     let edit = |text: &str| {
         let mut framework = codec::yaml::parse_one(text).unwrap();
@@ -196,30 +199,33 @@ async fn every_standard_component_is_valid_and_an_edited_framework_wins() {
             .replace("edgexfoundry/core-command", "own/command:9")
             .replace('\n', "\r\n")
     };
-    world.edit_framework(edit).await;
-    let admin = world
+    cluster.edit_framework(edit).await;
+    let admin = cluster
         .edit_admin(json!({"version": "minnesota", "components": names, "nodepools": ["harbor"]}))
         .await;
     assert_eq!(
-        (&*messages(&admin), world.list(&DEPLOYMENTS, NS).await.len()),
+        (
+            &*condition_messages(&admin),
+            cluster.list(&DEPLOYMENTS, NS).await.len()
+        ),
         (r#"not ready in "harbor""#, 15)
     );
-    let metadata = world.container("edgex-core-metadata", "harbor").await;
+    let metadata = cluster.container("edgex-core-metadata", "harbor").await;
     assert_eq!(
         (&metadata["args"], &metadata["image"]),
         (&json!(["-o"]), &json!("edgexfoundry/core-metadata:3.0.0"))
     );
     assert_eq!(
-        world.container("edgex-core-command", "harbor").await["image"],
+        cluster.container("edgex-core-command", "harbor").await["image"],
         "own/command:9"
     );
     assert_eq!(
-        world.get(&CONFIG_MAPS, NS, "common-variables").await["data"]["WRITABLE_LOGLEVEL"],
+        cluster.get(&CONFIG_MAPS, NS, "common-variables").await["data"]["WRITABLE_LOGLEVEL"],
         "DEBUG"
     );
-    world.assert_no_writes().await;
+    cluster.assert_no_writes().await;
 
-    let before = world.list(&YURT_APP_SETS, NS).await;
+    let before = cluster.list(&YURT_APP_SETS, NS).await;
     for (from, to, message) in [
         (
             "containerPort: 59881",
@@ -237,67 +243,72 @@ async fn every_standard_component_is_valid_and_an_edited_framework_wins() {
             "ConfigMap platformadmin-framework, key framework: ",
         ),
     ] {
-        let admin = world.edit_framework(|text| text.replace(from, to)).await;
-        assert!(messages(&admin).contains(message), "{}", messages(&admin));
-        assert_eq!(world.list(&YURT_APP_SETS, NS).await, before);
+        let admin = cluster.edit_framework(|text| text.replace(from, to)).await;
+        assert!(
+            condition_messages(&admin).contains(message),
+            "{}",
+            condition_messages(&admin)
+        );
+        assert_eq!(cluster.list(&YURT_APP_SETS, NS).await, before);
     }
-    world.delete(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
+    cluster.delete(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
     assert!(
-        messages(&world.reconciled_admin().await)
+        condition_messages(&cluster.reconciled_admin().await)
             .contains(r#""cache": it is neither a standard component nor in the framework"#)
     );
-    assert!(world.container("edgex-core-metadata", "harbor").await["args"].is_null());
+    assert!(cluster.container("edgex-core-metadata", "harbor").await["args"].is_null());
 }
 
 #[tokio::test(start_paused = true)]
 async fn platform_admins_in_a_namespace_share_services_and_ignore_unowned_objects() {
-    let world = start(None).await;
+    let cluster = start(None).await;
     let unowned_service =
         json!({"metadata": {"name": "edgex-device-virtual"}, "spec": {"ports": [{"port": 1}]}});
-    let unowned_service = world.create(&SERVICES, NS, &unowned_service).await;
-    world.create(&PLATFORM_ADMINS, NS, &example()).await;
+    let unowned_service = cluster.create(&SERVICES, NS, &unowned_service).await;
+    cluster.create(&PLATFORM_ADMINS, NS, &example()).await;
     let other =
         json!({"metadata": {"name": "other"}, "spec": {"version": "minnesota", "nodepools": ["depot"]}});
-    world.create(&PLATFORM_ADMINS, NS, &other).await;
-    let messages = messages(&world.reconciled_admin().await);
+    cluster.create(&PLATFORM_ADMINS, NS, &other).await;
+    let condition_messages = condition_messages(&cluster.reconciled_admin().await);
     assert!(
-        messages.contains("with --image") && messages.contains("does not belong to this PlatformAdmin"),
-        "{messages}"
+        condition_messages.contains("with --image")
+            && condition_messages.contains("does not belong to this PlatformAdmin"),
+        "{condition_messages}"
     );
     assert_eq!(
-        world.container("edgex-redis", "depot").await["image"],
+        cluster.container("edgex-redis", "depot").await["image"],
         "library/redis:7.0.11-alpine"
     );
-    world.assert_no_writes().await;
+    cluster.assert_no_writes().await;
 
-    let shared = world.get(&SERVICES, NS, "edgex-redis").await;
+    let shared = cluster.get(&SERVICES, NS, "edgex-redis").await;
     for (name, services, deployments) in [("edgex", 4, 5), ("other", 0, 0)] {
         assert_eq!(
-            meta::uid(&world.get(&SERVICES, NS, "edgex-redis").await),
+            meta::uid(&cluster.get(&SERVICES, NS, "edgex-redis").await),
             meta::uid(&shared)
         );
-        world.delete(&PLATFORM_ADMINS, NS, name).await;
+        cluster.delete(&PLATFORM_ADMINS, NS, name).await;
         tokio::time::sleep(Duration::from_mins(1)).await;
-        let generated = world
+        let generated = cluster
             .list(&SERVICES, NS)
             .await
             .iter()
             .filter(|it| meta::label(it, GENERATED_LABEL).is_some())
             .count();
         assert_eq!(
-            (generated, world.list(&DEPLOYMENTS, NS).await.len()),
+            (generated, cluster.list(&DEPLOYMENTS, NS).await.len()),
             (services, deployments)
         );
     }
     assert_eq!(
-        world.get(&SERVICES, NS, "edgex-device-virtual").await,
+        cluster.get(&SERVICES, NS, "edgex-device-virtual").await,
         unowned_service
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn adopts_objects_created_by_yurt_manager() {
-    let world = start(Some("tombolo:1")).await;
+    let cluster = start(Some("tombolo:1")).await;
     let component = |name: &str, image: &str| {
         let labels = json!({"app": name, "control-plane": "platformadmin-controller"});
         let template = json!({"metadata": {"creationTimestamp": null, "labels": labels}, "spec": {"containers": [{"name": name, "image": image}]}});
@@ -311,31 +322,36 @@ async fn adopts_objects_created_by_yurt_manager() {
         "metadata": {"name": FRAMEWORK_CONFIG_MAP, "labels": {GENERATED_LABEL: "Framework"}, "finalizers": ["kubernetes.io/platformadmin-framework"]},
         "data": {"framework": codec::yaml::to_string(&json!({"components": components}))},
     });
-    world.create(&CONFIG_MAPS, NS, &framework).await;
+    cluster.create(&CONFIG_MAPS, NS, &framework).await;
     let mut admin = example();
     admin["metadata"]["finalizers"] = json!(["iot.openyurt.io"]);
     admin["spec"]["security"] = json!(true);
-    world.create(&PLATFORM_ADMINS, NS, &admin).await;
-    assert!(messages(&world.reconciled_admin().await).contains("secure mode is not supported"));
-    assert_eq!(world.list(&YURT_APP_SETS, NS).await.len(), 0);
+    cluster.create(&PLATFORM_ADMINS, NS, &admin).await;
+    assert!(condition_messages(&cluster.reconciled_admin().await).contains("secure mode is not supported"));
+    assert_eq!(cluster.list(&YURT_APP_SETS, NS).await.len(), 0);
 
-    world.edit_admin(json!({"security": false})).await;
+    cluster.edit_admin(json!({"security": false})).await;
     assert_eq!(
-        world.container("edgex-core-metadata", "harbor").await["image"],
+        cluster.container("edgex-core-metadata", "harbor").await["image"],
         "openyurt/core-metadata:3.1.1"
     );
-    assert_eq!(world.container("yurt-iot-dock", "harbor").await["args"][0], "iot");
-    world.assert_no_writes().await;
-    world.delete(&PLATFORM_ADMINS, NS, "edgex").await;
-    world.await_deleted(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP).await;
+    assert_eq!(
+        cluster.container("yurt-iot-dock", "harbor").await["args"][0],
+        "iot"
+    );
+    cluster.assert_no_writes().await;
+    cluster.delete(&PLATFORM_ADMINS, NS, "edgex").await;
+    cluster
+        .await_deleted(&CONFIG_MAPS, NS, FRAMEWORK_CONFIG_MAP)
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_bootstrapper_loops_even_after_a_failure() {
-    let world = start(None).await;
-    world.create(&PLATFORM_ADMINS, NS, &example()).await;
-    world.reconciled_admin().await;
-    let container = world
+    let cluster = start(None).await;
+    cluster.create(&PLATFORM_ADMINS, NS, &example()).await;
+    cluster.reconciled_admin().await;
+    let container = cluster
         .container("edgex-core-common-config-bootstrapper", "harbor")
         .await;
     let args = Vec::from_iter(items(&container["args"]).filter_map(Value::as_str));

@@ -16,7 +16,7 @@ use machinery::{ApiResource, meta};
 use pools::{Config, ManifestUpgrade, UpgradeError};
 use serde_json::{Value, json};
 
-use crate::world::World;
+use crate::world::TestCluster;
 
 const NS: Option<&str> = Some("default");
 
@@ -37,13 +37,13 @@ fn pod_template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": image}]}})
 }
 
-impl World {
+impl TestCluster {
     async fn with_example_pools(controllers: &[&str]) -> Self {
-        let world = Self::start(controllers).await;
+        let cluster = Self::start(controllers).await;
         for pool in example("pools.yaml") {
-            world.create(&NODE_POOLS, None, &pool).await;
+            cluster.create(&NODE_POOLS, None, &pool).await;
         }
-        world
+        cluster
     }
 
     async fn wait_for_workload(
@@ -77,46 +77,48 @@ impl World {
 
 #[tokio::test(start_paused = true)]
 async fn the_example_gives_each_pool_its_deployment() {
-    let world = World::with_example_pools(&["yurtappset"]).await;
-    world.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
-    world
+    let cluster = TestCluster::with_example_pools(&["yurtappset"]).await;
+    cluster.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
+    cluster
         .await_object(&YURT_APP_SETS, NS, "web", |set| {
             set["status"]["poolReplicas"] == json!({"airport": 1, "harbor": 3})
         })
         .await;
-    let airport = world.wait_for_workload(&DEPLOYMENTS, "airport", |_| true).await;
+    let airport = cluster.wait_for_workload(&DEPLOYMENTS, "airport", |_| true).await;
     let container = &airport["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(
         (&container["image"], &container["env"][0]["value"]),
         (&json!("nginx:1.28"), &json!("airport"))
     );
 
-    world.delete(&DEPLOYMENTS, NS, meta::name(&airport)).await;
-    world
+    cluster.delete(&DEPLOYMENTS, NS, meta::name(&airport)).await;
+    cluster
         .wait_for_workload(&DEPLOYMENTS, "airport", |it| meta::uid(it) != meta::uid(&airport))
         .await;
-    world
+    cluster
         .patch_pool(
             "airport",
             &json!({"metadata": {"labels": {"example.com/site": "office"}}}),
         )
         .await;
-    world.await_deleted(&DEPLOYMENTS, NS, meta::name(&airport)).await;
-    world.assert_no_writes().await;
+    cluster
+        .await_deleted(&DEPLOYMENTS, NS, meta::name(&airport))
+        .await;
+    cluster.assert_no_writes().await;
 
-    let harbor = world.wait_for_workload(&DEPLOYMENTS, "harbor", |_| true).await;
+    let harbor = cluster.wait_for_workload(&DEPLOYMENTS, "harbor", |_| true).await;
     let orphan = k8s_client::DeleteOptions {
         propagation: Some(k8s_client::Propagation::Orphan),
         ..k8s_client::DeleteOptions::background()
     };
-    world
+    cluster
         .client
         .delete(&YURT_APP_SETS, NS, "web", &orphan)
         .await
         .unwrap();
-    world.await_deleted(&YURT_APP_SETS, NS, "web").await;
-    let set = world.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
-    let adopted = world
+    cluster.await_deleted(&YURT_APP_SETS, NS, "web").await;
+    let set = cluster.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
+    let adopted = cluster
         .wait_for_workload(&DEPLOYMENTS, "harbor", |workload| {
             meta::controller(workload).is_some_and(|owner| owner.uid == meta::uid(&set))
         })
@@ -129,17 +131,17 @@ async fn the_example_gives_each_pool_its_deployment() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rejected_write_is_reported_in_a_condition_until_reverted() {
-    let world = World::with_example_pools(&["yurtappset"]).await;
-    world.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
-    world.await_reason("AppReady", "NotAllWorkloadsReady").await;
+    let cluster = TestCluster::with_example_pools(&["yurtappset"]).await;
+    cluster.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
+    cluster.await_reason("AppReady", "NotAllWorkloadsReady").await;
     let relabel = async |app: &str| {
         let spec = json!({"selector": {"matchLabels": {"app": app}}, "template": {"metadata": {"labels": {"app": app}}}});
         let patch =
             json!({"spec": {"workload": {"workloadTemplate": {"deploymentTemplate": {"spec": spec}}}}});
-        world.patch(&YURT_APP_SETS, NS, "web", &patch).await;
+        cluster.patch(&YURT_APP_SETS, NS, "web", &patch).await;
     };
     relabel("shop").await;
-    let failed = world.await_reason("AppUpdated", "UpdateWorkloadError").await;
+    let failed = cluster.await_reason("AppUpdated", "UpdateWorkloadError").await;
     assert!(
         failed["message"]
             .as_str()
@@ -149,14 +151,14 @@ async fn a_rejected_write_is_reported_in_a_condition_until_reverted() {
     );
     assert_eq!(failed["observedGeneration"], 2);
     relabel("web").await;
-    world
+    cluster
         .await_object(&YURT_APP_SETS, NS, "web", |set| {
             condition(set, "AppUpdated")["status"] == "True"
         })
         .await;
 
-    let harbor = world.wait_for_workload(&DEPLOYMENTS, "harbor", |_| true).await;
-    world
+    let harbor = cluster.wait_for_workload(&DEPLOYMENTS, "harbor", |_| true).await;
+    cluster
         .patch(
             &DEPLOYMENTS,
             NS,
@@ -164,7 +166,7 @@ async fn a_rejected_write_is_reported_in_a_condition_until_reverted() {
             &json!({"metadata": {"labels": null, "ownerReferences": null}}),
         )
         .await;
-    let name_conflict = world.await_reason("AppDispatched", "CreateWorkloadError").await;
+    let name_conflict = cluster.await_reason("AppDispatched", "CreateWorkloadError").await;
     assert!(
         name_conflict["message"]
             .as_str()
@@ -176,9 +178,9 @@ async fn a_rejected_write_is_reported_in_a_condition_until_reverted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stateful_set_rollout_fails_at_its_deadline_and_resumes_when_the_pool_recovers() {
-    let world = World::with_example_pools(&["yurtappset", "nodepool"]).await;
-    world.add_node("n1", "harbor", "10.0.0.1").await;
-    world.add_node("n2", "airport", "10.0.0.2").await;
+    let cluster = TestCluster::with_example_pools(&["yurtappset", "nodepool"]).await;
+    cluster.add_node("n1", "harbor", "10.0.0.1").await;
+    cluster.add_node("n2", "airport", "10.0.0.2").await;
     let spec = |image: &str| {
         let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
         let spec = json!({"selector": {"matchLabels": {"app": "web"}}, "template": pod_template(image), "volumeClaimTemplates": [claim]});
@@ -190,47 +192,47 @@ async fn a_stateful_set_rollout_fails_at_its_deadline_and_resumes_when_the_pool_
     let runs_image = |image: &'static str| {
         move |it: &Value| it["spec"]["template"]["spec"]["containers"][0]["image"] == image
     };
-    world.create(&YURT_APP_SETS, NS, &spec("web:1")).await;
+    cluster.create(&YURT_APP_SETS, NS, &spec("web:1")).await;
     for pool in ["harbor", "airport"] {
-        world
+        cluster
             .mark_rolled_out(
-                &world
+                &cluster
                     .wait_for_workload(&STATEFUL_SETS, pool, runs_image("web:1"))
                     .await,
             )
             .await;
     }
-    world.await_reason("AppReady", "AllWorkloadsReady").await;
-    world.patch(&YURT_APP_SETS, NS, "web", &spec("web:2")).await;
-    world.await_reason("RolloutComplete", "PoolFailed").await;
-    world.assert_no_writes().await;
-    world
+    cluster.await_reason("AppReady", "AllWorkloadsReady").await;
+    cluster.patch(&YURT_APP_SETS, NS, "web", &spec("web:2")).await;
+    cluster.await_reason("RolloutComplete", "PoolFailed").await;
+    cluster.assert_no_writes().await;
+    cluster
         .wait_for_workload(&STATEFUL_SETS, "airport", runs_image("web:1"))
         .await;
     for pool in ["harbor", "airport"] {
-        world
+        cluster
             .mark_rolled_out(
-                &world
+                &cluster
                     .wait_for_workload(&STATEFUL_SETS, pool, runs_image("web:2"))
                     .await,
             )
             .await;
     }
-    world.await_reason("RolloutComplete", "AllPoolsUpdated").await;
+    cluster.await_reason("RolloutComplete", "AllPoolsUpdated").await;
 }
 
 fn ready(status: &str) -> Value {
     json!({"conditions": [{"type": "Ready", "status": status}]})
 }
 
-async fn add_pod(world: &World, node: &str, metadata: Value) {
+async fn add_pod(cluster: &TestCluster, node: &str, metadata: Value) {
     let mut pod = pod_template("web:1");
     machinery::patch::merge_patch(
         &mut pod,
         &json!({"metadata": metadata, "spec": {"nodeName": node}}),
     );
-    let pod = world.create(&PODS, NS, &pod).await;
-    world
+    let pod = cluster.create(&PODS, NS, &pod).await;
+    cluster
         .patch_status(&PODS, NS, meta::name(&pod), &ready("True"))
         .await;
 }
@@ -242,33 +244,33 @@ async fn a_static_pod_is_upgraded_when_its_node_returns() {
         image: Some("tombolo".to_owned()),
         ..Config::default()
     };
-    let world = World::start_with(config).await;
-    world.add_node("n1", "harbor", "10.0.0.1").await;
-    world.patch_status(&NODES, None, "n1", &ready("Unknown")).await;
+    let cluster = TestCluster::start_with(config).await;
+    cluster.add_node("n1", "harbor", "10.0.0.1").await;
+    cluster.patch_status(&NODES, None, "n1", &ready("Unknown")).await;
     add_pod(
-        &world,
+        &cluster,
         "n1",
         json!({"name": "web-n1", "annotations": {"kubernetes.io/config.mirror": "x"}}),
     )
     .await;
     let set = json!({"metadata": {"name": "web"}, "spec": {"staticPodManifest": "web", "template": pod_template("web:2")}});
-    world.create(&YURT_STATIC_SETS, NS, &set).await;
-    world
+    cluster.create(&YURT_STATIC_SETS, NS, &set).await;
+    cluster
         .await_object(&YURT_STATIC_SETS, NS, "web", |set| {
             set["status"]["totalNumber"] == 1
         })
         .await;
-    world.assert_no_writes().await;
-    assert_eq!(world.list(&PODS, NS).await.len(), 1);
+    cluster.assert_no_writes().await;
+    assert_eq!(cluster.list(&PODS, NS).await.len(), 1);
 
-    world.patch_status(&NODES, None, "n1", &ready("True")).await;
-    let worker = world
+    cluster.patch_status(&NODES, None, "n1", &ready("True")).await;
+    let worker = cluster
         .await_any(&PODS, NS, |pod| {
             meta::name(pod).starts_with("yss-upgrade-worker-web-n1-")
         })
         .await;
     let hash = meta::annotation(&worker, STATIC_POD_HASH_ANNOTATION);
-    world
+    cluster
         .patch(
             &PODS,
             NS,
@@ -276,36 +278,38 @@ async fn a_static_pod_is_upgraded_when_its_node_returns() {
             &json!({"metadata": {"annotations": {STATIC_POD_HASH_ANNOTATION: hash}}}),
         )
         .await;
-    world
+    cluster
         .await_object(&PODS, NS, meta::name(&worker), |pod| {
             meta::annotation(pod, UPGRADE_CONFIRMED_ANNOTATION) == hash
         })
         .await;
-    world
+    cluster
         .patch_status(&PODS, NS, meta::name(&worker), &json!({"phase": "Succeeded"}))
         .await;
-    world
+    cluster
         .await_object(&YURT_STATIC_SETS, NS, "web", |set| {
             condition(set, "Upgraded")["status"] == "True"
         })
         .await;
-    world.delete(&YURT_STATIC_SETS, NS, "web").await;
-    world.await_deleted(&CONFIG_MAPS, NS, "yurt-static-set-web").await;
+    cluster.delete(&YURT_STATIC_SETS, NS, "web").await;
+    cluster
+        .await_deleted(&CONFIG_MAPS, NS, "yurt-static-set-web")
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_nodes_that_are_offered_an_ota_upgrade_may_read_its_manifest() {
-    let world = World::start(&["yurtstaticset"]).await;
-    world
+    let cluster = TestCluster::start(&["yurtstaticset"]).await;
+    cluster
         .create(&CONFIG_MAPS, NS, &json!({"metadata": {"name": "other"}}))
         .await;
     for node in ["n1", "n2"] {
         let metadata =
             json!({"name": format!("web-{node}"), "annotations": {"kubernetes.io/config.mirror": "x"}});
-        add_pod(&world, node, metadata).await;
+        add_pod(&cluster, node, metadata).await;
     }
     let spec = json!({"staticPodManifest": "web", "upgradeStrategy": {"type": "OTA"}, "template": pod_template("web:2")});
-    world
+    cluster
         .create(
             &YURT_STATIC_SETS,
             NS,
@@ -313,11 +317,11 @@ async fn only_nodes_that_are_offered_an_ota_upgrade_may_read_its_manifest() {
         )
         .await;
     let readers = async |name: &str| {
-        world.assert_no_writes().await;
+        cluster.assert_no_writes().await;
         let mut readers = Vec::new();
         for node in ["n1", "n2", "n3"] {
             let user = kube_http::UserInfo::new(format!("system:node:{node}"), &["system:nodes"]);
-            let client = k8s_client::Client::from_service(world.server.client_service(user));
+            let client = k8s_client::Client::from_service(cluster.server.client_service(user));
             readers.extend(client.get(&CONFIG_MAPS, NS, name).await.ok().map(|_| node));
         }
         readers.join(" ")
@@ -326,22 +330,22 @@ async fn only_nodes_that_are_offered_an_ota_upgrade_may_read_its_manifest() {
     assert_eq!(readers(manifest).await, "n1 n2");
     assert_eq!(readers("other").await, "");
 
-    let hash = world.get(&CONFIG_MAPS, NS, manifest).await["metadata"]["annotations"].take();
-    world
+    let hash = cluster.get(&CONFIG_MAPS, NS, manifest).await["metadata"]["annotations"].take();
+    cluster
         .patch(&PODS, NS, "web-n1", &json!({"metadata": {"annotations": hash}}))
         .await;
     assert_eq!(readers(manifest).await, "n2");
     let rolling = json!({"spec": {"upgradeStrategy": {"type": "AdvancedRollingUpdate"}}});
-    world.patch(&YURT_STATIC_SETS, NS, "web", &rolling).await;
+    cluster.patch(&YURT_STATIC_SETS, NS, "web", &rolling).await;
     assert_eq!(readers(manifest).await, "");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_daemon_set_is_preheated_over_the_air_and_then_rolled() {
-    let world = World::start(&["daemonpodupdater", "imagepreheat"]).await;
+    let cluster = TestCluster::start(&["daemonpodupdater", "imagepreheat"]).await;
     let strategy = |name: &str| json!({"name": "web", "annotations": {UPDATE_STRATEGY_ANNOTATION: name}});
     let spec = json!({"selector": {"matchLabels": {"app": "web"}}, "template": pod_template("web:2"), "updateStrategy": {"type": "OnDelete"}});
-    let set = world
+    let set = cluster
         .create(
             &DAEMON_SETS,
             NS,
@@ -353,38 +357,38 @@ async fn a_daemon_set_is_preheated_over_the_air_and_then_rolled() {
         json!({"name": name, "labels": {"app": "web", "controller-revision-hash": hash}, "ownerReferences": [owner]})
     };
     let revision = json!({"metadata": owned("web-new", "new"), "revision": 2, "data": {"spec": {"template": set["spec"]["template"]}}});
-    world.create(&CONTROLLER_REVISIONS, NS, &revision).await;
+    cluster.create(&CONTROLLER_REVISIONS, NS, &revision).await;
     for node in ["n1", "n2"] {
-        world.add_node(node, "harbor", "10.0.0.1").await;
-        add_pod(&world, node, owned(node, "old")).await;
+        cluster.add_node(node, "harbor", "10.0.0.1").await;
+        add_pod(&cluster, node, owned(node, "old")).await;
     }
-    let mut pod = world
+    let mut pod = cluster
         .await_object(&PODS, NS, "n1", |pod| {
             condition(pod, "PodNeedUpgrade")["status"] == "True"
         })
         .await;
     let request = json!({"type": "PodImageReady", "status": "False", "message": "controllerrevision: new"});
     pod["status"]["conditions"].as_array_mut().unwrap().push(request);
-    world.patch_status(&PODS, NS, "n1", &pod["status"]).await;
-    let job = world
+    cluster.patch_status(&PODS, NS, "n1", &pod["status"]).await;
+    let job = cluster
         .await_object(&JOBS, NS, "image-pre-pull-n1-new", |_| true)
         .await;
     let mut puller = job["spec"]["template"].clone();
     puller["metadata"]["name"] = json!("puller");
     puller["metadata"]["ownerReferences"] = json!([meta::OwnerReference::controller_of(&job).to_value()]);
-    world.create(&PODS, NS, &puller).await;
+    cluster.create(&PODS, NS, &puller).await;
     let pulled = json!({"name": "prepull-0", "image": "web:2", "imageID": "sha256:1", "ready": false, "restartCount": 0});
-    world
+    cluster
         .patch_status(&PODS, NS, "puller", &json!({"containerStatuses": [pulled]}))
         .await;
-    world
+    cluster
         .await_object(&PODS, NS, "n1", |pod| {
             condition(pod, "PodImageReady")["status"] == "True"
         })
         .await;
-    world.await_deleted(&JOBS, NS, meta::name(&job)).await;
+    cluster.await_deleted(&JOBS, NS, meta::name(&job)).await;
 
-    world
+    cluster
         .patch(
             &DAEMON_SETS,
             NS,
@@ -392,11 +396,11 @@ async fn a_daemon_set_is_preheated_over_the_air_and_then_rolled() {
             &json!({"metadata": strategy("AdvancedRollingUpdate")}),
         )
         .await;
-    world.await_object(&PODS, NS, "n1", meta::is_deleting).await;
-    world.assert_no_writes().await;
-    assert!(!meta::is_deleting(&world.get(&PODS, NS, "n2").await));
-    world.patch_status(&NODES, None, "n1", &ready("Unknown")).await;
-    world.await_object(&PODS, NS, "n2", meta::is_deleting).await;
+    cluster.await_object(&PODS, NS, "n1", meta::is_deleting).await;
+    cluster.assert_no_writes().await;
+    assert!(!meta::is_deleting(&cluster.get(&PODS, NS, "n2").await));
+    cluster.patch_status(&NODES, None, "n1", &ready("Unknown")).await;
+    cluster.await_object(&PODS, NS, "n2", meta::is_deleting).await;
 }
 
 #[tokio::test(start_paused = true)]

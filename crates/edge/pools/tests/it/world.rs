@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use testplane::TestPlane;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
-const INSTALLED: [ApiResource; 5] = [
+const RBAC_RESOURCES: [ApiResource; 5] = [
     ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount"),
     CLUSTER_ROLES,
     ApiResource::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
@@ -27,12 +27,12 @@ const INSTALLED: [ApiResource; 5] = [
     ApiResource::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"),
 ];
 
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     plane: TestPlane,
     pub(crate) env: Env,
 }
 
-impl Deref for World {
+impl Deref for TestCluster {
     type Target = TestPlane;
 
     fn deref(&self) -> &TestPlane {
@@ -40,7 +40,7 @@ impl Deref for World {
     }
 }
 
-impl World {
+impl TestCluster {
     /// Runs the controllers of these aliases, without webhooks. Requires a runtime with paused time.
     pub(crate) async fn start(controllers: &[&str]) -> Self {
         let controllers = controllers.iter().map(|alias| (*alias).to_owned()).collect();
@@ -52,9 +52,9 @@ impl World {
     }
 
     pub(crate) async fn start_with(config: Config) -> Self {
-        let world = Self::install(&config, testplane::paused_env()).await;
+        let cluster = Self::install(&config, testplane::paused_env()).await;
         let (manager, config) = (
-            Manager::new(world.controller_client(), world.env.clone(), SERVICE_ACCOUNT),
+            Manager::new(cluster.controller_client(), cluster.env.clone(), SERVICE_ACCOUNT),
             Arc::new(config),
         );
         tokio::spawn(async move {
@@ -64,7 +64,7 @@ impl World {
                 })
                 .await;
         });
-        world
+        cluster
     }
 
     /// Installs the CRDs and the RBAC objects, without starting controllers.
@@ -86,7 +86,7 @@ impl World {
             plane.create(&CRDS, None, &crd).await;
         }
         for object in pools::install::controller_roles(config) {
-            let resource = INSTALLED
+            let resource = RBAC_RESOURCES
                 .into_iter()
                 .find(|it| it.kind == meta::kind(&object))
                 .unwrap();
