@@ -23,7 +23,7 @@ const TEXT_PROPERTIES: [&str; 6] = [
 const FLOAT_PROPERTIES: [&str; 5] = ["minimum", "maximum", "scale", "offset", "base"];
 
 /// The spec fields that are synchronized.
-pub(crate) fn fields(kind: Kind) -> &'static [&'static str] {
+pub(crate) fn synced_fields(kind: Kind) -> &'static [&'static str] {
     match kind {
         Kind::Profile => &[
             "description",
@@ -49,10 +49,10 @@ pub(crate) fn fields(kind: Kind) -> &'static [&'static str] {
 }
 
 /// The synchronized fields of the spec that describes an EdgeX object. Empty fields are left out unless required.
-pub fn to_spec(kind: Kind, remote: &Value) -> Value {
+pub fn to_spec(kind: Kind, edgex_object: &Value) -> Value {
     let mut spec = json!({});
-    for &field in fields(kind) {
-        let value = &remote[field];
+    for &field in synced_fields(kind) {
+        let value = &edgex_object[field];
         let items = list(value).iter();
         let converted = match field {
             "labels" => items.map(as_text).collect(),
@@ -125,16 +125,16 @@ fn command_spec(command: &Value) -> Value {
     })
 }
 
-/// Applies a spec to the EdgeX object `remote`, which is null or partial for a new object.
+/// Applies a spec to `edgex_object`, which is null or partial for a new object.
 ///
 /// # Errors
 /// The path and value of a field that EdgeX would reject.
-pub fn to_edgex(kind: Kind, name: &str, spec: &Value, remote: &Value) -> Result<Value, String> {
-    let mut desired = object_or_empty(remote);
+pub fn to_edgex(kind: Kind, name: &str, spec: &Value, edgex_object: &Value) -> Result<Value, String> {
+    let mut desired = object_or_empty(edgex_object);
     desired["name"] = json!(name);
     let is_managed = CommonSpec::view(spec).is_managed();
-    for &field in fields(kind) {
-        let (in_spec, in_edgex) = (&spec[field], &remote[field]);
+    for &field in synced_fields(kind) {
+        let (in_spec, in_edgex) = (&spec[field], &edgex_object[field]);
         let is_left_to_edgex = is_managed && in_spec.is_null() && !in_edgex.is_null();
         desired[field] = match field {
             "protocols" | "autoEvents" if is_left_to_edgex => continue,
@@ -145,15 +145,15 @@ pub fn to_edgex(kind: Kind, name: &str, spec: &Value, remote: &Value) -> Result<
             "protocols" => entries(in_spec)
                 .map(|(name, it)| (name.clone(), convert_settings(it, &in_edgex[name], is_managed)))
                 .collect(),
-            "autoEvents" => edit_items(in_spec, in_edgex, "sourceName", |_, item, _| {
+            "autoEvents" => merge_items(in_spec, in_edgex, "sourceName", |_, item, _| {
                 let event = AutoEvent::view(item);
                 Ok(json!({
                     "sourceName": event.source_name(), "interval": event.interval(),
                     "onChange": event.on_change().unwrap_or(false),
                 }))
             })?,
-            "deviceCommands" => edit_items(in_spec, in_edgex, "name", |_, it, _| Ok(command_spec(it)))?,
-            "deviceResources" => edit_items(in_spec, in_edgex, "name", |index, item, old| {
+            "deviceCommands" => merge_items(in_spec, in_edgex, "name", |_, it, _| Ok(command_spec(it)))?,
+            "deviceResources" => merge_items(in_spec, in_edgex, "name", |index, item, old| {
                 let resource = Resource::view(item);
                 let properties = resource_properties(resource.properties().json(), &old["properties"])
                     .map_err(|problem| format!("spec.deviceResources[{index}].properties.{problem}"))?;
@@ -173,7 +173,7 @@ fn object_or_empty(value: &Value) -> Value {
     Value::Object(value.as_object().cloned().unwrap_or_default())
 }
 
-/// Resolves a state field. If the spec omits it, EdgeX's value stays; a new object gets the first of `known`.
+/// Resolves a state field. If the spec omits it, EdgeX's value stays; a new object gets the first of `allowed`.
 fn resolve_state(field: &str, in_spec: &Value, in_edgex: &Value, allowed: &[&str]) -> Result<Value, String> {
     match text(in_spec) {
         "" => Ok(json!(in_edgex.as_str().unwrap_or(allowed[0]))),
@@ -186,7 +186,7 @@ fn resolve_state(field: &str, in_spec: &Value, in_edgex: &Value, allowed: &[&str
 }
 
 /// Merges each item of a spec's list into the EdgeX item with the same `key`.
-fn edit_items(
+fn merge_items(
     in_spec: &Value,
     in_edgex: &Value,
     key: &str,
@@ -256,7 +256,7 @@ fn resource_properties(in_spec: &Value, in_edgex: &Value) -> Result<Value, Strin
         properties.remove(field);
         let (parsed, expected) = match field {
             _ if spec_value.is_empty() => continue,
-            "valueType" => (Some(json!(value_type(spec_value))), ""),
+            "valueType" => (Some(json!(canonical_value_type(spec_value))), ""),
             "mask" => (
                 spec_value.parse::<u64>().ok().map(Value::from),
                 "a decimal integer of 0 or more",
@@ -282,7 +282,7 @@ fn resource_properties(in_spec: &Value, in_edgex: &Value) -> Result<Value, Strin
 }
 
 /// Returns EdgeX's canonical spelling of a value type, which it accepts in any letter case.
-fn value_type(spec_value: &str) -> String {
+fn canonical_value_type(spec_value: &str) -> String {
     let mut known_types = VALUE_TYPES
         .into_iter()
         .flat_map(|it| [it.to_owned(), format!("{it}Array")]);
@@ -292,8 +292,8 @@ fn value_type(spec_value: &str) -> String {
 }
 
 /// The synchronized fields in which two EdgeX objects differ.
-pub fn differences(kind: Kind, one: &Value, other: &Value) -> Vec<&'static str> {
+pub fn differing_fields(kind: Kind, one: &Value, other: &Value) -> Vec<&'static str> {
     let (one, other) = (to_spec(kind, one), to_spec(kind, other));
-    let synced_fields = fields(kind).iter().copied();
-    synced_fields.filter(|field| one[field] != other[field]).collect()
+    let all_fields = synced_fields(kind).iter().copied();
+    all_fields.filter(|field| one[field] != other[field]).collect()
 }

@@ -23,7 +23,7 @@ pub fn parse(message: &[u8]) -> Option<Event> {
         event = serde_json::from_slice(&STANDARD.decode(encoded).ok()?).ok()?;
     }
     Some(Event {
-        kind: Kind::from_path(event["type"].as_str()?)?,
+        kind: Kind::from_path_segment(event["type"].as_str()?)?,
         name: event["details"]["name"]
             .as_str()
             .filter(|name| !name.is_empty())?

@@ -11,8 +11,8 @@ use crate::{Kind, entries, names};
 /// Holds `{"version": 1, "fields": …}`, where `fields` is a part of the EdgeX object.
 pub const ANNOTATION: &str = "edge.tombolo.io/edgex-fields";
 /// The maximum annotation size in bytes: half of what Kubernetes allows for all annotations of an object.
-pub const LIMIT: usize = 128 << 10;
-/// The annotation in place of one that exceeds [`LIMIT`].
+pub const MAX_ANNOTATION_BYTES: usize = 128 << 10;
+/// The annotation in place of one that exceeds [`MAX_ANNOTATION_BYTES`].
 pub const TOO_LARGE: &str = r#"{"version":1,"tooLarge":true}"#;
 
 /// Fields that EdgeX or a device service sets.
@@ -26,17 +26,17 @@ const GENERATED_FIELDS: [&str; 6] = [
 ];
 
 /// The part of the EdgeX object that the annotation holds; null without a readable one.
-pub(crate) fn stored(object: &Value) -> Value {
+pub(crate) fn stored_fields(object: &Value) -> Value {
     match meta::annotation(object, ANNOTATION).map(serde_json::from_str::<Value>) {
         Some(Ok(stored)) if stored["version"] == 1 => stored["fields"].clone(),
         Some(_) | None => Value::Null,
     }
 }
 
-/// Builds the annotation for an object whose spec matches `remote`; `None` if the spec represents every field.
-pub fn annotation(kind: Kind, object: &Value, remote: &Value) -> Option<String> {
+/// Builds the annotation for an object whose spec matches `edgex_object`; `None` if the spec represents every field.
+pub fn annotation(kind: Kind, object: &Value, edgex_object: &Value) -> Option<String> {
     let from_spec = to_edgex(kind, names::edgex_name(object), &object["spec"], &Value::Null).ok()?;
-    let fields: Value = entries(remote)
+    let fields: Value = entries(edgex_object)
         .filter(|(field, _)| !GENERATED_FIELDS.contains(&field.as_str()))
         .filter_map(|(field, in_edgex)| {
             let unrepresented = unrepresented_fields(&from_spec[field], in_edgex)?;
@@ -56,7 +56,7 @@ pub fn annotation(kind: Kind, object: &Value, remote: &Value) -> Option<String> 
         return None;
     }
     let text = json!({"version": 1, "fields": fields}).to_string();
-    Some(if text.len() > LIMIT {
+    Some(if text.len() > MAX_ANNOTATION_BYTES {
         TOO_LARGE.to_owned()
     } else {
         text

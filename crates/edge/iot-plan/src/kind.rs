@@ -24,7 +24,7 @@ impl Kind {
     }
 
     /// The kind's path segment in EdgeX's API, which is also the `type` of its system events.
-    pub fn path(self) -> &'static str {
+    pub fn path_segment(self) -> &'static str {
         match self {
             Self::Profile => "deviceprofile",
             Self::Service => "deviceservice",
@@ -32,13 +32,13 @@ impl Kind {
         }
     }
 
-    /// The kind of a [path segment](Self::path).
-    pub fn from_path(path: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.path() == path)
+    /// The kind of a [path segment](Self::path_segment).
+    pub fn from_path_segment(path: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.path_segment() == path)
     }
 
     /// The field that holds one object in EdgeX's requests and responses. With an `s`, it holds a list.
-    pub fn field(self) -> &'static str {
+    pub fn json_field(self) -> &'static str {
         match self {
             Self::Profile => "profile",
             Self::Service => "service",

@@ -6,7 +6,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 /// The maximum length before the hash suffix, within a name's 253 bytes.
-const STEM_LIMIT: usize = 240;
+const MAX_PREFIX_BYTES: usize = 240;
 
 /// The name of an object in EdgeX: its annotation, else its label, else its own name.
 pub fn edgex_name(object: &Value) -> &str {
@@ -36,8 +36,8 @@ pub fn object_name(pool: &str, name: &str, is_taken: impl Fn(&str) -> bool) -> S
         return base_name;
     }
     let words = base_name.split(|letter: char| !letter.is_ascii_alphanumeric());
-    let stem = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
+    let prefix = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
     let hash = Sha256::digest(format!("{pool}/{name}"));
     let hash: String = hash[..5].iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{}-{hash}", crate::truncate(&stem, STEM_LIMIT))
+    format!("{}-{hash}", crate::truncate(&prefix, MAX_PREFIX_BYTES))
 }

@@ -5,13 +5,13 @@ use machinery::meta;
 use machinery::patch::merge_diff;
 use serde_json::{Value, json};
 
-use crate::convert::{self, differences, to_edgex, to_spec};
+use crate::convert::{self, differing_fields, to_edgex, to_spec};
 use crate::status::{self, Problem};
 use crate::{Kind, extras, names, text};
 
 /// The result of looking up a name in EdgeX.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Remote {
+pub enum EdgeXLookup {
     Found(Value),
     /// EdgeX returned 404, and the name is not in the last list, which was complete.
     Absent,
@@ -29,9 +29,9 @@ pub struct Snapshot<'a> {
     /// The name of the [`owner`] of the object's EdgeX name.
     pub owner: Option<&'a str>,
     /// The object's state in EdgeX.
-    pub remote: &'a Remote,
+    pub remote: &'a EdgeXLookup,
     /// Whether a managed Device refers to the object, and so could not be created again without it.
-    pub is_needed: bool,
+    pub is_referenced: bool,
 }
 
 /// The next step of a reconcile. After a write, the caller plans again.
@@ -42,17 +42,17 @@ pub enum Step {
     /// Remove the finalizer.
     RemoveFinalizer,
     /// Remove the finalizer and delete the object.
-    Discard,
+    DeleteKubernetesObject,
     /// Merge this patch into the spec.
     PatchSpec(Value),
     /// Create this object in EdgeX.
-    Create(Value),
+    CreateInEdgeX(Value),
     /// Update EdgeX with this: the changed fields of a device or service, or a whole profile.
-    Update(Value),
+    UpdateInEdgeX(Value),
     /// Delete the object in EdgeX.
-    Delete,
+    DeleteInEdgeX,
     /// Write the status, including the problem if there is one.
-    Report(Option<Problem>),
+    WriteStatus(Option<Problem>),
     /// Write nothing until EdgeX has been listed again.
     AwaitList,
     /// Write nothing.
@@ -78,18 +78,18 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
         object,
         owner,
         remote,
-        is_needed,
+        is_referenced,
     } = *snapshot;
-    let problem = |reason, message: String| Step::Report(Some(Problem { reason, message }));
+    let problem = |reason, message: String| Step::WriteStatus(Some(Problem { reason, message }));
     let (name, spec) = (names::edgex_name(object), &object["spec"]);
     let has_finalizer = meta::has_finalizer(object, kind.finalizer());
     if meta::is_deleting(object) {
         return match remote {
             _ if !has_finalizer => Step::Done,
             _ if owner.is_some() => Step::RemoveFinalizer,
-            Remote::Found(_) => Step::Delete,
-            Remote::Absent | Remote::Unconfirmed => Step::RemoveFinalizer,
-            Remote::Unavailable(why) => problem(status::UNAVAILABLE, why.clone()),
+            EdgeXLookup::Found(_) => Step::DeleteInEdgeX,
+            EdgeXLookup::Absent | EdgeXLookup::Unconfirmed => Step::RemoveFinalizer,
+            EdgeXLookup::Unavailable(why) => problem(status::UNAVAILABLE, why.clone()),
         };
     }
     if let Some(owner) = owner.filter(|owner| *owner != meta::name(object)) {
@@ -100,29 +100,29 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Step {
         return problem(status::DUPLICATE, message);
     }
     let is_managed = common_spec(object).is_managed();
-    let follows_deletion = !is_managed && !is_needed && status::is_synced(object);
+    let is_deleted_if_absent = !is_managed && !is_referenced && status::is_synced(object);
     let in_edgex = match remote {
-        Remote::Unavailable(why) => return problem(status::UNAVAILABLE, why.clone()),
-        Remote::Absent if follows_deletion => return Step::Discard,
-        Remote::Unconfirmed if follows_deletion => return Step::AwaitList,
-        Remote::Absent | Remote::Unconfirmed => &Value::Null,
-        Remote::Found(in_edgex) => in_edgex,
+        EdgeXLookup::Unavailable(why) => return problem(status::UNAVAILABLE, why.clone()),
+        EdgeXLookup::Absent if is_deleted_if_absent => return Step::DeleteKubernetesObject,
+        EdgeXLookup::Unconfirmed if is_deleted_if_absent => return Step::AwaitList,
+        EdgeXLookup::Absent | EdgeXLookup::Unconfirmed => &Value::Null,
+        EdgeXLookup::Found(in_edgex) => in_edgex,
     };
     if !has_finalizer {
         return Step::AddFinalizer;
     }
-    let stored = in_edgex.is_null().then(|| extras::stored(object));
+    let stored = in_edgex.is_null().then(|| extras::stored_fields(object));
     match to_edgex(kind, name, spec, stored.as_ref().unwrap_or(in_edgex)) {
         Err(invalid) if is_managed || in_edgex.is_null() => problem("InvalidSpec", invalid),
-        Err(_) => copy_into_spec(kind, spec, in_edgex, convert::fields(kind)),
-        Ok(desired) if in_edgex.is_null() => Step::Create(desired),
-        Ok(desired) => match differences(kind, &desired, in_edgex).as_slice() {
-            [] => Step::Report(None),
+        Err(_) => copy_into_spec(kind, spec, in_edgex, convert::synced_fields(kind)),
+        Ok(desired) if in_edgex.is_null() => Step::CreateInEdgeX(desired),
+        Ok(desired) => match differing_fields(kind, &desired, in_edgex).as_slice() {
+            [] => Step::WriteStatus(None),
             changed if !is_managed => copy_into_spec(kind, spec, in_edgex, changed),
-            _ if kind == Kind::Profile => Step::Update(desired),
+            _ if kind == Kind::Profile => Step::UpdateInEdgeX(desired),
             changed => {
                 let fields = changed.iter().chain(&["name"]);
-                Step::Update(fields.map(|&field| (field, desired[field].clone())).collect())
+                Step::UpdateInEdgeX(fields.map(|&field| (field, desired[field].clone())).collect())
             }
         },
     }

@@ -8,13 +8,13 @@ use machinery::json::list;
 use serde_json::{Map, Value, json};
 
 use crate::status::Problem;
-use crate::value::{as_text, is_same};
+use crate::value::{as_text, matches_desired_value};
 use crate::{entries, text, truncate};
 
 /// How many bytes of a reading the status holds.
-pub const VALUE_LIMIT: usize = 4096;
+pub const MAX_VALUE_BYTES: usize = 4096;
 /// How many bytes of a device's property names a message quotes.
-const NAMES_LIMIT: usize = 400;
+const MAX_QUOTED_NAMES_BYTES: usize = 400;
 
 /// Which properties are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,8 +30,8 @@ pub enum Scope {
 pub struct Property<'a> {
     /// The property name, which is also the name of its read command.
     pub name: &'a str,
-    get: Option<&'a Value>,
-    set: Option<&'a Value>,
+    read_command: Option<&'a Value>,
+    set_command: Option<&'a Value>,
     /// The desired value; empty if there is none.
     desired: &'a str,
     /// All commands of the device.
@@ -40,21 +40,21 @@ pub struct Property<'a> {
 
 /// A request that sets a property.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Write<'a> {
+pub struct WriteCommand<'a> {
     pub command: &'a str,
     /// Values by resource.
     pub body: Value,
 }
 
 /// Whether a Device's spec names any property.
-pub fn has_listed(object: &Value) -> bool {
+pub fn lists_properties(object: &Value) -> bool {
     spec_properties(object).next().is_some()
 }
 
 /// Whether a reconcile must synchronize the properties: the spec names some, or did so before its last edit.
 pub fn needs_sync(object: &Value) -> bool {
-    has_listed(object)
-        || (crate::status::is_edited(object)
+    lists_properties(object)
+        || (crate::status::is_spec_edited(object)
             && Device::view(object).status().device_properties().is_present())
 }
 
@@ -68,8 +68,8 @@ fn spec_properties(object: &Value) -> impl Iterator<Item = (&str, DesiredPropert
 }
 
 /// Returns the problem, if any, for which EdgeX would reject every command for a device.
-pub fn blocking_problem(remote: &Value) -> Option<Problem> {
-    let (reason, state) = match (text(&remote["adminState"]), text(&remote["operatingState"])) {
+pub fn blocking_problem(device: &Value) -> Option<Problem> {
+    let (reason, state) = match (text(&device["adminState"]), text(&device["operatingState"])) {
         ("LOCKED", _) => ("DeviceLocked", "LOCKED"),
         (_, "DOWN") => ("DeviceDown", "DOWN"),
         _ => return None,
@@ -82,7 +82,9 @@ pub fn blocking_problem(remote: &Value) -> Option<Problem> {
 pub fn select<'a>(object: &'a Value, commands: &'a [Value], scope: Scope) -> Vec<Property<'a>> {
     let find = |name: &str, verb: &str| commands.iter().find(|it| it["name"] == name && it[verb] == true);
     // Binary readings, such as camera images, do not belong in a status.
-    let get = |name: &str| find(name, "get").filter(|it| parameters(it).all(|(_, kind)| kind != "Binary"));
+    let get = |name: &str| {
+        find(name, "get").filter(|it| parameters(it).all(|(_, value_type)| value_type != "Binary"))
+    };
     let mut selected: Vec<Property<'a>> = Vec::new();
     let device_commands = commands
         .iter()
@@ -99,8 +101,8 @@ pub fn select<'a>(object: &'a Value, commands: &'a [Value], scope: Scope) -> Vec
         if selected.iter().all(|it| it.name != name) {
             selected.push(Property {
                 name,
-                get: get(name),
-                set: find(named_by_url.unwrap_or(name), "set"),
+                read_command: get(name),
+                set_command: find(named_by_url.unwrap_or(name), "set"),
                 desired: entry.desired_value(),
                 commands,
             });
@@ -123,14 +125,14 @@ fn only_parameter(command: &Value) -> Option<(&str, &str)> {
 
 impl<'a> Property<'a> {
     pub fn is_readable(&self) -> bool {
-        self.get.is_some()
+        self.read_command.is_some()
     }
 
     /// Extracts the value from a read command's event; a JSON object for a command with several resources.
-    pub fn value(&self, event: &Value) -> Option<String> {
+    pub fn value_from_event(&self, event: &Value) -> Option<String> {
         let reading_text = |reading: &Value| as_text(reading.get("objectValue").unwrap_or(&reading["value"]));
         let readings = list(&event["readings"]);
-        if let Some((resource, _)) = only_parameter(self.get?) {
+        if let Some((resource, _)) = only_parameter(self.read_command?) {
             return readings
                 .iter()
                 .find(|it| it["resourceName"] == resource)
@@ -144,33 +146,38 @@ impl<'a> Property<'a> {
     }
 
     fn matches_desired(&self, actual: &str) -> bool {
-        let Some(command) = self.get else { return false };
-        if let Some((_, kind)) = only_parameter(command) {
-            return is_same(kind, self.desired, actual);
+        let Some(command) = self.read_command else {
+            return false;
+        };
+        if let Some((_, value_type)) = only_parameter(command) {
+            return matches_desired_value(value_type, self.desired, actual);
         }
         let [desired, actual] =
             [self.desired, actual].map(|it| serde_json::from_str::<Value>(it).unwrap_or_default());
         let matches_reading = |(resource, value): (&String, &Value)| {
-            let kind = parameters(command).find(|(name, _)| name == resource);
-            kind.is_some_and(|(_, kind)| is_same(kind, &as_text(value), text(&actual[resource])))
+            let value_type = parameters(command).find(|(name, _)| name == resource);
+            value_type.is_some_and(|(_, value_type)| {
+                matches_desired_value(value_type, &as_text(value), text(&actual[resource]))
+            })
         };
         desired.is_object() && entries(&desired).all(matches_reading)
     }
 
-    fn request(&self) -> Result<Write<'a>, (&'static str, String)> {
+    fn write_command(&self) -> Result<WriteCommand<'a>, (&'static str, String)> {
         let command = self
-            .set
+            .set_command
             .ok_or(("ReadOnlyProperty", "it cannot be written".to_owned()))?;
-        let typed = |kind: &str, value: &str| match serde_json::from_str::<Value>(value) {
-            Ok(parsed) if kind.starts_with("Object") => parsed,
+        let to_typed_json = |value_type: &str, value: &str| match serde_json::from_str::<Value>(value) {
+            Ok(parsed) if value_type.starts_with("Object") => parsed,
             Ok(_) | Err(_) => json!(value),
         };
         let body = match only_parameter(command) {
-            Some((resource, kind)) => json!({resource: typed(kind, self.desired)}),
+            Some((resource, value_type)) => json!({resource: to_typed_json(value_type, self.desired)}),
             None => {
                 let desired_json: Value = serde_json::from_str(self.desired).unwrap_or_default();
-                let values = parameters(command)
-                    .filter_map(|(name, kind)| Some((name, typed(kind, &as_text(desired_json.get(name)?)))));
+                let values = parameters(command).filter_map(|(name, value_type)| {
+                    Some((name, to_typed_json(value_type, &as_text(desired_json.get(name)?))))
+                });
                 let body: Value = values.collect();
                 if entries(&body).count() != entries(&desired_json).count().max(1) {
                     let names = Vec::from_iter(parameters(command).map(|(name, _)| name)).join(", ");
@@ -182,7 +189,7 @@ impl<'a> Property<'a> {
                 body
             }
         };
-        Ok(Write {
+        Ok(WriteCommand {
             command: text(&command["name"]),
             body,
         })
@@ -191,7 +198,7 @@ impl<'a> Property<'a> {
 
 /// The property status that one sync of a device builds up.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Report {
+pub struct PropertyReport {
     /// `status.deviceProperties`. A value stays until a reading replaces it.
     pub values: Map<String, Value>,
     /// The first problem's reason, with the messages of all problems.
@@ -199,7 +206,7 @@ pub struct Report {
     is_managed: bool,
 }
 
-impl Report {
+impl PropertyReport {
     /// Starts from a Device's status.
     pub fn new(object: &Value) -> Self {
         let stored = Device::view(object).status().device_properties();
@@ -211,13 +218,13 @@ impl Report {
     }
 
     /// Drops the values of all other properties.
-    pub fn keep_only(&mut self, properties: &[Property<'_>]) {
+    pub fn retain_properties(&mut self, properties: &[Property<'_>]) {
         self.values
             .retain(|name, _| properties.iter().any(|it| it.name == name));
     }
 
     /// Adds a problem with one property.
-    pub fn fail(&mut self, property: &Property<'_>, reason: &'static str, why: &str) {
+    pub fn add_problem(&mut self, property: &Property<'_>, reason: &'static str, why: &str) {
         let problem = self.problem.get_or_insert_with(|| Problem {
             reason,
             message: String::new(),
@@ -227,32 +234,37 @@ impl Report {
     }
 
     /// Records a reading, or `None` for a property that cannot be read. Returns the write that is due.
-    pub fn observe<'a>(&mut self, property: &Property<'a>, actual: Option<&str>) -> Option<Write<'a>> {
+    pub fn record_reading<'a>(
+        &mut self,
+        property: &Property<'a>,
+        actual: Option<&str>,
+    ) -> Option<WriteCommand<'a>> {
         let Property {
             name,
-            get,
-            set,
+            read_command,
+            set_command,
             desired,
             commands,
         } = *property;
-        if get.is_none() && set.is_none() {
+        if read_command.is_none() && set_command.is_none() {
             let names = Vec::from_iter(commands.iter().map(|it| text(&it["name"]))).join(", ");
             let message = format!(
                 "the profile has no such resource or command that is visible and not binary (it has: {})",
-                truncate(&names, NAMES_LIMIT)
+                truncate(&names, MAX_QUOTED_NAMES_BYTES)
             );
-            self.fail(property, "UnknownProperty", &message);
+            self.add_problem(property, "UnknownProperty", &message);
             return None;
         }
-        let is_due = !desired.is_empty() && !actual.is_some_and(|actual| property.matches_desired(actual));
-        let was_written = is_due
+        let needs_write =
+            !desired.is_empty() && !actual.is_some_and(|actual| property.matches_desired(actual));
+        let was_written = needs_write
             && self
                 .values
                 .get(name)
                 .is_some_and(|it| ActualProperty::view(it).written_value() == Some(desired));
         let mut entry =
-            json!({"name": name, "actualValue": truncate(actual.unwrap_or_default(), VALUE_LIMIT)});
-        if let Some(command) = get {
+            json!({"name": name, "actualValue": truncate(actual.unwrap_or_default(), MAX_VALUE_BYTES)});
+        if let Some(command) = read_command {
             entry["getURL"] = json!(format!("{}{}", text(&command["url"]), text(&command["path"])));
         }
         if was_written {
@@ -260,7 +272,7 @@ impl Report {
         }
         self.values.insert(name.to_owned(), entry);
         let (reason, message) = match actual {
-            _ if !is_due => return None,
+            _ if !needs_write => return None,
             _ if !self.is_managed => (
                 "NotManaged",
                 "a desired value is written only with spec.managed: true".to_owned(),
@@ -270,16 +282,16 @@ impl Report {
                 "ValueDiffers",
                 format!("{desired:?} was written, but the device reports another value"),
             ),
-            None | Some(_) => match property.request() {
+            None | Some(_) => match property.write_command() {
                 Ok(write) => return Some(write),
                 Err(problem) => problem,
             },
         };
-        self.fail(property, reason, &message);
+        self.add_problem(property, reason, &message);
         None
     }
 
-    /// Records that the write which [`Report::observe`] returned has succeeded.
+    /// Records that the write which [`PropertyReport::record_reading`] returned has succeeded.
     pub fn record_write(&mut self, property: &Property<'_>) {
         if let Some(entry) = self.values.get_mut(property.name) {
             entry["writtenValue"] = json!(property.desired);

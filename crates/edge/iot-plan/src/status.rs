@@ -7,8 +7,8 @@ use machinery::patch::merge_diff;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-use crate::plan::Remote;
-use crate::properties::Report;
+use crate::plan::EdgeXLookup;
+use crate::properties::PropertyReport;
 use crate::{Kind, entries, names, text};
 
 /// The reason while EdgeX gives no usable response. The condition is `Unknown` then.
@@ -18,7 +18,7 @@ pub const DUPLICATE: &str = "DuplicateName";
 /// The condition of a Device's properties.
 pub const PROPERTIES_SYNCED: &str = "DevicePropertiesSynced";
 
-const MESSAGE_LIMIT: usize = 1024;
+const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// Why a condition is not true.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Problem {
     pub message: String,
 }
 
-fn identity(object: &Value) -> String {
+fn pool_and_edgex_name(object: &Value) -> String {
     format!(
         "{}/{}",
         common_spec(object).node_pool().unwrap_or_default(),
@@ -40,16 +40,19 @@ fn identity(object: &Value) -> String {
 /// Returns whether the object is synchronized to EdgeX. Changing its pool or EdgeX name resets this.
 pub fn is_synced(object: &Value) -> bool {
     let status = common_status(object);
-    status.synced() == Some(true) && status.synced_as().is_none_or(|it| it == identity(object))
+    status.synced() == Some(true)
+        && status
+            .synced_as()
+            .is_none_or(|it| it == pool_and_edgex_name(object))
 }
 
 /// Whether EdgeX has ever had the object under its present pool and name, even if it has lost it since.
 pub fn has_been_synced(object: &Value) -> bool {
-    common_status(object).synced_as() == Some(&identity(object))
+    common_status(object).synced_as() == Some(&pool_and_edgex_name(object))
 }
 
 /// Whether the spec has been edited since the status was written.
-pub fn is_edited(object: &Value) -> bool {
+pub fn is_spec_edited(object: &Value) -> bool {
     let observed = common_status(object).conditions().at(0).observed_generation();
     observed.is_some_and(|observed| observed != meta::generation(object))
 }
@@ -76,28 +79,28 @@ pub fn has_only_readings(patch: &Value) -> bool {
 
 /// The results of one reconcile.
 #[derive(Debug, Clone, Copy)]
-pub struct Findings<'a> {
+pub struct ReconcileResult<'a> {
     /// The object's state in EdgeX.
-    pub remote: &'a Remote,
+    pub remote: &'a EdgeXLookup,
     /// The metadata synchronization problem, if any.
     pub problem: Option<&'a Problem>,
     /// The property report, if this reconcile synchronized the properties.
-    pub properties: Option<&'a Report>,
+    pub properties: Option<&'a PropertyReport>,
 }
 
 /// The merge patch for an object's status; none if it is current.
-pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp) -> Option<Value> {
-    let Findings {
+pub fn patch(kind: Kind, object: &Value, result: &ReconcileResult<'_>, now: Timestamp) -> Option<Value> {
+    let ReconcileResult {
         remote,
         problem,
         properties,
-    } = *findings;
+    } = *result;
     let old = Value::Object(object["status"].as_object().cloned().unwrap_or_default());
     let mut new = old.clone();
     match remote {
-        Remote::Found(edgex_object) if problem.is_none_or(|it| it.reason != DUPLICATE) => {
+        EdgeXLookup::Found(edgex_object) if problem.is_none_or(|it| it.reason != DUPLICATE) => {
             new["synced"] = json!(true);
-            new["syncedAs"] = json!(identity(object));
+            new["syncedAs"] = json!(pool_and_edgex_name(object));
             new[if kind == Kind::Profile { "id" } else { "edgeId" }] = json!(text(&edgex_object["id"]));
             for field in ["adminState", "operatingState"] {
                 if let Some(state) = edgex_object[field].as_str() {
@@ -105,8 +108,10 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
                 }
             }
         }
-        Remote::Unavailable(_) => {}
-        Remote::Found(_) | Remote::Absent | Remote::Unconfirmed => new["synced"] = json!(false),
+        EdgeXLookup::Unavailable(_) => {}
+        EdgeXLookup::Found(_) | EdgeXLookup::Absent | EdgeXLookup::Unconfirmed => {
+            new["synced"] = json!(false)
+        }
     }
     let mut merged = common_status(object).conditions().as_slice().to_vec();
     let mut set_condition = |name: &str, success_reason: &str, problem: Option<&Problem>| {
@@ -120,7 +125,7 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
             "observedGeneration": meta::generation(object), "lastTransitionTime": conditions::time(now),
         });
         if let Some(problem) = problem.filter(|it| !it.message.is_empty()) {
-            condition["message"] = json!(crate::truncate(&problem.message, MESSAGE_LIMIT));
+            condition["message"] = json!(crate::truncate(&problem.message, MAX_MESSAGE_BYTES));
         }
         merged = conditions::merge(&merged, condition);
     };
@@ -141,7 +146,7 @@ pub fn patch(kind: Kind, object: &Value, findings: &Findings<'_>, now: Timestamp
             new["deviceProperties"] = Value::Object(report.values.clone());
         }
     } else if problem.is_some()
-        && !matches!(remote, Remote::Found(_))
+        && !matches!(remote, EdgeXLookup::Found(_))
         && properties_condition(object).is_some()
     {
         // The last values are kept, so the condition must show that they are stale.

@@ -15,11 +15,11 @@ pub fn as_text(value: &Value) -> String {
 }
 
 /// Whether a reading of an EdgeX value type matches the desired value. A value that does not parse is compared as text.
-pub fn is_same(value_type: &str, desired: &str, actual: &str) -> bool {
-    desired == actual || compare(value_type, desired.trim(), actual.trim()).unwrap_or(false)
+pub fn matches_desired_value(value_type: &str, desired: &str, actual: &str) -> bool {
+    desired == actual || compare_typed(value_type, desired.trim(), actual.trim()).unwrap_or(false)
 }
 
-fn compare(value_type: &str, desired: &str, actual: &str) -> Option<bool> {
+fn compare_typed(value_type: &str, desired: &str, actual: &str) -> Option<bool> {
     let json = |text| serde_json::from_str::<Value>(text).ok();
     if value_type.starts_with("Object") {
         return Some(json(desired)? == json(actual)?);
@@ -27,7 +27,10 @@ fn compare(value_type: &str, desired: &str, actual: &str) -> Option<bool> {
     if let Some(element) = value_type.strip_suffix("Array") {
         let (desired, actual) = (parse_array(desired)?, parse_array(actual)?);
         let mut pairs = desired.iter().zip(&actual);
-        return Some(desired.len() == actual.len() && pairs.all(|(one, other)| is_same(element, one, other)));
+        return Some(
+            desired.len() == actual.len()
+                && pairs.all(|(one, other)| matches_desired_value(element, one, other)),
+        );
     }
     Some(match value_type {
         "Bool" => parse_bool(desired)? == parse_bool(actual)?,

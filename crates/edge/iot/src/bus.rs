@@ -11,7 +11,7 @@ use runtime::{BoxError, Chain};
 use crate::dock::LeaderState;
 
 /// The maximum message size in bytes. A profile's event contains the whole profile.
-const MESSAGE_LIMIT: usize = 8 << 20;
+const MAX_MESSAGE_BYTES: usize = 8 << 20;
 const KEEP_ALIVE_SECONDS: u16 = 10;
 
 /// The MQTT broker that is EdgeX's message bus.
@@ -35,7 +35,7 @@ impl fmt::Debug for Bus {
 
 impl LeaderState<'_> {
     /// Maintains the subscription, if a message bus is configured.
-    pub(crate) async fn listen(&self) {
+    pub(crate) async fn listen_for_events(&self) {
         let Some(bus) = &self.dock.config.bus else { return };
         let mut is_logged = false;
         loop {
@@ -53,7 +53,7 @@ impl LeaderState<'_> {
         let mut options = MqttOptions::new(id, Broker::tcp(&bus.host, bus.port));
         options
             .set_keep_alive(KEEP_ALIVE_SECONDS)
-            .set_max_packet_size(MESSAGE_LIMIT, MESSAGE_LIMIT);
+            .set_max_packet_size(MAX_MESSAGE_BYTES, MAX_MESSAGE_BYTES);
         if let Some((user, password)) = bus.login.clone() {
             options.set_credentials(user, password);
         }
@@ -87,10 +87,11 @@ impl LeaderState<'_> {
         let Some(event) = iot_plan::event::parse(message) else {
             return self.needs_list.store(true, Relaxed);
         };
-        let key = (event.kind, event.name.into_boxed_str());
+        let (kind, name) = (event.kind, event.name.into_boxed_str());
         if event.is_deletion {
-            self.listed(key.0).listing.digests.remove(&key.1);
+            self.last_list(kind).listing.digests.remove(&name);
         }
+        let key = (kind, name);
         // The dock's own failing write may have caused the event, which must not cut the back-off short.
         if self.queue.failures(&key) == 0 {
             self.queue.add(key);

@@ -17,7 +17,7 @@ use kube_http::plain::respond;
 use serde_json::{Map, Value};
 
 use crate::edgex::EdgeX;
-use crate::objects::Objects;
+use crate::objects::ObjectCache;
 use crate::poll::LastList;
 use crate::{Bus, Scope};
 
@@ -51,19 +51,19 @@ pub struct Dock {
     pub(crate) edgex: Arc<EdgeX>,
     manager: Manager,
     /// The reason why the dock is not ready.
-    pub(crate) problem: Arc<Mutex<Option<String>>>,
+    pub(crate) unready_reason: Arc<Mutex<Option<String>>>,
 }
 
 /// A kind and an EdgeX name.
-pub(crate) type Key = (Kind, Box<str>);
+pub(crate) type ReconcileKey = (Kind, Box<str>);
 
 /// The state that exists while this replica is the leader.
 pub(crate) struct LeaderState<'a> {
     pub(crate) dock: &'a Dock,
     pub(crate) context: Context,
-    pub(crate) queue: Queue<Key>,
-    objects: [Objects; 3],
-    listed: [Mutex<LastList>; 3],
+    pub(crate) queue: Queue<ReconcileKey>,
+    objects: [ObjectCache; 3],
+    last_list: [Mutex<LastList>; 3],
     /// Whether the next poll must relist even though the event subscription is active.
     pub(crate) needs_list: AtomicBool,
     pub(crate) is_subscribed: AtomicBool,
@@ -72,9 +72,9 @@ pub(crate) struct LeaderState<'a> {
     /// The number of reconciles in flight.
     pub(crate) in_flight: AtomicUsize,
     /// The devices whose properties the next reconcile reads.
-    pub(crate) due: Mutex<BTreeSet<Box<str>>>,
+    pub(crate) devices_to_poll: Mutex<BTreeSet<Box<str>>>,
     /// Written properties that no status records yet, by UID. The API server may be unreachable for a long time.
-    pub(crate) unsaved: Mutex<BTreeMap<String, Map<String, Value>>>,
+    pub(crate) unsaved_properties: Mutex<BTreeMap<String, Map<String, Value>>>,
 }
 
 impl Dock {
@@ -84,14 +84,14 @@ impl Dock {
             config: Arc::new(config),
             edgex: Arc::new(edgex),
             manager,
-            problem: Arc::default(),
+            unready_reason: Arc::default(),
         }
     }
 
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         // A replica that waits for the Lease is ready, so that a rolling update can go on.
         if self.manager.election.is_none() {
-            *self.problem.locked() = Some("starting".to_owned());
+            *self.unready_reason.locked() = Some("starting".to_owned());
         }
         Box::pin(async move {
             self.manager
@@ -101,20 +101,20 @@ impl Dock {
     }
 
     async fn run_as_leader(&self, context: Context) {
-        *self.problem.locked() =
+        *self.unready_reason.locked() =
             Some("waiting for the API server to list Devices, DeviceServices and DeviceProfiles".to_owned());
         let leader = LeaderState {
             dock: self,
             queue: context.queue("iot", BACKOFF),
-            objects: Kind::ALL.map(|kind| Objects::start(context.client(), kind, &self.config)),
+            objects: Kind::ALL.map(|kind| ObjectCache::start(context.client(), kind, &self.config)),
             context,
-            listed: Default::default(),
+            last_list: Default::default(),
             needs_list: AtomicBool::new(true),
             is_subscribed: AtomicBool::new(false),
             has_checked_import: Default::default(),
             in_flight: AtomicUsize::new(0),
-            due: Mutex::default(),
-            unsaved: Mutex::default(),
+            devices_to_poll: Mutex::default(),
+            unsaved_properties: Mutex::default(),
         };
         let mut controller = Controller::for_queue(&leader.queue, WORKERS);
         for kind in Kind::ALL {
@@ -122,17 +122,17 @@ impl Dock {
         }
         controller
             .alongside(leader.warn_of_missing_pool())
-            .alongside(leader.poll())
+            .alongside(leader.poll_edgex())
             .alongside(leader.poll_properties())
-            .alongside(leader.listen())
+            .alongside(leader.listen_for_events())
             .serve(leader.context.stop(), |key| leader.reconcile(key))
             .await;
-        *self.problem.locked() = None;
+        *self.unready_reason.locked() = None;
     }
 
     /// Serves `/healthz` and `/readyz`. The dock is ready while core-metadata and core-command respond.
     pub fn probe(&self, request: &Request<Bytes>) -> Response<Bytes> {
-        kube_http::health::probe(request.uri().path(), self.problem.locked().as_deref())
+        kube_http::health::probe(request.uri().path(), self.unready_reason.locked().as_deref())
     }
 
     /// Serves `/metrics` and the probes.
@@ -146,11 +146,11 @@ impl Dock {
 }
 
 impl LeaderState<'_> {
-    pub(crate) fn objects(&self, kind: Kind) -> &Objects {
+    pub(crate) fn objects(&self, kind: Kind) -> &ObjectCache {
         &self.objects[kind as usize]
     }
 
-    pub(crate) fn listed(&self, kind: Kind) -> MutexGuard<'_, LastList> {
-        self.listed[kind as usize].locked()
+    pub(crate) fn last_list(&self, kind: Kind) -> MutexGuard<'_, LastList> {
+        self.last_list[kind as usize].locked()
     }
 }

@@ -18,16 +18,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The maximum size in bytes of a list page, which has up to 1,024 objects.
-const PAGE_LIMIT: usize = 64 << 20;
+const MAX_PAGE_BYTES: usize = 64 << 20;
 /// The maximum size in bytes of any other response. Kubernetes stores no object of this size.
-const RESPONSE_LIMIT: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// Bounds a list whose pagination never ends.
 const MAX_OBJECTS: usize = 1_000_000;
 /// The number of bytes quoted from an error response.
-const QUOTE_LIMIT: usize = 400;
+const MAX_ERROR_MESSAGE_BYTES: usize = 400;
 /// The number of bytes quoted from an unexpected response.
-const UNEXPECTED_LIMIT: usize = 120;
-const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+const MAX_UNEXPECTED_BODY_BYTES: usize = 120;
+const PATH_SEGMENT_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -40,7 +40,7 @@ pub enum Error {
     },
     /// EdgeX itself rejected the request.
     #[error("EdgeX returned {code}: {message}")]
-    Refused { code: u16, message: String },
+    Rejected { code: u16, message: String },
     /// The response did not come from EdgeX's API, but from a gateway, for example.
     #[error("unexpected response with HTTP status {status} from --{service}-address: {body:?}")]
     Unexpected {
@@ -74,7 +74,7 @@ pub struct EdgeX {
     token_file: Option<PathBuf>,
     authorization: Mutex<Option<HeaderValue>>,
     /// Request counts by service, method and HTTP status; 0 for no response.
-    requests: Mutex<BTreeMap<(&'static str, &'static str, u16), u64>>,
+    request_counts: Mutex<BTreeMap<(&'static str, &'static str, u16), u64>>,
 }
 
 #[derive(Debug)]
@@ -89,11 +89,11 @@ fn encode_segment(name: &str) -> String {
     if name.contains('%') {
         return name.bytes().map(percent_encode_byte).collect();
     }
-    utf8_percent_encode(name, SEGMENT).to_string()
+    utf8_percent_encode(name, PATH_SEGMENT_ESCAPES).to_string()
 }
 
 fn object_path(kind: Kind, name: &str) -> String {
-    format!("{}/name/{}", kind.path(), encode_segment(name))
+    format!("{}/name/{}", kind.path_segment(), encode_segment(name))
 }
 
 impl EdgeX {
@@ -119,7 +119,7 @@ impl EdgeX {
             timeout,
             token_file,
             authorization: Mutex::default(),
-            requests: Mutex::default(),
+            request_counts: Mutex::default(),
         };
         edgex.reload_token()?;
         Ok(edgex)
@@ -150,7 +150,7 @@ impl EdgeX {
         let name = "tombolo_iot_edgex_requests_total";
         let mut text =
             format!("# HELP {name} Requests to EdgeX; code 0 had no response.\n# TYPE {name} counter\n");
-        for ((service, method, code), count) in &*self.requests.locked() {
+        for ((service, method, code), count) in &*self.request_counts.locked() {
             writeln!(
                 text,
                 "{name}{{service=\"{service}\",method=\"{method}\",code=\"{code}\"}} {count}"
@@ -187,7 +187,7 @@ impl EdgeX {
         });
         let status = response.as_ref().map_or(0, |it| it.status().as_u16());
         *self
-            .requests
+            .request_counts
             .locked()
             .entry((service.name, method, status))
             .or_default() += 1;
@@ -205,14 +205,14 @@ impl EdgeX {
     }
 
     /// Sends a request, and returns the parsed response, or the single item of a 207 response.
-    async fn call(
+    async fn send_and_parse(
         &self,
         service: &Service,
         method: &'static str,
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, Error> {
-        let bytes = self.send(service, method, path, body, RESPONSE_LIMIT).await?;
+        let bytes = self.send(service, method, path, body, MAX_RESPONSE_BYTES).await?;
         let mut response: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         if let Some(item) = response.get_mut(0) {
             response = item.take();
@@ -225,8 +225,8 @@ impl EdgeX {
     }
 
     /// One field of a successful response, which must be an object.
-    async fn fetch(&self, service: &Service, path: &str, field: &str) -> Result<Value, Error> {
-        let mut response = self.call(service, "GET", path, None).await?;
+    async fn get_response_field(&self, service: &Service, path: &str, field: &str) -> Result<Value, Error> {
+        let mut response = self.send_and_parse(service, "GET", path, None).await?;
         let object = response
             .get_mut(field)
             .filter(|it| it.is_object())
@@ -235,11 +235,15 @@ impl EdgeX {
     }
 
     pub(crate) async fn ping_metadata(&self) -> Result<(), Error> {
-        self.call(&self.metadata, "GET", "ping", None).await.map(drop)
+        self.send_and_parse(&self.metadata, "GET", "ping", None)
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn ping_command(&self) -> Result<(), Error> {
-        self.call(&self.command, "GET", "ping", None).await.map(drop)
+        self.send_and_parse(&self.command, "GET", "ping", None)
+            .await
+            .map(drop)
     }
 
     /// Lists a kind, following all pages.
@@ -251,13 +255,16 @@ impl EdgeX {
         let (mut listing, mut offset, mut first_total) = (Listing::default(), 0, None);
         loop {
             // A limit of -1 requests the server's maximum page size.
-            let path = format!("{}/all?offset={offset}&limit=-1", kind.path());
-            let bytes = match self.send(&self.metadata, "GET", &path, None, PAGE_LIMIT).await {
-                Err(Error::Refused { code: 416, .. }) if offset > 0 => return Ok(listing),
+            let path = format!("{}/all?offset={offset}&limit=-1", kind.path_segment());
+            let bytes = match self
+                .send(&self.metadata, "GET", &path, None, MAX_PAGE_BYTES)
+                .await
+            {
+                Err(Error::Rejected { code: 416, .. }) if offset > 0 => return Ok(listing),
                 other => other?,
             };
             let page = Fields::from_json(&bytes).and_then(|page| {
-                let items = raw::items(page.text(&format!("{}s", kind.field())))?;
+                let items = raw::items(page.text(&format!("{}s", kind.json_field())))?;
                 Ok((items, page.parse::<usize>("totalCount")?))
             });
             let (items, page_total) = page.map_err(|_| self.metadata.unexpected_response(200, &bytes))?;
@@ -281,22 +288,22 @@ impl EdgeX {
     /// Gets an object. Returns `None` only if EdgeX itself reports it as not found.
     pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>, Error> {
         match self
-            .fetch(&self.metadata, &object_path(kind, name), kind.field())
+            .get_response_field(&self.metadata, &object_path(kind, name), kind.json_field())
             .await
         {
             Ok(object) if object["name"] == name => Ok(Some(object)),
             Ok(other) => Err(self
                 .metadata
                 .unexpected_response(200, other.to_string().as_bytes())),
-            Err(Error::Refused { code: 404, .. }) => Ok(None),
+            Err(Error::Rejected { code: 404, .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     /// Writes one object per request, because EdgeX rejects a whole batch for one invalid item.
     async fn write(&self, method: &'static str, kind: Kind, object: &Value) -> Result<(), Error> {
-        let body = json!([{"apiVersion": "v3", kind.field(): object}]);
-        self.call(&self.metadata, method, kind.path(), Some(&body))
+        let body = json!([{"apiVersion": "v3", kind.json_field(): object}]);
+        self.send_and_parse(&self.metadata, method, kind.path_segment(), Some(&body))
             .await
             .map(drop)
     }
@@ -314,17 +321,17 @@ impl EdgeX {
     /// Deletes an object, if it exists.
     pub async fn delete(&self, kind: Kind, name: &str) -> Result<(), Error> {
         match self
-            .call(&self.metadata, "DELETE", &object_path(kind, name), None)
+            .send_and_parse(&self.metadata, "DELETE", &object_path(kind, name), None)
             .await
         {
-            Ok(_) | Err(Error::Refused { code: 404, .. }) => Ok(()),
+            Ok(_) | Err(Error::Rejected { code: 404, .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// The `deviceCoreCommand` of a device.
-    pub(crate) async fn commands(&self, device: &str) -> Result<Value, Error> {
-        self.fetch(
+    pub(crate) async fn core_commands(&self, device: &str) -> Result<Value, Error> {
+        self.get_response_field(
             &self.command,
             &object_path(Kind::Device, device),
             "deviceCoreCommand",
@@ -340,7 +347,7 @@ impl EdgeX {
             object_path(Kind::Device, device),
             encode_segment(command)
         );
-        self.fetch(&self.command, &path, "event").await
+        self.get_response_field(&self.command, &path, "event").await
     }
 
     /// Issues a write command.
@@ -350,15 +357,17 @@ impl EdgeX {
             object_path(Kind::Device, device),
             encode_segment(command)
         );
-        let response = self.call(&self.command, "PUT", &path, Some(values)).await?;
+        let response = self
+            .send_and_parse(&self.command, "PUT", &path, Some(values))
+            .await?;
         // Some device services report a failed write with the status 200.
         match response["message"]
             .as_str()
             .filter(|it| it.contains("execWriteCmd"))
         {
-            Some(message) => Err(Error::Refused {
+            Some(message) => Err(Error::Rejected {
                 code: 200,
-                message: iot_plan::truncate(message, QUOTE_LIMIT).to_owned(),
+                message: iot_plan::truncate(message, MAX_ERROR_MESSAGE_BYTES).to_owned(),
             }),
             None => Ok(()),
         }
@@ -378,15 +387,15 @@ fn parse_api_error(response: &Value) -> Option<Error> {
         .as_ref()
         .and_then(|it| it["message"].as_str())
         .unwrap_or(message);
-    Some(Error::Refused {
+    Some(Error::Rejected {
         code: code.try_into().ok()?,
-        message: iot_plan::truncate(message, QUOTE_LIMIT).to_owned(),
+        message: iot_plan::truncate(message, MAX_ERROR_MESSAGE_BYTES).to_owned(),
     })
 }
 
 impl Service {
     fn unexpected_response(&self, status: u16, body: &[u8]) -> Error {
-        let body = String::from_utf8_lossy(&body[..body.len().min(UNEXPECTED_LIMIT)]);
+        let body = String::from_utf8_lossy(&body[..body.len().min(MAX_UNEXPECTED_BODY_BYTES)]);
         Error::Unexpected {
             service: self.name,
             status,

@@ -13,7 +13,7 @@ use machinery::selector::{FieldOp, FieldRequirement, FieldSelector};
 use serde_json::Value;
 
 use crate::dock::LeaderState;
-use crate::objects::represents;
+use crate::objects::represents_edgex_object;
 
 impl LeaderState<'_> {
     /// Returns whether the NodePool is known not to exist. The dock requires neither the NodePool CRD nor permission to
@@ -72,43 +72,47 @@ impl LeaderState<'_> {
             .any(|it| self.is_in_other_pool(it) || names::edgex_name(it) != names::edgex_name(import)))
     }
 
-    /// The name of an object of another pool that represents `remote`.
-    async fn in_other_pool(&self, kind: Kind, remote: &Value) -> Result<Option<String>, k8s_client::Error> {
+    /// The name of an object of another pool that represents `edgex_object`.
+    async fn name_in_other_pool(
+        &self,
+        kind: Kind,
+        edgex_object: &Value,
+    ) -> Result<Option<String>, k8s_client::Error> {
         match self
-            .list_by_field(kind, id_field(&kind.resource()), text(&remote["id"]))
+            .list_by_field(kind, id_field(&kind.resource()), text(&edgex_object["id"]))
             .await
         {
             // Without selectable fields, the cache has the objects of all pools.
             Err(error) if error.api().is_some_and(|it| it.code == 400) => {
-                Ok(self.objects(kind).in_other_pool(remote))
+                Ok(self.objects(kind).name_in_other_pool(edgex_object))
             }
             listed => Ok(listed?
                 .iter()
-                .find(|it| self.is_in_other_pool(it) && represents(kind, it, remote))
+                .find(|it| self.is_in_other_pool(it) && represents_edgex_object(kind, it, edgex_object))
                 .map(|it| meta::name(it).to_owned())),
         }
     }
 
     /// Warns if the first import of a kind already has an object in another pool.
-    pub(crate) async fn warn_of_second_dock(&self, kind: Kind, remote: &Value) {
+    pub(crate) async fn warn_of_second_dock(&self, kind: Kind, edgex_object: &Value) {
         if !self.has_checked_import[kind as usize].swap(true, Relaxed)
-            && let Ok(Some(object)) = self.in_other_pool(kind, remote).await
+            && let Ok(Some(object)) = self.name_in_other_pool(kind, edgex_object).await
         {
             tracing::warn!(
-                kind = kind.path(),
+                kind = kind.path_segment(),
                 object,
                 "another pool already syncs this EdgeX instance; check --nodepool"
             );
         }
     }
 
-    /// Returns the reason, if any, to keep `remote` in EdgeX although its Kubernetes object is deleted.
-    pub(crate) async fn reason_to_keep(
+    /// Returns the reason, if any, to keep `edgex_object` in EdgeX although its Kubernetes object is deleted.
+    pub(crate) async fn reason_to_keep_in_edgex(
         &self,
         kind: Kind,
-        remote: &Value,
+        edgex_object: &Value,
     ) -> Result<Option<String>, k8s_client::Error> {
-        if let Some(other) = self.in_other_pool(kind, remote).await? {
+        if let Some(other) = self.name_in_other_pool(kind, edgex_object).await? {
             let kind = kind.resource().kind;
             return Ok(Some(format!(
                 "{kind} {other:?} of another pool has the same EdgeX id"

@@ -17,7 +17,7 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::Config;
-use crate::dock::Key;
+use crate::dock::ReconcileKey;
 
 /// The list page size, in objects. Each page is parsed as a whole.
 const PAGE_SIZE: u32 = 100;
@@ -35,55 +35,59 @@ struct CachedObject {
 }
 
 #[derive(Debug, PartialEq)]
-enum Entry {
+enum CacheEntry {
     OwnPool(CachedObject),
     /// An object of another pool, with the digest of its EdgeX name and id if it represents an EdgeX object. The watch
     /// delivers these only if the API server cannot select by pool.
     OtherPool(Option<u64>),
 }
 
-impl Entry {
-    fn own(&self) -> Option<&CachedObject> {
+impl CacheEntry {
+    fn in_own_pool(&self) -> Option<&CachedObject> {
         match self {
             Self::OwnPool(stored) => Some(stored),
             Self::OtherPool(_) => None,
         }
     }
 
-    fn foreign(kind: Kind, object: &Value) -> Self {
+    fn for_other_pool(kind: Kind, object: &Value) -> Self {
         let id = match kind {
             Kind::Profile => DeviceProfile::view(object).status().id(),
             Kind::Service => DeviceService::view(object).status().edge_id(),
             Kind::Device => Device::view(object).status().common().edge_id(),
         };
         let id = id.filter(|_| status::is_synced(object) && !meta::is_deleting(object));
-        Self::OtherPool(id.map(|id| digest(names::edgex_name(object), id)))
+        Self::OtherPool(id.map(|id| digest_pair(names::edgex_name(object), id)))
     }
 }
 
 /// Returns whether a Kubernetes object represents this exact EdgeX object.
-pub(crate) fn represents(kind: Kind, object: &Value, remote: &Value) -> bool {
-    Entry::foreign(kind, object) == Entry::OtherPool(Some(digest(text(&remote["name"]), text(&remote["id"]))))
+pub(crate) fn represents_edgex_object(kind: Kind, object: &Value, edgex_object: &Value) -> bool {
+    CacheEntry::for_other_pool(kind, object)
+        == CacheEntry::OtherPool(Some(digest_pair(
+            text(&edgex_object["name"]),
+            text(&edgex_object["id"]),
+        )))
 }
 
-fn digest(one: &str, other: &str) -> u64 {
+fn digest_pair(one: &str, other: &str) -> u64 {
     let mut digest = DefaultHasher::new();
     (one, other).hash(&mut digest);
     digest.finish()
 }
 
-pub(crate) struct Objects {
-    cache: Cache<Entry>,
+pub(crate) struct ObjectCache {
+    cache: Cache<CacheEntry>,
     namespace: String,
     index: Mutex<Index>,
 }
 
 struct Index {
-    changes: Changes<Entry>,
+    changes: Changes<CacheEntry>,
     /// Pairs of EdgeX name and Kubernetes name.
     names: BTreeSet<(Box<str>, Box<str>)>,
-    /// The digests of [`Entry::OtherPool`], each with the name of an object.
-    foreign: BTreeSet<(u64, Box<str>)>,
+    /// The digests of [`CacheEntry::OtherPool`], each with the name of an object.
+    other_pools: BTreeSet<(u64, Box<str>)>,
 }
 
 fn to_cached_object(mut object: Value) -> CachedObject {
@@ -106,18 +110,18 @@ fn to_cached_object(mut object: Value) -> CachedObject {
         (Kind::Profile, spec.profile_name()),
         (Kind::Service, spec.service_name()),
     ]
-    .map(|(kind, name)| digest(kind.path(), name));
+    .map(|(kind, name)| digest_pair(kind.path_segment(), name));
     CachedObject {
         references: (spec.common().is_managed() && !meta::is_deleting(&object)).then_some(references),
         edgex_name: name.into(),
         // Copy the string to drop spare capacity.
         json: object.to_string().as_str().into(),
         trigger_digest: trigger_digest.finish(),
-        has_listed_properties: properties::has_listed(&object),
+        has_listed_properties: properties::lists_properties(&object),
     }
 }
 
-impl Objects {
+impl ObjectCache {
     pub(crate) fn start(client: &Client, kind: Kind, config: &Config) -> Self {
         let client = client
             .clone()
@@ -133,16 +137,16 @@ impl Objects {
         };
         let read = move |object: Value| {
             if common_spec(&object).node_pool() == Some(&pool) {
-                Entry::OwnPool(to_cached_object(object))
+                CacheEntry::OwnPool(to_cached_object(object))
             } else {
-                Entry::foreign(kind, &object)
+                CacheEntry::for_other_pool(kind, &object)
             }
         };
         let cache = Cache::start_with_transform(client, kind.resource(), options, read);
         let index = Mutex::new(Index {
             changes: cache.subscribe(),
             names: BTreeSet::new(),
-            foreign: BTreeSet::new(),
+            other_pools: BTreeSet::new(),
         });
         Self {
             cache,
@@ -155,10 +159,11 @@ impl Objects {
     pub(crate) fn watch<'a>(
         &self,
         kind: Kind,
-        controller: Controller<'a, Key, ()>,
-    ) -> Controller<'a, Key, ()> {
+        controller: Controller<'a, ReconcileKey, ()>,
+    ) -> Controller<'a, ReconcileKey, ()> {
         controller.watches_changes(&self.cache, move |change| {
-            let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().and_then(Entry::own));
+            let [old, new] =
+                [&change.old, &change.new].map(|it| it.as_deref().and_then(CacheEntry::in_own_pool));
             let is_edit = old.map(|it| it.trigger_digest) != new.map(|it| it.trigger_digest);
             let edited = old.into_iter().chain(new).filter(|_| is_edit);
             edited.map(|it| (kind, it.edgex_name.clone())).collect()
@@ -169,7 +174,7 @@ impl Objects {
         let mut index = self.index.locked();
         while let Some(change) = index.changes.try_next() {
             let [old, new] = [&change.old, &change.new].map(|state| {
-                let stored = state.as_deref()?.own()?;
+                let stored = state.as_deref()?.in_own_pool()?;
                 Some((stored.edgex_name.clone(), change.key.name.as_str().into()))
             });
             if let Some(old) = old {
@@ -177,64 +182,67 @@ impl Objects {
             }
             index.names.extend(new);
             let [old, new] = [&change.old, &change.new].map(|state| match state.as_deref()? {
-                Entry::OtherPool(digest) => Some(((*digest)?, change.key.name.as_str().into())),
-                Entry::OwnPool(_) => None,
+                CacheEntry::OtherPool(digest) => Some(((*digest)?, change.key.name.as_str().into())),
+                CacheEntry::OwnPool(_) => None,
             });
             if let Some(old) = old {
-                index.foreign.remove(&old);
+                index.other_pools.remove(&old);
             }
-            index.foreign.extend(new);
+            index.other_pools.extend(new);
         }
         index
     }
 
     /// Applies `read` to each object with the given EdgeX name.
-    fn map<T>(&self, edgex_name: &str, read: impl Fn(&CachedObject) -> Option<T>) -> Vec<T> {
+    fn map_by_edgex_name<T>(&self, edgex_name: &str, read: impl Fn(&CachedObject) -> Option<T>) -> Vec<T> {
         let index = self.index();
         let from = index.names.range((edgex_name.into(), Box::default())..);
         from.take_while(|(name, _)| **name == *edgex_name)
             .filter_map(|(_, name)| {
                 let entry = self.cache.get(Some(&self.namespace), name)?;
-                read(entry.own().filter(|it| *it.edgex_name == *edgex_name)?)
+                read(entry.in_own_pool().filter(|it| *it.edgex_name == *edgex_name)?)
             })
             .collect()
     }
 
     /// The objects with an EdgeX name.
     pub(crate) fn find(&self, edgex_name: &str) -> Vec<Value> {
-        self.map(edgex_name, |it| serde_json::from_str(&it.json).ok())
+        self.map_by_edgex_name(edgex_name, |it| serde_json::from_str(&it.json).ok())
     }
 
     pub(crate) fn has_listed_properties(&self, edgex_name: &str) -> bool {
-        self.map(edgex_name, |it| Some(it.has_listed_properties))
+        self.map_by_edgex_name(edgex_name, |it| Some(it.has_listed_properties))
             .contains(&true)
     }
 
     /// Whether a managed Device refers to this profile or service.
     pub(crate) fn is_referenced(&self, kind: Kind, edgex_name: &str) -> bool {
-        let target_digest = digest(kind.path(), edgex_name);
+        let target_digest = digest_pair(kind.path_segment(), edgex_name);
         self.index().names.iter().any(|(_, name)| {
             let entry = self.cache.get(Some(&self.namespace), name);
             entry
-                .and_then(|it| it.own()?.references)
+                .and_then(|it| it.in_own_pool()?.references)
                 .is_some_and(|it| it.contains(&target_digest))
         })
     }
 
     /// The name of a cached object of another pool that represents this exact EdgeX object.
-    pub(crate) fn in_other_pool(&self, remote: &Value) -> Option<String> {
+    pub(crate) fn name_in_other_pool(&self, edgex_object: &Value) -> Option<String> {
         let (target_digest, index) = (
-            digest(remote["name"].as_str()?, remote["id"].as_str()?),
+            digest_pair(edgex_object["name"].as_str()?, edgex_object["id"].as_str()?),
             self.index(),
         );
-        let (next_digest, name) = index.foreign.range((target_digest, Box::default())..).next()?;
+        let (next_digest, name) = index
+            .other_pools
+            .range((target_digest, Box::default())..)
+            .next()?;
         (*next_digest == target_digest).then(|| name.to_string())
     }
 
     /// The EdgeX name of this pool's object with a Kubernetes name.
     pub(crate) fn edgex_name_of(&self, name: &str) -> Option<Box<str>> {
         let entry = self.cache.get(Some(&self.namespace), name)?;
-        Some(entry.own()?.edgex_name.clone())
+        Some(entry.in_own_pool()?.edgex_name.clone())
     }
 
     /// The EdgeX names of all objects.
@@ -244,9 +252,9 @@ impl Objects {
 
     /// Whether the cache has an object of this name for another pool or EdgeX name. The import of `edgex_name` itself
     /// may arrive at any moment, and must not cause a duplicate import.
-    pub(crate) fn is_taken(&self, name: &str, edgex_name: &str) -> bool {
+    pub(crate) fn is_name_taken(&self, name: &str, edgex_name: &str) -> bool {
         let entry = self.cache.get(Some(&self.namespace), name);
-        entry.is_some_and(|entry| entry.own().is_none_or(|it| *it.edgex_name != *edgex_name))
+        entry.is_some_and(|entry| entry.in_own_pool().is_none_or(|it| *it.edgex_name != *edgex_name))
     }
 
     /// Writes a status patch that has only readings.

@@ -26,26 +26,26 @@ pub(crate) struct LastList {
 
 impl LeaderState<'_> {
     /// Polls EdgeX periodically. Never returns.
-    pub(crate) async fn poll(&self) {
+    pub(crate) async fn poll_edgex(&self) {
         let mut ticker = tokio::time::interval(self.dock.config.period);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut skipped = 0;
+        let mut polls_since_list = 0;
         loop {
             ticker.tick().await;
             let edgex = &self.dock.edgex;
             let token = edgex.reload_token();
             let may_skip = !self.needs_list.swap(false, Relaxed) && self.is_subscribed.load(Relaxed);
             let mut outcome = Ok(());
-            skipped += 1;
-            if !may_skip || skipped >= POLLS_PER_LIST || edgex.ping_metadata().await.is_err() {
-                skipped = 0;
+            polls_since_list += 1;
+            if !may_skip || polls_since_list >= POLLS_PER_LIST || edgex.ping_metadata().await.is_err() {
+                polls_since_list = 0;
                 for kind in Kind::ALL {
-                    outcome = outcome.and(self.list(kind).await);
+                    outcome = outcome.and(self.list_and_queue_changes(kind).await);
                 }
             }
             let problem = token.and(outcome).and(edgex.ping_command().await).err();
             let problem = problem.map(|error| Chain(&error).to_string());
-            if std::mem::replace(&mut *self.dock.problem.locked(), problem.clone()) != problem {
+            if std::mem::replace(&mut *self.dock.unready_reason.locked(), problem.clone()) != problem {
                 match problem {
                     Some(error) => tracing::warn!(error, "EdgeX is unavailable"),
                     None => tracing::info!("EdgeX is available"),
@@ -56,18 +56,18 @@ impl LeaderState<'_> {
 
     /// Queues the names that changed in EdgeX or exist on one side only. Queues every name when listing starts or stops
     /// failing.
-    async fn list(&self, kind: Kind) -> Result<(), Error> {
+    async fn list_and_queue_changes(&self, kind: Kind) -> Result<(), Error> {
         let (listing, outcome) = match self.dock.edgex.list(kind).await {
             Ok(listing) => (listing, Ok(())),
             Err(error) => (Listing::default(), Err(error)),
         };
         let cached_names = self.objects(kind).edgex_names();
-        let mut listed = self.listed(kind);
+        let mut last_list = self.last_list(kind);
         let has_failed = outcome.is_err();
         let changed = listing.digests.iter().filter(|(name, digest)| {
-            listed.listing.digests.get(*name) != Some(digest) || !cached_names.contains(*name)
+            last_list.listing.digests.get(*name) != Some(digest) || !cached_names.contains(*name)
         });
-        let queues_missing = listing.is_complete || has_failed != listed.has_failed;
+        let queues_missing = listing.is_complete || has_failed != last_list.has_failed;
         let missing = cached_names
             .iter()
             .filter(|name| queues_missing && !listing.digests.contains_key(*name));
@@ -77,7 +77,7 @@ impl LeaderState<'_> {
         if !listing.is_complete {
             self.needs_list.store(true, Relaxed);
         }
-        *listed = LastList { listing, has_failed };
+        *last_list = LastList { listing, has_failed };
         outcome
     }
 
@@ -89,13 +89,13 @@ impl LeaderState<'_> {
             let next_pass = Instant::now() + config.period;
             for name in devices.edgex_names() {
                 let should_poll = config.properties == Scope::All || devices.has_listed_properties(&name);
-                if !should_poll || self.listed(Kind::Device).has_failed {
+                if !should_poll || self.last_list(Kind::Device).has_failed {
                     continue;
                 }
                 while self.queue.len() + self.in_flight.load(Relaxed) >= WORKERS / 2 {
                     sleep(WORKER_CHECK_PERIOD).await;
                 }
-                self.due.locked().insert(name.clone());
+                self.devices_to_poll.locked().insert(name.clone());
                 self.queue.add((Kind::Device, name));
                 sleep(device_interval).await;
             }

@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use clock::MutexExt as _;
 use edge_api::device::Device;
-use iot_plan::plan::{self, Remote, Snapshot, Step};
-use iot_plan::properties::{self, Property, Report};
-use iot_plan::status::{self, Findings, Problem, UNAVAILABLE};
+use iot_plan::plan::{self, EdgeXLookup, Snapshot, Step};
+use iot_plan::properties::{self, Property, PropertyReport};
+use iot_plan::status::{self, Problem, ReconcileResult, UNAVAILABLE};
 use iot_plan::{Kind, extras, names};
 use k8s_client::controller::{EventKind, is_stale};
 use k8s_client::{DeleteOptions, Outcome, Patch};
@@ -15,25 +15,25 @@ use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
 
-use crate::dock::{Key, LeaderState};
+use crate::dock::{LeaderState, ReconcileKey};
 use crate::{Scope, edgex};
 
 const READ_FAILED: &str = "ReadFailed";
 const WRITE_FAILED: &str = "WriteFailed";
 
-fn describe(error: &edgex::Error) -> String {
+fn error_message(error: &edgex::Error) -> String {
     Chain(error).to_string()
 }
 
 impl LeaderState<'_> {
-    pub(crate) async fn reconcile(&self, key: Key) -> Outcome {
+    pub(crate) async fn reconcile(&self, key: ReconcileKey) -> Outcome {
         let (kind, name) = (key.0, &*key.1);
         self.in_flight.fetch_add(1, Relaxed);
         // Box the future, so that an idle worker reserves no memory for it.
         let outcome = Box::pin(self.reconcile_name(kind, name)).await;
         self.in_flight.fetch_sub(1, Relaxed);
         outcome.unwrap_or_else(|error| {
-            let (kind, message) = (kind.path(), Chain(&error));
+            let (kind, message) = (kind.path_segment(), Chain(&error));
             if is_stale(&error) || self.queue.failures(&key) > 0 {
                 tracing::debug!(kind, name, error = %message, "reconcile failed, retrying");
             } else {
@@ -44,10 +44,10 @@ impl LeaderState<'_> {
     }
 
     async fn reconcile_name(&self, kind: Kind, name: &str) -> Result<Outcome, k8s_client::Error> {
-        let is_due = kind == Kind::Device && self.due.locked().remove(name);
-        let mut remote = self.read_remote(kind, name).await;
+        let is_poll_due = kind == Kind::Device && self.devices_to_poll.locked().remove(name);
+        let mut remote = self.look_up_in_edgex(kind, name).await;
         let objects = self.objects(kind).find(name);
-        if let (Remote::Found(edgex_object), []) = (&remote, objects.as_slice()) {
+        if let (EdgeXLookup::Found(edgex_object), []) = (&remote, objects.as_slice()) {
             self.import(kind, name, edgex_object).await?;
             self.warn_of_second_dock(kind, edgex_object).await;
         }
@@ -55,7 +55,7 @@ impl LeaderState<'_> {
         let mut outcome = Outcome::Done;
         for object in objects {
             match self
-                .converge(kind, object, owner.as_deref(), &mut remote, is_due)
+                .converge(kind, object, owner.as_deref(), &mut remote, is_poll_due)
                 .await?
             {
                 Outcome::Done => {}
@@ -69,7 +69,7 @@ impl LeaderState<'_> {
     async fn import(&self, kind: Kind, name: &str, remote: &Value) -> Result<Value, k8s_client::Error> {
         let (client, config, resource) = (self.context.client(), &self.dock.config, kind.resource());
         let object = plan::import(kind, &config.pool, remote, |candidate| {
-            self.objects(kind).is_taken(candidate, name)
+            self.objects(kind).is_name_taken(candidate, name)
         });
         match client.create(&resource, Some(&config.namespace), &object).await {
             Err(error) if error.is_already_exists() && self.is_name_taken(kind, &object).await? => {
@@ -80,18 +80,18 @@ impl LeaderState<'_> {
         }
     }
 
-    async fn read_remote(&self, kind: Kind, name: &str) -> Remote {
+    async fn look_up_in_edgex(&self, kind: Kind, name: &str) -> EdgeXLookup {
         match self.dock.edgex.get(kind, name).await {
-            Ok(Some(object)) => Remote::Found(object),
+            Ok(Some(object)) => EdgeXLookup::Found(object),
             Ok(None) => {
-                let listing = &self.listed(kind).listing;
+                let listing = &self.last_list(kind).listing;
                 if listing.is_complete && !listing.digests.contains_key(name) {
-                    Remote::Absent
+                    EdgeXLookup::Absent
                 } else {
-                    Remote::Unconfirmed
+                    EdgeXLookup::Unconfirmed
                 }
             }
-            Err(error) => Remote::Unavailable(describe(&error)),
+            Err(error) => EdgeXLookup::Unavailable(error_message(&error)),
         }
     }
 
@@ -101,8 +101,8 @@ impl LeaderState<'_> {
         kind: Kind,
         mut object: Value,
         owner: Option<&str>,
-        remote: &mut Remote,
-        is_due: bool,
+        remote: &mut EdgeXLookup,
+        is_poll_due: bool,
     ) -> Result<Outcome, k8s_client::Error> {
         let (edgex, name) = (&self.dock.edgex, names::edgex_name(&object).to_owned());
         let mut executed_steps = Vec::new();
@@ -112,8 +112,8 @@ impl LeaderState<'_> {
                 object: &object,
                 owner,
                 remote,
-                is_needed: kind != Kind::Device
-                    && matches!(remote, Remote::Absent | Remote::Unconfirmed)
+                is_referenced: kind != Kind::Device
+                    && matches!(remote, EdgeXLookup::Absent | EdgeXLookup::Unconfirmed)
                     && self.objects(Kind::Device).is_referenced(kind, &name),
             });
             if executed_steps.contains(&std::mem::discriminant(&step)) {
@@ -125,7 +125,7 @@ impl LeaderState<'_> {
             }
             executed_steps.push(std::mem::discriminant(&step));
             let (reason, written) = match step {
-                Step::Report(problem) => break problem,
+                Step::WriteStatus(problem) => break problem,
                 Step::Done => return Ok(Outcome::Done),
                 Step::AwaitList => {
                     self.needs_list.store(true, Relaxed);
@@ -136,10 +136,15 @@ impl LeaderState<'_> {
                     object = self.patch_finalizers(kind, &object).await?;
                     continue;
                 }
-                Step::RemoveFinalizer => return self.release(kind, object).await.map(|()| Outcome::Done),
-                Step::Discard => {
-                    self.release(kind, object.clone()).await?;
-                    self.warn(
+                Step::RemoveFinalizer => {
+                    return self
+                        .remove_finalizer_and_delete(kind, object)
+                        .await
+                        .map(|()| Outcome::Done);
+                }
+                Step::DeleteKubernetesObject => {
+                    self.remove_finalizer_and_delete(kind, object.clone()).await?;
+                    self.record_warning(
                         &object,
                         "MissingInEdgeX",
                         "deleted, because EdgeX no longer has it and it is not managed",
@@ -150,21 +155,24 @@ impl LeaderState<'_> {
                     object = self.patch_spec(kind, &object, patch).await?;
                     continue;
                 }
-                Step::Create(desired) => ("CreateFailed", self.create(kind, &object, &desired).await),
-                Step::Update(desired) => ("UpdateFailed", edgex.update(kind, &desired).await),
-                Step::Delete => {
-                    if let Remote::Found(edgex_object) = &*remote
-                        && let Some(why) = self.reason_to_keep(kind, edgex_object).await?
+                Step::CreateInEdgeX(desired) => (
+                    "CreateFailed",
+                    self.create_in_edgex(kind, &object, &desired).await,
+                ),
+                Step::UpdateInEdgeX(desired) => ("UpdateFailed", edgex.update(kind, &desired).await),
+                Step::DeleteInEdgeX => {
+                    if let EdgeXLookup::Found(edgex_object) = &*remote
+                        && let Some(why) = self.reason_to_keep_in_edgex(kind, edgex_object).await?
                     {
-                        self.release(kind, object.clone()).await?;
-                        self.warn(
+                        self.remove_finalizer_and_delete(kind, object.clone()).await?;
+                        self.record_warning(
                             &object,
                             "KeptInEdgeX",
                             &format!("not deleted in EdgeX, because {why}"),
                         );
                         return Ok(Outcome::Done);
                     }
-                    tracing::info!(kind = kind.path(), name, "deleting in EdgeX");
+                    tracing::info!(kind = kind.path_segment(), name, "deleting in EdgeX");
                     ("DeleteFailed", edgex.delete(kind, &name).await)
                 }
             };
@@ -174,10 +182,10 @@ impl LeaderState<'_> {
                     message: self.write_error_message(&object, &error),
                 });
             }
-            *remote = self.read_remote(kind, &name).await;
+            *remote = self.look_up_in_edgex(kind, &name).await;
         };
-        let is_due = is_due && (problem.is_none() || owner == Some(meta::name(&object)));
-        self.sync_properties_and_status(kind, &object, remote, problem.as_ref(), is_due)
+        let is_poll_due = is_poll_due && (problem.is_none() || owner == Some(meta::name(&object)));
+        self.sync_properties_and_status(kind, &object, remote, problem.as_ref(), is_poll_due)
             .await
     }
 
@@ -186,41 +194,41 @@ impl LeaderState<'_> {
         &self,
         kind: Kind,
         object: &Value,
-        remote: &Remote,
+        remote: &EdgeXLookup,
         problem: Option<&Problem>,
-        is_due: bool,
+        is_poll_due: bool,
     ) -> Result<Outcome, k8s_client::Error> {
         // Polling skips a device that lists no property, and so would never clear its condition.
         let has_stale_condition =
             self.dock.config.properties == Scope::Listed && status::has_property_problem(object);
         let mut report = None;
-        if let Remote::Found(edgex_object) = remote
-            && (is_due || (problem.is_none() && (has_stale_condition || properties::needs_sync(object))))
+        if let EdgeXLookup::Found(edgex_object) = remote
+            && (is_poll_due || (problem.is_none() && (has_stale_condition || properties::needs_sync(object))))
         {
             report = Some(self.sync_properties(object, edgex_object, problem).await);
         }
-        let findings = Findings {
+        let result = ReconcileResult {
             remote,
             problem,
             properties: report.as_ref(),
         };
-        self.write_status(kind, object, &findings).await?;
-        if let (Remote::Found(edgex_object), None) = (remote, problem) {
+        self.write_status(kind, object, &result).await?;
+        if let (EdgeXLookup::Found(edgex_object), None) = (remote, problem) {
             self.write_extras(kind, object, edgex_object).await?;
         }
-        Ok(self.requeue_outcome(kind, object, &findings))
+        Ok(self.requeue_outcome(kind, object, &result))
     }
 
     /// Records a warning as an event and in the log.
-    fn warn(&self, object: &Value, reason: &str, note: &str) {
+    fn record_warning(&self, object: &Value, reason: &str, note: &str) {
         tracing::warn!(kind = meta::kind(object), name = meta::name(object), "{note}");
         self.context.record(object, EventKind::Warning, reason, note);
     }
 
-    async fn create(&self, kind: Kind, object: &Value, desired: &Value) -> Result<(), edgex::Error> {
+    async fn create_in_edgex(&self, kind: Kind, object: &Value, desired: &Value) -> Result<(), edgex::Error> {
         self.dock.edgex.create(kind, desired).await?;
         if status::has_been_synced(object) {
-            self.warn(
+            self.record_warning(
                 object,
                 "Recreated",
                 "created again, because EdgeX no longer had it",
@@ -231,7 +239,7 @@ impl LeaderState<'_> {
 
     /// Returns the message for a failed EdgeX write.
     fn write_error_message(&self, object: &Value, error: &edgex::Error) -> String {
-        let message = describe(error);
+        let message = error_message(error);
         if meta::is_deleting(object) {
             return format!("the deletion is pending: {message}");
         }
@@ -267,17 +275,19 @@ impl LeaderState<'_> {
     }
 
     /// When to reconcile again, if nothing changes.
-    fn requeue_outcome(&self, kind: Kind, object: &Value, findings: &Findings<'_>) -> Outcome {
-        let property_problem = findings.properties.and_then(|it| it.problem.as_ref());
+    fn requeue_outcome(&self, kind: Kind, object: &Value, result: &ReconcileResult<'_>) -> Outcome {
+        let property_problem = result.properties.and_then(|it| it.problem.as_ref());
         match (
-            findings.problem.map(|it| it.reason),
+            result.problem.map(|it| it.reason),
             property_problem.map(|it| it.reason),
         ) {
             // The next successful list requeues every object.
-            (Some(UNAVAILABLE), _) if self.listed(kind).has_failed => Outcome::Done,
+            (Some(UNAVAILABLE), _) if self.last_list(kind).has_failed => Outcome::Done,
             (Some(status::DUPLICATE), _) => Outcome::Done,
             (Some(_), _) => Outcome::Retry,
-            (None, Some(READ_FAILED | WRITE_FAILED | UNAVAILABLE)) if properties::has_listed(object) => {
+            (None, Some(READ_FAILED | WRITE_FAILED | UNAVAILABLE))
+                if properties::lists_properties(object) =>
+            {
                 Outcome::After(self.dock.config.period)
             }
             (None, _) => Outcome::Done,
@@ -331,7 +341,7 @@ impl LeaderState<'_> {
         let fields =
             Vec::from_iter(machinery::json::entries(&patch).map(|(field, _)| field.as_str())).join(", ");
         let patched = self.patch(kind, object, None, json!({"spec": patch})).await?;
-        if status::is_edited(object) || !status::is_synced(object) {
+        if status::is_spec_edited(object) || !status::is_synced(object) {
             let note = format!(
                 "EdgeX's values have replaced {fields}; set spec.managed to true to change them in EdgeX"
             );
@@ -342,8 +352,12 @@ impl LeaderState<'_> {
     }
 
     /// Removes the finalizer first, so that the deletion cannot reach an object that EdgeX has created since.
-    async fn release(&self, kind: Kind, mut object: Value) -> Result<(), k8s_client::Error> {
-        self.unsaved.locked().remove(meta::uid(&object));
+    async fn remove_finalizer_and_delete(
+        &self,
+        kind: Kind,
+        mut object: Value,
+    ) -> Result<(), k8s_client::Error> {
+        self.unsaved_properties.locked().remove(meta::uid(&object));
         if meta::remove_finalizer(&mut object, kind.finalizer()) {
             object = self.patch_finalizers(kind, &object).await?;
         }
@@ -370,16 +384,16 @@ impl LeaderState<'_> {
         &self,
         kind: Kind,
         object: &Value,
-        findings: &Findings<'_>,
+        result: &ReconcileResult<'_>,
     ) -> Result<(), k8s_client::Error> {
-        if let Some(patch) = status::patch(kind, object, findings, self.context.env().now())
+        if let Some(patch) = status::patch(kind, object, result, self.context.env().now())
             && !self.write_readings(object, &patch).await?
         {
             self.patch(kind, object, Some("status"), json!({"status": patch}))
                 .await?;
         }
-        if findings.properties.is_some() {
-            self.unsaved.locked().remove(meta::uid(object));
+        if result.properties.is_some() {
+            self.unsaved_properties.locked().remove(meta::uid(object));
         }
         Ok(())
     }
@@ -401,11 +415,16 @@ impl LeaderState<'_> {
     }
 
     /// Reads and writes a device's properties, one at a time.
-    async fn sync_properties(&self, object: &Value, remote: &Value, problem: Option<&Problem>) -> Report {
+    async fn sync_properties(
+        &self,
+        object: &Value,
+        remote: &Value,
+        problem: Option<&Problem>,
+    ) -> PropertyReport {
         let (uid, device) = (meta::uid(object), names::edgex_name(object));
-        let mut report = Report::new(object);
-        if let Some(unsaved) = self.unsaved.locked().get(uid) {
-            report.values.clone_from(unsaved);
+        let mut report = PropertyReport::new(object);
+        if let Some(unsaved_properties) = self.unsaved_properties.locked().get(uid) {
+            report.values.clone_from(unsaved_properties);
         }
         // If the spec locks the device, block property access even if EdgeX has not accepted the change.
         report.problem = properties::blocking_problem(remote)
@@ -413,12 +432,12 @@ impl LeaderState<'_> {
         if report.problem.is_some() {
             return report;
         }
-        let commands = match self.dock.edgex.commands(device).await {
+        let commands = match self.dock.edgex.core_commands(device).await {
             Ok(commands) => commands,
             Err(error) => {
                 report.problem = Some(Problem {
                     reason: UNAVAILABLE,
-                    message: describe(&error),
+                    message: error_message(&error),
                 });
                 return report;
             }
@@ -428,14 +447,14 @@ impl LeaderState<'_> {
             list(&commands["coreCommands"]),
             self.dock.config.properties,
         );
-        report.keep_only(&selected);
+        report.retain_properties(&selected);
         let mut has_written = false;
         for property in &selected {
             if let Err((reason, error)) = self
                 .sync_property(device, property, &mut report, &mut has_written)
                 .await
             {
-                report.fail(property, reason, &describe(&error));
+                report.add_problem(property, reason, &error_message(&error));
                 // Each remaining property would wait for the same timeout.
                 if matches!(
                     error,
@@ -448,9 +467,9 @@ impl LeaderState<'_> {
                 }
             }
         }
-        let mut unsaved = self.unsaved.locked();
-        if has_written || unsaved.contains_key(uid) {
-            unsaved.insert(uid.to_owned(), report.values.clone());
+        let mut unsaved_properties = self.unsaved_properties.locked();
+        if has_written || unsaved_properties.contains_key(uid) {
+            unsaved_properties.insert(uid.to_owned(), report.values.clone());
         }
         report
     }
@@ -459,7 +478,7 @@ impl LeaderState<'_> {
         &self,
         device: &str,
         property: &Property<'_>,
-        report: &mut Report,
+        report: &mut PropertyReport,
         has_written: &mut bool,
     ) -> Result<(), (&'static str, edgex::Error)> {
         let edgex = &self.dock.edgex;
@@ -477,19 +496,19 @@ impl LeaderState<'_> {
                 body: "an event without its reading".to_owned(),
             };
             property
-                .value(&event)
+                .value_from_event(&event)
                 .map(Some)
                 .ok_or_else(|| (READ_FAILED, empty()))
         };
         let actual = read().await?;
-        if let Some(write) = report.observe(property, actual.as_deref()) {
+        if let Some(write) = report.record_reading(property, actual.as_deref()) {
             edgex
                 .set(device, write.command, &write.body)
                 .await
                 .map_err(|error| (WRITE_FAILED, error))?;
             report.record_write(property);
             *has_written = true;
-            report.observe(property, read().await?.as_deref());
+            report.record_reading(property, read().await?.as_deref());
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Names, values, events and plans.
 
-use iot_plan::plan::{self, Remote, Snapshot, Step};
+use iot_plan::plan::{self, EdgeXLookup, Snapshot, Step};
 use iot_plan::{Kind, event, extras, value};
 use machinery::patch::merge_patch;
 use machinery::{meta, names};
@@ -8,13 +8,13 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
-fn step(kind: Kind, object: &Value, remote: &Value) -> Step {
+fn plan_step(kind: Kind, object: &Value, remote: &Value) -> Step {
     plan::plan(&Snapshot {
         kind,
         object,
         owner: None,
-        remote: &Remote::Found(remote.clone()),
-        is_needed: false,
+        remote: &EdgeXLookup::Found(remote.clone()),
+        is_referenced: false,
     })
 }
 
@@ -25,10 +25,10 @@ fn recreate_body(kind: Kind, mut object: Value) -> Value {
         kind,
         object: &object,
         owner: None,
-        remote: &Remote::Absent,
-        is_needed: false,
+        remote: &EdgeXLookup::Absent,
+        is_referenced: false,
     });
-    let Step::Create(sent) = step else {
+    let Step::CreateInEdgeX(sent) = step else {
         return json!(format!("{step:?}"));
     };
     sent
@@ -106,11 +106,11 @@ fn a_managed_edit_sends_only_its_fields_in_edgexs_types() {
         let mut expected = sent.clone();
         expected["name"] = json!("My-Camera-Device");
         let expected = if sent.is_null() {
-            Step::Report(None)
+            Step::WriteStatus(None)
         } else {
-            Step::Update(expected)
+            Step::UpdateInEdgeX(expected)
         };
-        assert_eq!(step(Kind::Device, &object, &camera()), expected, "{edit}");
+        assert_eq!(plan_step(Kind::Device, &object, &camera()), expected, "{edit}");
     }
 }
 
@@ -125,15 +125,18 @@ fn profile_sync_preserves_fields_that_only_one_side_supports() {
         resource,
         &json!({"tag": "from-spec", "properties": {"maximum": "1e2", "valueType": "int16"}}),
     );
-    assert_eq!(step(Kind::Profile, &object, &remote), Step::Report(None));
+    assert_eq!(
+        plan_step(Kind::Profile, &object, &remote),
+        Step::WriteStatus(None)
+    );
 
     remote["deviceResources"][0]["description"] = json!("new");
-    let Step::PatchSpec(patch) = step(Kind::Profile, &object, &remote) else {
+    let Step::PatchSpec(patch) = plan_step(Kind::Profile, &object, &remote) else {
         panic!()
     };
     assert_eq!(patch["deviceResources"][0]["tag"], "from-spec");
     object["spec"]["managed"] = json!(true);
-    let Step::Update(sent) = step(Kind::Profile, &object, &remote) else {
+    let Step::UpdateInEdgeX(sent) = plan_step(Kind::Profile, &object, &remote) else {
         panic!()
     };
     let resource = &sent["deviceResources"][0];
@@ -143,7 +146,7 @@ fn profile_sync_preserves_fields_that_only_one_side_supports() {
     );
 
     object["spec"]["deviceResources"][0]["properties"]["scale"] = json!("NaN");
-    let Step::Report(Some(problem)) = step(Kind::Profile, &object, &remote) else {
+    let Step::WriteStatus(Some(problem)) = plan_step(Kind::Profile, &object, &remote) else {
         panic!()
     };
     assert_eq!(
@@ -195,7 +198,10 @@ fn a_recreated_object_merges_the_spec_over_the_annotation() {
 fn the_import_annotation_is_minimal_and_size_limited() {
     for (tags, expected) in [
         (json!({}), None),
-        (json!({"a": "x".repeat(extras::LIMIT)}), Some(extras::TOO_LARGE)),
+        (
+            json!({"a": "x".repeat(extras::MAX_ANNOTATION_BYTES)}),
+            Some(extras::TOO_LARGE),
+        ),
     ] {
         let remote =
             json!({"id": "1", "name": "s", "baseAddress": "http://s", "adminState": "LOCKED", "tags": tags});
@@ -206,7 +212,7 @@ fn the_import_annotation_is_minimal_and_size_limited() {
 
 #[test]
 fn values_are_compared_by_type() {
-    for (kind, desired, actual, is_same) in [
+    for (value_type, desired, actual, is_same) in [
         ("Float32", "1", "1.000000e+00", true),
         ("Float32", "66.66", "6.666e+01", true),
         ("Float32", "16777217", "1.677722e+07", true),
@@ -228,9 +234,9 @@ fn values_are_compared_by_type() {
         ("Object", r#"{"b": 1, "a": 2}"#, r#"{"a":2,"b":1}"#, true),
     ] {
         assert_eq!(
-            value::is_same(kind, desired, actual),
+            value::matches_desired_value(value_type, desired, actual),
             is_same,
-            "{kind} {desired} {actual}"
+            "{value_type} {desired} {actual}"
         );
     }
 }
@@ -300,14 +306,14 @@ proptest! {
     fn both_sides_converge_after_one_write(old in any_device(), mut remote in any_device(), is_managed: bool) {
         let mut object = plan::import(Kind::Device, "hz", &old, |_| false);
         object["spec"]["managed"] = json!(is_managed);
-        prop_assert_eq!(step(Kind::Device, &object, &old), Step::Report(None));
-        let first = step(Kind::Device, &object, &remote);
-        if let (Step::Update(sent), true) = (&first, is_managed) {
+        prop_assert_eq!(plan_step(Kind::Device, &object, &old), Step::WriteStatus(None));
+        let first = plan_step(Kind::Device, &object, &remote);
+        if let (Step::UpdateInEdgeX(sent), true) = (&first, is_managed) {
             remote.as_object_mut().unwrap().extend(sent.as_object().unwrap().clone());
         } else if let (Step::PatchSpec(patch), false) = (&first, is_managed) {
             merge_patch(&mut object["spec"], patch);
         }
-        prop_assert_eq!(step(Kind::Device, &object, &remote), Step::Report(None));
+        prop_assert_eq!(plan_step(Kind::Device, &object, &remote), Step::WriteStatus(None));
     }
 
     #[test]

@@ -7,11 +7,12 @@ use iot_plan::value::{as_text, parse_bool};
 use machinery::json::{items, list};
 use serde_json::{Value, json};
 
-use super::{ErrorResponse, HandlerResult, State, success, text};
+use super::{ErrorResponse, HandlerResult, State, success_response, text};
 
 /// A resource or a command of a profile.
 struct Command<'a> {
     name: &'a str,
+    /// `R` if the command can be read, `W` if it can be written, or both.
     access: &'a str,
     resources: Vec<&'a Value>,
 }
@@ -70,7 +71,7 @@ fn format_reading(value_type: &str, value: &str) -> Option<String> {
             .ok()
             .filter(|it| (8..=64).contains(it))
     };
-    let within = |range: std::ops::Range<i128>| {
+    let integer_within = |range: std::ops::Range<i128>| {
         value
             .parse()
             .ok()
@@ -81,21 +82,21 @@ fn format_reading(value_type: &str, value: &str) -> Option<String> {
         ("Bool", ..) => parse_bool(value).map(|it| it.to_string()),
         ("Float32", ..) => scientific(value.parse::<f32>().ok()?.into()),
         ("Float64", ..) => scientific(value.parse().ok()?),
-        (_, Some(bits), _) => within(-(1 << (bits - 1))..1 << (bits - 1)),
-        (_, _, Some(bits)) => within(0..1 << bits),
+        (_, Some(bits), _) => integer_within(-(1 << (bits - 1))..1 << (bits - 1)),
+        (_, _, Some(bits)) => integer_within(0..1 << bits),
         _ => Some(value.to_owned()),
     }
 }
 
 impl State {
-    fn with_profile(&self, device: &str) -> Result<(Value, Value), ErrorResponse> {
+    fn device_and_profile(&self, device: &str) -> Result<(Value, Value), ErrorResponse> {
         let device = self.get(Kind::Device, device)?;
         let profile = self.get(Kind::Profile, text(&device["profileName"]))?;
         Ok((device, profile))
     }
 
     fn list_commands(&self, device: &str) -> HandlerResult {
-        let (_, profile) = self.with_profile(device)?;
+        let (_, profile) = self.device_and_profile(device)?;
         let entries = commands(&profile).into_iter().map(|command| {
             let parameters = command.resources.iter().map(|it| json!({"resourceName": it["name"], "valueType": value_type(it)}));
             json!({
@@ -105,11 +106,11 @@ impl State {
             })
         });
         let device_commands = json!({"deviceName": device, "profileName": profile["name"], "coreCommands": entries.collect::<Value>()});
-        Ok(success(json!({"deviceCoreCommand": device_commands})))
+        Ok(success_response(json!({"deviceCoreCommand": device_commands})))
     }
 
     fn execute_command(&mut self, name: &str, command: &str, request: &Request<Bytes>) -> HandlerResult {
-        let (device, profile) = self.with_profile(name)?;
+        let (device, profile) = self.device_and_profile(name)?;
         let matching = commands(&profile).into_iter().find(|it| it.name == command);
         let Command {
             access, resources, ..
@@ -130,7 +131,7 @@ impl State {
             });
             let event =
                 json!({"deviceName": name, "sourceName": command, "readings": readings.collect::<Value>()});
-            return Ok(success(json!({"event": event})));
+            return Ok(success_response(json!({"event": event})));
         }
         let request_values: Value =
             serde_json::from_slice(request.body()).map_err(|error| (400, error.to_string()))?;
@@ -147,6 +148,6 @@ impl State {
         });
         let values: Vec<_> = values.collect::<Result<_, ErrorResponse>>()?;
         self.values.entry(name.to_owned()).or_default().extend(values);
-        Ok(success(json!({})))
+        Ok(success_response(json!({})))
     }
 }

@@ -8,19 +8,21 @@ use iot_plan::Kind;
 use machinery::json::{items, list};
 use serde_json::{Value, json};
 
-use super::{ErrorResponse, HandlerResult, State, envelope, failure, success, text};
+use super::{ErrorResponse, HandlerResult, State, envelope, error_envelope, success_response, text};
 
 /// EdgeX's `MaxResultCount`.
-const MAX_PAGE: usize = 1024;
-const DEFAULT_PAGE: i64 = 20;
+const MAX_PAGE_SIZE: usize = 1024;
+const DEFAULT_PAGE_SIZE: i64 = 20;
 
 pub(super) fn route(state: &mut State, segments: &[&str], request: &Request<Bytes>) -> Option<HandlerResult> {
     let (kind, rest) = segments.split_first()?;
-    let kind = Kind::from_path(kind)?;
+    let kind = Kind::from_path_segment(kind)?;
     let update = if kind == Kind::Profile { "PUT" } else { "PATCH" };
     Some(match (request.method().as_str(), rest) {
         ("GET", ["all"]) => state.list_page(kind, request.uri().query().unwrap_or_default()),
-        ("GET", ["name", name]) => state.get(kind, name).map(|it| success(json!({kind.field(): it}))),
+        ("GET", ["name", name]) => state
+            .get(kind, name)
+            .map(|it| success_response(json!({kind.json_field(): it}))),
         ("DELETE", ["name", name]) => state.delete(kind, name),
         (method, []) if method == "POST" || method == update => {
             state.write_batch(kind, method, request.body())
@@ -31,17 +33,17 @@ pub(super) fn route(state: &mut State, segments: &[&str], request: &Request<Byte
 
 /// Returns the first field that fails EdgeX's validation. For a patch, only the present fields are checked.
 fn invalid_field(kind: Kind, object: &Value, is_patch: bool) -> Option<&'static str> {
-    let is_named = |it: &Value| !text(it).trim().is_empty();
-    let has_access = |it: &Value| ["R", "W", "RW", "WR"].contains(&text(&it["readWrite"]));
+    let is_non_blank = |it: &Value| !text(it).trim().is_empty();
+    let has_valid_read_write = |it: &Value| ["R", "W", "RW", "WR"].contains(&text(&it["readWrite"]));
     let is_valid = |field: &str, value: &Value| match field {
         "adminState" => ["LOCKED", "UNLOCKED"].contains(&text(value)),
         "operatingState" => ["UP", "DOWN", "UNKNOWN"].contains(&text(value)),
         "protocols" => value.as_object().is_some_and(|it| !it.is_empty()),
         "baseAddress" => text(value).contains(':'),
         "deviceResources" => list(value).iter().all(|resource| {
-            is_named(&resource["name"])
-                && is_named(&resource["properties"]["valueType"])
-                && has_access(&resource["properties"])
+            is_non_blank(&resource["name"])
+                && is_non_blank(&resource["properties"]["valueType"])
+                && has_valid_read_write(&resource["properties"])
         }),
         "deviceCommands" => list(value).iter().all(|command| {
             let operations = list(&command["resourceOperations"]);
@@ -49,12 +51,12 @@ fn invalid_field(kind: Kind, object: &Value, is_patch: bool) -> Option<&'static 
                 items(&object["deviceResources"])
                     .any(|resource| resource["name"] == operation["deviceResource"])
             };
-            is_named(&command["name"])
-                && has_access(command)
+            is_non_blank(&command["name"])
+                && has_valid_read_write(command)
                 && !operations.is_empty()
                 && operations.iter().all(exists)
         }),
-        _ => is_named(value),
+        _ => is_non_blank(value),
     };
     let fields: &[&'static str] = match kind {
         Kind::Profile => &["name", "deviceResources", "deviceCommands"],
@@ -83,18 +85,18 @@ impl State {
                 .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
             value.map_or(Some(default), |it| it.parse().ok())
         };
-        let limit = number("limit", DEFAULT_PAGE).and_then(|requested| {
+        let limit = number("limit", DEFAULT_PAGE_SIZE).and_then(|requested| {
             if requested == -1 {
-                Some(MAX_PAGE)
+                Some(MAX_PAGE_SIZE)
             } else {
                 requested.try_into().ok()
             }
         });
         let offset = number("offset", 0).and_then(|it| usize::try_from(it).ok());
-        let (Some(limit @ ..=MAX_PAGE), Some(offset)) = (limit, offset) else {
+        let (Some(limit @ ..=MAX_PAGE_SIZE), Some(offset)) = (limit, offset) else {
             return Err((
                 400,
-                format!("offset must be 0 or more, and limit from -1 to {MAX_PAGE}"),
+                format!("offset must be 0 or more, and limit from -1 to {MAX_PAGE_SIZE}"),
             ));
         };
         let objects = &self.objects[kind as usize];
@@ -102,7 +104,7 @@ impl State {
             return Err((416, format!("offset {offset} is past the end")));
         }
         let items = Vec::from_iter(objects.values().skip(offset).take(limit).map(String::as_str)).join(",");
-        let (total, field) = (objects.len(), kind.field());
+        let (total, field) = (objects.len(), kind.json_field());
         Ok((
             200,
             format!(r#"{{"apiVersion":"v3","statusCode":200,"totalCount":{total},"{field}s":[{items}]}}"#),
@@ -114,28 +116,31 @@ impl State {
         // One invalid item fails the whole batch.
         if let Some(field) = items
             .iter()
-            .find_map(|it| invalid_field(kind, &it[kind.field()], method == "PATCH"))
+            .find_map(|it| invalid_field(kind, &it[kind.json_field()], method == "PATCH"))
         {
             return Err((400, format!("the field {field} is not valid")));
         }
         let results = items.iter().map(|item| {
-            let object = item[kind.field()].clone();
+            let object = item[kind.json_field()].clone();
             let result = if method == "POST" {
                 self.create(kind, object)
             } else {
                 self.update(kind, object)
             };
-            result.unwrap_or_else(failure)
+            result.unwrap_or_else(error_envelope)
         });
         Ok((207, results.collect::<Value>().to_string()))
     }
 
     pub(super) fn create(&mut self, kind: Kind, mut object: Value) -> Result<Value, ErrorResponse> {
         if self.objects[kind as usize].contains_key(text(&object["name"])) {
-            return Err((409, format!("{} {} already exists", kind.path(), object["name"])));
+            return Err((
+                409,
+                format!("{} {} already exists", kind.path_segment(), object["name"]),
+            ));
         }
-        let random = self.ids.hash_one(self.clock) >> 32;
-        let id = format!("{random:08x}-0000-4000-8000-{:012x}", self.clock);
+        let random = self.id_hasher.hash_one(self.write_count) >> 32;
+        let id = format!("{random:08x}-0000-4000-8000-{:012x}", self.write_count);
         object["id"] = json!(id);
         self.store(kind, object)?;
         Ok(envelope(201, json!({"id": id})))
@@ -162,8 +167,8 @@ impl State {
                 .map_err(|(_, message)| (400, message))?;
             self.get(Kind::Profile, text(&object["profileName"]))?;
         }
-        self.clock += 1;
-        object["modified"] = json!(self.clock);
+        self.write_count += 1;
+        object["modified"] = json!(self.write_count);
         self.objects[kind as usize].insert(text(&object["name"]).to_owned(), object.to_string());
         Ok(())
     }
@@ -174,14 +179,17 @@ impl State {
             self.values.remove(name);
         } else {
             let (field, mut devices) = (
-                format!("{}Name", kind.field()),
+                format!("{}Name", kind.json_field()),
                 self.objects[Kind::Device as usize].keys(),
             );
             if devices.any(|device| self.get(Kind::Device, device).is_ok_and(|it| it[&field] == name)) {
-                return Err((409, format!("{} {name:?} is in use by a device", kind.path())));
+                return Err((
+                    409,
+                    format!("{} {name:?} is in use by a device", kind.path_segment()),
+                ));
             }
         }
         self.objects[kind as usize].remove(name);
-        Ok(success(json!({})))
+        Ok(success_response(json!({})))
     }
 }

@@ -22,7 +22,9 @@ pub const BODY_LIMIT: usize = 4 << 20;
 
 /// A simulated EdgeX. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Simulator(Arc<Mutex<State>>);
+pub struct Simulator {
+    state: Arc<Mutex<State>>,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -31,9 +33,9 @@ struct State {
     /// The device values by device and resource.
     values: BTreeMap<String, BTreeMap<String, String>>,
     /// Counts writes, for ids and `modified`.
-    clock: u64,
+    write_count: u64,
     /// Randomizes ids, so that they are unique across simulators, as real EdgeX ids are.
-    ids: RandomState,
+    id_hasher: RandomState,
 }
 
 /// A status code and a message.
@@ -64,7 +66,9 @@ impl Simulator {
                 .create(kind, object)
                 .expect("names are unique, and the profile and service exist");
         }
-        Self(Arc::new(Mutex::new(state)))
+        Self {
+            state: Arc::new(Mutex::new(state)),
+        }
     }
 
     pub fn metadata(&self, request: &Request<Bytes>) -> Response<Bytes> {
@@ -83,12 +87,12 @@ impl Simulator {
         );
         let segments = Vec::from_iter(decoded.iter().map(|it| &**it));
         let result = match segments.as_slice() {
-            ["ping"] => Some(Ok(success(json!({"serviceName": "simulator"})))),
-            segments => route(&mut self.0.locked(), segments, request),
+            ["ping"] => Some(Ok(success_response(json!({"serviceName": "simulator"})))),
+            segments => route(&mut self.state.locked(), segments, request),
         };
         let (code, body) = match result {
             Some(Ok(result)) => result,
-            Some(Err(error)) => (error.0, failure(error).to_string()),
+            Some(Err((code, message))) => (code, error_envelope((code, message)).to_string()),
             None => (404, json!({"message": "Not Found"}).to_string()),
         };
         respond(
@@ -110,11 +114,11 @@ fn envelope(code: u16, mut fields: Value) -> Value {
     fields
 }
 
-fn success(fields: Value) -> (u16, String) {
+fn success_response(fields: Value) -> (u16, String) {
     (200, envelope(200, fields).to_string())
 }
 
-fn failure((code, message): ErrorResponse) -> Value {
+fn error_envelope((code, message): ErrorResponse) -> Value {
     envelope(code, json!({"message": message}))
 }
 
@@ -123,6 +127,6 @@ impl State {
         let object = self.objects[kind as usize]
             .get(name)
             .and_then(|it| serde_json::from_str(it).ok());
-        object.ok_or_else(|| (404, format!("{} {name:?} does not exist", kind.path())))
+        object.ok_or_else(|| (404, format!("{} {name:?} does not exist", kind.path_segment())))
     }
 }

@@ -39,7 +39,7 @@ fn validate(requests: &[Value]) -> Option<Vec<Value>> {
 #[tokio::test(start_paused = true)]
 async fn edgex_accepts_every_body_and_loses_no_field() {
     let world = World::start(Site::simulated(0)).await;
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     let mut profile = profile_spec();
     profile["deviceResources"][0] = json!({
         "name": "Float32", "description": "d", "isHidden": true, "tag": "t", "attributes": {"register": "4"},
@@ -77,13 +77,13 @@ async fn edgex_accepts_every_body_and_loses_no_field() {
             json!({"description": "d", "labels": ["a"]}),
             json!({"description": null, "labels": null, "location": null}),
         ] {
-            world.edit(kind, &name.to_lowercase(), edit).await;
+            world.patch_spec(kind, &name.to_lowercase(), edit).await;
             world.wait_for_sync(kind, &name.to_lowercase()).await;
         }
     }
     let writes = world
         .site
-        .take_calls()
+        .take_requests()
         .into_iter()
         .filter(|it| !it.body.is_null());
     let mut requests =
@@ -108,12 +108,13 @@ async fn edgex_accepts_every_body_and_loses_no_field() {
         "the validator rejects invalid bodies"
     );
     for (request, results) in requests.iter().zip(&results) {
-        let kind = Kind::from_path(request["route"].as_str().unwrap().split_once(' ').unwrap().1).unwrap();
+        let kind =
+            Kind::from_path_segment(request["route"].as_str().unwrap().split_once(' ').unwrap().1).unwrap();
         for result in results.as_array().unwrap() {
             assert!(result["error"].is_null(), "{request}: {result}");
             let (sent, decoded) = (
-                &request["body"][0][kind.field()],
-                &result["decoded"][0][kind.field()],
+                &request["body"][0][kind.json_field()],
+                &result["decoded"][0][kind.json_field()],
             );
             assert_eq!(
                 iot_plan::convert::to_spec(kind, decoded),

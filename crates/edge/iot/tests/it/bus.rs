@@ -85,7 +85,7 @@ async fn events_sync_between_polls_and_polling_is_the_fallback() {
     });
 
     // The poll period is longer than the test.
-    let dock = world.dock_with(
+    let dock = world.start_dock_with(
         Config {
             period: Duration::from_hours(1),
             bus: bus.clone(),
@@ -116,7 +116,7 @@ async fn events_sync_between_polls_and_polling_is_the_fallback() {
     drop(dock);
 
     let period = Duration::from_millis(100);
-    let _dock = world.dock_with(
+    let _dock = world.start_dock_with(
         Config {
             period,
             bus,
@@ -124,13 +124,13 @@ async fn events_sync_between_polls_and_polling_is_the_fallback() {
         },
         &world.site,
     );
-    let calls = async || Vec::from_iter(world.site.take_calls().into_iter().map(|it| it.line));
+    let calls = async || Vec::from_iter(world.site.take_requests().into_iter().map(|it| it.line));
     world
         .wait_until(calls, |lines| lines.iter().any(|it| it == "metadata GET ping"))
         .await;
     drop(broker);
     let lists_every_round = async || {
-        world.site.take_calls();
+        world.site.take_requests();
         tokio::time::sleep(period * 4).await;
         let lines = calls().await;
         lines.iter().filter(|it| it.contains("device/all")).count() >= 2

@@ -12,7 +12,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::world::{Fault, NAMESPACE, PERIOD, Site, TIMEOUT, World, condition, config, device_spec};
+use crate::world::{Fault, NAMESPACE, POLL_PERIOD, Site, TIMEOUT, World, condition, config, device_spec};
 
 const NOT_FOUND: &str = r#"{"apiVersion":"v3","statusCode":404,"message":"no such thing"}"#;
 
@@ -23,7 +23,7 @@ fn respond_with(code: u16, body: &str) -> Option<Fault> {
 #[tokio::test(start_paused = true)]
 async fn an_invalid_list_response_never_deletes_objects() {
     let world = World::start(Site::simulated(3)).await;
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     world.wait_for_import().await;
     let uids = async || Vec::from_iter(world.list(Device).await.iter().map(|it| meta::uid(it).to_owned()));
     let before = uids().await;
@@ -45,20 +45,20 @@ async fn an_invalid_list_response_never_deletes_objects() {
         (0, "the request hangs"),
     ] {
         let body: Arc<str> = body.into();
-        world.site.fail(move |line| match line {
+        world.site.inject_faults(move |line| match line {
             _ if line.contains("GET device/name/") => respond_with(404, NOT_FOUND),
             _ if line.contains("GET device/all") && code == 0 => Some(Fault::Hang),
             _ if line.contains("GET device/all") => respond_with(code, &body),
             _ => None,
         });
         world
-            .edit(
+            .patch_spec(
                 Device,
                 "hz-thermostat-2",
                 json!({"description": format!("{code}")}),
             )
             .await;
-        sleep(if code == 0 { TIMEOUT * 2 } else { PERIOD * 2 }).await;
+        sleep(if code == 0 { TIMEOUT * 2 } else { POLL_PERIOD * 2 }).await;
         assert_eq!(uids().await, before, "{code}");
         world.site.clear_faults();
         sleep(TIMEOUT * 2).await;
@@ -70,7 +70,7 @@ async fn an_invalid_list_response_never_deletes_objects() {
 #[tokio::test(start_paused = true)]
 async fn only_a_404_of_edgex_itself_confirms_an_empty_list() {
     let world = World::start(Site::simulated(1)).await;
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     world.wait_for_import().await;
     let oversized = format!("{NOT_FOUND}{}", " ".repeat(4 << 20));
     for (code, body) in [
@@ -80,7 +80,7 @@ async fn only_a_404_of_edgex_itself_confirms_an_empty_list() {
         (404, &oversized),
     ] {
         let body: Arc<str> = body.into();
-        world.site.fail(move |line| match line {
+        world.site.inject_faults(move |line| match line {
             _ if line.contains("GET device/all") => respond_with(200, r#"{"totalCount":0,"devices":[]}"#),
             _ if line.contains("GET device/name/") => respond_with(code, &body),
             _ => None,
@@ -99,19 +99,19 @@ async fn only_a_404_of_edgex_itself_confirms_an_empty_list() {
 #[tokio::test(start_paused = true)]
 async fn imports_more_devices_than_a_page_holds() {
     let world = World::start(Site::simulated(1030)).await;
-    let _dock = world.dock();
-    sleep(PERIOD * 3).await;
+    let _dock = world.start_dock();
+    sleep(POLL_PERIOD * 3).await;
     let all = world.list(Device).await;
     assert_eq!(
         all.iter().filter(|it| it["status"]["synced"] == true).count(),
         1030
     );
-    world.site.take_calls();
+    world.site.take_requests();
     world.site.edgex.delete(Device, "Thermostat-999").await.unwrap();
     world
         .wait_for_object(Device, "hz-thermostat-999", Value::is_null)
         .await;
-    let calls = world.site.take_calls();
+    let calls = world.site.take_requests();
     assert!(
         calls.len() < 20,
         "a poll requests only the list pages: {calls:#?}"
@@ -122,7 +122,7 @@ async fn imports_more_devices_than_a_page_holds() {
 async fn an_invalid_object_reports_its_error_without_blocking_sync() {
     let world = World::start(Site::simulated(0)).await;
     world.site.add_device("T-First").await;
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     for (name, edit, reason, message) in [
         (
             "T-State",
@@ -164,7 +164,7 @@ async fn an_invalid_object_reports_its_error_without_blocking_sync() {
 #[tokio::test(start_paused = true)]
 async fn a_write_succeeds_only_if_its_batch_item_succeeds() {
     let world = World::start(Site::simulated(0)).await;
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     let item = |code| format!(r#"[{{"apiVersion":"v3","statusCode":{code},"message":"because"}}]"#);
     for (step, code, body, reason) in [
         (1, 207, item(409), "CreateFailed"),
@@ -175,7 +175,7 @@ async fn a_write_succeeds_only_if_its_batch_item_succeeds() {
     ] {
         world
             .site
-            .fail(move |line| respond_with(code, &body).filter(|_| !line.contains(" GET ")));
+            .inject_faults(move |line| respond_with(code, &body).filter(|_| !line.contains(" GET ")));
         let name = format!("T-{step}");
         if reason != "CreateFailed" {
             let service = json!({"name": name, "baseAddress": "http://old", "adminState": "UNLOCKED"});
@@ -202,7 +202,7 @@ async fn a_write_succeeds_only_if_its_batch_item_succeeds() {
 async fn a_second_object_for_a_name_waits_and_then_takes_over() {
     let world = World::start(Site::simulated(0)).await;
     world.site.add_device("T-Device").await;
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     let id = world.wait_for_sync(Device, "hz-t-device").await["status"]["edgeId"].clone();
     world
         .create(
@@ -227,11 +227,11 @@ async fn a_second_object_for_a_name_waits_and_then_takes_over() {
 #[tokio::test(start_paused = true)]
 async fn changing_the_edgex_name_keeps_the_object_and_the_old_device() {
     let world = World::start(Site::simulated(1)).await;
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     let uid = meta::uid(&world.wait_for_sync(Device, "hz-thermostat-1").await).to_owned();
     let rename = json!({"metadata": {"labels": {NAME_LABEL: "Renamed"}, "finalizers": ["example.io/other", Device.finalizer()]}});
     world
-        .plane
+        .control_plane
         .patch(&Device.resource(), NAMESPACE, "hz-thermostat-1", &rename)
         .await;
     let object = world
@@ -263,10 +263,10 @@ async fn the_token_is_reloaded_from_its_file() {
     std::fs::write(&file, "\u{feff}first\r\n").unwrap();
     let [metadata, command] = world.site.intercepted_clients();
     let edgex = EdgeX::new(metadata, command, TIMEOUT, Some(file.clone())).unwrap();
-    let _dock = world.dock_of(config("hz"), edgex, world.plane.client.clone());
+    let _dock = world.start_dock_with_clients(config("hz"), edgex, world.control_plane.client.clone());
     for token in ["first", "second"] {
-        sleep(PERIOD * 2).await;
-        let calls = world.site.take_calls();
+        sleep(POLL_PERIOD * 2).await;
+        let calls = world.site.take_requests();
         assert!(calls.iter().all(|it| it.authorization.is_some()));
         assert_eq!(
             calls.last().unwrap().authorization,
@@ -283,20 +283,20 @@ async fn discovers_the_pool_of_its_node() {
         tempfile::tempdir().unwrap(),
     );
     let (name, namespace) = (folder.path().join("hostname"), folder.path().join("namespace"));
-    let discover = async || discover_pool(&world.plane.client, &name, &namespace).await;
+    let discover = async || discover_pool(&world.control_plane.client, &name, &namespace).await;
     assert!(matches!(discover().await, Err(DiscoveryError::File { .. })));
     std::fs::write(&name, "dock\n").unwrap();
     std::fs::write(&namespace, "default").unwrap();
     assert!(matches!(discover().await, Err(DiscoveryError::Api(_))));
     let pod = json!({"metadata": {"name": "dock"}, "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "i"}]}});
-    world.plane.create(&PODS, NAMESPACE, &pod).await;
+    world.control_plane.create(&PODS, NAMESPACE, &pod).await;
     world
-        .plane
+        .control_plane
         .create(&NODES, None, &json!({"metadata": {"name": "n1"}}))
         .await;
     assert!(matches!(discover().await, Err(DiscoveryError::NoPool(_))));
     world
-        .plane
+        .control_plane
         .patch(
             &NODES,
             None,

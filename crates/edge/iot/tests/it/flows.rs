@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::world::{
-    Fault, PERIOD, Site, condition, config, desired_value_patch, device_spec, profile_spec, resource,
+    Fault, POLL_PERIOD, Site, condition, config, desired_value_patch, device_spec, profile_spec, resource,
     with_any_edgex,
 };
 
@@ -19,9 +19,9 @@ fn specs(objects: &[Value]) -> Vec<(&str, &Value)> {
 #[test]
 fn imports_everything_into_an_empty_cluster() {
     with_any_edgex(async |world| {
-        let (start, dock) = (Instant::now(), world.dock());
+        let (start, dock) = (Instant::now(), world.start_dock());
         world.wait_for_import().await;
-        assert!(start.elapsed() < PERIOD * 3 || std::env::var_os("TOMBOLO_EDGEX_METADATA").is_some());
+        assert!(start.elapsed() < POLL_PERIOD * 3 || std::env::var_os("TOMBOLO_EDGEX_METADATA").is_some());
         assert!(world.list(Device).await.len() >= 5);
         for kind in Kind::ALL {
             for edgex_object in world.site.list(kind).await {
@@ -39,7 +39,7 @@ fn imports_everything_into_an_empty_cluster() {
                 assert_eq!(object["metadata"]["finalizers"], json!([kind.finalizer()]));
                 // Making the object managed changes nothing, not even fields that the spec cannot express.
                 world
-                    .edit(kind, meta::name(&object), json!({"managed": true}))
+                    .patch_spec(kind, meta::name(&object), json!({"managed": true}))
                     .await;
                 world.wait_for_sync(kind, meta::name(&object)).await;
             }
@@ -53,7 +53,7 @@ fn imports_everything_into_an_empty_cluster() {
 #[test]
 fn creates_a_profile_a_service_and_a_device() {
     with_any_edgex(async |world| {
-        let _dock = world.dock();
+        let _dock = world.start_dock();
         let service = json!({"baseAddress": "http://127.0.0.1:59986"});
         for (kind, name, spec) in [
             (Profile, "T-Profile", profile_spec()),
@@ -83,7 +83,7 @@ fn creates_a_profile_a_service_and_a_device() {
 #[test]
 fn a_device_waits_for_its_profile() {
     with_any_edgex(async |world| {
-        let _dock = world.dock();
+        let _dock = world.start_dock();
         world.create(Device, "T-Device", device_spec(), json!({})).await;
         let object = world
             .wait_for_reason(Device, "t-device", "Synced", "CreateFailed")
@@ -110,12 +110,12 @@ fn a_device_waits_for_its_profile() {
 fn a_locked_device_gets_its_value_when_it_is_unlocked() {
     with_any_edgex(async |world| {
         world.site.add_device("T-Device").await;
-        let (_dock, name) = (world.dock(), "hz-t-device");
+        let (_dock, name) = (world.start_dock(), "hz-t-device");
         world.wait_for_sync(Device, name).await;
         let mut edit = desired_value_patch("Int16", "42");
         edit["adminState"] = json!("LOCKED");
         edit["operatingState"] = Value::Null;
-        world.edit(Device, name, edit).await;
+        world.patch_spec(Device, name, edit).await;
         let object = world
             .wait_for_reason(Device, name, "PropertiesSynced", "DeviceLocked")
             .await;
@@ -128,7 +128,9 @@ fn a_locked_device_gets_its_value_when_it_is_unlocked() {
         let lock = r#"metadata PATCH device [{"apiVersion":"v3","device":{"adminState":"LOCKED","name":"T-Device"}}]"#;
         assert_eq!(world.site.take_writes(), [lock]);
 
-        world.edit(Device, name, json!({"adminState": "UNLOCKED"})).await;
+        world
+            .patch_spec(Device, name, json!({"adminState": "UNLOCKED"}))
+            .await;
         world
             .wait_for_object(Device, name, |device| {
                 device["status"]["deviceProperties"]["Int16"]["actualValue"] == "42"
@@ -141,7 +143,7 @@ fn a_locked_device_gets_its_value_when_it_is_unlocked() {
 fn a_desired_value_is_written_once() {
     with_any_edgex(async |world| {
         world.site.add_device("T-Device").await;
-        let (_dock, name) = (world.dock(), "hz-t-device");
+        let (_dock, name) = (world.start_dock(), "hz-t-device");
         world.wait_for_sync(Device, name).await;
         for (property, value, body, reported) in [
             ("Float32", "66.66", json!({"Float32": "66.66"}), "6.666"),
@@ -159,9 +161,11 @@ fn a_desired_value_is_written_once() {
                 r#"{"Float32":"5"#,
             ),
         ] {
-            world.edit(Device, name, json!({"deviceProperties": null})).await;
             world
-                .edit(Device, name, desired_value_patch(property, value))
+                .patch_spec(Device, name, json!({"deviceProperties": null}))
+                .await;
+            world
+                .patch_spec(Device, name, desired_value_patch(property, value))
                 .await;
             let object = world
                 .wait_for_reason(Device, name, "PropertiesSynced", "Synced")
@@ -194,15 +198,17 @@ fn deletions_propagate_in_both_directions() {
         for name in ["T-One", "T-Two", "T-Managed"] {
             world.site.add_device(name).await;
         }
-        let _dock = world.dock();
+        let _dock = world.start_dock();
         world.wait_for_import().await;
         world.delete(Device, "hz-t-one").await;
         world.wait_for_object(Device, "hz-t-one", Value::is_null).await;
         assert!(world.site.get(Device, "T-One").await.is_null());
 
-        world.edit(Device, "hz-t-managed", json!({"managed": true})).await;
+        world
+            .patch_spec(Device, "hz-t-managed", json!({"managed": true}))
+            .await;
         let before = world.wait_for_sync(Device, "hz-t-managed").await;
-        world.site.take_calls();
+        world.site.take_requests();
         for name in ["T-Two", "T-Managed"] {
             world.site.edgex.delete(Device, name).await.unwrap();
         }
@@ -234,12 +240,12 @@ fn deletions_propagate_in_both_directions() {
 #[test]
 fn an_outage_changes_only_conditions() {
     with_any_edgex(async |world| {
-        let dock = world.dock();
+        let dock = world.start_dock();
         world.wait_for_import().await;
         let before = world.list(Device).await;
         world
             .site
-            .fail(|line| line.starts_with("metadata").then_some(Fault::Refuse));
+            .inject_faults(|line| line.starts_with("metadata").then_some(Fault::RefuseConnection));
         let is_unknown =
             |it: &Value| condition(it, "Synced")["status"] == "Unknown" && it["status"]["synced"] == true;
         for kind in Kind::ALL {
@@ -248,7 +254,7 @@ fn an_outage_changes_only_conditions() {
                 .await;
         }
         world.assert_idle().await;
-        sleep(PERIOD).await;
+        sleep(POLL_PERIOD).await;
         assert!(!dock.is_ready());
         let during_outage = world.list(Device).await;
         assert_eq!(specs(&during_outage), specs(&before));
@@ -283,7 +289,7 @@ fn equal_names_in_different_pools_do_not_collide() {
             )
             .await;
         let foreign = world.get(Device, "t-foreign").await;
-        let _docks = [world.dock(), world.dock_with(config("bj"), &other)];
+        let _docks = [world.start_dock(), world.start_dock_with(config("bj"), &other)];
         for pool in ["hz", "bj"] {
             assert_eq!(
                 world.wait_for_sync(Device, &format!("{pool}-t-device")).await["spec"]["nodePool"],
@@ -291,7 +297,7 @@ fn equal_names_in_different_pools_do_not_collide() {
             );
         }
         world
-            .edit(Device, "bj-t-device", desired_value_patch("Int16", "7"))
+            .patch_spec(Device, "bj-t-device", desired_value_patch("Int16", "7"))
             .await;
         world
             .wait_for_reason(Device, "bj-t-device", "PropertiesSynced", "Synced")
@@ -310,7 +316,7 @@ fn equal_names_in_different_pools_do_not_collide() {
 #[test]
 fn a_restart_writes_nothing() {
     with_any_edgex(async |world| {
-        let dock = world.dock();
+        let dock = world.start_dock();
         world
             .create(Profile, "T-Profile", profile_spec(), json!({"managed": true}))
             .await;
@@ -327,7 +333,7 @@ fn a_restart_writes_nothing() {
             .await;
         world.wait_for_import().await;
         drop(dock);
-        let dock = world.dock();
+        let dock = world.start_dock();
         world.assert_idle().await;
         assert!(dock.is_ready());
     });
@@ -340,7 +346,7 @@ fn every_field_is_synced_from_the_authoritative_side() {
         let service =
             json!({"name": "T-Rest", "baseAddress": "http://127.0.0.1:1", "adminState": "UNLOCKED"});
         world.site.edgex.create(Service, &service).await.unwrap();
-        let _dock = world.dock();
+        let _dock = world.start_dock();
         world.wait_for_import().await;
         let mut resources = profile_spec()["deviceResources"].as_array().unwrap().clone();
         resources.push(resource("Level", "Uint8", "R"));
@@ -365,15 +371,15 @@ fn every_field_is_synced_from_the_authoritative_side() {
         ] {
             let object = format!("hz-{}", name.to_lowercase());
             let original = world.get(kind, &object).await["spec"].clone();
-            world.edit(kind, &object, edit.clone()).await;
+            world.patch_spec(kind, &object, edit.clone()).await;
             assert_eq!(
                 world.wait_for_sync(kind, &object).await["spec"],
                 original,
                 "EdgeX wins"
             );
 
-            world.edit(kind, &object, json!({"managed": true})).await;
-            world.edit(kind, &object, edit.clone()).await;
+            world.patch_spec(kind, &object, json!({"managed": true})).await;
+            world.patch_spec(kind, &object, edit.clone()).await;
             world.wait_for_sync(kind, &object).await;
             let mut edgex_object = world.site.get(kind, name).await;
             for (field, value) in edit.as_object().unwrap() {
@@ -393,15 +399,15 @@ fn every_field_is_synced_from_the_authoritative_side() {
                     |it| it["description"] == "d",
                 )
                 .await;
-            world.edit(kind, &object, json!({"managed": false})).await;
+            world.patch_spec(kind, &object, json!({"managed": false})).await;
             world.wait_for_sync(kind, &object).await;
             world.site.edgex.update(kind, &edgex_object).await.unwrap();
             world
                 .wait_for_object(kind, &object, |it| it["spec"]["description"] == "from EdgeX")
                 .await;
-            world.site.take_calls();
+            world.site.take_requests();
         }
-        let events = world.plane.events().await;
+        let events = world.control_plane.events().await;
         assert_eq!(
             events.iter().filter(|it| it.contains("SpecOverwritten")).count(),
             3,
@@ -420,7 +426,7 @@ fn any_name_round_trips_without_collisions() {
         for name in names {
             world.site.add_device(name).await;
         }
-        let _dock = world.dock();
+        let _dock = world.start_dock();
         world.wait_for_import().await;
         for name in names {
             let all = world.list(Device).await;
@@ -430,7 +436,7 @@ fn any_name_round_trips_without_collisions() {
                     .unwrap(),
             );
             world
-                .edit(Device, object, desired_value_patch("Int16", "5"))
+                .patch_spec(Device, object, desired_value_patch("Int16", "5"))
                 .await;
             world
                 .wait_for_reason(Device, object, "PropertiesSynced", "Synced")

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use tower::ServiceExt as _;
 
 use crate::world::{
-    Fault, PERIOD, RunningDock, Site, TIMEOUT, World, condition, config, desired_value_patch,
+    Fault, POLL_PERIOD, RunningDock, Site, TIMEOUT, World, condition, config, desired_value_patch,
 };
 
 const NAME: &str = "hz-t-device";
@@ -24,7 +24,7 @@ const NAME: &str = "hz-t-device";
 async fn start(thermostats: usize, properties: Scope) -> (World, RunningDock) {
     let world = World::start(Site::simulated(thermostats)).await;
     world.site.add_device("T-Device").await;
-    let dock = world.dock_with(
+    let dock = world.start_dock_with(
         Config {
             properties,
             ..config("hz")
@@ -35,7 +35,7 @@ async fn start(thermostats: usize, properties: Scope) -> (World, RunningDock) {
     (world, dock)
 }
 
-fn actual<'a>(object: &'a Value, property: &str) -> &'a Value {
+fn actual_value<'a>(object: &'a Value, property: &str) -> &'a Value {
     &object["status"]["deviceProperties"][property]["actualValue"]
 }
 
@@ -49,7 +49,7 @@ async fn reports_every_readable_property_and_keeps_them_through_an_outage() {
         .await
         .unwrap();
     let object = world
-        .wait_for_object(Device, NAME, |it| actual(it, "Float32") == "-2.038811e+38")
+        .wait_for_object(Device, NAME, |it| actual_value(it, "Float32") == "-2.038811e+38")
         .await;
     let reported = &object["status"]["deviceProperties"];
     assert_eq!(
@@ -64,7 +64,7 @@ async fn reports_every_readable_property_and_keeps_them_through_an_outage() {
 
     world
         .site
-        .fail(|line| line.starts_with("command").then_some(Fault::Refuse));
+        .inject_faults(|line| line.starts_with("command").then_some(Fault::RefuseConnection));
     let during_outage = world
         .wait_for_reason(Device, NAME, "PropertiesSynced", "EdgeXUnavailable")
         .await;
@@ -85,10 +85,12 @@ async fn reports_why_a_value_is_not_written() {
         ("Pair", r#"{"Int16": 1, "Typo": 2}"#, json!({}), "InvalidValue"),
         ("Int16", "1", json!({"operatingState": "DOWN"}), "DeviceDown"),
     ] {
-        world.edit(Device, NAME, json!({"deviceProperties": null})).await;
+        world
+            .patch_spec(Device, NAME, json!({"deviceProperties": null}))
+            .await;
         let mut edit = desired_value_patch(property, value);
         machinery::patch::merge_patch(&mut edit, &extra_spec);
-        world.edit(Device, NAME, edit).await;
+        world.patch_spec(Device, NAME, edit).await;
         world
             .wait_for_reason(Device, NAME, "PropertiesSynced", reason)
             .await;
@@ -107,7 +109,7 @@ async fn reports_why_a_value_is_not_written() {
 async fn a_failed_write_is_reported_and_retried() {
     let (world, _dock) = start(0, Scope::Listed).await;
     world
-        .edit(Device, NAME, desired_value_patch("Int16", "70000"))
+        .patch_spec(Device, NAME, desired_value_patch("Int16", "70000"))
         .await;
     let object = world
         .wait_for_reason(Device, NAME, "PropertiesSynced", "WriteFailed")
@@ -118,24 +120,28 @@ async fn a_failed_write_is_reported_and_retried() {
     );
     let error_with_status_200 =
         r#"{"apiVersion":"v3","statusCode":200,"message":"Handler - execWriteCmd: error"}"#;
-    world.site.fail(|line| {
+    world.site.inject_faults(|line| {
         line.contains(" PUT ")
             .then(|| Fault::Respond(200, error_with_status_200.to_owned()))
     });
-    world.edit(Device, NAME, desired_value_patch("Int16", "7")).await;
+    world
+        .patch_spec(Device, NAME, desired_value_patch("Int16", "7"))
+        .await;
     world
         .wait_for_reason(Device, NAME, "PropertiesSynced", "WriteFailed")
         .await;
     world.site.clear_faults();
     world
-        .wait_for_object(Device, NAME, |it| actual(it, "Int16") == "7")
+        .wait_for_object(Device, NAME, |it| actual_value(it, "Int16") == "7")
         .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn drift_is_corrected_but_a_value_that_the_device_ignores_is_written_once() {
     let (world, _dock) = start(0, Scope::Listed).await;
-    world.edit(Device, NAME, desired_value_patch("Int16", "7")).await;
+    world
+        .patch_spec(Device, NAME, desired_value_patch("Int16", "7"))
+        .await;
     world
         .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
         .await;
@@ -145,15 +151,17 @@ async fn drift_is_corrected_but_a_value_that_the_device_ignores_is_written_once(
         .set("T-Device", "Int16", &json!({"Int16": "8"}))
         .await
         .unwrap();
-    sleep(PERIOD * 5).await;
+    sleep(POLL_PERIOD * 5).await;
     assert_eq!(world.site.take_writes().len(), 2);
-    assert_eq!(actual(&world.get(Device, NAME).await, "Int16"), "7");
+    assert_eq!(actual_value(&world.get(Device, NAME).await, "Int16"), "7");
 
-    world.site.fail(|line| {
+    world.site.inject_faults(|line| {
         line.contains(" PUT ")
             .then(|| Fault::Respond(200, r#"{"apiVersion":"v3","statusCode":200}"#.to_owned()))
     });
-    world.edit(Device, NAME, desired_value_patch("Int16", "9")).await;
+    world
+        .patch_spec(Device, NAME, desired_value_patch("Int16", "9"))
+        .await;
     world
         .wait_for_reason(Device, NAME, "PropertiesSynced", "ValueDiffers")
         .await;
@@ -164,11 +172,15 @@ async fn drift_is_corrected_but_a_value_that_the_device_ignores_is_written_once(
 #[tokio::test(start_paused = true)]
 async fn an_unlisted_property_is_removed_from_the_status() {
     let (world, _dock) = start(0, Scope::Listed).await;
-    world.edit(Device, NAME, desired_value_patch("Gauge", "1")).await;
+    world
+        .patch_spec(Device, NAME, desired_value_patch("Gauge", "1"))
+        .await;
     world
         .wait_for_reason(Device, NAME, "PropertiesSynced", "ReadOnlyProperty")
         .await;
-    world.edit(Device, NAME, json!({"deviceProperties": null})).await;
+    world
+        .patch_spec(Device, NAME, json!({"deviceProperties": null}))
+        .await;
     let object = world
         .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
         .await;
@@ -181,7 +193,7 @@ async fn a_put_url_only_selects_a_device_command() {
     let mut edit = desired_value_patch("Gauge", "3");
     edit["deviceProperties"]["Gauge"]["putURL"] =
         json!("http://other.invalid/api/v3/device/name/Other/Int16");
-    world.edit(Device, NAME, edit).await;
+    world.patch_spec(Device, NAME, edit).await;
     world
         .wait_for_reason(Device, NAME, "PropertiesSynced", "ValueDiffers")
         .await;
@@ -194,14 +206,16 @@ async fn a_put_url_only_selects_a_device_command() {
 #[tokio::test(start_paused = true)]
 async fn devices_that_hang_do_not_delay_a_desired_value() {
     let (world, _dock) = start(80, Scope::All).await;
-    world.site.fail(|line| {
+    world.site.inject_faults(|line| {
         (line.starts_with("command") && line.contains("/Thermostat-") && line.matches('/').count() == 3)
             .then_some(Fault::Hang)
     });
     sleep(TIMEOUT / 2).await;
-    world.edit(Device, NAME, desired_value_patch("Int16", "7")).await;
+    world
+        .patch_spec(Device, NAME, desired_value_patch("Int16", "7"))
+        .await;
     sleep(Duration::from_millis(10)).await;
-    assert_eq!(actual(&world.get(Device, NAME).await, "Int16"), "7");
+    assert_eq!(actual_value(&world.get(Device, NAME).await, "Int16"), "7");
     let slow = world
         .wait_for_reason(Device, "hz-thermostat-1", "PropertiesSynced", "ReadFailed")
         .await;
@@ -220,7 +234,10 @@ async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_res
     world.site.add_device("T-Device").await;
     let is_offline = Arc::new(AtomicBool::new(false));
     let (server, offline_flag) = (
-        world.plane.server.client_service(kube_http::UserInfo::loopback()),
+        world
+            .control_plane
+            .server
+            .client_service(kube_http::UserInfo::loopback()),
         is_offline.clone(),
     );
     let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
@@ -233,7 +250,7 @@ async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_res
         }
     }));
     let [metadata, command] = world.site.intercepted_clients();
-    let dock = world.dock_of(
+    let dock = world.start_dock_with_clients(
         config("hz"),
         EdgeX::new(metadata, command, TIMEOUT, None).unwrap(),
         client,
@@ -241,9 +258,9 @@ async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_res
     world.wait_for_import().await;
     is_offline.store(true, Ordering::SeqCst);
     world
-        .edit(Device, NAME, desired_value_patch("Trigger", "true"))
+        .patch_spec(Device, NAME, desired_value_patch("Trigger", "true"))
         .await;
-    sleep(PERIOD * 10).await;
+    sleep(POLL_PERIOD * 10).await;
     is_offline.store(false, Ordering::SeqCst);
     world
         .wait_for_object(Device, NAME, |device| {
@@ -252,6 +269,6 @@ async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_res
         .await;
     assert_eq!(world.site.take_writes().len(), 1);
     drop(dock);
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     world.assert_idle().await;
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::world::{
-    Fault, NAMESPACE, PERIOD, Site, TIMEOUT, World, condition, config, desired_value_patch, device_spec,
+    Fault, NAMESPACE, POLL_PERIOD, Site, TIMEOUT, World, condition, config, desired_value_patch, device_spec,
 };
 
 const NAME: &str = "hz-thermostat-1";
@@ -18,7 +18,7 @@ const NAME: &str = "hz-thermostat-1";
 async fn await_event(world: &World, text: &str) {
     let has_text = |all: &Vec<String>| all.iter().any(|it| it.contains(text));
     world
-        .wait_until(async || world.plane.events().await, has_text)
+        .wait_until(async || world.control_plane.events().await, has_text)
         .await;
 }
 
@@ -50,9 +50,11 @@ async fn a_managed_device_is_fully_restored_with_its_profile_and_service() {
         .unwrap();
     edgex.create(Service, &service).await.unwrap();
     edgex.create(Device, &device).await.unwrap();
-    let dock = world.dock();
+    let dock = world.start_dock();
     world.wait_for_import().await;
-    world.edit(Device, "hz-meter", json!({"managed": true})).await;
+    world
+        .patch_spec(Device, "hz-meter", json!({"managed": true}))
+        .await;
     edgex
         .update(Device, &json!({"name": "Meter", "tags": {"floor": 3}}))
         .await
@@ -72,7 +74,7 @@ async fn a_managed_device_is_fully_restored_with_its_profile_and_service() {
                 .unwrap();
         }
     }
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     let restored = world
         .wait_until(async || world.site.get(Device, "Meter").await, Value::is_object)
         .await;
@@ -105,9 +107,9 @@ async fn a_managed_device_is_fully_restored_with_its_profile_and_service() {
 #[tokio::test(start_paused = true)]
 async fn a_second_dock_on_one_edgex_deletes_no_device() {
     let world = World::start(Site::simulated(1)).await;
-    let _dock = world.dock();
+    let _dock = world.start_dock();
     world.wait_for_import().await;
-    let second = world.dock_with(config("typo"), &world.site);
+    let second = world.start_dock_with(config("typo"), &world.site);
     delete(&world, "typo-thermostat-1").await;
     await_event(
         &world,
@@ -129,17 +131,20 @@ async fn a_second_dock_on_one_edgex_deletes_no_device() {
         let (name, resource) = (meta::name(&object), Device.resource());
         world.wait_for_sync(Device, name).await;
         let patch = json!({"metadata": {"finalizers": null}, "spec": {"nodePool": null}});
-        world.plane.patch(&resource, NAMESPACE, name, &patch).await;
-        world.plane.delete(&resource, NAMESPACE, name).await;
+        world
+            .control_plane
+            .patch(&resource, NAMESPACE, name, &patch)
+            .await;
+        world.control_plane.delete(&resource, NAMESPACE, name).await;
     };
     delete_kubernetes_object().await;
-    sleep(PERIOD * 3).await;
+    sleep(POLL_PERIOD * 3).await;
     drop(second);
     delete_kubernetes_object().await;
     assert_eq!(world.list(Device).await.len(), 1);
     assert_eq!(world.site.take_writes(), Vec::<String>::new());
 
-    sleep(PERIOD).await;
+    sleep(POLL_PERIOD).await;
     delete(&world, NAME).await;
     assert!(world.site.get(Device, "Thermostat-1").await.is_null());
 }
@@ -151,16 +156,19 @@ async fn a_dock_deletes_no_device_while_its_pool_does_not_exist() {
         .iter()
         .filter(|it| it["spec"]["names"]["kind"] == "NodePool")
     {
-        world.plane.create(&CRDS, None, crd).await;
+        world.control_plane.create(&CRDS, None, crd).await;
     }
     let pool = |name: &str| json!({"metadata": {"name": name}, "spec": {"type": "Edge"}});
-    world.plane.create(&NODE_POOLS, None, &pool("other")).await;
-    let _dock = world.dock();
+    world
+        .control_plane
+        .create(&NODE_POOLS, None, &pool("other"))
+        .await;
+    let _dock = world.start_dock();
     delete(&world, NAME).await;
     await_event(&world, r#"because NodePool "hz" does not exist"#).await;
     assert_eq!(world.site.take_writes(), Vec::<String>::new());
 
-    world.plane.create(&NODE_POOLS, None, &pool("hz")).await;
+    world.control_plane.create(&NODE_POOLS, None, &pool("hz")).await;
     delete(&world, NAME).await;
     assert!(world.site.get(Device, "Thermostat-1").await.is_null());
 }
@@ -169,7 +177,7 @@ async fn a_dock_deletes_no_device_while_its_pool_does_not_exist() {
 async fn properties_are_unknown_during_an_outage_and_only_then() {
     for (properties, is_listed) in [(Scope::All, false), (Scope::Listed, true), (Scope::Listed, false)] {
         let world = World::start(Site::simulated(1)).await;
-        let _dock = world.dock_with(
+        let _dock = world.start_dock_with(
             Config {
                 properties,
                 ..config("hz")
@@ -178,20 +186,22 @@ async fn properties_are_unknown_during_an_outage_and_only_then() {
         );
         world.wait_for_import().await;
         world
-            .edit(Device, NAME, desired_value_patch("Setpoint", "21"))
+            .patch_spec(Device, NAME, desired_value_patch("Setpoint", "21"))
             .await;
         world
             .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
             .await;
         if !is_listed {
-            world.edit(Device, NAME, json!({"deviceProperties": null})).await;
+            world
+                .patch_spec(Device, NAME, json!({"deviceProperties": null}))
+                .await;
         }
         let before = world
             .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
             .await;
         world
             .site
-            .fail(|line| line.starts_with("metadata").then_some(Fault::Refuse));
+            .inject_faults(|line| line.starts_with("metadata").then_some(Fault::RefuseConnection));
         let during_outage = world
             .wait_for_reason(Device, NAME, "PropertiesSynced", "EdgeXUnavailable")
             .await;
@@ -218,10 +228,10 @@ async fn error_messages_are_actionable() {
         };
         world.wait_for_object(kind, name, has_text).await;
     };
-    let dock = world.dock();
+    let dock = world.start_dock();
     world.wait_for_import().await;
     world
-        .edit(Device, NAME, desired_value_patch("setpoint", "1"))
+        .patch_spec(Device, NAME, desired_value_patch("setpoint", "1"))
         .await;
     expect_message(Device, NAME, "PropertiesSynced", "Setpoint").await;
     for (name, service, profile, text) in [
@@ -254,6 +264,6 @@ async fn error_messages_are_actionable() {
     drop(dock);
     let [metadata, command] = world.site.intercepted_clients();
     let swapped = EdgeX::new(command, metadata, TIMEOUT, None).unwrap();
-    let _dock = world.dock_of(config("hz"), swapped, world.plane.client.clone());
+    let _dock = world.start_dock_with_clients(config("hz"), swapped, world.control_plane.client.clone());
     expect_message(Device, NAME, "Synced", "--core-metadata-address").await;
 }

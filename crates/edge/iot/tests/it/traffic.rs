@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use tower::ServiceExt as _;
 
 use crate::world::{
-    NAMESPACE, PERIOD, RunningDock, Site, TIMEOUT, World, config, desired_value_patch, device_spec,
+    NAMESPACE, POLL_PERIOD, RunningDock, Site, TIMEOUT, World, config, desired_value_patch, device_spec,
 };
 
 const NAME: &str = "hz-thermostat-1";
@@ -33,13 +33,16 @@ fn config_with_all_properties(pool: &str) -> Config {
 fn recorded_dock(world: &World) -> (RunningDock, Arc<Mutex<String>>) {
     let received = Arc::new(Mutex::new(String::new()));
     let (server, sink) = (
-        world.plane.server.client_service(kube_http::UserInfo::loopback()),
+        world
+            .control_plane
+            .server
+            .client_service(kube_http::UserInfo::loopback()),
         received.clone(),
     );
     let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
         let (server, sink) = (server.clone(), sink.clone());
         async move {
-            let delay = PERIOD / 4 * u32::from(request.method() == Method::PATCH);
+            let delay = POLL_PERIOD / 4 * u32::from(request.method() == Method::PATCH);
             sleep(delay).await;
             let response = server.oneshot(request).await.map_err(BoxError::from)?;
             sleep(delay).await;
@@ -56,7 +59,7 @@ fn recorded_dock(world: &World) -> (RunningDock, Arc<Mutex<String>>) {
     let [metadata, command] = world.site.intercepted_clients();
     let edgex = EdgeX::new(metadata, command, TIMEOUT, None).unwrap();
     (
-        world.dock_of(config_with_all_properties("hz"), edgex, client),
+        world.start_dock_with_clients(config_with_all_properties("hz"), edgex, client),
         received,
     )
 }
@@ -73,7 +76,7 @@ async fn set_speed(site: &Site, speed: &str) {
 async fn change_readings(world: &World, site: &Site, name: &str) {
     for speed in ["2", "3"].repeat(10) {
         set_speed(site, speed).await;
-        sleep(PERIOD * 2).await;
+        sleep(POLL_PERIOD * 2).await;
         let device = world.get(Device, name).await;
         assert_eq!(
             device["status"]["deviceProperties"]["FanSpeed"]["actualValue"],
@@ -87,7 +90,7 @@ async fn downloads_neither_its_own_readings_nor_other_pools() {
     let (world, other) = (World::start(Site::simulated(1)).await, Site::simulated(1));
     let (_dock, received) = recorded_dock(&world);
     world.wait_for_import().await;
-    let _other = world.dock_with(config_with_all_properties("other"), &other);
+    let _other = world.start_dock_with(config_with_all_properties("other"), &other);
     change_readings(&world, &world.site, NAME).await;
     received.lock().unwrap().clear();
     change_readings(&world, &world.site, NAME).await;
@@ -106,7 +109,7 @@ async fn edits_during_reading_updates_are_not_lost() {
     let _dock = recorded_dock(&world);
     world.wait_for_import().await;
     // An edit before, during and after the write of a reading.
-    for fifths in 0..5 {
+    for delay_fifths in 0..5 {
         change_readings(&world, &world.site, NAME).await;
         set_speed(&world.site, "9").await;
         world
@@ -115,22 +118,26 @@ async fn edits_during_reading_updates_are_not_lost() {
             })
             .await;
         set_speed(&world.site, "8").await;
-        sleep(PERIOD / 5 * fifths).await;
+        sleep(POLL_PERIOD / 5 * delay_fifths).await;
         world
-            .edit(Device, NAME, desired_value_patch("Setpoint", &fifths.to_string()))
+            .patch_spec(
+                Device,
+                NAME,
+                desired_value_patch("Setpoint", &delay_fifths.to_string()),
+            )
             .await;
         let device = world
             .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
             .await;
         assert_eq!(
             device["status"]["deviceProperties"]["Setpoint"]["actualValue"],
-            format!("{fifths}.000000e+00")
+            format!("{delay_fifths}.000000e+00")
         );
     }
     change_readings(&world, &world.site, NAME).await;
     let (resource, patch) = (Device.resource(), json!({"status": {"deviceProperties": null}}));
     world
-        .plane
+        .control_plane
         .client
         .patch(
             &resource,
@@ -166,7 +173,7 @@ async fn other_pools_are_respected_with_and_without_selectable_fields() {
     for is_selectable in [true, false] {
         let world = World::start(Site::simulated(1)).await;
         for mut crd in world
-            .plane
+            .control_plane
             .list(&CRDS, None)
             .await
             .into_iter()
@@ -177,14 +184,14 @@ async fn other_pools_are_respected_with_and_without_selectable_fields() {
                 .unwrap()
                 .remove("selectableFields");
             world
-                .plane
+                .control_plane
                 .patch(&CRDS, None, meta::name(&crd), &json!({"spec": crd["spec"]}))
                 .await;
         }
         world
             .create(Device, NAME, device_spec(), json!({"nodePool": "other"}))
             .await;
-        let _second = world.dock_with(config("typo"), &world.site);
+        let _second = world.start_dock_with(config("typo"), &world.site);
         world.wait_for_sync(Device, "typo-thermostat-1").await;
         let (_dock, received) = recorded_dock(&world);
         let name = iot_plan::names::object_name("hz", "Thermostat-1", |_| true);

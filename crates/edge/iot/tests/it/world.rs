@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use testplane::TestPlane;
 use tokio::time::{Instant, sleep};
 
-pub(crate) const PERIOD: Duration = Duration::from_secs(1);
+pub(crate) const POLL_PERIOD: Duration = Duration::from_secs(1);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const NAMESPACE: Option<&str> = Some("default");
 /// The name prefix of the objects that tests create in EdgeX.
@@ -28,26 +28,26 @@ const PREFIX: &str = "T-";
 
 /// A fault injected in place of EdgeX's response.
 pub(crate) enum Fault {
-    Refuse,
+    RefuseConnection,
     Hang,
     Respond(u16, String),
 }
 
 /// A request of the dock.
 #[derive(Debug, Clone)]
-pub(crate) struct Call {
+pub(crate) struct RecordedRequest {
     /// The request line, such as `metadata GET device/all?offset=0&limit=-1`.
     pub(crate) line: String,
     pub(crate) body: Value,
     pub(crate) authorization: Option<String>,
 }
 
-type Rule = Box<dyn Fn(&str) -> Option<Fault> + Send + Sync>;
+type FaultRule = Box<dyn Fn(&str) -> Option<Fault> + Send + Sync>;
 
 #[derive(Default)]
 struct Interceptor {
-    calls: Vec<Call>,
-    rule: Option<Rule>,
+    calls: Vec<RecordedRequest>,
+    rule: Option<FaultRule>,
 }
 
 /// One EdgeX instance.
@@ -106,7 +106,7 @@ impl Site {
                     .headers()
                     .get("authorization")
                     .map(|it| it.to_str().unwrap().to_owned());
-                interceptor.calls.push(Call {
+                interceptor.calls.push(RecordedRequest {
                     line,
                     body: serde_json::from_slice(request.body()).unwrap_or_default(),
                     authorization,
@@ -115,7 +115,7 @@ impl Site {
                 async move {
                     match fault {
                         None => Ok(inner.request(request.map(Vec::from)).await?),
-                        Some(Fault::Refuse) => Err("connection refused".into()),
+                        Some(Fault::RefuseConnection) => Err("connection refused".into()),
                         Some(Fault::Hang) => std::future::pending().await,
                         Some(Fault::Respond(code, body)) => Ok(kube_http::plain::respond(
                             StatusCode::from_u16(code)?,
@@ -128,23 +128,23 @@ impl Site {
         })
     }
 
-    pub(crate) fn fail(&self, rule: impl Fn(&str) -> Option<Fault> + Send + Sync + 'static) {
+    pub(crate) fn inject_faults(&self, rule: impl Fn(&str) -> Option<Fault> + Send + Sync + 'static) {
         self.interceptor.lock().unwrap().rule = Some(Box::new(rule));
     }
 
     pub(crate) fn clear_faults(&self) {
-        self.fail(|_| None);
+        self.inject_faults(|_| None);
     }
 
     /// The dock's requests since the last call.
-    pub(crate) fn take_calls(&self) -> Vec<Call> {
+    pub(crate) fn take_requests(&self) -> Vec<RecordedRequest> {
         std::mem::take(&mut self.interceptor.lock().unwrap().calls)
     }
 
     /// Returns the write requests since the last call, each as its request line and body.
     pub(crate) fn take_writes(&self) -> Vec<String> {
         let writes = self
-            .take_calls()
+            .take_requests()
             .into_iter()
             .filter(|it| !it.line.contains(" GET "));
         writes.map(|it| format!("{} {}", it.line, it.body)).collect()
@@ -156,10 +156,10 @@ impl Site {
 
     pub(crate) async fn list(&self, kind: Kind) -> Vec<Value> {
         let page = self.services[0]
-            .get_path(&format!("/api/v3/{}/all?limit=-1", kind.path()))
+            .get_path(&format!("/api/v3/{}/all?limit=-1", kind.path_segment()))
             .await
             .unwrap();
-        list(&page[format!("{}s", kind.field())]).to_vec()
+        list(&page[format!("{}s", kind.json_field())]).to_vec()
     }
 
     /// Creates a device of [`profile_spec`], and that profile unless it exists.
@@ -212,7 +212,7 @@ pub(crate) fn condition<'a>(object: &'a Value, suffix: &str) -> &'a Value {
 }
 
 pub(crate) struct World {
-    pub(crate) plane: TestPlane,
+    pub(crate) control_plane: TestPlane,
     pub(crate) site: Site,
     /// The timeout for waits.
     wait_timeout: Duration,
@@ -243,7 +243,7 @@ pub(crate) fn config(pool: &str) -> Config {
     Config {
         pool: pool.to_owned(),
         namespace: "default".to_owned(),
-        period: PERIOD,
+        period: POLL_PERIOD,
         properties: Scope::Listed,
         devices_per_second: NonZeroU32::new(50).unwrap(),
         bus: None,
@@ -252,10 +252,14 @@ pub(crate) fn config(pool: &str) -> Config {
 
 /// Runs a test against the EdgeX that the environment names; without one, against the simulator in virtual time.
 pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(World)) {
-    static REAL: Mutex<()> = Mutex::new(());
+    static REAL_EDGEX_LOCK: Mutex<()> = Mutex::new(());
     let addresses = ["TOMBOLO_EDGEX_METADATA", "TOMBOLO_EDGEX_COMMAND"].map(|name| std::env::var(name).ok());
     let is_real = addresses.iter().any(Option::is_some);
-    let _exclusive = is_real.then(|| REAL.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
+    let _exclusive = is_real.then(|| {
+        REAL_EDGEX_LOCK
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
+    });
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(!is_real)
@@ -286,36 +290,41 @@ pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(World)) {
 
 impl World {
     pub(crate) async fn start(site: Site) -> Self {
-        let plane = TestPlane::start(&testplane::paused_env()).await;
-        plane.create_namespaces(&["default"]).await;
+        let control_plane = TestPlane::start(&testplane::paused_env()).await;
+        control_plane.create_namespaces(&["default"]).await;
         for crd in edge_api::crds()
             .iter()
             .filter(|it| it["spec"]["group"] == edge_api::device::GROUP)
         {
-            plane.create(&CRDS, None, crd).await;
+            control_plane.create(&CRDS, None, crd).await;
         }
         Self {
-            plane,
+            control_plane,
             site,
             wait_timeout: Duration::from_secs(60),
         }
     }
 
     /// Starts the dock of the pool `hz`.
-    pub(crate) fn dock(&self) -> RunningDock {
-        self.dock_with(config("hz"), &self.site)
+    pub(crate) fn start_dock(&self) -> RunningDock {
+        self.start_dock_with(config("hz"), &self.site)
     }
 
-    pub(crate) fn dock_with(&self, config: Config, site: &Site) -> RunningDock {
+    pub(crate) fn start_dock_with(&self, config: Config, site: &Site) -> RunningDock {
         let [metadata, command] = site.intercepted_clients();
-        self.dock_of(
+        self.start_dock_with_clients(
             config,
             EdgeX::new(metadata, command, TIMEOUT, None).unwrap(),
-            self.plane.client.clone(),
+            self.control_plane.client.clone(),
         )
     }
 
-    pub(crate) fn dock_of(&self, config: Config, edgex: EdgeX, client: Client) -> RunningDock {
+    pub(crate) fn start_dock_with_clients(
+        &self,
+        config: Config,
+        edgex: EdgeX,
+        client: Client,
+    ) -> RunningDock {
         let dock = Dock::new(
             config,
             edgex,
@@ -332,18 +341,20 @@ impl World {
         spec["nodePool"] = json!("hz");
         machinery::patch::merge_patch(&mut spec, &extra_spec);
         let object = json!({"metadata": {"name": edgex_name.to_lowercase(), "labels": {NAME_LABEL: edgex_name}}, "spec": spec});
-        self.plane.create(&kind.resource(), NAMESPACE, &object).await;
+        self.control_plane
+            .create(&kind.resource(), NAMESPACE, &object)
+            .await;
     }
 
-    pub(crate) async fn edit(&self, kind: Kind, name: &str, spec: Value) {
-        self.plane
+    pub(crate) async fn patch_spec(&self, kind: Kind, name: &str, spec: Value) {
+        self.control_plane
             .patch(&kind.resource(), NAMESPACE, name, &json!({"spec": spec}))
             .await;
     }
 
     /// Returns an object, or null if it does not exist.
     pub(crate) async fn get(&self, kind: Kind, name: &str) -> Value {
-        self.plane
+        self.control_plane
             .client
             .get_opt(&kind.resource(), NAMESPACE, name)
             .await
@@ -352,7 +363,7 @@ impl World {
     }
 
     pub(crate) async fn list(&self, kind: Kind) -> Vec<Value> {
-        self.plane.list(&kind.resource(), NAMESPACE).await
+        self.control_plane.list(&kind.resource(), NAMESPACE).await
     }
 
     /// Polls `read` until its result satisfies `predicate`.
@@ -383,7 +394,7 @@ impl World {
     }
 
     pub(crate) async fn delete(&self, kind: Kind, name: &str) {
-        self.plane.delete(&kind.resource(), NAMESPACE, name).await;
+        self.control_plane.delete(&kind.resource(), NAMESPACE, name).await;
     }
 
     /// Waits until a condition has `reason` for the current generation. The condition type is the kind plus `suffix`.
@@ -417,16 +428,16 @@ impl World {
     pub(crate) async fn assert_idle(&self) {
         let revision = async || {
             let (resource, options) = (Kind::Service.resource(), ListOptions::default());
-            self.plane
+            self.control_plane
                 .client
                 .list(&resource, NAMESPACE, &options)
                 .await
                 .unwrap()
                 .resource_version
         };
-        self.site.take_calls();
+        self.site.take_requests();
         let before = revision().await;
-        sleep(PERIOD * 4).await;
+        sleep(POLL_PERIOD * 4).await;
         assert_eq!(self.site.take_writes(), Vec::<String>::new());
         assert_eq!(revision().await, before);
     }
